@@ -56,6 +56,25 @@ def repeated_percentiles(site):
         site.check(eve.postgres(sql) in NO_MEMORY, eve.heard)
 
 
+def copying_operators(site):
+    eve, _ = limit(site, BUDGET)
+    large, cube = "repeat('x', 200000)", ", ".join(f"g + {at}" for at in range(10))
+    wide = (
+        f"SELECT {'x, ' * 200} g FROM (SELECT repeat('x', 5000) || g AS x, g FROM generate_series(1, 200) g OFFSET 0) t"
+    )
+    calls = [
+        f"lag(g::text, 9999, {large})",
+        *(f"{name}(CASE g WHEN 1 THEN {large} END)" for name in ("first_value", "array_agg")),
+    ]
+    for sql in [
+        *(f"SELECT count(x) FROM (SELECT {call} OVER () AS x FROM generate_series(1, 1000) g) t" for call in calls),
+        f"SELECT x FROM (SELECT {large} || g AS x, g FROM generate_series(1, 1) g OFFSET 0) t GROUP BY x, CUBE ({cube})",
+        f"SELECT count(*) FROM ({wide} UNION {wide}) u",
+    ]:
+        with little_memory(site, sql[:70]):
+            site.check(eve.postgres(sql) in NO_MEMORY, f"no refusal of {sql[:70]}")
+
+
 def combining_marks(site):
     before = site.server.cpu_seconds()
     answer = site.user("eve").postgres("SELECT 'a' COLLATE \"und-x-icu\" < repeat(chr(3953), 15000)")
@@ -84,5 +103,12 @@ def growing_parameters(site):
 
 
 def run(site, _):
-    for attack in [encoded_results, repeated_columns, repeated_percentiles, combining_marks, growing_parameters]:
+    for attack in [
+        encoded_results,
+        repeated_columns,
+        repeated_percentiles,
+        copying_operators,
+        combining_marks,
+        growing_parameters,
+    ]:
         attack(site)

@@ -114,6 +114,7 @@ impl Computed {
             .iter()
             .map(|cell| cell.evaluate(&batch))
             .collect::<Result<Vec<_>>>()?;
+        super::size::reserve_shared(batch.columns(), &arrays);
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
         Ok(RecordBatch::try_new_with_options(
             schema.clone(),
@@ -163,4 +164,25 @@ pub(super) fn single_rows(input: Input) -> Input {
         });
         Ok(rows.try_flatten().boxed())
     })
+}
+
+/// Creates an operator that cuts large batches into parts, for a reader that keeps `copies` copies of each row.
+pub(super) fn parts_to_copy(input: Input, copies: usize) -> Input {
+    let schema = input.schema();
+    operator("Parts", vec![input], schema, move |inputs, context| {
+        let rows = inputs[0].execute(0, context)?.flat_map(move |batch| {
+            let parts: Vec<Result<RecordBatch>> = match batch.and_then(|own| cut(&own, copies)) {
+                Ok(parts) => parts.into_iter().map(Ok).collect(),
+                Err(error) => vec![Err(error)],
+            };
+            stream::iter(parts)
+        });
+        Ok(rows.boxed())
+    })
+}
+
+fn cut(batch: &RecordBatch, copies: usize) -> Result<Vec<RecordBatch>> {
+    let step = super::size::rows_to_copy(batch.columns(), copies).map_err(wrap)?;
+    let part = |from: usize| batch.slice(from, step.min(batch.num_rows() - from));
+    Ok((0..batch.num_rows()).step_by(step).map(part).collect())
 }

@@ -21,7 +21,7 @@ use nodedb_expr::function::compare::{has_canonical, is_compared_by_key, is_its_k
 use nodedb_expr::rel::{AggregateCall, AggregateKind};
 use nodedb_types::{DataType, Value};
 
-use super::cell::{Cell, Computed, Form, compute, schema_of_cells};
+use super::cell::{Cell, Computed, Form, compute, parts_to_copy, schema_of_cells};
 use super::operator::{Input, operator};
 use super::variance::{self, Statistic};
 use super::{aggregate, at_time, centroid, collect, fold, key, sketch};
@@ -176,6 +176,11 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
         .as_ref()
         .map_or(0, |sets| sets.iter().filter(|set| set.is_empty()).count());
     let has_sets = sets.is_some();
+    // The library adds a whole batch to every set before it checks its memory.
+    let input = match &sets {
+        Some(sets) => parts_to_copy(input, sets.len()),
+        None => input,
+    };
     let by = match sets {
         None => PhysicalGroupBy::new_single(groups),
         Some(sets) => {

@@ -21,6 +21,8 @@ pub(super) struct Series {
 
 /// Rows of a series in one batch.
 const SERIES_BATCH_ROWS: usize = 1024;
+/// A batch of very long numbers ends at this size.
+const SERIES_BATCH_BYTES: usize = 1 << 20;
 
 impl Series {
     /// Creates a series from its `arguments`: start, stop, step and time zone. The step is optional for numbers. The time
@@ -111,11 +113,13 @@ impl Series {
 
     fn batch(&mut self) -> Result<Option<RecordBatch>> {
         let mut builder = BatchBuilder::new(&[(String::new(), self.data_type)]);
-        let mut rows = 0;
-        while rows < SERIES_BATCH_ROWS && self.has_next()? {
+        let (mut rows, mut bytes) = (0, 0);
+        super::stop::check()?;
+        while rows < SERIES_BATCH_ROWS && bytes < SERIES_BATCH_BYTES && self.has_next()? {
             if let Some(value) = &self.next {
                 builder.push_value(0, value)?;
                 builder.end_row();
+                bytes += nodedb_expr::size::heap_bytes(value);
             }
             rows += 1;
             self.advance()?;

@@ -3,6 +3,41 @@
 use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, make_array};
 use arrow::datatypes::DataType as Arrow;
 use datafusion_common::Result;
+use nodedb_types::budget;
+
+/// The bytes that an operator may copy from one batch before it charges them.
+const UNCHARGED_BYTES: usize = 16 << 20;
+
+fn is_small(columns: &[ArrayRef], copies: usize) -> bool {
+    let sizes = columns.iter().map(|array| array.get_buffer_memory_size());
+    sizes.sum::<usize>() * copies <= UNCHARGED_BYTES
+}
+
+/// Checks that the running budget scope has room for `output`, which it has computed from `input`. Columns that share one
+/// array take no memory yet, but the next operator copies each of them.
+pub(super) fn reserve_shared(input: &[ArrayRef], output: &[ArrayRef]) {
+    if !is_small(output, 1) {
+        let shared = used(output).saturating_sub(2 * used(input) + budget::held());
+        budget::reserve(shared);
+    }
+}
+
+/// Returns how many rows an operator may take at a time if it keeps `copies` copies of each. Fails with 53200 if the
+/// statement has no room for the copies of one row.
+pub(super) fn rows_to_copy(columns: &[ArrayRef], copies: usize) -> nodedb_types::Result<usize> {
+    if is_small(columns, copies) {
+        return Ok(usize::MAX);
+    }
+    let bytes = columns
+        .iter()
+        .map(|array| of_widest(&**array))
+        .sum::<usize>()
+        * copies;
+    budget::scope(|| {
+        budget::reserve(bytes);
+        Ok((UNCHARGED_BYTES / bytes.max(1)).max(1))
+    })
+}
 
 /// Returns the size in bytes of the rows in the arrays. If an array is a slice of a larger buffer, only the slice counts.
 pub(super) fn used(columns: &[ArrayRef]) -> usize {

@@ -104,6 +104,7 @@ pub(super) trait Function: Send {
                 Some(outcome) => output.push(outcome, partition.rows)?,
                 None => return Ok(row),
             }
+            work.done += output.last_bytes() / BYTES_PER_UNIT;
         }
         Ok(rows.end)
     }
@@ -111,6 +112,8 @@ pub(super) trait Function: Send {
 
 /// The work for a result.
 const ROW_WORK: usize = 5;
+/// The bytes of a result that count as one unit of work. Memory is charged between steps, so a step must not copy much.
+const BYTES_PER_UNIT: usize = 128;
 
 /// Creates the implementation of a window function call.
 pub(super) fn of(call: &Call) -> Result<Box<dyn Function>> {

@@ -96,7 +96,19 @@ impl Output {
             (Form::Picked { picks, .. }, Outcome::Value(Value::Null)) => {
                 picks.push(Pick::Value(0));
             }
-            (Form::Picked { picks, values, .. }, Outcome::Value(value)) => {
+            (
+                Form::Picked {
+                    picks,
+                    values,
+                    bytes,
+                    ..
+                },
+                Outcome::Value(value),
+            ) => {
+                *bytes += nodedb_expr::size::heap_bytes(value);
+                if *bytes > BYTES_MAX {
+                    return Err(too_long());
+                }
                 // A call has one default at most.
                 if values.len() == 1 {
                     values.push(value.clone());
@@ -130,6 +142,14 @@ impl Output {
             }
         }
         Ok(())
+    }
+
+    /// The bytes that were copied for the last result.
+    pub(super) fn last_bytes(&self) -> usize {
+        match &self.last {
+            Outcome::Value(value) => nodedb_expr::size::heap_bytes(value),
+            _ => 0,
+        }
     }
 
     /// Finishes the array with the results for the current block.

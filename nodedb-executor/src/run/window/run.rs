@@ -212,6 +212,8 @@ impl Run<'_> {
                     .function
                     .advance(&partition, rows, &mut work, &mut call.output)?;
                 if next == block.end {
+                    // Picked values are paid for before they are copied.
+                    call.charge()?;
                     call.output.end_array(partition.rows)?;
                     work.done += block.len();
                 }
