@@ -62,6 +62,9 @@ def copying_operators(site):
     wide = (
         f"SELECT {'x, ' * 200} g FROM (SELECT repeat('x', 5000) || g AS x, g FROM generate_series(1, 200) g OFFSET 0) t"
     )
+    site.sql(f"INSERT INTO notes SELECT g, 'all', {large} FROM generate_series(101, 104) g")
+    site.sql("CREATE POLICY shared ON notes USING (owner = 'all')")
+    maximums = ", ".join(f"max(body) FILTER (WHERE id <> -{at})" for at in range(300))
     calls = [
         f"lag(g::text, 9999, {large})",
         *(f"{name}(CASE g WHEN 1 THEN {large} END)" for name in ("first_value", "array_agg")),
@@ -70,6 +73,7 @@ def copying_operators(site):
         *(f"SELECT count(x) FROM (SELECT {call} OVER () AS x FROM generate_series(1, 1000) g) t" for call in calls),
         f"SELECT x FROM (SELECT {large} || g AS x, g FROM generate_series(1, 1) g OFFSET 0) t GROUP BY x, CUBE ({cube})",
         f"SELECT count(*) FROM ({wide} UNION {wide}) u",
+        f"SELECT {maximums} FROM notes GROUP BY id",
     ]:
         with little_memory(site, sql[:70]):
             site.check(eve.postgres(sql) in NO_MEMORY, f"no refusal of {sql[:70]}")
@@ -77,7 +81,7 @@ def copying_operators(site):
 
 def combining_marks(site):
     before = site.server.cpu_seconds()
-    answer = site.user("eve").postgres("SELECT 'a' COLLATE \"und-x-icu\" < repeat(chr(3953), 15000)")
+    answer = site.user("eve").postgres("SELECT 'a' COLLATE \"und-x-icu\" < repeat(chr(3953), 40000)")
     spent = site.server.cpu_seconds() - before
     site.check(answer == [[True]] and spent < 1.5, f"a run of marks gives {answer} after {spent} s")
 

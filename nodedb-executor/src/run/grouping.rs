@@ -19,12 +19,16 @@ use futures::{StreamExt, stream};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::{has_canonical, is_compared_by_key, is_its_key};
 use nodedb_expr::rel::{AggregateCall, AggregateKind};
+use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Value};
 
 use super::cell::{Cell, Computed, Form, compute, parts_to_copy, schema_of_cells};
 use super::operator::{Input, operator};
 use super::variance::{self, Statistic};
 use super::{aggregate, at_time, centroid, collect, fold, key, sketch};
+
+/// So many aggregates of long values count as one copy of a row, because most of them keep different columns or none.
+const CALLS_PER_COPY: usize = 4;
 
 /// The columns that are computed as the input of an aggregation, without duplicates.
 #[derive(Default)]
@@ -176,10 +180,18 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
         .as_ref()
         .map_or(0, |sets| sets.iter().filter(|set| set.is_empty()).count());
     let has_sets = sets.is_some();
-    // The library adds a whole batch to every set before it checks its memory.
-    let input = match &sets {
-        Some(sets) => parts_to_copy(input, sets.len()),
-        None => input,
+    // The library adds a whole batch to every set and every aggregate before it checks its memory.
+    let is_long = |e: &Expr| {
+        let of = arrow_type(&e.data_type());
+        of.primitive_width().is_none() && of != arrow::datatypes::DataType::Boolean
+    };
+    let keeping = calls
+        .iter()
+        .filter(|call| call.arguments.iter().any(is_long));
+    let copies = sets.as_ref().map_or(1, Vec::len) * (keeping.count() / CALLS_PER_COPY).max(1);
+    let input = match copies > 1 {
+        true => parts_to_copy(input, copies),
+        false => input,
     };
     let by = match sets {
         None => PhysicalGroupBy::new_single(groups),

@@ -20,6 +20,9 @@ use super::lookup::prefer_covering;
 use super::scan::hints_of;
 use super::{Chain, Sources, chain_of, get_of, is_outside};
 
+/// The most minimums and maximums of texts that are pushed down. A core copies a value for each before it checks its memory.
+const TEXT_CALLS_MAX: usize = 32;
+
 /// An aggregation that is pushed down to the cores, which return partial aggregates.
 pub struct Grouped {
     /// The id of the table scan whose rows are aggregated.
@@ -53,6 +56,12 @@ pub fn grouped(
     environment: &Environment,
 ) -> Result<Option<Grouped>> {
     if !keys.iter().all(|key| is_key(key.data_type())) || !calls.iter().all(is_partial) {
+        return Ok(None);
+    }
+    let of_texts = calls
+        .iter()
+        .filter(|call| matches!(call.returns.physical(), Physical::Text));
+    if of_texts.count() > TEXT_CALLS_MAX {
         return Ok(None);
     }
     if sets.is_some_and(|sets| keys.is_empty() || sets.len() > threshold(CORE_GROUPING_SETS_MAX, 2))
