@@ -8,11 +8,14 @@ from server import Server
 
 from . import __doc__ as about
 from . import attacks, budgets, floods, jobs, lasting, lists, state, subjects, tokens
+from . import attacks, budgets, definitions, lasting, limits, lists, subjects, tokens
 from .site import ORIGIN, Site
 
 PARTS = {
     # First, because it needs a server on which nothing else runs.
     "attacks": attacks.run,
+    "limits": limits.run,
+    "definitions": definitions.run,
     "tokens": tokens.run,
     "jobs": jobs.run,
     "lists": lists.run,

@@ -7,6 +7,7 @@
 
 mod answer;
 mod copy;
+mod decode;
 mod live;
 mod schema;
 mod statement;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use nodedb_control::execute::bulk;
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Counters, Worker};
@@ -27,6 +28,7 @@ use nodedb_control::session::budget;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::{Status, idle_in_transaction};
 use nodedb_control::shutdown::{self, FAREWELL};
+use nodedb_expr::size::encoded;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
@@ -195,9 +197,10 @@ impl Connection {
         let (requests, mut ahead) = mpsc::channel(AHEAD_MAX);
         let seen = cancelled.clone();
         self.buffers = self.buffers.of(session.claimant());
-        let buffers = self.buffers.clone();
+        let (buffers, account) = (self.buffers.clone(), session.account());
         let reading = async move {
-            let end = read_requests(read, &requests, &seen, &sign, &buffers, worker).await;
+            let end =
+                read_requests(read, &requests, &seen, &sign, &buffers, &account, worker).await;
             // The client is gone or cannot be followed: nobody waits for what runs.
             sign.raise();
             end
@@ -226,7 +229,7 @@ impl Connection {
                 });
                 let outcome = match decoded {
                     Ok(decoded) => {
-                        self.answer((number, &cancelled), decoded, &mut session, worker)
+                        self.answer((number, &cancelled), decoded, &mut session)
                             .await?
                     }
                     Err(failure) => Err(failure.into()),
@@ -384,7 +387,6 @@ impl Connection {
         (number, cancelled): (u32, &Cancelled),
         decoded: Decoded,
         session: &mut Session,
-        worker: &Rc<Worker>,
     ) -> Result<Result<Done, Failed>, End> {
         let Decoded {
             request,
@@ -431,7 +433,7 @@ impl Connection {
             return Ok(done.map(|()| Done::default()).map_err(Failed::from));
         }
         let mut tree = Counted::bounded(&self.buffers);
-        let statement = prepare(request, items, &mut tree, session, worker).await;
+        let statement = prepare(request, items, &mut tree, session).await;
         let (prepared, values) = match (statement, fits) {
             (Ok(statement), Ok(())) => statement,
             // A client whose schema no longer fits can still end its transaction.
@@ -457,6 +459,15 @@ impl Connection {
         }
     }
 
+    /// Sends the bytes that `rows` has encoded since the last call.
+    async fn send_written(&mut self, number: u32, rows: &mut RowWriter) -> Result<(), End> {
+        let bytes = Bytes::from(rows.take());
+        for piece in bytes.chunks(PIECE_BYTES) {
+            self.send(number, Kind::Rows, piece).await?;
+        }
+        Ok(())
+    }
+
     async fn rows(&mut self, number: u32, mut execution: Execution) -> Result<Result<Done>, End> {
         let mut sent = 0;
         if let Some(columns) = execution.columns.clone() {
@@ -465,28 +476,24 @@ impl Connection {
                 Err(failure) => return Ok(Err(failure)),
             };
             loop {
-                let next = match execution.next().await {
-                    Ok(Some(batch)) => {
-                        sent += batch.num_rows() as u64;
-                        rows.write(&batch).map(|()| true)
-                    }
-                    Ok(None) => rows.finish().map(|()| false),
-                    Err(failure) => Err(failure),
-                };
-                match next {
-                    Ok(more) => {
-                        let bytes = Bytes::from(rows.take());
-                        for piece in bytes.chunks(PIECE_BYTES) {
-                            self.send(number, Kind::Rows, piece).await?;
-                        }
-                        if !more {
-                            break;
-                        }
-                        self.write.flush().await?;
-                    }
+                let batch = match execution.next().await {
+                    Ok(Some(batch)) => batch,
+                    Ok(None) => break,
                     Err(failure) => return Ok(Err(failure)),
+                };
+                sent += batch.num_rows() as u64;
+                for part in encoded::parts(&batch, usize::MAX) {
+                    if let Err(failure) = rows.write(&part) {
+                        return Ok(Err(failure));
+                    }
+                    self.send_written(number, &mut rows).await?;
                 }
+                self.write.flush().await?;
             }
+            if let Err(failure) = rows.finish() {
+                return Ok(Err(failure));
+            }
+            self.send_written(number, &mut rows).await?;
         }
         let command = execution.tag.text(sent);
         let rows = match &execution.tag {
@@ -530,7 +537,6 @@ async fn prepare(
     items: usize,
     tree: &mut Counted,
     session: &Session,
-    worker: &Rc<Worker>,
 ) -> Result<(Rc<Prepared>, Arc<[Value]>)> {
     let collection = match &request {
         Request::Get { collection, .. }
@@ -587,13 +593,7 @@ async fn prepare(
             ),
         ));
     }
-    let values = match bulk::is_large(&values) {
-        false => statement::fit(values, &prepared.parameters)?,
-        true => {
-            let types = prepared.parameters.clone();
-            bulk::aside(worker, move || statement::fit(values, &types)).await??
-        }
-    };
+    let values = decode::parameters(session, values, &prepared.parameters).await?;
     Ok((prepared, values))
 }
 
@@ -619,6 +619,7 @@ async fn read_requests(
     cancelled: &Cancelled,
     sign: &nodedb_control::node::cancel::Cancel,
     buffers: &Arc<Buffers>,
+    account: &Arc<MemoryAccount>,
     worker: &Worker,
 ) -> Result<(), End> {
     // The last COPY, and where its data goes.
@@ -639,12 +640,7 @@ async fn read_requests(
                     header.check(&payload)?;
                     Request::decode_counting(&payload)
                 };
-                let request = match header.length < bulk::BYTES {
-                    true => decode(),
-                    false => bulk::aside(worker, decode)
-                        .await
-                        .and_then(|request| request),
-                };
+                let request = decode::request(worker, account, header.length, decode).await;
                 let request = match request {
                     Err(failure) if failure.code() == SqlState::ProtocolViolation => {
                         return Err(End::Broken(failure));
@@ -654,8 +650,9 @@ async fn read_requests(
                 if requests.capacity() < AHEAD_MAX {
                     counted.divide_uncounted(AHEAD_MAX);
                 }
-                let decoded = request.and_then(|(request, items)| {
-                    counted.resize(header.length + items * ITEM_BYTES)?;
+                let decoded = request.and_then(|((request, items), allocated)| {
+                    // Half of what a list has allocated may never be touched.
+                    counted.resize((header.length + items * ITEM_BYTES).max(allocated / 2))?;
                     let data = matches!(request, Request::Copy { .. }).then(|| {
                         let (sender, data) = mpsc::channel(copy::PIECES_MAX);
                         copying = Some((header.request, sender));

@@ -1,16 +1,18 @@
 //! End users in the binder: `auth.uid()` and `auth.jwt()`, and the allow lists of [`crate::restricted`] (S4).
 //!
-//! Each check here is called where the binder checks the privilege on the same thing. The text of a row policy is exempt, and
-//! so is that of a view with its owner's rights, which must itself be open.
+//! Each check here is called where the binder checks the privilege on the same thing. A table's policies, defaults and checks
+//! are exempt, and so is the text of a view with its owner's rights, which must itself be open.
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
+use nodedb_expr::oid::sequence_of_oid;
 use nodedb_expr::routine::{Language, Routine};
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
-use nodedb_types::{DataType, RelationName, Result};
+use nodedb_types::{DataType, RelationName, Result, Value};
 use sqlparser::ast;
+use sqlparser::tokenizer::Span;
 
 use super::permit::Relation;
 use super::{Binder, record};
@@ -37,6 +39,7 @@ pub(super) fn is_restricted(binder: &Binder<'_>) -> bool {
     let source = &binder.source;
     binder.context.session.end_user.is_restricted
         && source.guarding.is_empty()
+        && !source.is_of_table
         && source
             .view
             .as_ref()
@@ -68,6 +71,43 @@ pub(super) fn check_relation(binder: &mut Binder<'_>, relation: &Relation) -> Re
 pub(super) fn check_virtual(binder: &Binder<'_>, name: &str) -> Result<()> {
     match is_restricted(binder) && !restricted::allows_relation(name) {
         true => Err(refused(format_args!("reading {name}"))),
+        false => Ok(()),
+    }
+}
+
+/// Fails with 42501 if the session may not advance a sequence. That of a closed table is closed too, because a client could
+/// count the table's rows and use up its keys.
+pub(super) fn check_sequence(binder: &mut Binder<'_>, sequence: &Expr) -> Result<()> {
+    if !is_restricted(binder) {
+        return Ok(());
+    }
+    binder.statement.permissions.direct.has_relations = true;
+    let Expr::Constant(Value::Int8(oid), _) = sequence else {
+        return Err(refused("nextval() of a computed name"));
+    };
+    let (catalog, id) = (&binder.context.catalog, sequence_of_oid(*oid));
+    let found = catalog
+        .sequences()
+        .into_iter()
+        .find(|own| Some(own.definition.id) == id);
+    let Some(owner) = found.and_then(|own| own.definition.owner) else {
+        return Ok(());
+    };
+    let table = catalog
+        .collections()
+        .into_iter()
+        .find(|own| own.id == owner.collection);
+    match table.is_some_and(|own| restricted::is_table_open(&own, &binder.who())) {
+        true => Ok(()),
+        false => Err(refused("nextval() for a closed table")),
+    }
+}
+
+/// Fails with 42501 if the session may not choose the value of an identity column that is `GENERATED ALWAYS`. A client could
+/// take the keys that the sequence gives to others later.
+pub(super) fn check_overriding(binder: &Binder<'_>, table: &RelationName) -> Result<()> {
+    match is_restricted(binder) && !binder.who().unrestricted_tables.contains(table) {
+        true => Err(refused("OVERRIDING SYSTEM VALUE")),
         false => Ok(()),
     }
 }
@@ -132,14 +172,24 @@ pub(super) fn lookup_function(
     }
 }
 
-/// Checks the argument of `current_setting`. Returns the call for the claims if it names them and they cannot change.
+/// Builds `auth.jwt() ->> 'name'`.
+fn claim(binder: &mut Binder<'_>, name: &str) -> Result<Expr> {
+    let all = record::call(&auth::JWT, Vec::new(), DataType::Jsonb);
+    let name = Expr::Constant(name.into(), DataType::Text(None));
+    binder.call("->>", vec![all, name], Span::empty())
+}
+
+/// Checks the argument of `current_setting`. Returns the value if it names claims and they cannot change.
 pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> {
     let name = match name {
-        Expr::Unknown(Unknown::Text(name, _))
-        | Expr::Constant(nodedb_types::Value::Text(name), _) => name,
+        Expr::Unknown(Unknown::Text(name, _)) | Expr::Constant(Value::Text(name), _) => name,
         _ if is_restricted(binder) => return Err(refused("current_setting() of a computed name")),
         _ => return Ok(None),
     };
+    // Older versions of PostgREST had a setting for each claim. Functions for both try it first, and then all claims.
+    if binder.context.session.end_user.is_restricted && name.starts_with("request.jwt.claim.") {
+        return Ok(Some(Expr::Constant(Value::Null, DataType::Text(None))));
+    }
     if is_restricted(binder) {
         restricted::check_show(name)?;
     }
@@ -148,22 +198,20 @@ pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> 
     Ok(is_fixed.then(|| record::call(&auth::CLAIMS, Vec::new(), DataType::Text(None))))
 }
 
-/// Binds `auth.uid()` or `auth.jwt()`. Returns `None` for any other call.
+/// Binds `auth.uid()`, `auth.jwt()`, `auth.role()` or `auth.email()`. Returns `None` for any other call.
 ///
 /// Existing applications define these functions themselves. Such a function is called instead, but only if it belongs to a
 /// superuser or to the database's owner. Otherwise any role that can create a schema could take
 /// over the policies of others (S3).
 pub(super) fn auth_call(
-    binder: &Binder<'_>,
+    binder: &mut Binder<'_>,
     schema: Option<&str>,
     name: &str,
     call: &ast::Function,
-) -> Option<Expr> {
-    let (function, returns) = match (schema?, name) {
-        ("auth", "uid") => (&auth::UID, DataType::Text(None)),
-        ("auth", "jwt") => (&auth::JWT, DataType::Jsonb),
-        _ => return None,
-    };
+) -> Option<Result<Expr>> {
+    if schema != Some("auth") || !matches!(name, "uid" | "jwt" | "role" | "email") {
+        return None;
+    }
     let catalog = &binder.context.catalog;
     let is_replaced = catalog
         .routines_named(&RelationName::new("auth", name))
@@ -178,5 +226,9 @@ pub(super) fn auth_call(
         && call.filter.is_none()
         && call.within_group.is_empty()
         && binder.plain_arguments(call).ok()?.is_empty();
-    (is_plain && !is_replaced).then(|| record::call(function, Vec::new(), returns))
+    (is_plain && !is_replaced).then(|| match name {
+        "uid" => Ok(record::call(&auth::UID, Vec::new(), DataType::Text(None))),
+        "jwt" => Ok(record::call(&auth::JWT, Vec::new(), DataType::Jsonb)),
+        _ => claim(binder, name),
+    })
 }

@@ -12,7 +12,7 @@ use nodedb_types::access::Authority;
 use nodedb_types::limits::STATEMENT_STATISTICS_MAX;
 use nodedb_types::{DatabaseId, RoleId, Value};
 
-use super::{Counter, is_restricted, lock};
+use super::{Counter, has_hidden_data, lock};
 use crate::catalog::Snapshot;
 
 const PARTS: usize = 8;
