@@ -3,6 +3,9 @@ program may put into the bucket or the folder of a view, aborts the server or ta
 
 import pathlib
 import sys
+import zlib
+
+import pyarrow
 
 from harness import OwnServer, attempt, expect, wrong
 
@@ -47,6 +50,41 @@ def column(pages, kind=INT32, codec=0, width=0):
     return file(items(ROOT, {**LEAF, 1: kind, 2: width}), items(group), pages)
 
 
+def data(body, values=1, encoding=0, size=None):
+    return struct({1: 0, 2: size or len(body), 3: len(body), 5: {1: values, 2: encoding, 3: 3, 4: 3}}) + body
+
+
+def table(pages, leaf, rows=1, codec=0, columns=1):
+    chunk = {1: leaf[1], 2: b"\x15\0", 3: b"\x18\1n", 4: codec, 5: 1, 6: 1, 7: len(pages), 9: 4}
+    leaves = [{**LEAF, **leaf, 4: f"n{n}"} for n in range(columns)]
+    footer = struct(
+        {
+            1: 1,
+            2: items({**ROOT, 5: columns}, *leaves),
+            3: rows,
+            4: items({1: items(*[{2: 4, 3: chunk}] * columns), 2: 1, 3: rows}),
+        }
+    )
+    return b"PAR1" + pages + footer + len(footer).to_bytes(4, "little") + b"PAR1"
+
+
+def levels(*runs):
+    body = b"".join(varint(n << 1) + bytes([level]) for n, level in runs)
+    return len(body).to_bytes(4, "little") + body
+
+
+def delta(count):
+    return b"\x80\1\4" + varint(count) + b"\0"
+
+
+def dictionary(body):
+    return struct({1: 2, 2: len(body), 3: len(body), 7: {1: 1, 2: 0}}) + body
+
+
+def repeated(n):
+    return data(levels((1, 0), (n - 1, 1)) + levels((n, 1)) + b"\0" + varint(n << 1), n, 8)
+
+
 ROOT, LEAF, DEPTH = {4: "root", 5: 1}, {1: INT32, 3: 0, 4: "n"}, 500_000
 FILES = {
     "row groups": file(items(ROOT, LEAF), items(count=MOST)),
@@ -55,6 +93,19 @@ FILES = {
     "dictionary": column(struct({1: 2, 2: 4, 3: 4, 7: {1: MOST, 2: 0}}) + bytes(4) + page(encoding=8), BYTES),
     "page": column(page(600 << 20), codec=1),
     "width": column(page(), FIXED, width=MOST),
+    "mistyped list": file(items(ROOT, LEAF), items(count=MOST)).replace(b"\x19\xfc\xff", b"\x16\xfc\xff"),
+    "delta lengths": table(data(delta(1 << 40), encoding=6), {1: BYTES}),
+    "delta suffixes": table(data(delta(1) + delta(1 << 40), encoding=7), {1: BYTES}),
+    "wide nulls": table(data(levels((8192, 0)), 8192), {1: FIXED, 2: MOST, 3: 1}, 8192),
+    "gzip": table(data(zlib.compress(bytes(4 << 20), wbits=31) * 130, size=4), {1: INT32}, codec=2),
+    "many columns": table(
+        data(pyarrow.compress(bytes(15 << 20), "zstd", True), 2, size=15 << 20), {1: INT32}, codec=6, columns=30
+    ),
+    "list of one string": table(
+        dictionary((1 << 16).to_bytes(4, "little") + b"x" * (1 << 16)) + repeated(7000), {1: BYTES, 3: 2}
+    ),
+    "long list": table(dictionary(bytes(8)) + repeated(30_000_000), {1: 2, 3: 2}),
+    "long names": file(items(ROOT, {3: 0, 4: "x" * 200_000, 5: 2500}, *[LEAF] * 2500), items()),
 }
 
 with OwnServer("--cores", "1", "--shards", "4", "--memory", "256MB") as server:

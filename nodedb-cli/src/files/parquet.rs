@@ -15,8 +15,8 @@ use nodedb_server::{FileWriter, Pieces, ResultColumn};
 use nodedb_types::arrow_map::{self, BatchBuilder, arrow_type, value_at};
 use nodedb_types::numeric::DECIMAL_NAN;
 use nodedb_types::value::Element;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder as Builder;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text};
+use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::{ArrowWriter, ProjectionMask};
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
@@ -24,7 +24,7 @@ use parquet::file::reader::ChunkReader;
 
 use super::output::Destination;
 use super::{Columns, Scan, places, statistics};
-use crate::load::parquet_limits::CheckedPages;
+use crate::load::parquet_pages::CheckedBatches;
 use crate::load::parquet_values::{self, Nanoseconds};
 use nodedb_server::text_file::sample::place_of;
 
@@ -37,10 +37,6 @@ const PIECE_BYTES: usize = 4 << 20;
 /// A row group that is written ends with so many rows or bytes. Readers skip whole groups, and the writer holds one in memory.
 const GROUP_ROWS_MAX: usize = 128 << 10;
 const GROUP_BYTES_MAX: usize = 64 << 20;
-
-fn builder<R: ChunkReader + 'static>(file: R) -> Result<Builder<CheckedPages<R>>> {
-    decoded(|| parquet_values::open(file))
-}
 
 /// Runs a step of the decoder, which panics on some damaged files.
 fn decoded<T, E: std::fmt::Display>(step: impl FnOnce() -> Result<T, E>) -> Result<T> {
@@ -55,8 +51,8 @@ fn decoded<T, E: std::fmt::Display>(step: impl FnOnce() -> Result<T, E>) -> Resu
 }
 
 /// Rows to decode at a time, judged by the row group with the largest rows.
-fn batch_rows<R: ChunkReader + 'static>(builder: &Builder<R>, mask: &ProjectionMask) -> usize {
-    let row_bytes = builder.metadata().row_groups().iter().map(|group| {
+fn batch_rows(footer: &ArrowReaderMetadata, mask: &ProjectionMask) -> usize {
+    let row_bytes = footer.metadata().row_groups().iter().map(|group| {
         let chunks = group.columns().iter().enumerate();
         let bytes = chunks
             .filter(|(leaf, _)| mask.leaf_included(*leaf))
@@ -110,11 +106,10 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) fn add(&mut self, file: impl ChunkReader + 'static) -> Result<()> {
-        let builder = builder(file)?;
-        let rows = builder.metadata().file_metadata().num_rows();
+        let footer = decoded(|| parquet_values::footer(&file))?;
+        let rows = footer.metadata().file_metadata().num_rows();
         self.rows = self.rows.saturating_add(rows.try_into().unwrap_or(0));
-        let (names, types): (Vec<_>, Vec<_>) =
-            parquet_values::columns(&builder).into_iter().unzip();
+        let (names, types): (Vec<_>, Vec<_>) = parquet_values::columns(&footer).into_iter().unzip();
         for (at, own) in types.into_iter().enumerate() {
             match place_of(&names, at, &self.names) {
                 Some(place) => {
@@ -163,8 +158,8 @@ pub(super) fn read(
     announce: impl FnOnce(Vec<Vec<Range<u64>>>),
 ) -> Result<Pieces> {
     let (columns, wanted) = (&scan.columns, &scan.wanted);
-    let builder = builder(file)?;
-    let (names, own): (Vec<_>, Vec<_>) = parquet_values::columns(&builder).into_iter().unzip();
+    let footer = decoded(|| parquet_values::footer(&file))?;
+    let (names, own): (Vec<_>, Vec<_>) = parquet_values::columns(&footer).into_iter().unzip();
     let places = places(columns, wanted, &names)?;
     for (at, place) in wanted.iter().zip(&places) {
         let (name, to) = &columns[*at];
@@ -179,12 +174,12 @@ pub(super) fn read(
     // A batch has its columns in the order of the file.
     let rank = |place: &usize| places.iter().filter(|other| *other < place).count();
     let ranks: Vec<usize> = places.iter().map(rank).collect();
-    let mask = ProjectionMask::roots(builder.parquet_schema(), places);
-    let rows = batch_rows(&builder, &mask);
+    let mask = ProjectionMask::roots(footer.parquet_schema(), places);
+    let rows = batch_rows(&footer, &mask);
     let groups = decoded(|| {
-        let groups = statistics::row_groups(&builder, columns, &scan.pruning);
+        let groups = statistics::row_groups(&footer, columns, &scan.pruning);
         let chunks = groups.iter().map(|number| {
-            let chunks = builder
+            let chunks = footer
                 .metadata()
                 .row_group(*number)
                 .columns()
@@ -198,8 +193,7 @@ pub(super) fn read(
         announce(chunks.collect());
         Ok::<_, Failure>(groups)
     })?;
-    let builder = builder.with_row_groups(groups);
-    let mut reader = decoded(|| builder.with_projection(mask).with_batch_size(rows).build())?;
+    let mut reader = decoded(|| CheckedBatches::new(file, &footer, mask, groups, rows))?;
     let batches = std::iter::from_fn(move || decoded(|| reader.next().transpose()).transpose());
     let pieces = batches.flat_map(|batch| match batch {
         Ok(batch) => cut(&batch).into_iter().map(Ok).collect(),
@@ -214,7 +208,7 @@ pub(super) fn read(
         let batch = batch?;
         let arrays = ranks.iter().map(|at| batch.column(*at)).zip(&types);
         let arrays = arrays.map(|(array, (name, data_type))| {
-            converted(array, data_type, nanos).map_err(|failure| {
+            budget::scope(|| converted(array, data_type, nanos)).map_err(|failure| {
                 let message = format!("column \"{name}\": {}", failure.message());
                 Failure::new(failure.code(), message)
             })

@@ -4,28 +4,27 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::DataType as Arrow;
 use nodedb_server::{Bounds, Pruning};
 use nodedb_types::DataType;
-use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder as Builder;
+use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use parquet::basic::{ColumnOrder, Type as Physical};
 use parquet::file::metadata::RowGroupMetaData;
-use parquet::file::reader::ChunkReader;
 
 use super::Columns;
 use crate::load::parquet_values::{self, Nanoseconds};
 
 /// Returns the numbers of the row groups that may have rows for which `pruning` holds.
-pub(super) fn row_groups<R: ChunkReader + 'static>(
-    builder: &Builder<R>,
+pub(super) fn row_groups(
+    footer: &ArrowReaderMetadata,
     columns: &Columns,
     pruning: &Pruning,
 ) -> Vec<usize> {
     let mut tested = Vec::new();
     pruning.add_columns(&mut tested);
     let mut known = vec![Bounds::default(); columns.len()];
-    let groups = builder.metadata().row_groups();
+    let groups = footer.metadata().row_groups();
     let may_match = |number: &usize| {
         for &at in &tested {
-            known[at] = bounds(builder, &groups[*number], &columns[at]).unwrap_or_default();
+            known[at] = bounds(footer, &groups[*number], &columns[at]).unwrap_or_default();
         }
         pruning.may_match(&known)
     };
@@ -33,12 +32,12 @@ pub(super) fn row_groups<R: ChunkReader + 'static>(
 }
 
 /// Returns what a row group says about a column of the table, or `None` if it has no statistics for that column.
-fn bounds<R: ChunkReader + 'static>(
-    builder: &Builder<R>,
+fn bounds(
+    footer: &ArrowReaderMetadata,
     group: &RowGroupMetaData,
     (name, data_type): &(String, DataType),
 ) -> Option<Bounds> {
-    let schema = builder.schema();
+    let schema = footer.schema();
     if schema
         .fields()
         .iter()
@@ -48,13 +47,13 @@ fn bounds<R: ChunkReader + 'static>(
     {
         return None;
     }
-    let converter = StatisticsConverter::try_new(name, schema, builder.parquet_schema()).ok()?;
+    let converter = StatisticsConverter::try_new(name, schema, footer.parquet_schema()).ok()?;
     let leaf = converter.parquet_column_index()?;
     let statistics = group.column(leaf).statistics()?;
     // Old writers compared bytes as signed. Times of day and long decimals are read as text, which has another order.
     let is_ordered = !statistics.is_min_max_deprecated()
         && statistics.physical_type() != Physical::INT96
-        && builder.metadata().file_metadata().column_order(leaf) != ColumnOrder::UNKNOWN
+        && footer.metadata().file_metadata().column_order(leaf) != ColumnOrder::UNKNOWN
         && matches!(data_type, DataType::Text(_))
             == (*converter.arrow_field().data_type() == Arrow::Utf8View);
     let value = |array: parquet::errors::Result<ArrayRef>| {

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use anyhow::{Result, anyhow};
 use arrow::array::{ArrayRef, RecordBatch};
 use nodedb_client::{Client, Value};
-use parquet::arrow::arrow_reader::ParquetRecordBatchReader;
+use parquet::arrow::ProjectionMask;
 use parquet::file::reader::ChunkReader;
 
 use super::mapping::Mapping;
+use super::parquet_pages::CheckedBatches;
 use super::parquet_values::{self, Nanoseconds};
 use super::watch::Progress;
 use super::{Loader, Rows};
@@ -24,12 +25,13 @@ pub async fn parquet<R: ChunkReader + 'static>(
     mapping: &Mapping,
     progress: &Arc<Progress>,
 ) -> Result<u64> {
-    let builder = parquet_values::open(source)?;
-    let total = u64::try_from(builder.metadata().file_metadata().num_rows()).ok();
-    let fields = builder.schema().fields();
+    let footer = parquet_values::footer(&source)?;
+    let total = u64::try_from(footer.metadata().file_metadata().num_rows()).ok();
+    let fields = footer.schema().fields();
     let names: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();
     let loader = Loader::new(client, collection, &mapping.names(&names), total, progress).await?;
-    let batches = builder.with_batch_size(BATCH_ROWS).build()?;
+    let groups = Vec::from_iter(0..footer.metadata().num_row_groups());
+    let batches = CheckedBatches::new(source, &footer, ProjectionMask::all(), groups, BATCH_ROWS)?;
     let mut rows = Batches {
         batches,
         batch: None,
@@ -39,7 +41,7 @@ pub async fn parquet<R: ChunkReader + 'static>(
 }
 
 struct Batches {
-    batches: ParquetRecordBatchReader,
+    batches: CheckedBatches,
     batch: Option<RecordBatch>,
     /// The next row of the batch.
     next: usize,

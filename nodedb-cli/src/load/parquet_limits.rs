@@ -2,14 +2,18 @@
 //!
 //! The decoder allocates by declared counts and recurses over the schema. A failed allocation or a stack overflow aborts
 //! the process. So the footer and each page header are walked first, in Thrift's compact protocol. The field numbers are
-//! those of `parquet.thrift`. Neither the content of pages nor the declared type of a field is checked.
+//! those of `parquet.thrift`. [`super::parquet_pages`] checks the content of pages.
 
 use std::io::{self, Cursor, Read};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::Bytes;
+use flate2::read::MultiGzDecoder;
 use nodedb_types::budget;
+use parquet::basic::Compression;
 use parquet::errors::Result;
-use parquet::file::reader::{ChunkReader, Length};
+use parquet::file::metadata::RowGroupMetaData;
+use parquet::file::reader::{ChunkReader, Length, SerializedPageReader};
 
 /// The deepest nesting of a schema, and of Thrift values. A list column takes two levels.
 const DEPTH_MAX: usize = 128;
@@ -19,8 +23,12 @@ const HEADER_BYTES_MAX: u64 = 64 << 20;
 const CHECKED_BYTES_MIN: u64 = 16 << 20;
 /// A decoded footer takes about so many times its stored size.
 const FOOTER_GROWTH: u64 = 4;
-/// The memory for an entry of a dictionary, beside its value.
-const ENTRY_BYTES: u64 = 16;
+/// The memory for a decoded struct of the footer, which may be stored in one byte.
+const STRUCT_BYTES: u64 = 128;
+/// The memory for a name in the path of a column, beside its characters.
+const NAME_BYTES: u64 = 64;
+/// The most by which LZ4 expands its input.
+const LZ4_GROWTH_MAX: u64 = 255;
 /// The length of the footer and the magic.
 const TRAILER_BYTES: u64 = 8;
 
@@ -36,7 +44,98 @@ const BINARY: u8 = 8;
 const LIST: u8 = 9;
 const STRUCT: u8 = 12;
 
-fn require(holds: bool, problem: &str) -> io::Result<()> {
+/// Returns the types of the fields of the struct at a path, as one letter for each field number from 1 on: `b`ool, b`y`te,
+/// `i`nteger, `d`ouble, `t`ext or `s`truct. A capital letter is a list, and `-` is any type.
+///
+/// The decoder reads a known field with its proper type, whatever type the file declares. So a wrong declaration would hide
+/// the following bytes from the checks.
+type Layout = fn(&[i16]) -> &'static str;
+
+const STATISTICS: &str = "ttiittbb";
+
+fn footer_layout(path: &[i16]) -> &'static str {
+    match path {
+        [] => "iSiSStS",
+        // `SchemaElement`, and its `LogicalType`
+        [2] => "iiitiiiiis",
+        [2, 10] => "ssssssss-sssssssss",
+        [2, 10, 5] => "ii",
+        [2, 10, 7 | 8] => "bs",
+        [2, 10, 7 | 8, 2] => "sss",
+        [2, 10, 10] => "yb",
+        [2, 10, 16] => "y",
+        [2, 10, 17 | 18] => "ti",
+        // `RowGroup`, `ColumnChunk`, and `ColumnMetaData` with its statistics
+        [4] => "SiiSiii",
+        [4, 1] => "tisiiii",
+        [4, 1, 3] => "iITiiiiSiiisSiiss",
+        [4, 1, 3, 12] => STATISTICS,
+        [4, 1, 3, 13] => "iii",
+        [4, 1, 3, 16] => "iII",
+        [4, 1, 3, 17] => "sI",
+        [4, 1, 3, 17, 1] => "dddddddd",
+        // `SortingColumn`, `KeyValue` and `ColumnOrder`
+        [4, 4] => "ibb",
+        [5] => "tt",
+        [7] => "s",
+        _ => "",
+    }
+}
+
+fn page_layout(path: &[i16]) -> &'static str {
+    match path {
+        [] => "iiiissss",
+        // `DataPageHeader`, `DictionaryPageHeader` and `DataPageHeaderV2`
+        [5] => "iiiis",
+        [7] => "iib",
+        [8] => "iiiiiibs",
+        [5, 5] | [8, 8] => STATISTICS,
+        _ => "",
+    }
+}
+
+/// Fails unless a value has the type for which a letter of a [`Layout`] stands.
+fn check_type(kind: u8, letter: u8) -> io::Result<()> {
+    let fits = matches!(
+        (kind, letter),
+        (_, b'-')
+            | (TRUE | FALSE, b'b')
+            | (BYTE, b'y')
+            | (I16..=I64, b'i')
+            | (DOUBLE, b'd')
+            | (BINARY, b't')
+            | (STRUCT, b's')
+            | (LIST, b'I' | b'S' | b'T')
+    );
+    require(fits, "a field of the metadata has the wrong type")
+}
+
+fn read_byte(input: &mut impl Read) -> io::Result<u8> {
+    let mut byte = [0];
+    input.read_exact(&mut byte)?;
+    Ok(byte[0])
+}
+
+/// Reads an integer in LEB128.
+pub(super) fn unsigned(input: &mut impl Read) -> io::Result<u64> {
+    let mut value = 0;
+    for shift in (0..u64::BITS).step_by(7) {
+        let byte = read_byte(input)?;
+        value |= u64::from(byte & 0x7f) << shift;
+        if byte < 0x80 {
+            return Ok(value);
+        }
+    }
+    Err(io::Error::other("the file has an invalid integer"))
+}
+
+/// Reads an integer in the zigzag encoding.
+pub(super) fn signed(input: &mut impl Read) -> io::Result<i64> {
+    let zigzag = unsigned(input)?;
+    Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
+}
+
+pub(super) fn require(holds: bool, problem: &str) -> io::Result<()> {
     match holds {
         true => Ok(()),
         false => Err(io::Error::other(problem.to_owned())),
@@ -44,7 +143,7 @@ fn require(holds: bool, problem: &str) -> io::Result<()> {
 }
 
 /// Fails if the running statement may not allocate so many bytes.
-fn check_memory(bytes: u64) -> io::Result<()> {
+pub(super) fn check_memory(bytes: u64) -> io::Result<()> {
     if bytes < CHECKED_BYTES_MIN {
         return Ok(());
     }
@@ -57,13 +156,16 @@ fn check_memory(bytes: u64) -> io::Result<()> {
 
 /// What [`walk`] reports.
 enum Event {
-    /// The low 32 bits of an integer.
+    /// The low 32 bits of an integer. A boolean is 0 or 1.
     Integer(u32),
+    /// A string of so many bytes.
+    Text(u64),
     StructEnd,
 }
 
 struct Walker<R, V> {
     input: R,
+    layout: Layout,
     visit: V,
     /// The numbers of the fields that contain the current value.
     path: Vec<i16>,
@@ -73,67 +175,65 @@ struct Walker<R, V> {
 /// Reads one Thrift struct, and returns its bytes. `visit` gets each event with the numbers of the fields around it.
 fn walk(
     input: impl Read,
+    layout: Layout,
     visit: impl FnMut(&[i16], Event) -> io::Result<()>,
 ) -> io::Result<Vec<u8>> {
     let mut walker = Walker {
         input,
+        layout,
         visit,
         path: Vec::new(),
         read: Vec::new(),
     };
-    walker.value(STRUCT, 0)?;
+    walker.fields(0)?;
     Ok(walker.read)
 }
 
-impl<R: Read, V: FnMut(&[i16], Event) -> io::Result<()>> Walker<R, V> {
-    fn byte(&mut self) -> io::Result<u8> {
-        let mut byte = [0];
-        self.input.read_exact(&mut byte)?;
-        self.read.push(byte[0]);
-        Ok(byte[0])
+impl<R: Read, V> Read for Walker<R, V> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let bytes = self.input.read(buffer)?;
+        self.read.extend_from_slice(&buffer[..bytes]);
+        Ok(bytes)
     }
+}
 
+impl<R: Read, V: FnMut(&[i16], Event) -> io::Result<()>> Walker<R, V> {
     fn skip(&mut self, bytes: u64) -> io::Result<()> {
         let mut part = self.input.by_ref().take(bytes);
         let found = part.read_to_end(&mut self.read)?;
         require(found as u64 == bytes, "the metadata ends within a value")
     }
 
-    fn unsigned(&mut self) -> io::Result<u64> {
-        let mut value = 0;
-        for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.byte()?;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        Err(io::Error::other("the metadata has an invalid integer"))
-    }
-
-    fn signed(&mut self) -> io::Result<i64> {
-        let zigzag = self.unsigned()?;
-        Ok((zigzag >> 1).cast_signed() ^ -(zigzag & 1).cast_signed())
-    }
-
-    /// Reads a value of a type. Each takes at least a byte, so a list that is shorter than it declares fails.
-    fn value(&mut self, kind: u8, depth: usize) -> io::Result<()> {
+    /// Reads a value of the type `kind`. `letter` is its type in the [`Layout`].
+    fn value(&mut self, kind: u8, letter: u8, depth: usize) -> io::Result<()> {
         require(depth < DEPTH_MAX, "the metadata is nested too deeply")?;
+        check_type(kind, letter)?;
         match kind {
-            TRUE..=BYTE => self.skip(1),
+            TRUE | FALSE => (self.visit)(&self.path, Event::Integer(u32::from(kind == TRUE))),
+            BYTE => self.skip(1),
             I16..=I64 => {
-                let event = Event::Integer(self.signed()? as u32);
+                let event = Event::Integer(signed(self)? as u32);
                 (self.visit)(&self.path, event)
             }
             DOUBLE => self.skip(8),
-            BINARY => self.unsigned().and_then(|bytes| self.skip(bytes)),
+            BINARY => {
+                let bytes = unsigned(self)?;
+                self.skip(bytes)?;
+                (self.visit)(&self.path, Event::Text(bytes))
+            }
             LIST => {
-                let header = self.byte()?;
+                let header = read_byte(self)?;
                 let count = match header >> 4 {
-                    0xf => self.unsigned()?,
+                    0xf => unsigned(self)?,
                     short => u64::from(short),
                 };
-                (0..count).try_for_each(|_| self.value(header & 0xf, depth + 1))
+                let (kind, letter) = (header & 0xf, letter.to_ascii_lowercase());
+                // Any other value takes at least a byte, so a list that is shorter than it declares fails.
+                require(
+                    !matches!(kind, TRUE | FALSE),
+                    "the metadata has a list of booleans",
+                )?;
+                (0..count).try_for_each(|_| self.value(kind, letter, depth + 1))
             }
             STRUCT => self.fields(depth),
             _ => Err(io::Error::other("the metadata has an unknown type")),
@@ -141,68 +241,93 @@ impl<R: Read, V: FnMut(&[i16], Event) -> io::Result<()>> Walker<R, V> {
     }
 
     fn fields(&mut self, depth: usize) -> io::Result<()> {
-        let mut number = 0_i16;
+        let (mut number, letters) = (0_i16, (self.layout)(&self.path).as_bytes());
         loop {
-            let header = self.byte()?;
+            let header = read_byte(self)?;
             let kind = header & 0xf;
             if kind == STOP {
                 return (self.visit)(&self.path, Event::StructEnd);
             }
             number = match header >> 4 {
-                0 => self.signed()? as i16,
+                0 => signed(self)? as i16,
                 delta => number.wrapping_add(i16::from(delta)),
             };
-            // The type of a boolean field is its value.
-            if kind != TRUE && kind != FALSE {
-                self.path.push(number);
-                self.value(kind, depth + 1)?;
-                self.path.pop();
-            }
+            let letter = letters.get(usize::from(number.cast_unsigned().wrapping_sub(1)));
+            self.path.push(number);
+            self.value(kind, letter.copied().unwrap_or(b'-'), depth + 1)?;
+            self.path.pop();
         }
     }
 }
 
-/// Checks that the lists of a footer are complete, and that its schema is complete and not too deep.
+/// Checks that the lists of a footer are complete, that its schema is complete and not too deep, and that it fits into
+/// memory when it is decoded.
 fn check_footer(footer: &[u8]) -> io::Result<()> {
-    // For each group around the current element of the schema, the number of children that have not begun.
-    let (mut groups, mut children) = (Vec::<u32>::new(), 0_u32);
-    walk(footer, |path, event| {
+    // For each group around the current element of the schema: the children that have not begun, and the size of its path.
+    let mut groups = Vec::<(u32, u64)>::new();
+    let (mut children, mut name_bytes, mut bytes) = (0_u32, 0_u64, 0_u64);
+    walk(footer, footer_layout, |path, event| {
         match (path, event) {
-            // `schema.num_children`
+            // `schema.name` and `schema.num_children`
+            ([2, 4], Event::Text(length)) => name_bytes = length,
             ([2, 5], Event::Integer(count)) => children = count,
             ([2], Event::StructEnd) => {
-                if let Some(missing) = groups.last_mut() {
+                // Each column has a copy of all names above it.
+                let mut path_bytes = name_bytes + NAME_BYTES;
+                if let Some((missing, above)) = groups.last_mut() {
                     *missing -= 1;
+                    path_bytes += *above;
                 }
-                groups.push(std::mem::take(&mut children));
-                while groups.last() == Some(&0) {
+                bytes = bytes.saturating_add(path_bytes + STRUCT_BYTES);
+                groups.push((std::mem::take(&mut children), path_bytes));
+                while matches!(groups.last(), Some((0, _))) {
                     groups.pop();
                 }
             }
+            (_, Event::StructEnd) => bytes = bytes.saturating_add(STRUCT_BYTES),
             _ => {}
         }
         require(groups.len() < DEPTH_MAX, "the schema is nested too deeply")
     })?;
-    require(groups.is_empty(), "the schema is incomplete")
+    require(groups.is_empty(), "the schema is incomplete")?;
+    check_memory(bytes)
 }
 
-/// Reads and checks the header of a page, and returns its bytes.
-fn read_page_header(input: impl Read) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut entries) = (0_u64, 0_u64);
-    let header = walk(input.take(HEADER_BYTES_MAX), |path, event| {
-        match (path, event) {
-            // `uncompressed_page_size` and `compressed_page_size`
-            ([2 | 3], Event::Integer(size)) => bytes = bytes.max(u64::from(size)),
-            // `dictionary_page_header.num_values`
-            ([7, 1], Event::Integer(count)) => entries = u64::from(count),
-            _ => {}
+/// What the header of a page says about its compression.
+#[derive(Clone, Copy, Default)]
+struct PageSizes {
+    uncompressed_bytes: u64,
+    /// In version 2, a page begins with its levels, which are not compressed.
+    level_bytes: u64,
+    /// Whether a page of version 2 is not compressed at all.
+    is_plain: bool,
+}
+
+/// Reads and checks the header of a page, and also returns its bytes.
+fn read_page_header(input: impl Read) -> io::Result<(Vec<u8>, PageSizes)> {
+    let (mut sizes, mut stored_bytes, mut entries) = (PageSizes::default(), 0_u64, 0_u64);
+    let mut levels = [0_u64; 2];
+    let header = walk(input.take(HEADER_BYTES_MAX), page_layout, |path, event| {
+        if let Event::Integer(number) = event {
+            let number = u64::from(number);
+            match path {
+                [2] => sizes.uncompressed_bytes = number,
+                [3] => stored_bytes = number,
+                [7, 1] => entries = number,
+                [8, 5] => levels[0] = number,
+                [8, 6] => levels[1] = number,
+                [8, 7] => sizes.is_plain = number == 0,
+                _ => {}
+            }
         }
         Ok(())
     })?;
+    sizes.level_bytes = levels[0] + levels[1];
+    let bytes = sizes.uncompressed_bytes.max(stored_bytes);
     // A value takes at least one bit.
     require(entries / 8 <= bytes, "a dictionary is larger than its page")?;
-    check_memory(bytes + entries * ENTRY_BYTES)?;
-    Ok(header)
+    check_memory(bytes)?;
+    Ok((header, sizes))
 }
 
 /// Checks the footer of a Parquet file. A file without one passes, because the decoder has a better message for it.
@@ -222,12 +347,43 @@ pub(super) fn check_file(file: &impl ChunkReader) -> Result<()> {
     Ok(())
 }
 
-/// A Parquet file whose page headers are checked as the decoder reads them. Its footer must be decoded already.
-pub struct CheckedPages<R>(pub(super) R);
+/// One column chunk of a Parquet file, whose page headers are checked as the decoder reads them.
+///
+/// Pages in gzip and Brotli are decompressed here, because the decoder would not stop at their declared size.
+pub(super) struct CheckedPages<R> {
+    file: Arc<R>,
+    codec: Compression,
+    /// The sizes in the last header. The decoder reads its page before another header.
+    sizes: Arc<Mutex<PageSizes>>,
+}
+
+impl<R: ChunkReader> CheckedPages<R> {
+    /// Returns a reader of the decompressed pages of the column `leaf` in a row group.
+    pub(super) fn open(
+        file: Arc<R>,
+        group: &RowGroupMetaData,
+        leaf: usize,
+    ) -> Result<SerializedPageReader<Self>> {
+        let mut chunk = group.column(leaf).clone();
+        let codec = chunk.compression();
+        if matches!(codec, Compression::GZIP(_) | Compression::BROTLI(_)) {
+            chunk = chunk
+                .into_builder()
+                .set_compression(Compression::UNCOMPRESSED)
+                .build()?;
+        }
+        let pages = CheckedPages {
+            file,
+            codec,
+            sizes: Arc::default(),
+        };
+        SerializedPageReader::new(Arc::new(pages), &chunk, group.num_rows() as usize, None)
+    }
+}
 
 impl<R: ChunkReader> Length for CheckedPages<R> {
     fn len(&self) -> u64 {
-        self.0.len()
+        self.file.len()
     }
 }
 
@@ -236,26 +392,69 @@ impl<R: ChunkReader> ChunkReader for CheckedPages<R> {
 
     fn get_read(&self, start: u64) -> Result<Self::T> {
         Ok(PageHeader {
-            input: Some(self.0.get_read(start)?),
+            input: Some(self.file.get_read(start)?),
             checked: Cursor::default(),
+            sizes: self.sizes.clone(),
         })
     }
 
     fn get_bytes(&self, start: u64, length: usize) -> Result<Bytes> {
-        self.0.get_bytes(start, length)
+        let stored = self.file.get_bytes(start, length)?;
+        let sizes = *self.sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        let page = decompressed(&stored, self.codec, sizes)?;
+        Ok(page.map_or(stored, Bytes::from))
     }
 }
 
+/// Decompresses a page in gzip or Brotli. Returns `None` for any other page.
+fn decompressed(
+    stored: &[u8],
+    codec: Compression,
+    sizes: PageSizes,
+) -> io::Result<Option<Vec<u8>>> {
+    let fits = sizes.level_bytes <= sizes.uncompressed_bytes.min(stored.len() as u64);
+    require(fits, "the levels are larger than their page")?;
+    let (levels, values) = stored.split_at(sizes.level_bytes as usize);
+    let input: Box<dyn Read + '_> = match (codec, values) {
+        // The decoder also takes the two frame formats of LZ4, and reads a frame to its end.
+        (Compression::LZ4, [0x04, 0x22, 0x4d, 0x18, ..] | [0x02, 0x21, 0x4c, 0x18, ..]) => {
+            return check_memory(values.len() as u64 * LZ4_GROWTH_MAX).map(|()| None);
+        }
+        _ if sizes.is_plain => return Ok(None),
+        (Compression::GZIP(_), _) => Box::new(MultiGzDecoder::new(values)),
+        // This extension of RFC 7932 allows a window of 1 GiB.
+        (Compression::BROTLI(_), [0x11, ..]) => {
+            return Err(io::Error::other("a page has a large Brotli window"));
+        }
+        (Compression::BROTLI(_), _) => Box::new(brotli::Decompressor::new(values, values.len())),
+        _ => return Ok(None),
+    };
+    let mut page = Vec::with_capacity(sizes.uncompressed_bytes as usize + 1);
+    page.extend_from_slice(levels);
+    // A page of NULLs need not have a compressed stream.
+    if let bytes @ 1.. = sizes.uncompressed_bytes - sizes.level_bytes {
+        input.take(bytes + 1).read_to_end(&mut page)?;
+    }
+    require(
+        page.len() as u64 == sizes.uncompressed_bytes,
+        "a page does not have its declared size",
+    )?;
+    Ok(Some(page))
+}
+
 /// Reads the header of one page. The first read checks it, because the decoder also opens readers that it never uses.
-pub struct PageHeader<R> {
+pub(super) struct PageHeader<R> {
     input: Option<R>,
     checked: Cursor<Vec<u8>>,
+    sizes: Arc<Mutex<PageSizes>>,
 }
 
 impl<R: Read> Read for PageHeader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if let Some(input) = self.input.take() {
-            self.checked = Cursor::new(read_page_header(input)?);
+            let (header, sizes) = read_page_header(input)?;
+            self.checked = Cursor::new(header);
+            *self.sizes.lock().unwrap_or_else(PoisonError::into_inner) = sizes;
         }
         self.checked.read(buffer)
     }
@@ -286,8 +485,10 @@ mod tests {
     #[test]
     fn declared_counts_are_checked() {
         assert!(check_footer(b"\x49\xfc\xff\xff\xff\xff\x07\x00").is_err());
+        // The same list, declared as an integer.
+        assert!(check_footer(b"\x46\xfc\xff\xff\xff\xff\x07\x00").is_err());
         let one_entry: &[u8] = b"\x25\x08\x5c\x15\x02\x00\x00data";
-        assert_eq!(read_page_header(one_entry).unwrap(), one_entry[..7]);
+        assert_eq!(read_page_header(one_entry).unwrap().0, one_entry[..7]);
         let many: &[u8] = b"\x25\x08\x5c\x15\xfe\xff\xff\xff\x0f\x00\x00data";
         assert!(read_page_header(many).is_err());
     }

@@ -26,65 +26,62 @@ use nodedb_types::datetime::{DAY_US, check_timestamp, is_finite};
 use nodedb_types::limits::VECTOR_DIMENSIONS_MAX;
 use nodedb_types::numeric::{DIGITS_MAX, Numeric};
 use nodedb_types::value::{self, Element};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, json, text, vector};
-use parquet::arrow::arrow_reader::{
-    ArrowReaderMetadata, ArrowReaderOptions, ParquetRecordBatchReaderBuilder as Builder,
+use nodedb_types::{
+    DataType, Failure, Result, SqlState, Value, arrow_map, budget, json, text, vector,
 };
+use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::basic::{LogicalType, Type as Physical};
 use parquet::file::reader::ChunkReader;
 
-use super::parquet_limits::{CheckedPages, check_file};
+use super::parquet_limits::check_file;
 
 const NANOS_PER_MICRO: i64 = 1_000;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
-/// Opens a Parquet file: reads its metadata, and returns a builder for a reader of its rows.
-pub fn open<R: ChunkReader + 'static>(
-    source: R,
-) -> parquet::errors::Result<Builder<CheckedPages<R>>> {
-    check_file(&source)?;
-    let mut metadata = ArrowReaderMetadata::load(&source, ArrowReaderOptions::new())?;
+/// Reads and checks the footer of a Parquet file.
+pub fn footer(source: &impl ChunkReader) -> parquet::errors::Result<ArrowReaderMetadata> {
+    check_file(source)?;
+    let metadata = ArrowReaderMetadata::load(source, ArrowReaderOptions::new())?;
     let leaves = metadata.parquet_schema().columns().iter();
     let is_int96 = leaves.map(|leaf| leaf.physical_type() == Physical::INT96);
     let is_int96: Vec<bool> = is_int96.collect();
     // As nanoseconds, which is the default, times before 1677 and after 2262 would wrap around.
     let mut is_int96 = is_int96.into_iter();
     let fields = metadata.schema().fields().iter();
-    let fields: Vec<_> = fields
-        .map(|f| as_views(in_micros(f, &mut is_int96)))
-        .collect();
+    let fields: Vec<_> = fields.map(|f| as_decoded(f, &mut is_int96)).collect();
     let options = ArrowReaderOptions::new().with_schema(Arc::new(Schema::new(fields)));
-    metadata = ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)?;
-    Ok(Builder::new_with_metadata(CheckedPages(source), metadata))
+    ArrowReaderMetadata::try_new(metadata.metadata().clone(), options)
 }
 
-/// A field whose strings are read as views, so that the values of a dictionary are not copied for each row.
-fn as_views(field: FieldRef) -> FieldRef {
-    let plain = match field.data_type() {
-        Arrow::Dictionary(_, values) => values,
+/// The type that reads strings as views, so that the values of a dictionary are not copied for each row.
+fn as_views(leaf: &Arrow) -> Arrow {
+    let plain = match leaf {
+        Arrow::Dictionary(_, values) => &**values,
         other => other,
     };
-    let views = match plain {
+    match plain {
         Arrow::Utf8 | Arrow::LargeUtf8 => Arrow::Utf8View,
         Arrow::Binary | Arrow::LargeBinary => Arrow::BinaryView,
-        _ => return field,
-    };
-    Arc::new(Field::clone(&field).with_data_type(views))
+        _ => leaf.clone(),
+    }
 }
 
-/// A field whose INT96 leaves are read as microseconds. `is_int96`: of each leaf from the field's first one on.
-fn in_micros(field: &FieldRef, is_int96: &mut dyn Iterator<Item = bool>) -> FieldRef {
+/// A field whose INT96 leaves are read as microseconds, and whose strings as views. `is_int96`: of each leaf from the
+/// field's first one on.
+fn as_decoded(field: &FieldRef, is_int96: &mut dyn Iterator<Item = bool>) -> FieldRef {
     let data_type = match field.data_type() {
-        Arrow::Struct(all) => Arrow::Struct(all.iter().map(|f| in_micros(f, is_int96)).collect()),
-        Arrow::List(item) => Arrow::List(in_micros(item, is_int96)),
-        Arrow::LargeList(item) => Arrow::LargeList(in_micros(item, is_int96)),
-        Arrow::FixedSizeList(item, n) => Arrow::FixedSizeList(in_micros(item, is_int96), *n),
-        Arrow::Map(entries, is_sorted) => Arrow::Map(in_micros(entries, is_int96), *is_sorted),
+        Arrow::Struct(all) => Arrow::Struct(all.iter().map(|f| as_decoded(f, is_int96)).collect()),
+        Arrow::List(item) => Arrow::List(as_decoded(item, is_int96)),
+        Arrow::LargeList(item) => Arrow::LargeList(as_decoded(item, is_int96)),
+        Arrow::ListView(item) => Arrow::ListView(as_decoded(item, is_int96)),
+        Arrow::LargeListView(item) => Arrow::LargeListView(as_decoded(item, is_int96)),
+        Arrow::FixedSizeList(item, n) => Arrow::FixedSizeList(as_decoded(item, is_int96), *n),
+        Arrow::Map(entries, is_sorted) => Arrow::Map(as_decoded(entries, is_int96), *is_sorted),
         leaf => match (is_int96.next(), leaf) {
             (Some(true), Arrow::Timestamp(_, zone)) => {
                 Arrow::Timestamp(TimeUnit::Microsecond, zone.clone())
             }
-            _ => leaf.clone(),
+            _ => as_views(leaf),
         },
     };
     Arc::new(Field::clone(field).with_data_type(data_type))
@@ -92,12 +89,9 @@ fn in_micros(field: &FieldRef, is_int96: &mut dyn Iterator<Item = bool>) -> Fiel
 
 /// Returns the names and types of a Parquet file's columns. The type is `None` if the file says that the column has only
 /// NULLs.
-pub fn columns<R>(builder: &Builder<R>) -> Vec<(String, Option<DataType>)>
-where
-    R: ChunkReader + 'static,
-{
-    let stored = builder.parquet_schema().root_schema().get_fields();
-    let both = builder.schema().fields().iter().zip(stored);
+pub fn columns(footer: &ArrowReaderMetadata) -> Vec<(String, Option<DataType>)> {
+    let stored = footer.parquet_schema().root_schema().get_fields();
+    let both = footer.schema().fields().iter().zip(stored);
     both.map(|(field, stored)| {
         let data_type = match (
             field.data_type(),
@@ -148,6 +142,7 @@ pub enum Nanoseconds {
 
 /// Converts one cell of an Arrow array to a value of the type `to`.
 pub fn read(array: &dyn Array, row: usize, to: &DataType, nanos: Nanoseconds) -> Result<Value> {
+    budget::tick();
     if *array.data_type() == Arrow::Null || array.is_null(row) {
         return Ok(Value::Null);
     }
@@ -290,6 +285,7 @@ fn with_nanos(written: &str, array: &dyn Array, row: usize) -> String {
 
 /// Appends a cell as JSON. The keys of a map become texts.
 fn write_json(array: &dyn Array, row: usize, out: &mut String) -> Result<()> {
+    budget::tick();
     let separate = |at: usize, out: &mut String| out.push_str(if at > 0 { "," } else { "" });
     if *array.data_type() == Arrow::Null || array.is_null(row) {
         out.push_str("null");

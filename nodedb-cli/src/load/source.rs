@@ -70,7 +70,7 @@ fn seekable(mut file: File) -> Result<File> {
 /// The columns of a file with their types. A text file is read to its end, so every row fits.
 fn columns(file: File, format: FileFormat, mapping: &Mapping) -> Result<Vec<(String, DataType)>> {
     if format == FileFormat::Parquet {
-        let all = parquet_values::columns(&parquet_values::open(file)?).into_iter();
+        let all = parquet_values::columns(&parquet_values::footer(&file)?).into_iter();
         return Ok(all
             .map(|(name, of)| (name, of.unwrap_or(DataType::Text(None))))
             .collect());

@@ -42,6 +42,7 @@ mod load;
 mod log;
 mod machine;
 mod memory;
+mod parquet_limits;
 mod replies;
 mod resp;
 mod restored;
