@@ -4,6 +4,7 @@
 
 attacks     planted plans, what routines leave behind, and ways around a budget
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
+pushes      a push whose token ends loses no change
 lists       every statement of the grammar, every catalog relation and function, closed objects, detours
 subjects    two subjects of one role in random requests over every way in, against a model
 budgets     each limit holds, and only for the subject that reaches it

@@ -7,13 +7,14 @@ import time
 from server import Server
 
 from . import __doc__ as about
-from . import attacks, budgets, lasting, lists, subjects, tokens
+from . import attacks, budgets, lasting, lists, pushes, subjects, tokens
 from .site import ORIGIN, Site
 
 PARTS = {
     # First, because it needs a server on which nothing else runs.
     "attacks": attacks.run,
     "tokens": tokens.run,
+    "pushes": pushes.run,
     "lists": lists.run,
     "subjects": subjects.run,
     "budgets": budgets.run,

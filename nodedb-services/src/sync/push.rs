@@ -30,8 +30,10 @@ use super::{change, failure_of, next_command};
 const TRIES_MAX: u32 = 8;
 const SAVEPOINT: &str = "\0sync";
 /// Classes of SQLSTATEs, and single ones, after which the replica sends a change again, beside the failures of the
-/// server's state. What a routine raises is never among them.
-const TRANSIENT: [&str; 8] = ["25006", "40", "53", "55006", "55P03", "57", "58", "XX"];
+/// server's state. Class 28 is a token that has ended during the push. What a routine raises is never among them.
+const TRANSIENT: [&str; 9] = [
+    "25006", "28", "40", "53", "55006", "55P03", "57", "58", "XX",
+];
 
 /// The state that the server stores for one sync replica: its role, and a ledger of which of its changes were merged or
 /// refused.
