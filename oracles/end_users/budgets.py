@@ -62,6 +62,11 @@ def run(site, _):
     eve.connection = psycopg.connect(site.server.url(site.database, site.role), autocommit=True)
     site.same(eve.postgres(f"ALTER ROLE {site.role} BUDGET DEFAULT"), DENIED, "lifting one's own budget")
     site.same(eve.postgres("SET ROLE free; SELECT pg_sleep(60)"), EXCEEDED, "an ordinary login after SET ROLE")
+    site.sql("ALTER ROLE $role BUDGET (statement_timeout = DEFAULT, rows_returned = 1)")
+    site.sql("CREATE TABLE explained (n int); GRANT ALL ON explained TO $role")
+    eve.connection = psycopg.connect(site.server.url(site.database, site.role), autocommit=True)
+    answer = eve.postgres("EXPLAIN ANALYZE INSERT INTO explained VALUES (1)")
+    site.same([answer, site.sql("TABLE explained")], [EXCEEDED, []], "a refused EXPLAIN ANALYZE has no effect")
 
     eve, ada = limit(site, "transaction_timeout = '100ms'")
     eve.postgres("BEGIN; INSERT INTO notes VALUES (1)")

@@ -213,7 +213,7 @@ pub(super) fn needs_transaction(session: &Session, prepared: &Prepared) -> bool 
     {
         return false;
     }
-    let writes = |own: &Prepared| matches!(&own.kind, Kind::Bound(bound) if bound.procedure().is_none() && (own.writes() || bound.calls_routines()));
+    let writes = |own: &Prepared| matches!(&own.kind, Kind::Bound(bound) | Kind::Explain { bound, .. } if bound.procedure().is_none() && (own.writes() || bound.calls_routines()));
     match &prepared.parsed.statement {
         Statement::Prepared(own) if let PreparedStatement::Execute { name, .. } = &**own => {
             matches!(session.executable(name), Ok(KeptStatement::Whole(named)) if writes(named))
