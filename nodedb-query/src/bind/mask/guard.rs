@@ -243,7 +243,11 @@ fn check_write_back(
     }
     for (at, value) in assignments {
         let name = &*table.columns[*at].name;
-        if value.any(|part| is_mask_of(part, name)) {
+        // `SET (a, b) = (SELECT …)` assigns the fields of a row that is computed apart.
+        let rows = binder.statement.substitutes.row_values.iter();
+        let rows = rows.filter(|(id, _)| value.columns().iter().any(|(own, _)| own == id));
+        let mut sources = rows.map(|(_, row)| row).chain([value]);
+        if sources.any(|source| source.any(|part| is_mask_of(part, name))) {
             return Err(table.masked(
                 *at,
                 "A routine that computes the new value from the old one",
