@@ -9,7 +9,7 @@ use std::time::Duration;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_planner::plan::WritePlan;
-use nodedb_query::settings::{Settings, check_settings_bytes};
+use nodedb_query::settings::{SESSION_USER, Settings, check_settings_bytes};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
 use nodedb_types::schema::ReferenceTiming;
@@ -368,6 +368,9 @@ impl Session {
     /// Makes the current value of a setting last beyond the end of the transaction, even if an earlier `SET LOCAL` had
     /// changed the setting.
     pub(super) fn set_for_good(&mut self, name: &str) {
+        if name.eq_ignore_ascii_case(SESSION_USER) {
+            self.set_for_good("role");
+        }
         let local = &mut self.block.local;
         local.retain(|(known, _)| !known.eq_ignore_ascii_case(name));
     }
@@ -387,6 +390,10 @@ impl Session {
     pub(super) fn set_local(&mut self, name: &str) -> Result<bool> {
         if !self.is_in_transaction() {
             return Ok(false);
+        }
+        if name.eq_ignore_ascii_case(SESSION_USER) {
+            // Changing the session user also changes the role.
+            self.set_local("role")?;
         }
         let name = Settings::canonical_name(name)?;
         if !self.block.local.iter().any(|(known, _)| *known == name) {

@@ -401,7 +401,10 @@ impl Session {
             }
             SettingStatement::Reset(name) => {
                 match name {
-                    Some(name) => self.reset_setting(name)?,
+                    Some(name) => {
+                        self.reset_setting(name)?;
+                        self.set_for_good(name);
+                    }
                     None => {
                         // As in PostgreSQL, only `RESET ROLE` and `DISCARD ALL` end a role.
                         let role = self.settings.role().unwrap_or("none").to_owned();
