@@ -150,7 +150,7 @@ pub fn skip_blank(text: &str) -> &str {
     let mut rest = text.trim_start();
     loop {
         let after = if rest.starts_with("--") {
-            rest.split_once('\n').map_or("", |(_, after)| after)
+            rest.split_once(['\n', '\r']).map_or("", |(_, after)| after)
         } else if let Some(n) = rest
             .strip_prefix("/*")
             .and_then(|_| skip_comment(rest.as_bytes()))

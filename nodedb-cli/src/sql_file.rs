@@ -26,17 +26,41 @@ const NOT_TRANSACTIONAL: &[&str] = &[
     "DISCARD TEMPORARY",
 ];
 
-/// Whether a token is the comment after which a file of dbmate, goose or sql-migrate undoes its changes.
-fn is_down_marker(token: &str) -> bool {
+/// A comment with which another migration tool divides a file.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Marker {
+    Up,
+    /// The rest of the file undoes its changes.
+    Down,
+    /// It means `Down` after an `Up`, and is an ordinary comment otherwise.
+    DownAfterUp,
+}
+
+/// Recognizes the markers of dbmate, goose, sql-migrate, node-pg-migrate, Play, MyBatis and tern.
+fn marker(token: &str) -> Option<Marker> {
     let comment = token
-        .strip_prefix("--")
-        .unwrap_or_default()
+        .strip_prefix("--")?
+        .trim_matches(['-', ' '])
         .to_ascii_lowercase();
     let words = Vec::from_iter(comment.split_whitespace());
-    matches!(
-        words[..],
-        ["migrate:down", ..] | ["+goose" | "+migrate", "down", ..]
-    )
+    Some(match words[..] {
+        ["migrate:up", ..]
+        | ["+goose" | "+migrate", "up", ..]
+        | ["up" | "!ups"]
+        | ["up", "migration"] => Marker::Up,
+        ["migrate:down", ..]
+        | ["+goose" | "+migrate", "down", ..]
+        | ["down", "migration"]
+        | ["!downs" | "//@undo"]
+        | ["//", "@undo"]
+        | ["create", "above", "/", "drop", "below"] => Marker::Down,
+        ["down"] => Marker::DownAfterUp,
+        _ => return None,
+    })
+}
+
+fn markers(text: &str) -> impl Iterator<Item = Marker> {
+    split::tokens(text).filter_map(|token| marker(token.text))
 }
 
 pub struct Statement<'t> {
@@ -84,11 +108,19 @@ pub fn read(path: &Path) -> Result<String> {
 
 /// Splits a file into its statements. The last one needs no semicolon. Also returns the comments that follow it.
 pub fn statements(mut text: &str) -> Result<(Vec<Statement<'_>>, &str)> {
-    let (mut all, mut line) = (Vec::new(), 1);
+    let (mut all, mut line, mut has_up) = (Vec::new(), 1, false);
     loop {
         let start = split::skip_blank(text);
         let lead = &text[..text.len() - start.len()];
-        if start.is_empty() || split::tokens(lead).any(|token| is_down_marker(token.text)) {
+        has_up |= markers(lead).any(|own| own == Marker::Up);
+        let is_down = |own: Marker| own == Marker::Down || has_up && own == Marker::DownAfterUp;
+        if start.is_empty() || markers(lead).any(is_down) {
+            if markers(text)
+                .skip_while(|own| !is_down(*own))
+                .any(|own| own == Marker::Up)
+            {
+                bail!("the up section must come before the down section");
+            }
             return Ok((all, lead));
         }
         line += lead.matches('\n').count();
@@ -121,5 +153,29 @@ pub fn statements(mut text: &str) -> Result<(Vec<Statement<'_>>, &str)> {
         }
         line += start[..start.len() - rest.len()].matches('\n').count();
         text = rest;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_up_section_counts() {
+        for (text, expected) in [
+            ("-- Up Migration\nA;\n-- Down Migration\nB;", Some(1)),
+            ("A;\n---- create above / drop below ----\nB;", Some(1)),
+            ("A;\r\n-- //@UNDO\r\nB;", Some(1)),
+            ("-- Up\nA;\n-- Down\nB;", Some(1)),
+            ("A;\n-- down\nB;", Some(2)),
+            ("-- migrate:down\nB;\n-- migrate:up\nA;", None),
+            ("-- a comment\rA;\rB;", Some(2)),
+        ] {
+            assert_eq!(
+                statements(text).ok().map(|(all, _)| all.len()),
+                expected,
+                "{text}"
+            );
+        }
     }
 }

@@ -7,6 +7,7 @@ changes    two written schemas in which every object differs in place, in both d
 objects    every kind of object is created from nothing, and removed again
 writers    harmless steps on a large table do not keep a writer waiting
 ledger     the rules of `ndb migrate`
+session    the parts of a migration share their settings
 kills      with killed runners, a killed server and two runners at once, each file is applied once
 templates  a copy of a database in use is consistent, and its streams and consumers work
 """

@@ -15,6 +15,7 @@ from . import changes, pairs, plans, runners, templates
 
 PARTS = {
     "ledger": runners.check_ledger,
+    "session": runners.check_session,
     "kills": runners.check_kills,
     "templates": templates.check,
     "plans": plans.check,

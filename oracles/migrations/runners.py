@@ -40,6 +40,17 @@ def check_ledger(node, _):
         expect_in("belongs to the role", up(status=1))
 
 
+def check_session(node, _):
+    """A later part has the settings that an earlier one has computed."""
+    with Database(node) as database:
+        database.must("CREATE TABLE t AS SELECT 1 AS n; CREATE SCHEMA s; CREATE TABLE s.t (n int)")
+        database.write("migrations/1.sql", "DO 'BEGIN SET search_path = s; END'; COMMIT; VACUUM t; DELETE FROM t")
+        database.ndb("migrate", "up")
+        expect(database.value("SELECT count(*) FROM t"), "1", "the rows of the other table")
+        database.write("migrations/2_next/migration.sql", "SELECT 1")
+        expect_in("is a folder", database.ndb("migrate", "up", status=1))
+
+
 def check_kills(node, arguments):
     """Each file logs twice. In every second one a statement that cannot run in a transaction is between."""
     draw, files = random.Random(arguments.seed), 0

@@ -23,6 +23,9 @@ const OWNERS: &str = "SELECT r.rolname, r.rolsuper OR r.oid = (SELECT datdba FRO
     OR current_setting('is_superuser') = 'off' AND pg_has_role(r.oid, 'MEMBER') FROM pg_roles r JOIN ( \
     SELECT nspowner FROM pg_namespace WHERE nspname = 'ndb_migrations' UNION ALL SELECT c.relowner FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = 'ndb_migrations' AND c.relname = 'ledger') o (id) ON o.id = r.oid";
+/// Sets aside the settings of a migration until the transaction ends.
+const AS_RUNNER: &str = "SET LOCAL statement_timeout = 0; SET LOCAL role TO DEFAULT; SET LOCAL SESSION AUTHORIZATION DEFAULT; \
+    SET LOCAL search_path = ''; SET LOCAL client_encoding = 'UTF8'; SET LOCAL system_time TO DEFAULT";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum State {
@@ -110,7 +113,7 @@ pub async fn read(client: &Client, creates: bool) -> Result<BTreeMap<String, Ent
     Ok(entries)
 }
 
-/// Writes an entry. Fails unless the ledger has `before` applied statements for its file.
+/// Writes an entry at the end of a transaction. Fails unless the ledger has `before` applied statements for its file.
 pub async fn write(client: &Client, entry: &Entry, before: usize) -> Result<()> {
     let [version, file, checksum] =
         [&entry.version, &entry.file, &entry.checksum].map(|text| literal(text));
@@ -121,7 +124,7 @@ pub async fn write(client: &Client, entry: &Entry, before: usize) -> Result<()> 
          checksum = excluded.checksum, applied_at = excluded.applied_at, applied_by = excluded.applied_by \
          WHERE l.statements = {before} AND l.state <> 'applied' RETURNING 1"
     );
-    ask(client, "SET search_path = ''").await?;
+    ask(client, AS_RUNNER).await?;
     if ask(client, &upsert).await?.is_empty() {
         bail!("another runner has applied {} meanwhile", entry.file);
     }

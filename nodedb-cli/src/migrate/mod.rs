@@ -3,6 +3,7 @@
 //! [`ledger`] records what is applied, with checksums, and [`runner`] applies one file.
 
 pub mod ledger;
+mod parts;
 mod runner;
 
 use std::collections::BTreeMap;
@@ -105,6 +106,12 @@ fn files(dir: &Path) -> Result<Vec<File>> {
         let entry = entry?;
         let name = entry.file_name().to_string_lossy().into_owned();
         let lower = name.to_ascii_lowercase();
+        if !leading_digits(&name).is_empty() && entry.path().is_dir() {
+            bail!(
+                "{} is a folder\n  move its statements to {name}.sql",
+                entry.path().display()
+            );
+        }
         if name.starts_with('.') || !lower.ends_with(".sql") || lower.ends_with(".down.sql") {
             continue;
         }

@@ -2,7 +2,7 @@
 //!
 //! A file is one transaction, together with its row of the ledger. A `COMMIT` in the file, or a statement that cannot run
 //! in a transaction, divides it into *parts*. Each part is recorded when it commits, so a later run continues after it.
-//! A part begins with the session's default settings and the `SET` statements that precede it, whichever run applies it.
+//! The parts share the session. A run that continues a file first repeats its `SET` statements.
 
 use std::ops::Range;
 
@@ -13,6 +13,7 @@ use tokio_postgres::error::SqlState;
 
 use super::File;
 use super::ledger::{self, Entry, State};
+use super::parts::{self, is_setting};
 use crate::dump::{ask, told};
 use crate::sql_file::Statement;
 
@@ -40,15 +41,6 @@ pub fn checksum(statements: &[Statement<'_>]) -> String {
     }
     let digits = Vec::from_iter(hash.finalize().iter().map(|byte| format!("{byte:02x}")));
     digits.concat()
-}
-
-fn is_setting(statement: &Statement<'_>) -> bool {
-    statement.starts_with(&[
-        "SET",
-        "RESET",
-        "SELECT set_config (",
-        "SELECT pg_catalog . set_config (",
-    ]) && !statement.starts_with(&["SET LOCAL", "SET TRANSACTION", "SET CONSTRAINTS"])
 }
 
 pub struct Runner<'a> {
@@ -82,6 +74,8 @@ impl Runner<'_> {
         let mut done = entry.map_or(0, |own| own.statements);
         let mut was_started = entry.is_some_and(|own| own.state == State::Started);
         ask(self.client, "DISCARD TEMP").await?;
+        parts::check(&self.file.name, self.statements, done)?;
+        self.restore_settings(done).await?;
         loop {
             let (end, outcome) = match self.statements.get(done) {
                 Some(next) if !next.is_transactional() => {
@@ -141,7 +135,6 @@ impl Runner<'_> {
     }
 
     async fn transaction(&self, part: Range<usize>) -> Result<()> {
-        self.restore_settings(part.start).await?;
         let statements = &self.statements[part.clone()];
         if !statements
             .first()
@@ -154,14 +147,12 @@ impl Runner<'_> {
         }
         // Deferred triggers must run with the file's role and settings.
         ask(self.client, "SET CONSTRAINTS ALL IMMEDIATE").await?;
-        self.record(part, State::Partial).await?;
-        ask(self.client, "COMMIT").await.map(drop)
+        self.commit(part, State::Partial).await
     }
 
     /// Runs a statement outside of a transaction. `was_started`: an interrupted run may have applied it.
     async fn alone(&self, at: usize, was_started: bool) -> Result<()> {
         self.record(at..at, State::Started).await?;
-        self.restore_settings(at).await?;
         if let Err(error) = self.statements[at].run(self.client).await
             && !(was_started && error.code().is_some_and(|code| REPEATED.contains(code)))
         {
@@ -175,6 +166,12 @@ impl Runner<'_> {
 
     /// Records that these statements are applied. `state` is the file's state unless they are its last ones.
     pub async fn record(&self, part: Range<usize>, state: State) -> Result<()> {
+        ask(self.client, "BEGIN READ WRITE").await?;
+        self.commit(part, state).await
+    }
+
+    /// Like [`Runner::record`], but in the open transaction, which it commits.
+    async fn commit(&self, part: Range<usize>, state: State) -> Result<()> {
         let entry = Entry {
             version: self.file.version.clone(),
             file: self.file.name.clone(),
@@ -186,7 +183,7 @@ impl Runner<'_> {
             statements: part.end,
             checksum: checksum(&self.statements[..part.end]),
         };
-        ask(self.client, RESET).await?;
-        ledger::write(self.client, &entry, part.start).await
+        ledger::write(self.client, &entry, part.start).await?;
+        ask(self.client, "COMMIT").await.map(drop)
     }
 }
