@@ -81,6 +81,12 @@ def check(node, _):
         wanted = tables.format("expires_at", ", zip int") + "-- rename: ALTER TABLE k RENAME seen TO expires_at\n"
         expect([step["loss"] for step in database.schema("plan", wanted)], ["public.k", "public.d.zip"], "losses")
     with Database(node) as database:
+        tables = """CREATE TABLE k (id int PRIMARY KEY, expires_at {}) WITH (engine = 'kv');
+            CREATE TABLE s (id int PRIMARY KEY) WITH (sync = true, sync_retention = '{} days')"""
+        database.must(tables.format("timestamp", 9))
+        plan = database.schema("plan", tables.format("timestamptz", 2))
+        expect({step["loss"] for step in plan}, {"public.k", "public.s"}, "losses by expiry")
+    with Database(node) as database:
         database.must("CREATE ROLE end_user")
         table = "CREATE TABLE p (id int PRIMARY KEY, owner text DEFAULT auth.uid(), phone text);"
         protected = f"""{table} ALTER TABLE p ENABLE ROW LEVEL SECURITY; ALTER TABLE p ALTER phone SET MASK ('*');

@@ -92,6 +92,13 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
             loss: None,
             ..creating
         }]],
+        Kind::TableOption if name == "sync_retention" => {
+            vec![vec![creating.losing(
+                "the older conflicts and tombstones",
+                table,
+                None,
+            )]]
+        }
         Kind::TableOption => vec![vec![creating]],
         _ => Vec::new(),
     })
@@ -101,7 +108,7 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
 fn keeps_longer(old: &Item, new: &Item) -> bool {
     let amount = |item: &Item| match item.name.as_str() {
         "retention_bytes" => item.body.trim_matches('\'').parse::<i128>().ok(),
-        "retention" | "history_retention" => {
+        "retention" | "history_retention" | "sync_retention" => {
             Some(parse_interval(item.body.trim_matches('\'')).ok()?.span())
         }
         _ => None,
@@ -240,6 +247,14 @@ fn change_type(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> V
             step.loss
                 .iter_mut()
                 .for_each(|loss| loss.needs_rewrite = true);
+        }
+        let is_expiry = |of: &str| of.starts_with("timestamp") && of.ends_with(" with time zone");
+        if column == "expires_at"
+            && wanted.has_engine(table, "kv")
+            && is_expiry(to)
+            && !is_expiry(from)
+        {
+            step = step.losing("the expiring rows", table, Some(Rows::with_value(column)));
         }
         step.assignment = Some((column.clone(), value));
         vec![step]
