@@ -148,6 +148,12 @@ pub async fn file(
         false => File::open(path).with_context(|| format!("cannot open {}", path.display()))?,
     };
     let cannot = || format!("cannot read {}", path.display());
+    if compressed && file.metadata()?.is_file() {
+        // The checksum comes last, when rows with damaged values would be committed already.
+        let mut bytes = decompressed(file.try_clone()?, None).map_err(plain)?;
+        io::copy(&mut bytes, &mut io::sink()).with_context(cannot)?;
+        file.rewind()?;
+    }
     if format == FileFormat::Npy {
         let bytes = decompressed(file, None)
             .map_err(plain)

@@ -24,6 +24,29 @@ fn check(server: &Server, folder: &Folder, cases: &[(&str, &str, &str)]) {
 }
 
 #[test]
+fn no_row_is_committed_with_another_value() {
+    let folder = Folder::new("import-values");
+    // "a\n{}\n" in a stored block of gzip, with a wrong checksum.
+    let damaged = b"\x1f\x8b\x08\0\0\0\0\0\0\xff\x01\x05\0\xfa\xffa\n{}\n\0\0\0\0\x05\0\0\0";
+    std::fs::write(folder.path().join("a.csv.gz"), damaged).expect("the file");
+    let cases = [
+        ("sql", "CREATE TABLE t (a date[], r daterange)", "CREATE"),
+        ("import a.csv.gz --into t", "", "cannot read a.csv.gz"),
+        (
+            "import - --format tsv --into t --date-format DD/MM/YYYY",
+            "a\tr\n{NULL,1/2/2026}\t[03/04/2026,)\n",
+            "1 row",
+        ),
+        (
+            "sql --format csv",
+            "SELECT count(*), min(a[2]), min(lower(r)) FROM t",
+            "1,2026-02-01,2026-04-03",
+        ),
+    ];
+    check(&start(&folder), &folder, &cases);
+}
+
+#[test]
 fn files_create_tables_and_find_their_columns() {
     let folder = Folder::new("import-new");
     let (csv, json) = (

@@ -56,7 +56,7 @@ fn is_temporal(of: &DataType) -> bool {
 }
 
 /// The type of the bounds of a range or multirange of dates or times.
-fn bound_of(of: &DataType) -> Option<DataType> {
+pub(super) fn bound_of(of: &DataType) -> Option<DataType> {
     let name = matches!(of, DataType::Logical(_)).then(|| of.plain_name())?;
     match name.strip_suffix("range")?.trim_end_matches("multi") {
         "date" => Some(DataType::Date),

@@ -5,6 +5,8 @@ use std::borrow::Cow;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 const NULL_MARKERS_MAX: usize = 32;
+/// What stands between the elements of an array or the bounds of a range.
+const DELIMITERS: [char; 9] = ['{', '}', '[', ']', '(', ')', ',', '"', '\\'];
 
 /// The notation of a text file. By default only an empty field is NULL, and dates are read as SQL reads them.
 #[derive(Clone, Default)]
@@ -90,10 +92,27 @@ impl Notation {
     /// or begin with its year. Any other fails with 22007, because SQL might take its day for the month.
     pub fn input<'a>(&self, text: Cow<'a, str>, to: &DataType) -> Result<Cow<'a, str>> {
         use DataType::{Date, Timestamp, TimestampTz};
-        let has_date = |_: &DateFormat| matches!(to.unrounded(), Date | Timestamp | TimestampTz);
+        let single = || {
+            let element = to.element_or_self();
+            super::exact::bound_of(&element).unwrap_or(element)
+        };
+        let has_date =
+            |_: &DateFormat| matches!(single().unrounded(), Date | Timestamp | TimestampTz);
         let Some(format) = self.dates.filter(has_date) else {
             return Ok(text);
         };
+        if single() != *to {
+            let mut whole = String::new();
+            for piece in text.split_inclusive(DELIMITERS) {
+                let value = piece.trim_end_matches(DELIMITERS);
+                match value.contains(|c: char| c.is_ascii_digit()) {
+                    true => whole.push_str(&self.input(value.trim().into(), &Date)?),
+                    false => whole.push_str(value),
+                }
+                whole.push_str(&piece[value.len()..]);
+            }
+            return Ok(whole.into());
+        }
         match format.rewrite(text.trim()) {
             Some(rewritten) => Ok(rewritten.into()),
             None if super::infer::after_date(&text).is_some() => Ok(text),
