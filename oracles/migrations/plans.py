@@ -87,6 +87,11 @@ def check(node, _):
         plan = database.schema("plan", tables.format("timestamptz", 2))
         expect({step["loss"] for step in plan}, {"public.k", "public.s"}, "losses by expiry")
     with Database(node) as database:
+        database.must("CREATE TABLE t AS SELECT 1 AS a")
+        domain = "CREATE FUNCTION f() RETURNS int LANGUAGE sql AS 'SELECT 2'; CREATE DOMAIN d AS int DEFAULT f();"
+        database.schema("apply", domain + "CREATE TABLE t (a int, b d)")
+        expect(database.value("SELECT b FROM t"), "2", "the default of a new domain")
+    with Database(node) as database:
         database.must("CREATE ROLE end_user")
         table = "CREATE TABLE p (id int PRIMARY KEY, owner text DEFAULT auth.uid(), phone text);"
         protected = f"""{table} ALTER TABLE p ENABLE ROW LEVEL SECURITY; ALTER TABLE p ALTER phone SET MASK ('*');

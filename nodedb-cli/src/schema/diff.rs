@@ -207,5 +207,25 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
             });
         }
     }
+    put_defaults_first(&mut diff.builds);
     Ok(diff)
+}
+
+/// Moves the default of each domain before the new columns of that domain, so that the existing rows get it. A dump has a
+/// default that calls a function only after the tables.
+fn put_defaults_first(builds: &mut [Change<'_>]) {
+    for at in 0..builds.len() {
+        let default = builds[at].item;
+        if default.kind != Kind::Expression || default.table.is_some() {
+            continue;
+        }
+        let first = builds[..at].iter().position(|own| {
+            own.item.kind == Kind::Column
+                && own.old.is_none()
+                && default.parent.as_deref() == Some(super::step::type_of(own.item))
+        });
+        if let Some(first) = first {
+            builds[first..=at].rotate_right(1);
+        }
+    }
 }
