@@ -7,6 +7,7 @@ limits      short requests whose parameters, work or results are huge
 definitions what policies, defaults and routines can do, and what a client cannot make them do
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 jobs        schedules and async triggers have their owner's budget
+pushes      a push whose token ends loses no change
 lists       every statement of the grammar, every catalog relation and function, closed objects, detours
 subjects    two subjects of one role in random requests over every way in, against a model
 budgets     each limit holds, and only for the subject that reaches it

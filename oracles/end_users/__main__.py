@@ -7,8 +7,7 @@ import time
 from server import Server
 
 from . import __doc__ as about
-from . import attacks, budgets, floods, jobs, lasting, lists, state, subjects, tokens
-from . import attacks, budgets, definitions, lasting, limits, lists, subjects, tokens
+from . import attacks, budgets, definitions, floods, jobs, lasting, limits, lists, pushes, state, subjects, tokens
 from .site import ORIGIN, Site
 
 PARTS = {
@@ -18,6 +17,7 @@ PARTS = {
     "definitions": definitions.run,
     "tokens": tokens.run,
     "jobs": jobs.run,
+    "pushes": pushes.run,
     "lists": lists.run,
     "subjects": subjects.run,
     "budgets": budgets.run,

@@ -70,7 +70,7 @@ fn seekable(mut file: File) -> Result<File> {
 /// The columns of a file with their types. A text file is read to its end, so every row fits.
 fn columns(file: File, format: FileFormat, mapping: &Mapping) -> Result<Vec<(String, DataType)>> {
     if format == FileFormat::Parquet {
-        let all = parquet_values::columns(&parquet_values::open(file)?).into_iter();
+        let all = parquet_values::columns(&parquet_values::footer(&file)?).into_iter();
         return Ok(all
             .map(|(name, of)| (name, of.unwrap_or(DataType::Text(None))))
             .collect());
@@ -148,6 +148,12 @@ pub async fn file(
         false => File::open(path).with_context(|| format!("cannot open {}", path.display()))?,
     };
     let cannot = || format!("cannot read {}", path.display());
+    if compressed && file.metadata()?.is_file() {
+        // The checksum comes last, when rows with damaged values would be committed already.
+        let mut bytes = decompressed(file.try_clone()?, None).map_err(plain)?;
+        io::copy(&mut bytes, &mut io::sink()).with_context(cannot)?;
+        file.rewind()?;
+    }
     if format == FileFormat::Npy {
         let bytes = decompressed(file, None)
             .map_err(plain)
