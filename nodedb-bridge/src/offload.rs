@@ -107,18 +107,18 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    /// Creates the pacer of the calling thread, which works for the statement of `account`.
-    pub fn new(stop: Stop, account: &MemoryAccount) -> Rc<Pacer> {
+    /// Creates the pacer of the calling thread.
+    pub fn new(stop: Stop, throttle: Option<&Arc<Throttle>>) -> Rc<Pacer> {
         let start = |own: &Arc<Throttle>| {
             (
                 schedule::thread_cpu_ns(),
                 own.time.monotonic_ns() + QUANTUM_NS,
             )
         };
-        let (charged_ns, due_ns) = account.throttle().map(start).unwrap_or_default();
+        let (charged_ns, due_ns) = throttle.map(start).unwrap_or_default();
         Rc::new(Pacer {
             stop,
-            throttle: account.throttle().cloned(),
+            throttle: throttle.cloned(),
             charged_ns: Cell::new(charged_ns),
             due_ns: Cell::new(due_ns),
         })
@@ -300,7 +300,8 @@ impl Offload {
         let own_stop = stop.clone();
         let ticket = self.0.submit(claimant, move |(), _| {
             if !done.is_canceled() {
-                let _governed = Supervisor::of_statement(Pacer::new(own_stop, &account), account);
+                let _governed =
+                    Supervisor::of_statement(Pacer::new(own_stop, account.throttle()), account);
                 // The job may have been dropped meanwhile.
                 let _ = done.send(budget::scope(work));
             }

@@ -21,7 +21,7 @@ thread_local! {
 /// Sets the cancellation flag and the memory account of the query that runs on this thread. They apply until the returned
 /// guard is dropped.
 pub(super) fn watch(stop: Stop, account: Arc<MemoryAccount>) -> Watched {
-    let pacer = Pacer::new(stop, &account);
+    let pacer = Pacer::new(stop, account.throttle());
     CURRENT.set(Some(pacer.clone()));
     Watched {
         _governed: Supervisor::of_statement(pacer, account),

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::account::MemoryAccount;
-use nodedb_bridge::offload::{Stop, Supervisor};
+use nodedb_bridge::offload::{Pacer, Stop, Supervisor};
 use nodedb_control::execute::bulk;
 use nodedb_control::node::Worker;
 use nodedb_control::session::Session;
@@ -21,7 +21,8 @@ async fn aside<T: Send + 'static>(
     work: impl FnOnce() -> Result<T> + Send + 'static,
 ) -> Result<T> {
     let limited = move || {
-        let _governed = Supervisor::of_statement(Stop::default(), account);
+        // Other statements share this thread, so it must not pause.
+        let _governed = Supervisor::of_statement(Pacer::new(Stop::default(), None), account);
         budget::scope(work)
     };
     bulk::aside(worker, limited).await?
