@@ -27,9 +27,6 @@ use super::operator::{Input, operator};
 use super::variance::{self, Statistic};
 use super::{aggregate, at_time, centroid, collect, fold, key, sketch};
 
-/// So many aggregates of long values count as one copy of a row, because most of them keep different columns or none.
-const CALLS_PER_COPY: usize = 4;
-
 /// The columns that are computed as the input of an aggregation, without duplicates.
 #[derive(Default)]
 pub(super) struct Cells(Vec<Cell>);
@@ -185,10 +182,16 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
         let of = arrow_type(&e.data_type());
         of.primitive_width().is_none() && of != arrow::datatypes::DataType::Boolean
     };
-    let keeping = calls
+    let long = Vec::from_iter(
+        calls
+            .iter()
+            .flat_map(|call| &call.arguments)
+            .filter(|e| is_long(e)),
+    );
+    let uses = long
         .iter()
-        .filter(|call| call.arguments.iter().any(is_long));
-    let copies = sets.as_ref().map_or(1, Vec::len) * (keeping.count() / CALLS_PER_COPY).max(1);
+        .map(|e| long.iter().filter(|other| *other == e).count());
+    let copies = sets.as_ref().map_or(1, Vec::len) * uses.max().unwrap_or(1);
     let input = match copies > 1 {
         true => parts_to_copy(input, copies),
         false => input,
