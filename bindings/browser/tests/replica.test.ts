@@ -192,6 +192,17 @@ test("a subscription selects rows and columns, and can change", async () => {
   assert.deepEqual(await current(), []);
 });
 
+test("a page ends the subscriptions that its earlier version has stored", async () => {
+  const { page } = await device();
+  await page.evaluate(() => replica.subscribe("dropped").then(() => replica.close()));
+  await open(page);
+  assert.equal(await page.evaluate(() => replica.sync().catch(({ code }) => code)), "42P01");
+  await vote(page);
+  await page.evaluate(() => replica.unsubscribeOthers());
+  await sync(page);
+  assert.deepEqual([await rowsOf(page), await stored()], [[[1, "first", 1]], [[1, "first", 1]]]);
+});
+
 test("a lost reply, a killed server and many changes count once", async () => {
   const { page, proxy, setOffline } = await device();
   proxy.loseReplyTo = /^POST \/v1\/sync\/push/;

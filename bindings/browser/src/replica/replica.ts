@@ -119,6 +119,8 @@ export class Replica {
   #loaded?: Loaded;
   #queue: Work[] = [];
   #isClosed = false;
+  /** The tables that were passed to `subscribe` of this object. */
+  readonly #subscribed = new Set<string>();
 
   // The view.
   readonly #tables = new Map<string, Table<any>>();
@@ -161,6 +163,7 @@ export class Replica {
    */
   async subscribe<R extends object = Row>(table: string, subscription: Subscription = {}): Promise<Table<R>> {
     const text = toJson({ ...subscription, table, params: parameters(subscription.params) });
+    this.#subscribed.add(table);
     await this.#change(({ engine }) => engine.call("subscribe", text));
     this.#exchange?.pullAgain();
     return this.table(table);
@@ -189,6 +192,19 @@ export class Replica {
   async unsubscribe(table: string): Promise<void> {
     await this.#change(({ engine }) => engine.call("unsubscribe", table));
     this.#exchange?.pullAgain();
+  }
+
+  /**
+   * Unsubscribes from the tables that this page has not passed to `subscribe`. Call it after the page's subscriptions:
+   * an earlier version of the page may have stored one for a table that no longer exists, and then every pull fails.
+   */
+  async unsubscribeOthers(): Promise<void> {
+    const removed = await this.#change(({ engine }) => {
+      const others = [...schemasOf(engine.call("tables")).keys()].filter((table) => !this.#subscribed.has(table));
+      for (const table of others) engine.call("unsubscribe", table);
+      return others;
+    });
+    if (removed.length > 0) this.#exchange?.pullAgain();
   }
 
   /** Returns when the server has all earlier writes, and the replica has the server's rows. Fails with 08006 offline. */
