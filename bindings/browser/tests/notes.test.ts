@@ -103,6 +103,9 @@ test("a search finds notes by their meaning, and a shared note enters an open se
   await ada.open("Lisbon");
   await ada.fill("Share with", "bob");
   await ada.click("Share");
+  await ada.see("bob (invited)");
+  await bob.click("Accept");
+  await ada.see("bob ×");
   await bob.see("1 note by words and meaning");
   await Promise.all([ada.picture("shared"), bob.picture("shared")]);
   await bob.open("Lisbon");
@@ -122,6 +125,28 @@ test("a user's own SQL gets no further than the page", async () => {
     assert.equal(await bob.attempt(sql), expected, sql);
 });
 
+test("nobody can add notes to another user's replica without consent", async () => {
+  const invite = "INSERT INTO shares (note, person) SELECT id, 'ada' FROM notes WHERE owner = 'bob'";
+  for (const [sql, expected] of [
+    ["INSERT INTO notes (id) SELECT gen_random_uuid() FROM generate_series(1, 5)", 5],
+    ["INSERT INTO shares (note, person, accepted) SELECT id, 'ada', true FROM notes WHERE owner = 'bob'", "42501"],
+    [invite, 5],
+    [`${invite} ON CONFLICT (note, person) DO UPDATE SET accepted = true`, "42501"],
+    ["UPDATE shares SET accepted = true WHERE owner = 'bob'", 0],
+    ["UPDATE shares SET person = 'cleo'", "42501"],
+  ] as const)
+    assert.equal(await bob.attempt(sql), expected, sql);
+  await ada.see("bob wants to share 5 notes");
+  await ada.picture("invited");
+  assert.equal(await ada.attempt("SELECT FROM notes WHERE owner = 'bob'"), 0);
+  await ada.click("Accept one");
+  await ada.see("bob wants to share 4 notes");
+  await ada.click("Decline all");
+  await ada.page.getByText("wants to share").waitFor({ state: "detached" });
+  assert.equal(await ada.attempt("SELECT FROM notes WHERE owner = 'bob'"), 1);
+  assert.equal(await bob.attempt("DELETE FROM notes"), 5);
+});
+
 test("an offline edit survives a reload, and merges after the token is renewed", async () => {
   await bob.context.setOffline(true);
   await bob.fill("Text", "Written on the plane");
@@ -138,23 +163,42 @@ test("an offline edit survives a reload, and merges after the token is renewed",
   for (const user of [ada, bob]) await user.seeNote("Lisbon in June", "Written on the plane");
 });
 
-test("the tutorial adds a table with its policy, by a migration", async () => {
+test("the tutorial adds tables with their policies, by migrations", async () => {
   for (const [name, code] of blocks(exercise))
     writeFileSync(join(folder, name.endsWith(".sql") ? "migrations" : "app", name), code);
   execFileSync("sh", ["-ec", `${/export .*/.exec(printed)![0]}\n${/```sh\n(.*?)```/s.exec(exercise)![1]}`], {
     cwd: folder,
   });
   const main = join(folder, "app/main.js");
-  writeFileSync(main, readFileSync(main, "utf8").replace(/shares\.js.*/, `$&\n${/add `(.*?)`/.exec(exercise)![1]}`));
+  writeFileSync(
+    main,
+    readFileSync(main, "utf8").replace(/shares\.js.*/, `$&\n${exercise.match(/await import.*?;/g)!.join("")}`),
+  );
   await Promise.all([ada.page.reload(), bob.page.reload()]);
   await bob.fill("Comment", "June suits me");
   await bob.click("Send");
   await ada.see("bob: June suits me");
-  await bob.picture("comment");
+  await ada.fill("Task", "Renew the passport");
+  await ada.page.keyboard.press("Enter");
+  const sync = () => ada.page.evaluate(`import("/database.js").then(({ replica }) => replica.sync())`);
+  await ada.see("Renew the passport");
+  // The list is drawn again when the row comes back, which could lose a click.
+  await sync();
+  await ada.page.getByLabel("Renew the passport").click();
+  await sync();
+  assert.deepEqual(await Promise.all([ada, bob].map((user) => user.attempt("SELECT FROM tasks WHERE done"))), [1, 0]);
+  await Promise.all([ada.picture("comment"), bob.picture("comment")]);
   assert.equal(
     await bob.attempt(`INSERT INTO comments (note, author, body) VALUES ('${openNote()}', 'ada', '')`),
     "42501",
   );
+});
+
+test("the page says why it cannot sync, and recovers when the mistake is removed", async () => {
+  await ada.page.evaluate(`import("/database.js").then(({ replica }) => void replica.subscribe("taks"))`);
+  await ada.see('relation "taks" does not exist');
+  await ada.page.reload();
+  await ada.see("Synced");
 });
 
 test("the end of a share removes the note, and returns the text that was not synced", async () => {

@@ -2,7 +2,7 @@
 
 import { db, replica, user } from "./database.js";
 import { currentUser, logOut } from "./login.js";
-import { $, message } from "./page.js";
+import { $, describe, message } from "./page.js";
 import { deleteReplica } from "./sdk/index.js";
 
 const STATES = { connecting: "Connecting", online: "Synced", offline: "Offline", failed: "Cannot sync" };
@@ -13,7 +13,7 @@ replica.status.subscribe(({ connection, error, pending, refused }) => {
   const state = STATES[connection] ?? "";
   $("connection").textContent = !pending ? state : connection === "online" ? "Saving" : `${state}, saved here`;
   $("connection").className = connection;
-  $("connection").title = error?.message ?? "";
+  $("sync-error").textContent = connection === "failed" ? describe(error) : "";
   $("refusals").replaceChildren(...[...Map.groupBy(refused, ({ key }) => key.id).values()].map(refusalMessage));
 });
 

@@ -8,10 +8,13 @@ await navigator.serviceWorker?.register("offline.js").then(() => navigator.servi
 
 await finishLogin().catch((error) => showMessage(error.message));
 if (currentUser()) {
+  const { replica } = await import("./database.js");
   await import("./account.js");
   await import("./list.js");
   await import("./editor.js");
+  await import("./invitations.js");
   await import("./shares.js");
+  await replica.unsubscribeOthers();
   $("app").hidden = false;
 } else {
   $("log-in").onclick = logIn;

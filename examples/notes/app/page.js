@@ -13,9 +13,15 @@ export const message = (text, onclick) =>
 
 export const showMessage = (text) => $("error").replaceChildren(message(text, () => $("error").replaceChildren()));
 
+/** The message of an error, and the server's hint if there is one. */
+export const describe = ({ message, hint }) => (hint ? `${message}\n${hint}` : message);
+
+// A mistake in an imported file would otherwise leave an empty page.
+addEventListener("error", (event) => showMessage(describe(event.error ?? event)));
+
 // So the event handlers of the application need no `catch`. 08006 is a connection failure.
 addEventListener("unhandledrejection", ({ reason }) =>
-  showMessage(reason.code === "08006" ? "This needs a connection." : reason.message),
+  showMessage(reason.code === "08006" ? "This needs a connection." : describe(reason)),
 );
 
 /** The id of the selected note, which is in the address. It is empty if there is none. */

@@ -3,15 +3,16 @@
 import { db, replica, user } from "./database.js";
 import { $, element, selectedId, whileSelected } from "./page.js";
 
-function chip({ note, person }) {
+function chip({ note, person, accepted }) {
   const onclick = () => db.query("DELETE FROM shares WHERE note = $1 AND person = $2", [note, person]);
   if (person === user) return element("button", { className: "quiet", onclick }, "Leave");
-  return element("button", { className: "tag", ariaLabel: `Stop sharing with ${person}`, onclick }, `${person} ×`);
+  const text = accepted ? person : `${person} (invited)`;
+  return element("button", { className: "tag", ariaLabel: `Stop sharing with ${person}`, onclick }, `${text} ×`);
 }
 
 whileSelected((id) =>
   db
-    .live("SELECT note, person FROM shares WHERE note = $1 ORDER BY person", [id])
+    .live("SELECT note, person, accepted FROM shares WHERE note = $1 ORDER BY person", [id])
     .subscribe(({ rows }) => $("people").replaceChildren(...rows.map(chip))),
 );
 

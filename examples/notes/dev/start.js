@@ -4,7 +4,7 @@
 import { execFileSync, spawn } from "node:child_process";
 import { generateKeyPairSync, randomBytes } from "node:crypto";
 import { once } from "node:events";
-import { existsSync, mkdirSync, openSync, readFileSync, writeFileSync } from "node:fs";
+import { existsSync, mkdirSync, openSync, readdirSync, readFileSync, statSync, writeFileSync } from "node:fs";
 import { dirname, extname, join, resolve } from "node:path";
 import { createInterface } from "node:readline";
 import { parseArgs } from "node:util";
@@ -46,9 +46,12 @@ function secret(name, create) {
   return readFileSync(path, "utf8");
 }
 
+/** Builds the SDK if it is missing or older than its TypeScript sources. */
 function buildSdk() {
-  if (["index.js", "replica.wasm"].every((file) => existsSync(join(SDK, "dist", file)))) return;
-  console.log("Building the browser SDK, only this once.");
+  const changedAt = (...path) => statSync(join(SDK, ...path), { throwIfNoEntry: false })?.mtimeMs ?? 0;
+  const builtAt = changedAt("dist/replica.wasm") && changedAt("dist/index.js");
+  if (readdirSync(join(SDK, "src"), { recursive: true }).every((file) => changedAt("src", file) <= builtAt)) return;
+  console.log("Building the browser SDK. This takes about a minute, and later starts skip it.");
   for (const words of [["ci"], ["run", "build"]]) execFileSync("npm", words, { cwd: SDK, stdio: "inherit" });
 }
 
