@@ -82,12 +82,15 @@ scenario("a dropped CSV file becomes a chart, and NDJSON documents", async ({ pa
   await click("Draw a chart");
   await page.getByRole("img", { name: "Chart of people by town, with 2 values" }).waitFor();
   await drop("bills.csv", "Order Date,Amount\n02/01/2025,0.10\n13/01/2025,N/A\n14/01/2025,\n15/01/2025,0.20\n");
+  await page.getByLabel("Name of column 2").fill("total");
+  await see("Read N/A as missing");
   await page.getByLabel("Missing values").fill("N/A");
-  await page.getByLabel("Dates").selectOption("DD/MM/YYYY");
+  assert.ok(await page.getByRole("button", { name: "Import 4 rows" }).isDisabled());
+  await click("Read dates as DD/MM/YYYY");
   await see("0.10 · NULL · NULL");
   await click("Import 4 rows");
   await click("Browse the rows");
-  assert.deepEqual(await node.sql("SELECT min(order_date), sum(amount) FROM bills"), [["2025-01-02", "0.30"]]);
+  assert.deepEqual(await node.sql("SELECT min(order_date), sum(total) FROM bills"), [["2025-01-02", "0.30"]]);
   await drop("details.ndjson", '{"id": 999999, "new": true}');
   await see("as a whole document");
   await click("Import 1 row");

@@ -2,7 +2,7 @@
 
 import { useMutation, useQuery } from "@tanstack/react-query";
 import { ChartColumn, CircleCheck } from "lucide-react";
-import { useEffect, useState, type ReactNode } from "react";
+import { useEffect, useState } from "react";
 import { refresh } from "../../api/cache";
 import { useCatalog } from "../../api/catalog";
 import { discardUpload, fetchUpload, importUpload, upload, type Notation, type Upload } from "../../api/uploads";
@@ -14,14 +14,20 @@ import { Button, Choice } from "../../ui/controls";
 import { Dialog } from "../../ui/Dialog";
 import { List } from "../../ui/List";
 import { Empty, ErrorNote, Note } from "../../ui/states";
+import { DATE_FORMATS, hasNullMarkers, suggestions } from "./notation";
 
-const DATE_FORMATS = ["YYYY-MM-DD", "DD/MM/YYYY", "MM/DD/YYYY", "DD.MM.YYYY", "DD-MM-YYYY", "MM-DD-YYYY", "YYYY/MM/DD"];
+/** What the user has changed in the preview. It is kept when the file is read again. */
+interface Edits {
+  table?: string;
+  /** By the position in the file. */
+  columns: Record<number, Partial<{ name: string; type: string; isTaken: boolean; isKey: boolean }>>;
+}
 
 export default function ImportDialog({ file, onClose }: { file: File; onClose(): void }) {
   const [share, setShare] = useState(0);
   const [uploaded, setUploaded] = useState<Upload>();
   const [notation, setNotation] = useState<Notation>({ nulls: [] });
-  const [table, setTable] = useState<string>();
+  const [edits, setEdits] = useState<Edits>({ columns: {} });
   const [error, setError] = useState<unknown>();
   useEffect(() => {
     const abort = new AbortController();
@@ -33,11 +39,14 @@ export default function ImportDialog({ file, onClose }: { file: File; onClose():
     const readAgain = (next: Notation) =>
       discardUpload(uploaded.id).then(() => (setUploaded(undefined), setNotation(next)));
     return (
-      <Preview upload={uploaded} table={table ?? uploaded.table} setTable={setTable} onClose={onClose}>
-        {uploaded.format !== "parquet" && (
-          <NotationForm notation={notation} hasNulls={uploaded.format !== "ndjson"} onChange={readAgain} />
-        )}
-      </Preview>
+      <Preview
+        upload={uploaded}
+        notation={notation}
+        onNotation={readAgain}
+        edits={edits}
+        onEdit={setEdits}
+        onClose={onClose}
+      />
     );
   }
   return (
@@ -47,66 +56,35 @@ export default function ImportDialog({ file, onClose }: { file: File; onClose():
   );
 }
 
-function NotationForm({
-  notation,
-  hasNulls,
-  onChange,
-}: {
-  notation: Notation;
-  hasNulls: boolean;
-  onChange(notation: Notation): void;
-}) {
-  const [nulls, setNulls] = useState(notation.nulls.join(", "));
-  const { dates } = notation;
-  const next = {
-    nulls: nulls
-      .split(",")
-      .map((text) => text.trim())
-      .filter(Boolean),
-    dates,
-  };
-  return (
-    <form className="row" onSubmit={(event) => (event.preventDefault(), onChange(next))}>
-      <Choice
-        label="Dates"
-        options={DATE_FORMATS}
-        value={dates ? DATE_FORMATS.indexOf(dates) : 0}
-        onChange={(at) => onChange({ ...next, dates: at ? DATE_FORMATS[at] : undefined })}
-      />
-      {hasNulls && (
-        <label className="inline-field">
-          Missing values{" "}
-          <input size={12} placeholder="N/A, -" value={nulls} onChange={({ target }) => setNulls(target.value)} />
-        </label>
-      )}
-      {JSON.stringify(next) !== JSON.stringify(notation) && (
-        <Button type="submit" variant="primary">
-          Apply to the file
-        </Button>
-      )}
-    </form>
-  );
-}
-
 interface PreviewProps {
   upload: Upload;
-  table: string;
-  setTable(name: string): void;
-  children: ReactNode;
+  /** The notation with which the server has read the file. */
+  notation: Notation;
+  onNotation(notation: Notation): void;
+  edits: Edits;
+  onEdit(edits: Edits): void;
   onClose(): void;
 }
 
-function Preview({ upload, table, setTable, children, onClose }: PreviewProps) {
-  const [columns, setColumns] = useState(
-    upload.columns.map((column, source) => ({ ...column, source, isTaken: true, isKey: false })),
-  );
+function Preview({ upload, notation, onNotation, edits, onEdit, onClose }: PreviewProps) {
+  const { table = upload.table } = edits;
+  const columns = upload.columns.map((column, source) => ({
+    ...column,
+    source,
+    isTaken: true,
+    isKey: false,
+    ...edits.columns[source],
+  }));
+  const [nulls, setNulls] = useState(notation.nulls.join(", "));
+  const typed = { ...notation, nulls: nulls.split(",").flatMap((text) => text.trim() || []) };
+  const isApplied = String(typed.nulls) === String(notation.nulls);
   const [abort] = useState(() => new AbortController());
   const existing = useCatalog().data?.tables.find(({ label }) => label === table);
   const areDocuments = existing?.engine === "document" && upload.format === "ndjson";
   const taken = columns.filter(({ isTaken }) => isTaken);
   const key = taken.filter(({ isKey }) => isKey).map(({ name }) => name);
-  const change = (at: number, part: Partial<(typeof columns)[number]>) =>
-    setColumns(columns.with(at, { ...columns[at]!, ...part }));
+  const change = (at: number, part: Edits["columns"][number]) =>
+    onEdit({ ...edits, columns: { ...edits.columns, [at]: { ...edits.columns[at], ...part } } });
   const load = useMutation({
     mutationFn: () =>
       importUpload(
@@ -135,6 +113,8 @@ function Preview({ upload, table, setTable, children, onClose }: PreviewProps) {
     enabled: isSlow && load.isPending,
     refetchInterval: 500,
   });
+  const hasNotation = upload.format !== "parquet" && !load.isPending;
+  const suggested = hasNotation && !areDocuments ? [...suggestions(upload, typed)] : [];
   const cancel = () => (abort.abort(), discardUpload(upload.id), onClose());
 
   if (load.data) {
@@ -175,7 +155,7 @@ function Preview({ upload, table, setTable, children, onClose }: PreviewProps) {
           <Button
             variant="primary"
             isBusy={load.isPending}
-            disabled={!table || taken.length === 0}
+            disabled={!table || taken.length === 0 || !isApplied}
             onClick={() => load.mutate()}
           >
             Import {plural(upload.row_count, "row")}
@@ -185,13 +165,50 @@ function Preview({ upload, table, setTable, children, onClose }: PreviewProps) {
     >
       <div className="row">
         <label className="inline-field">
-          Table <input value={table} onChange={(event) => setTable(event.target.value)} />
+          Table <input value={table} onChange={(event) => onEdit({ ...edits, table: event.target.value })} />
         </label>
-        {!load.isPending && children}
+        {hasNotation && (
+          <form className="row" onSubmit={(event) => (event.preventDefault(), onNotation(typed))}>
+            <Choice
+              label="Dates"
+              options={DATE_FORMATS}
+              value={notation.dates ? DATE_FORMATS.indexOf(notation.dates) : 0}
+              onChange={(at) => onNotation({ ...typed, dates: at ? DATE_FORMATS[at] : undefined })}
+            />
+            {hasNullMarkers(upload) && (
+              <label className="inline-field">
+                Missing values{" "}
+                <input
+                  size={12}
+                  placeholder="such as N/A, -"
+                  value={nulls}
+                  onChange={({ target }) => setNulls(target.value)}
+                />
+              </label>
+            )}
+            {!isApplied && (
+              <Button type="submit" variant="primary">
+                Apply to the file
+              </Button>
+            )}
+          </form>
+        )}
         <span className="muted push">
           {upload.format.toUpperCase()} · {bytes(upload.bytes)} · {plural(columns.length, "column")}
         </span>
       </div>
+      {suggested.length > 0 && (
+        <Note>
+          <span className="row">
+            Some text columns look like dates or numbers.
+            {suggested.map(([title, next]) => (
+              <Button key={title} isSmall onClick={() => onNotation(next)}>
+                {title}
+              </Button>
+            ))}
+          </span>
+        </Note>
+      )}
       {existing && (
         <Note hue="amber">
           {areDocuments
