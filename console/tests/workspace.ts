@@ -2,6 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import { restoreSettings } from "../src/ui/chart/settings";
 import { timeTicks } from "../src/ui/chart/ticks";
 import { node, scenario } from "./scenario";
 
@@ -69,6 +70,15 @@ scenario("charts and exports have all rows, as the server groups them", async (t
   await see("1,000 rows");
   await visit(`data?table=public.takings&filters=[["id", "IS NULL OR pg_sleep(600) IS NULL", ""]]`);
   await see("The filters of this link are not valid");
+});
+
+test("the settings of a chart follow their columns, and do not pass to others", () => {
+  const stored = { type: "Bars", x: 0, measures: [1], split: -1, aggregate: "sum", period: "value", names: ["a", "b"] };
+  const columns = (...names: string[]) => names.map((name) => ({ name, type: "integer" }));
+  const { x, measures, split } = restoreSettings(stored, columns("b", "c", "a"))!;
+  assert.deepEqual([x, measures, split], [2, [0], -1]);
+  assert.equal(restoreSettings(stored, columns("a", "c")), undefined);
+  assert.equal(restoreSettings({ ...stored, x: "0; DROP" }, columns("a", "b")), undefined);
 });
 
 test("the ticks of a monthly series are at the starts of months", () => {

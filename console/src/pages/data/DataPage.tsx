@@ -23,7 +23,7 @@ import { amend, jsonParam, listParam, useRoute } from "../../shell/route";
 import { ShareButton } from "../../shell/ShareButton";
 import { Parameters, quoteName } from "../../sql/text";
 import { kindOf } from "../../sql/values";
-import { areSettings, dimensionsOf } from "../../ui/chart/settings";
+import { dimensionsOf, restoreSettings } from "../../ui/chart/settings";
 import { Button, PageHead, Segments } from "../../ui/controls";
 import { saveFile } from "../../ui/download";
 import { Grid, type Sort } from "../../ui/Grid";
@@ -213,7 +213,7 @@ function TableRows({ table }: { table: Table }) {
               <Chart
                 sample={{ columns, rows }}
                 source={{ statement: select() }}
-                settings={areSettings(chart, columns) ? chart : undefined}
+                settings={restoreSettings(chart, columns)}
                 onChange={(settings) => show({ chart: JSON.stringify(settings) })}
               />
             </Suspense>

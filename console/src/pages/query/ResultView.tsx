@@ -7,7 +7,7 @@ import type { Rows } from "../../api/query";
 import { count } from "../../format";
 import { kindOf, valueText } from "../../sql/values";
 import type { Source } from "../../ui/chart/series";
-import { areSettings } from "../../ui/chart/settings";
+import { restoreSettings } from "../../ui/chart/settings";
 import { Button, Segments } from "../../ui/controls";
 import { download } from "../../ui/download";
 import { Grid, type Sort } from "../../ui/Grid";
@@ -49,8 +49,10 @@ export function ResultView({
 }) {
   const views = useMemo(() => viewsOf(result), [result]);
   const [{ chart }, editDraft] = useDraft();
-  const [view, setView] = useState<ViewName>(chart && views.includes("Chart") ? "Chart" : "Table");
-  const [settings, setSettings] = useState(areSettings(chart, result.columns) ? chart : undefined);
+  const [settings, setSettings] = useState(() => restoreSettings(chart, result.columns));
+  // Empty settings ask for any chart. Those of another query's columns do not.
+  const wantsChart = settings || JSON.stringify(chart) === "{}";
+  const [view, setView] = useState<ViewName>(wantsChart && views.includes("Chart") ? "Chart" : "Table");
   const showAs = (view: ViewName) => (
     setView(view),
     editDraft({ chart: view === "Chart" ? (settings ?? {}) : undefined })

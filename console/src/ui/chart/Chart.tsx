@@ -54,7 +54,8 @@ export default function Chart({ sample, source, settings: chosen, onChange }: Pr
   }, [picture, shownTheme]);
 
   const { type, x, measures, split, aggregate, period } = settings;
-  const change = (part: Partial<Settings>) => onChange({ ...settings, ...part });
+  const change = (part: Partial<Settings>) =>
+    onChange({ ...settings, ...part, names: columns.map(({ name }) => name) });
   const numbers = positionsOf(columns, "number");
   const unused = numbers.filter((at) => !measures.includes(at));
   const aggregates = Object.keys(AGGREGATES) as Settings["aggregate"][];

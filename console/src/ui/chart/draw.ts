@@ -69,7 +69,7 @@ export function draw(canvas: HTMLCanvasElement, picture: Picture) {
         backgroundColor: colour(hueAt(at)),
         borderColor: colour(hueAt(at)),
         borderWidth: type === "Line" ? 2 : 0,
-        borderRadius: 3,
+        borderRadius: type === "Stacked" ? 0 : 3,
         maxBarThickness: 64,
         pointRadius: type === "Line" && points.length > 60 ? 0 : 2.5,
       })),

@@ -33,6 +33,8 @@ export interface Settings {
   aggregate: keyof typeof AGGREGATES;
   /** How times are grouped. */
   period: Period;
+  /** The names of the columns for which the settings were chosen. */
+  names?: string[];
 }
 
 export const positionsOf = (columns: Column[], ...kinds: string[]) =>
@@ -52,8 +54,11 @@ export function suggest({ columns, rows }: Rows): Settings {
   const [times, labels] = [positionsOf(columns, "time"), positionsOf(columns, "text", "boolean")];
   const x = times[0] ?? labels.find(repeats) ?? labels[0] ?? positionsOf(columns, "number")[0]!;
   const y = numbers.find((at) => at !== x) ?? -1;
+  // A few distinct numbers, such as years, are groups and not measurements.
+  const areGroups =
+    sample.length <= 24 && distinct(x) === sample.length && sample.every((row) => Number.isInteger(Number(row[x])));
   return {
-    type: times.includes(x) ? "Line" : numbers.includes(x) && y >= 0 ? "Points" : "Bars",
+    type: times.includes(x) ? "Line" : numbers.includes(x) && y >= 0 && !areGroups ? "Points" : "Bars",
     x,
     measures: [y],
     split: labels.find((at) => at !== x && repeats(at) && distinct(at) <= SERIES_MAX) ?? -1,
@@ -62,8 +67,21 @@ export function suggest({ columns, rows }: Rows): Settings {
   };
 }
 
+/** Stored settings for `columns`, which may have moved since. Returns nothing if one is missing, or the settings are not valid. */
+export function restoreSettings(stored: unknown, columns: Column[]): Settings | undefined {
+  const { names, x, measures, split, ...rest } = (stored ?? {}) as Settings;
+  if (!Array.isArray(measures) || ![x, split, ...measures].every(Number.isInteger)) return undefined;
+  const present = columns.map(({ name }) => name);
+  function moved(at: number) {
+    if (at < 0 || !names || names[at] === present[at]) return at;
+    return present.includes(names[at]!) ? present.indexOf(names[at]!) : undefined;
+  }
+  const settings = { ...rest, names: present, x: moved(x), measures: measures.map(moved), split: moved(split) };
+  return areSettings(settings, columns) ? settings : undefined;
+}
+
 /** Checks settings that come from an address, because they become part of a statement. */
-export function areSettings(value: unknown, columns: Column[]): value is Settings {
+function areSettings(value: unknown, columns: Column[]): value is Settings {
   const { type, x, measures, split, aggregate, period } = (value ?? {}) as Settings;
   return (
     TYPES.includes(type) &&
