@@ -25,12 +25,18 @@ scenario(
     await visit("access");
     await click("New role");
     await submit(tab, { Name: 'mal"lory', Password: "it's \\ hidden" });
+    await node.sql(`GRANT UPDATE (owner) ON "Diary" TO "mal""lory"`);
     await click("Privileges");
+    await see("only owner");
     await field("SELECT on Diary").check();
     await submit(tab);
     await click("Tokens");
     await click("New token");
     await field("Name").fill("deploy");
+    await field("Rights").selectOption("restricted");
+    await see("cannot be restricted");
+    await field("Role").selectOption('mal"lory');
+    await field("Name").focus();
     await page.keyboard.press("Enter");
     await see("ndbt_");
     await click("Done");
@@ -112,4 +118,11 @@ scenario("a search takes words for a model, corrects typing errors, and explains
   await see("text_search(tips, 'memory profiler')");
   await node.sql("DROP TABLE tips");
   model.close();
+});
+
+scenario("the Schema page shows masks", async ({ visit, see }) => {
+  await node.sql("CREATE TABLE pins (id INT PRIMARY KEY, pin TEXT)", "ALTER TABLE pins ALTER pin SET MASK ('****')");
+  await visit("schema?table=public.pins");
+  await see("'****'");
+  await node.sql("DROP TABLE pins");
 });

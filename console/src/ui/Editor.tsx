@@ -186,6 +186,8 @@ export function Editor({ label, value, onChange, onRun, onExplain, hint = "", ma
         catalogPart.of(language([], [])),
         typeOverSelection,
         lineNumbers(),
+        // A link could otherwise hide a statement beyond the right edge.
+        EditorView.lineWrapping,
         history(),
         bracketMatching(),
         closeBrackets(),

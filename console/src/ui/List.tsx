@@ -15,14 +15,16 @@ interface Props<T> {
   columns: ListColumn<T>[];
   /** Shown instead of a table without rows. */
   empty?: ReactNode;
+  /** On a narrow screen, each row becomes a block of labelled lines. For lists whose last columns must stay in view. */
+  stacks?: boolean;
   rowKey?(row: T): string | number;
 }
 
-export function List<T>({ label, rows, columns, empty, rowKey }: Props<T>) {
+export function List<T>({ label, rows, columns, empty, stacks, rowKey }: Props<T>) {
   if (rows.length === 0 && empty) return typeof empty === "string" ? <p className="padded muted">{empty}</p> : empty;
   return (
     <div className="table-scroll" tabIndex={0} role="group" aria-label={label}>
-      <table className="table">
+      <table className={stacks ? "table stacks" : "table"}>
         <thead>
           <tr>
             {columns.map(({ title, style }, at) => (
@@ -35,8 +37,8 @@ export function List<T>({ label, rows, columns, empty, rowKey }: Props<T>) {
         <tbody>
           {rows.map((row, at) => (
             <tr key={rowKey?.(row) ?? at}>
-              {columns.map(({ cell, style }, at) => (
-                <td key={at} className={style}>
+              {columns.map(({ title, cell, style }, at) => (
+                <td key={at} className={style} data-title={title}>
                   {cell(row)}
                 </td>
               ))}

@@ -5,6 +5,7 @@ import { Policies } from "./Policies";
 import { Providers } from "./Providers";
 import { Roles } from "./Roles";
 import { Tokens } from "./Tokens";
+import "./access.css";
 
 export default function AccessPage() {
   return <TabbedPage title="Access" tabs={{ Roles, Tokens, Policies, "End users": Providers }} />;

@@ -39,7 +39,7 @@ export function Policies() {
           all.filter((policy) => policy.schema === schema && policy.table === name);
         const open = tables?.filter((table) => !table.hasRowSecurity && of(table).length === 0) ?? [];
         return (
-          <div className="page-body">
+          <div className="page-body policies">
             {tables?.map(
               (table) => !open.includes(table) && <TablePolicies key={table.oid} table={table} policies={of(table)} />,
             )}
@@ -139,6 +139,7 @@ function TablePolicies({ table, policies }: { table: Table; policies: Policy[] }
     >
       <List
         label={`Policies of ${table.label}`}
+        stacks
         rows={policies}
         rowKey={({ name }) => name}
         empty="There is no policy, so all rows are hidden from the roles that policies apply to."

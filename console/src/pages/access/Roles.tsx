@@ -76,6 +76,7 @@ export function Roles() {
           {(rows) => (
             <List
               label="Roles"
+              stacks
               rows={rows.filter((role) => !isPredefined(role))}
               rowKey={({ oid }) => oid}
               columns={[
@@ -158,9 +159,11 @@ function RoleDialog({ role, onClose }: Closable & { role?: Role }) {
 function PrivilegesDialog({ role, onClose }: Closable & { role: Role }) {
   const tables = useCatalog().data?.tables ?? [];
   const [changes, setChanges] = useState<string[]>([]);
-  const held = useRecords<{ key: string; isWhole: boolean; isDirect: boolean }>({
+  const held = useRecords<{ key: string; isWhole: boolean; isDirect: boolean; columns: string | null }>({
     sql: `SELECT c.oid || ' ' || p AS key, has_table_privilege($1::oid, c.oid, p) AS "isWhole",
-        EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee = $1::oid AND a.privilege_type = p) AS "isDirect"
+        EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.grantee = $1::oid AND a.privilege_type = p) AS "isDirect",
+        (SELECT string_agg(attname, ', ' ORDER BY attnum) FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0
+          AND NOT attisdropped AND has_column_privilege($1::oid, attrelid, attnum, nullif(p, 'DELETE'))) AS columns
       FROM pg_class c, unnest($2::text[]) p WHERE c.oid = ANY ($3::oid[])
         AND (has_table_privilege($1::oid, c.oid, p) OR has_any_column_privilege($1::oid, c.oid, nullif(p, 'DELETE')))`,
     params: [role.oid, `{${PRIVILEGES}}`, `{${tables.map(({ oid }) => oid)}}`],
@@ -181,7 +184,9 @@ function PrivilegesDialog({ role, onClose }: Closable & { role: Role }) {
           disabled={!table.may.grant}
           onChange={() => setChanges(isChanged ? changes.filter((other) => other !== sql) : [...changes, sql])}
         />
-        {grant && !isDirect && <small className="muted">{grant.isWhole ? "indirectly" : "some columns"}</small>}
+        {grant && !isDirect && (
+          <small className="muted">{grant.isWhole ? "indirectly" : `only ${grant.columns}`}</small>
+        )}
       </label>
     );
   }
@@ -192,7 +197,7 @@ function PrivilegesDialog({ role, onClose }: Closable & { role: Role }) {
         A mark is a grant to this role itself. A role also has privileges indirectly: as an owner, as a member of
         another role, or through PUBLIC.
       </p>
-      <div className="card">
+      <div className="card privileges">
         <Loaded query={held}>
           {() => (
             <List

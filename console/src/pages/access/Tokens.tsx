@@ -31,6 +31,7 @@ export function Tokens() {
           {(rows) => (
             <List
               label="Tokens"
+              stacks
               rows={rows}
               rowKey={({ name, role }) => JSON.stringify([name, role])}
               empty={
@@ -80,12 +81,13 @@ function TokenDialog({ onClose }: Closable) {
     lifetime: "30 days",
     rights: UNRESTRICTED,
   });
+  const isImpossible = rights !== UNRESTRICTED && roles.some(({ name, SUPERUSER }) => name === role && SUPERUSER);
   const sql = `CREATE TOKEN ${quoteName(name)} FOR ${quoteName(role)} VALID FOR ${quoteText(lifetime)}${rights === UNRESTRICTED ? "" : ` ${rights.toUpperCase()}`}`;
   return (
     <StatementDialog
       title="New token"
       action="Create"
-      statements={[name && sql]}
+      statements={[name && !isImpossible && sql]}
       onClose={onClose}
       outcome={({ rows }) => (
         <>
@@ -107,6 +109,11 @@ function TokenDialog({ onClose }: Closable) {
           {...bind("rights")}
         />
       </div>
+      {isImpossible && (
+        <Note hue="amber">
+          A superuser's token cannot be restricted. Choose another role that can log in, or create one under Roles.
+        </Note>
+      )}
     </StatementDialog>
   );
 }

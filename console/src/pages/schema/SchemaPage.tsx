@@ -154,6 +154,13 @@ function Definition({ table }: { table: Table }) {
         }}
       />
       <Definitions
+        title="Masks"
+        statement={{
+          sql: "SELECT column_name AS name, expression AS sql FROM ndb_masks WHERE relid = $1 ORDER BY 1",
+          params,
+        }}
+      />
+      <Definitions
         title="Triggers"
         statement={{
           sql: "SELECT tgname AS name, pg_get_triggerdef(oid) AS sql FROM pg_trigger WHERE tgrelid = $1 AND NOT tgisinternal ORDER BY 1",
