@@ -194,6 +194,32 @@ fn drivers_find_types_in_the_catalog() {
 }
 
 #[test]
+fn the_condition_of_copy_needs_select_on_its_columns() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let client = connect(&node).await;
+        let setup = "CREATE TABLE t (a int, b int DEFAULT 7); CREATE ROLE loader;
+            GRANT INSERT, SELECT (a) ON t TO loader";
+        client.batch_execute(setup).await.expect("creates");
+        client.batch_execute("SET ROLE loader").await.expect("sets");
+        for condition in ["true", "a = 1"] {
+            let text = format!("COPY t (a) FROM STDIN WHERE {condition}");
+            let sink = client.copy_in(text.as_str()).await.expect("begins");
+            pin_mut!(sink);
+            let row = bytes::Bytes::from_static(b"1\n");
+            sink.send(row).await.expect("sends");
+            assert_eq!(sink.finish().await.expect("loads"), 1);
+        }
+        for condition in ["b = 7", "t IS NULL"] {
+            let text = format!("COPY t (a) FROM STDIN WHERE {condition}");
+            assert_eq!(code(client.simple_query(&text).await), "42501", "{text}");
+        }
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
 fn copy_loads_rows_or_none() {
     let folder = Folder::new();
     let node = open(&folder, 2);

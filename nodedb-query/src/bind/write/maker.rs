@@ -57,6 +57,7 @@ pub struct NewRow<'a> {
 pub struct RowFilter(Expr);
 
 impl RowFilter {
+    /// Binds the condition. Fails with 42501 unless the role has `SELECT` on the columns that it names.
     pub fn new(
         table: &Arc<Collection>,
         written: &ast::Expr,
@@ -64,6 +65,8 @@ impl RowFilter {
     ) -> Result<RowFilter> {
         let mut binder = Binder::new(context, &[]);
         let (scan, relation) = define::scan_of(&mut binder, table)?;
+        let read = crate::bind::permit::Relation::Table(table.clone());
+        binder.reads(read, &scan.columns, true)?;
         binder
             .levels
             .scopes
@@ -93,6 +96,7 @@ impl RowFilter {
                 "a generated column or a system column in the condition of COPY",
             ));
         }
+        binder.statement.permissions.check()?;
         nodedb_expr::expr::compiled::positioned(bound, &mut |id| scan.position(id)).map(RowFilter)
     }
 }
