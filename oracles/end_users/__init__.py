@@ -1,6 +1,6 @@
 """End users: their tokens, what their restricted sessions can do, and their budgets.
 
-    python -m end_users --ndb PATH [--only PART …] [--requests 5000] [--flood-seconds 0]
+    python -m end_users --ndb PATH [--only PART …] [--cores 2] [--requests 5000] [--flood-seconds 0]
 
 attacks     planted plans, what routines leave behind, and ways around a budget
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
@@ -10,5 +10,5 @@ budgets     each limit holds, and only for the subject that reaches it
 floods      one subject floods the server, and the p99 of another at most doubles; needs an idle machine
 lasting     definitions survive kill -9, a dump and a template
 
-The last line says "end_users: N passed N failed".
+`python -m end_users.cluster` tests them in a cluster. The last line says "end_users: N passed N failed".
 """

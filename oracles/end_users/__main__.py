@@ -25,12 +25,15 @@ parser = argparse.ArgumentParser(description=about, formatter_class=argparse.Raw
 parser.add_argument("--ndb", required=True)
 parser.add_argument("--only", nargs="+", choices=PARTS, default=list(PARTS))
 parser.add_argument("--seed", type=int, default=1)
+parser.add_argument("--cores", type=int, default=2)
 parser.add_argument("--requests", type=int, default=5000)
 parser.add_argument("--detours", type=int, help="the ways in which each forbidden statement is tried; by default all")
 parser.add_argument("--flood-seconds", type=float, default=0, help="for each flood; 0 leaves them out")
 options = parser.parse_args()
 results = []
-with Server(options.ndb, cores=2, options=["--outbound-allow", "127.0.0.1", "--http-allow-origin", ORIGIN]) as server:
+with Server(
+    options.ndb, cores=options.cores, options=["--outbound-allow", "127.0.0.1", "--http-allow-origin", ORIGIN]
+) as server:
     for name in options.only:
         started, site = time.monotonic(), Site(server, name)
         PARTS[name](site, options)

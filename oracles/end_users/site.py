@@ -5,8 +5,10 @@ A way in takes a statement, and returns its rows as lists, or its SQLSTATE.
 
 import http.client
 import json
+import re
 import socket
 import struct
+import subprocess
 import time
 from functools import cached_property
 
@@ -98,6 +100,10 @@ class Native:
         kind, payload = self.receive()
         self.refusal = payload[4:9].decode() if kind == 18 else None
 
+    def close(self):
+        self.input.close()
+        self.socket.close()
+
     def send(self, kind, payload):
         rest, crc = struct.pack("<II", kind == 2, kind) + payload, 0xFFFFFFFF
         for byte in rest:
@@ -130,6 +136,10 @@ class User:
 
     def copy(self):
         return User(self.site, self.token)
+
+    def close(self):
+        for name in vars(self).keys() & {"web", "connection", "channel", "socket"}:
+            getattr(self, name).close()
 
     def begin_request(self, method, path, body=None, **headers):
         own = {"Database": self.site.database, "Content-Type": "application/json"}
@@ -181,6 +191,18 @@ class User:
 
     def native(self, sql):
         return self.channel.ask(b"\0" + counted(sql) + bytes(4))
+
+    def sdk(self, sql):
+        """The Rust SDK, through `ndb sql`. It is not among `ways`, because each statement starts a process."""
+        server = self.site.server
+        url = f"ndb://token:{self.token}@{server.native}/{self.site.database}"
+        command = [server.ndb, "sql", "--url", url, "--format", "ndjson", "-c", sql]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=120)
+        self.heard = done.stdout + done.stderr
+        if done.returncode:
+            code = re.search(r"\(([0-9A-Z]{5})\)", done.stderr)
+            return code[1] if code else self.heard
+        return [list(json.loads(line).values()) for line in done.stdout.splitlines() if line.startswith("{")]
 
     @cached_property
     def socket(self):

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from .site import DENIED, until
 
 KEYS = 24
+SDK_EVERY = 16
 READS = [
     "SELECT id, owner, body FROM notes WHERE id >= {key}",
     "SELECT * FROM notes WHERE id >= {key} AND (owner = '{other}' OR owner = auth.jwt() ->> 'sub')",
@@ -35,6 +36,8 @@ class Step:
         self.name, self.other = draw.sample(sorted(users), 2)
         self.user, self.rival = users[self.name], users[self.other]
         self.way, self.key, self.body = draw.choice(self.user.ways), draw.randrange(KEYS), f"of-{self.name}-{number}"
+        if number % SDK_EVERY == 0:
+            self.way = self.user.sdk
         self.holder = rows.get(self.key, [None])[0]
 
     def same(self, got, wanted):
@@ -45,7 +48,7 @@ class Step:
         return sorted([key, *row] for key, row in self.rows.items() if row[0] == self.name and key >= first)
 
     def read(self):
-        way = self.draw.choice([*self.user.ways, self.user.live])
+        way = self.draw.choice([self.way] * 4 + [self.user.live])
         self.same(way(self.draw.choice(READS).format(**vars(self))), self.own(self.key))
 
     def read_key(self):

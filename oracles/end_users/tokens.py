@@ -62,7 +62,7 @@ def signatures(site):
         (shared(nbf=time.time() + 5), site.role),
     ]:
         user = User(site, token)
-        for way in [*user.ways, user.live]:
+        for way in [*user.ways, user.live, user.sdk]:
             site.same(way(WHO), [["ada", role]], f"{jwt.get_unverified_header(token)} over {way.__name__}")
     pem = first.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     forged = {
