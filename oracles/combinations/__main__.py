@@ -12,6 +12,8 @@ from collections import Counter
 
 import combinations
 
+from . import end_users
+from .checks import Check
 from .connection import Difference
 from .node import ConnectedCluster, ConnectedServer
 from .reference import reference_database
@@ -40,6 +42,12 @@ def parse_arguments():
     parser.add_argument(
         "--low-thresholds", action="store_true", help="make a debug build take its paths for large data with a few rows"
     )
+    parser.add_argument(
+        "--end-users",
+        type=int,
+        metavar="STEPS",
+        help="end each round with these steps of end users, and no other check",
+    )
     parser.add_argument("--verbose", action="store_true", help="also count each kind of statement and each refusal")
     return parser.parse_args()
 
@@ -63,6 +71,7 @@ def report(arguments, number, round_, difference):
         1,
         *["--cluster"][: arguments.cluster],
         *["--low-thresholds"][: arguments.low_thresholds],
+        *(["--end-users", arguments.end_users] if arguments.end_users else []),
     ]
     print(f"\nround {number} of seed {arguments.seed}:\n    " + "\n    ".join(round_.history))
     print(f"difference in round {number}: {difference}")
@@ -90,7 +99,11 @@ def main():
                 node.plant_secrets()
             round_ = Round(node, reference, arguments.seed, number)
             try:
-                round_.run(arguments.statements)
+                if arguments.end_users:
+                    round_.end_user_steps = arguments.end_users
+                    round_.run(arguments.statements, [Check(end_users.check)])
+                else:
+                    round_.run(arguments.statements)
                 if arguments.cluster:
                     node.check_replicas()
                 passed += 1

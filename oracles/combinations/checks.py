@@ -12,6 +12,7 @@ from . import (
     attacks,
     consumers,
     embeddings,
+    end_users,
     escalations,
     firings,
     graphs,
@@ -67,6 +68,7 @@ CATALOG = [
     *embeddings.CATALOG,
     *replicas.CATALOG,
     *masks.CATALOG,
+    *end_users.CATALOG,
     *versions.CATALOG,
 ]
 
@@ -292,6 +294,7 @@ CHECKS = [
     Check(versions.same_in_the_past),
     Check(same_in_incremental_views),
     Check(consumers.check),
+    Check(end_users.check),
     Check(topics.same_from_topic),
     Check(topics.same_from_snapshot),
     Check(graphs.same_from_graph),
@@ -301,6 +304,7 @@ CHECKS = [
     Check(escalations.escalate),
     Check(masks.create),
     Check(masks.check),
+    Check(end_users.create, is_slow=True),
     Check(same_after_dump, is_slow=True),
     Check(same_after_restore, is_slow=True),
     Check(same_after_kill, is_slow=True),

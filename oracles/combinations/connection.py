@@ -7,6 +7,7 @@ from psycopg.pq import ExecStatus
 
 OWNER = "combinations owner"
 GUEST = "combinations guest"
+END_USER = "combinations end user"
 SUPERUSER = None
 # For statements that need no rights. The current role stays, which saves a round trip.
 ANY_ROLE = "any"
@@ -44,6 +45,7 @@ class Answer:
 
 class Connection:
     def __init__(self, address):
+        self.address = address
         self._connection = psycopg.connect(address, autocommit=True, prepare_threshold=None)
         self._notices = []
         self._connection.add_notice_handler(lambda n: self._notices.append(f"{n.message_primary} {n.message_detail}"))

@@ -32,6 +32,12 @@ class Draw(random.Random):
         # A round uses few names, so that they collide and capture one another.
         self._names = self.sample(NAMES, 9)
 
+    def fork(self, seed):
+        """Returns other random choices for the same schema. Using them does not change these."""
+        fork = Draw(seed)
+        fork.schema, fork._numbers, fork._names = self.schema, self._numbers, self._names
+        return fork
+
     def chance(self, probability):
         return self.random() < probability
 

@@ -9,13 +9,13 @@ from server import START_TIMEOUT_S, Server
 
 from . import versions
 from .attacks import VAULT
-from .connection import GUEST, OWNER, Connection, Difference, quote
+from .connection import END_USER, GUEST, OWNER, Connection, Difference, quote
 from .escalations import VAULT_ROUTINES
 from .schema import SECRET
 
 PASSWORD = "combinations"
 SETTINGS = ["--memory", "1GB", "--outbound-allow", "127.0.0.1"]
-ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN"
+ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN; CREATE ROLE {quote(END_USER)}"
 
 
 class ConnectedServer:

@@ -109,6 +109,8 @@ def create_procedure(draw):
             f"UPDATE {table.sql} SET {changed.sql} = {draw.value(changed)} WHERE {draw.condition(table)}",
         ]
     )
+    # Only PostgreSQL checks the domain of this literal if no row gets it, and the handler would hide that error.
+    write = write.replace("'{-1}'", "'{1}'")
     name = new_routine(draw, "write")
     return (
         f"CREATE PROCEDURE {name}(OUT written bigint) LANGUAGE plpgsql{draw.maybe(' SECURITY DEFINER')} AS $body$ BEGIN "

@@ -1,10 +1,11 @@
 """One round: random statements and transactions on both servers, then the checks."""
 
+import copy
 import re
 import shutil
 from collections import Counter
 
-from . import consumers, firings
+from . import consumers, end_users, firings
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
 from .connection import ANY_ROLE, GUEST, OWNER, SUPERUSER, Answer, Difference, literal, quote
@@ -17,6 +18,9 @@ from .streams import Follower
 from .versions import Past
 
 SLOW_EVERY = 10
+# It has no common factor with the periods of consumers, partitions and versions.
+END_USERS_EVERY = 7
+END_USER_STEPS = 30
 CORES = [2, 1, 3, 4]
 
 # Errors with which NodeDB may refuse what PostgreSQL accepts: SQLSTATE and a pattern of the message.
@@ -32,6 +36,9 @@ REFUSALS = [
     # The default of a column does not fit its new type. The error about a row has no position.
     ("22001", "LINE 1: ALTER TABLE"),
     ("22001", "An old version of a row"),
+    # For a foreign key to a partitioned table, PostgreSQL adds one such constraint for each partition.
+    ("42704", r'constraint ".*_fkey\d*" for table'),
+    ("42501", end_users.LOOKUP),
 ]
 # Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
 REFERENCE_REFUSALS = [("0A000", ""), ("55006", ""), ("42P22", ""), ("42P16", "cannot change collation of view")]
@@ -59,11 +66,13 @@ class Round:
 
     def __init__(self, node, reference, seed, number):
         self.node, self.reference = node, reference
-        self.draw = Draw(f"{seed} {number}")
+        self.seed = f"{seed} {number}"
+        self.draw = Draw(self.seed)
+        self.end_user_steps = END_USER_STEPS if number % END_USERS_EVERY == 5 else 0
         self.is_slow = number % SLOW_EVERY == SLOW_EVERY - 1
         self.has_consumers = number % 3 == 0
         self.has_partitions = number % 4 == 1
-        self.past = Past(self, f"{seed} {number}", is_active=number % 2 == 1)
+        self.past = Past(self, self.seed, is_active=number % 2 == 1)
         self.next_cores = cores_of(number + 1)
         self.backup = f"{node.directory}-backup"
         self.history = []
@@ -84,10 +93,10 @@ class Round:
     def log(self, sql, note=None):
         self.history.append(f"{sql};" + (f"  -- {note}" if note else ""))
 
-    def run(self, statements):
+    def run(self, statements, checks=CHECKS):
         self.open()
         self.advance(statements)
-        for check in CHECKS:
+        for check in checks:
             if self.is_slow or not check.is_slow:
                 check.run(self)
 
@@ -98,7 +107,7 @@ class Round:
             self.reference.must(sql)
         # For extensions.
         self.node.connection.must(f"GRANT CREATE ON DATABASE nodedb TO {quote(OWNER)}")
-        self._read_schema()
+        self.read_schema()
         for make in [create_partitioned_table] * self.has_partitions + OPENING:
             self._step(kind_of(make), OWNER)
         if self.has_consumers:
@@ -116,6 +125,25 @@ class Round:
             self._step(kind, self.draw.choice(kind.roles))
         if self._savepoints is not None:
             self._end("COMMIT")
+
+    def fork(self, connection, reference, draw):
+        """Returns a round that compares two other connections. It shares the history and the counts of statements."""
+        fork = copy.copy(self)
+        fork.node = copy.copy(self.node)
+        fork.node.connection, fork.reference, fork.draw = connection, reference, draw
+        return fork
+
+    def compare_together(self, statements, role):
+        """Compares statements in one transaction, and returns the answers. The first error rolls it back."""
+        self._on_both("BEGIN" + self.draw.maybe(" ISOLATION LEVEL SERIALIZABLE", 0.25))
+        self._savepoints, answers = [], []
+        for statement in statements:
+            answers.append(self.compare(statement, role))
+            if answers[-1].code:
+                break
+        self._on_both("ROLLBACK" if answers[-1].code else "COMMIT")
+        self._savepoints = None
+        return answers
 
     def back_up(self):
         self.node.connection.must(f"BACKUP TO {literal(self.backup)}")
@@ -141,7 +169,7 @@ class Round:
             for name in VECTORS:
                 text = text.replace(name, quote(name))
             expected = self.reference.run(text, role, statement.data)
-        if expected and is_refusal(expected, REFERENCE_REFUSALS):
+        if expected and (is_refusal(expected, REFERENCE_REFUSALS) or self._is_checked_early(statement.sql, expected)):
             found = Answer(code="0A000", message="PostgreSQL refuses it")
         else:
             found = self.node.connection.run(statement.sql, role, statement.data)
@@ -169,11 +197,34 @@ class Round:
             self._agree(statement.sql, found, expected)
         return found
 
+    def _is_checked_early(self, sql, expected):
+        """Whether PostgreSQL's error comes from a check that NodeDB makes later, when it may pass.
+
+        PostgreSQL checks the domains in a literal even if no row gets it. And it checks a row that refers to itself and
+        moves to another partition before the cascade has reached it.
+        """
+        if is_refusal(expected, [(code, "domain digit .*\nLINE") for code in ("23514", "23502")]):
+            # Without a trigger, the rows of an INSERT always reach the check.
+            return (
+                not sql.startswith("INSERT") or "DO UPDATE" in sql or any(r.sql in sql for r, _ in self.schema.triggers)
+            )
+        return (
+            expected.code == "23503"
+            and "UPDATE" in sql
+            and any(
+                f'constraint "{name}"' in expected.message
+                and f'not present in table "{table.name}"' in expected.message
+                for table in self.schema.tables
+                if table.is_partitioned
+                for name, *_ in table.constraints
+            )
+        )
+
     def _agree(self, sql, found, expected):
         if found.outcome() != expected.outcome():
             raise Difference(f"{sql}\n  NodeDB: {found}\n  PostgreSQL: {expected}")
 
-    def _read_schema(self):
+    def read_schema(self):
         self.draw.schema = Schema(self.reference, self.node.connection)
         # PostgreSQL keeps the plans of a trigger's function after a column of NEW has changed its name or type.
         if self.schema.triggers:
@@ -195,7 +246,7 @@ class Round:
         if answer.code and not is_alone:
             self._roll_back(len(self._savepoints) - 1)
         elif not answer.code and kind.changes_schema:
-            self._read_schema()
+            self.read_schema()
             if not is_alone:
                 self._changes.append(statement.sql)
             elif kind.may_reset:
@@ -232,13 +283,13 @@ class Round:
         del self._savepoints[savepoint + 1 :]
         self._on_both(f"ROLLBACK TO {self._savepoints[-1]}")
         if self._changes:
-            self._read_schema()
+            self.read_schema()
 
     def _end(self, sql):
         self._on_both(sql)
         self._savepoints = None
         if self._changes:
-            self._read_schema()
+            self.read_schema()
             self.follow_streams("\n".join(self._changes))
             self._changes = []
         firings.compare(self, sql)

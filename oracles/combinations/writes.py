@@ -208,11 +208,17 @@ def write_view(draw, view=None):
     ) + returning(draw, view)
 
 
+def delete_among(draw, table, key, query):
+    """PostgreSQL gets a form that runs the locking query once. A second run would skip the rows deleted so far."""
+    start, end = f"DELETE FROM {table.sql} WHERE {key.sql}", returning(draw, table)
+    return Statement(f"{start} IN ({query}){end}", f"{start} = ANY (ARRAY({query})){end}")
+
+
 def delete_locked(draw):
     table = draw.table()
     key = draw.column(table, fields=False, ordered=True)
     locked = f"SELECT {key.sql} FROM {table.sql} WHERE {draw.condition(table)} FOR UPDATE SKIP LOCKED"
-    return f"DELETE FROM {table.sql} WHERE {key.sql} IN ({locked}){returning(draw, table)}"
+    return delete_among(draw, table, key, locked)
 
 
 def delete_locked_lateral(draw):
@@ -220,7 +226,7 @@ def delete_locked_lateral(draw):
     key = draw.column(table, fields=False, ordered=True)
     locked = f"SELECT {key.sql} AS k FROM {table.sql} WHERE ({draw.condition(table)}) AND outer_row.n = 1 FOR UPDATE"
     keys = f"SELECT locked.k FROM (VALUES (1), (2)) outer_row (n), LATERAL ({locked}) locked"
-    return f"DELETE FROM {table.sql} WHERE {key.sql} IN ({keys}){returning(draw, table)}"
+    return delete_among(draw, table, key, keys)
 
 
 def merge(draw):
