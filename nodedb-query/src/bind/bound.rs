@@ -103,6 +103,12 @@ impl Bound {
         self.hides_rows
     }
 
+    /// Whether the cores may test the statement's conditions on hidden rows. That is so below a security barrier view, and
+    /// under a row policy that the cores cannot evaluate.
+    pub fn tests_hidden_rows(&self) -> bool {
+        self.tests_hidden_rows
+    }
+
     /// Returns the name of any one user-defined view that the statement reads or writes, or `None` if it uses no such view.
     /// It is named in the error if `restrict_nonsystem_relation_kind` forbids views.
     pub fn view(&self) -> Option<&nodedb_types::RelationName> {

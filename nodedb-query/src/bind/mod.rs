@@ -188,6 +188,7 @@ pub struct Bound {
     reads_catalog: bool,
     shows: Figures,
     hides_rows: bool,
+    tests_hidden_rows: bool,
     view: Option<nodedb_types::RelationName>,
     owners: permit::Owners,
     calls: Calls,
@@ -333,6 +334,7 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
             core_counters: state.effects.shows_core_counters,
         },
         hides_rows: state.effects.hides_rows,
+        tests_hidden_rows: state.effects.tests_hidden_rows,
         view: state.effects.view,
         owners: state.effects.owners,
         calls: Calls {

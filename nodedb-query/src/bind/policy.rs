@@ -81,7 +81,19 @@ pub(super) fn using_condition(
 ) -> Result<Expr> {
     let using = |policy: &Policy| policy.using.clone();
     let all = policies(binder, collection, columns, command, &using)?;
-    Ok(Expr::all(all.into_iter().map(|(_, e)| e).collect()))
+    let allowed = Expr::all(all.into_iter().map(|(_, e)| e).collect());
+    let simplified = allowed.clone().replace(&selected_value);
+    binder.statement.effects.tests_hidden_rows |= !is_of_row(&simplified, columns);
+    Ok(allowed)
+}
+
+/// Whether a core can compute a condition from a stored row with these columns. What an index says of a row is not in the row.
+fn is_of_row(condition: &Expr, columns: &[ColumnId]) -> bool {
+    condition.runs_on_cores()
+        && condition
+            .columns()
+            .iter()
+            .all(|(id, _)| columns.contains(id))
 }
 
 /// Returns the row policy checks that a new row must pass. With `is_read`, they include the `SELECT` policies.
@@ -472,11 +484,7 @@ pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
     // Without a barrier, the cores would test the statement's conditions before a policy that they cannot evaluate.
     let mut is_plain = allowed.runs_on_cores();
     if let Rel::Scan(scan) = &mut scan {
-        // What an index says of a row is not in the row.
-        is_plain &= allowed
-            .columns()
-            .iter()
-            .all(|(id, _)| scan.columns.contains(id));
+        is_plain = is_of_row(&allowed, &scan.columns);
         if is_plain {
             let other = scan.allowed.take().map_or_else(Vec::new, Expr::conjuncts);
             let own = allowed.clone().conjuncts();

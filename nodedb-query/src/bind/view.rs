@@ -133,6 +133,7 @@ pub(super) fn in_view<'a, T>(
     let hides =
         binder.statement.effects.lending_views > 0 && super::end_user::is_barrier(binder, view);
     binder.statement.effects.hides_rows |= hides;
+    binder.statement.effects.tests_hidden_rows |= hides;
     binder.statement.effects.hiding_views += usize::from(hides);
     binder.note_owner(&view.access, &view.name);
     super::set_config::note_settings_in(binder, &view.query);

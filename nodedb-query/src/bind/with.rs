@@ -37,6 +37,8 @@ pub(super) struct Effects {
     pub names_set_config: Option<bool>,
     /// Whether row policies or a security barrier view hide rows from the statement's role.
     pub hides_rows: bool,
+    /// Whether the cores may test the statement's conditions on rows that a policy or a view hides only afterwards.
+    pub tests_hidden_rows: bool,
     /// Whether the statement reads counters that the cores keep, such as those of `pg_stat_wal`.
     pub shows_core_counters: bool,
     /// The first user-defined view that the statement reads or writes. It is named in the error if the setting

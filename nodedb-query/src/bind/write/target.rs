@@ -520,6 +520,7 @@ impl Binder<'_> {
             searches.note_derived(&Rel::Scan(target.scan.clone()));
         }
         if end_user::is_barrier(self, view) {
+            self.statement.effects.tests_hidden_rows = true;
             self.statement.note_written_barrier(&target.rows());
         }
         target.relation = named(view.name.to_string(), columns, None)?;
