@@ -39,6 +39,17 @@ pub struct LivePlan {
     pub is_polled: bool,
 }
 
+/// The rows of a table whose changes concern a live query.
+#[derive(Clone, Copy, PartialEq)]
+enum Watched {
+    All,
+    /// The rows that satisfy the conditions right above the scan.
+    Matching,
+    /// Like `Matching`, but under a row policy only the policy counts. The event plane tests just one condition, and a client
+    /// can time the runs of its query. So its own conditions would tell it what is written to hidden rows (S1).
+    Visible,
+}
+
 /// Plans how a live query is kept up to date. `is_ordered` means that the row order is part of the result. Fails with 0A000
 /// for a query that cannot be live.
 pub fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Result<LivePlan> {
@@ -56,18 +67,22 @@ pub fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Result<Liv
     // What is folded for this moment does not describe the rows that matter later.
     let unfolded = is_polled.then(|| query.rel.clone());
     fill_in(&mut query, given)?;
-    let mut tables = Vec::new();
-    match &unfolded {
-        Some(rel) => collect_tables(rel, false, &mut tables)?,
-        None => collect_tables(&query.rel, true, &mut tables)?,
-    }
     let chain = chain_of(&query.rel).filter(|_| !is_polled && !is_ordered);
     let rows = chain
         .map(|chain| RowQuery::new(chain, &query))
-        .transpose()?;
+        .transpose()?
+        .flatten();
+    let is_restricted = given.environment.session.end_user.is_restricted;
+    let (rel, watched) = match &unfolded {
+        Some(rel) => (rel, Watched::All),
+        None if is_restricted && rows.is_none() => (&query.rel, Watched::Visible),
+        None => (&query.rel, Watched::Matching),
+    };
+    let mut tables = Vec::new();
+    collect_tables(rel, watched, &mut tables)?;
     Ok(LivePlan {
         tables,
-        rows: rows.flatten().map(Arc::new),
+        rows: rows.map(Arc::new),
         identity: identity(&query),
         is_polled,
     })
@@ -108,10 +123,10 @@ fn calls_stable_routine(rel: &Rel) -> bool {
         || rel.inputs().into_iter().any(calls_stable_routine)
 }
 
-/// Adds the scans of a tree. `is_folded`: the conditions right above a scan hold as long as the query does.
+/// Adds the scans of a tree.
 fn collect_tables(
     rel: &Rel,
-    is_folded: bool,
+    watched: Watched,
     tables: &mut Vec<(CollectionId, Vec<Clause>)>,
 ) -> Result<()> {
     let (mut below, mut conditions) = (rel, Vec::new());
@@ -135,21 +150,27 @@ fn collect_tables(
             );
         }
         Rel::Scan(scan) => {
+            if let (Watched::Visible, Some(policy)) = (watched, &scan.allowed)
+                && *policy != Expr::bool(true)
+            {
+                conditions = policy.clone().conjuncts();
+            }
             // A score depends on all rows of the table.
-            let is_selective = is_folded && !scan.extras.iter().any(|extra| extra.is_score());
+            let is_selective =
+                watched != Watched::All && !scan.extras.iter().any(|extra| extra.is_score());
             let clauses = is_selective.then(|| terms::clauses(scan, &conditions));
             tables.push((scan.collection.id, clauses.unwrap_or_default()));
         }
         _ => {}
     }
     for input in below.inputs() {
-        collect_tables(input, is_folded, tables)?;
+        collect_tables(input, watched, tables)?;
     }
     let mut collected = Ok(());
     for e in expressions {
         e.visit(&mut |part| {
             if let (Expr::Subquery(subquery), Ok(())) = (part, &collected) {
-                collected = collect_tables(&subquery.rel, is_folded, tables);
+                collected = collect_tables(&subquery.rel, watched, tables);
             }
         });
     }
