@@ -7,7 +7,21 @@ import time
 from server import Server
 
 from . import __doc__ as about
-from . import attacks, budgets, definitions, floods, jobs, lasting, limits, lists, pushes, state, subjects, tokens
+from . import (
+    attacks,
+    budgets,
+    definitions,
+    floods,
+    hidden,
+    jobs,
+    lasting,
+    limits,
+    lists,
+    pushes,
+    state,
+    subjects,
+    tokens,
+)
 from .site import ORIGIN, Site
 
 PARTS = {
@@ -15,6 +29,7 @@ PARTS = {
     "attacks": attacks.run,
     "limits": limits.run,
     "definitions": definitions.run,
+    "hidden": hidden.run,
     "tokens": tokens.run,
     "jobs": jobs.run,
     "pushes": pushes.run,
