@@ -180,11 +180,17 @@ impl Quota {
             account,
         };
         allowance.take(bytes)?;
-        if txn.is_none() && !is_free && !state.limit.collections.contains(&collection) {
-            state.unlisted.insert(collection);
-        }
         state.changes += 1;
         Ok(allowance)
+    }
+
+    /// Includes a written collection in the measurements, if the catalog lacks it.
+    fn note_unlisted(&self, collection: CollectionId) {
+        let mut state = self.lock();
+        if self.is_set() && !state.limit.collections.contains(&collection) {
+            state.unlisted.insert(collection);
+            state.changes += 1;
+        }
     }
 }
 
@@ -230,8 +236,15 @@ impl Dispatcher {
         if self.quota().is_stale(bytes, self.runtime().now_ns()) {
             self.measure(statement).await?;
         }
-        let txn = statement.transaction_ref.as_ref().map(|own| own.txn);
+        // No measurement sees staged rows, so those of an autocommit statement count as a transaction too.
+        let txn = match &*op {
+            Op::Stage(staged) => Some(staged.txn),
+            _ => statement.transaction_ref.as_ref().map(|own| own.txn),
+        };
         metered::wrap(op, &Arc::new(self.quota().charge(txn, collection, bytes)?));
+        if txn.is_none() || matches!(op, Op::Stage(_)) {
+            self.quota().note_unlisted(collection);
+        }
         Ok(())
     }
 

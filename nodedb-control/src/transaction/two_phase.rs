@@ -103,14 +103,18 @@ pub(crate) async fn commit(
             lock_timeout_ns: Some(0),
         })));
     }
-    let failure = match transaction.stage(&statement, collection, rows).await {
-        Ok(()) => return transaction.finish(&context, None).await.map(drop),
-        Err(failure) if failure.code() == SqlState::LockNotAvailable => {
-            changed_meanwhile().retryable()
+    let staged = transaction.stage(&statement, collection, rows).await;
+    let outcome = match staged {
+        Ok(()) => transaction.finish(&context, None).await.map(drop),
+        Err(mut failure) => {
+            if failure.code() == SqlState::LockNotAvailable {
+                failure = changed_meanwhile().retryable();
+            }
+            transaction.abort(&context, failure).await
         }
-        Err(failure) => failure,
     };
-    transaction.abort(&context, failure).await
+    context.worker.dispatcher.quota().end(txn);
+    outcome
 }
 
 /// Commits an open transaction whose rows are already on the cores, and returns the commit timestamp. `shards` must be
