@@ -674,6 +674,9 @@ pub struct EndUser {
     /// In a restricted session, the time zone and the formats that the database and the role give it. Stored definitions
     /// compute with these, whatever the client has set.
     pub default_style: Option<Style>,
+    /// The options of text search for definitions that the client must not influence. In a restricted session they are
+    /// those of the database and the role, and otherwise the built-in ones.
+    pub default_text: crate::text_search::TextSettings,
 }
 
 impl EndUser {

@@ -44,6 +44,34 @@ def chosen_settings(site):
             site.same(eve.postgres(sql), [[wanted]], f"{sql} after {settings[:17]}")
 
 
+def chosen_search(site):
+    matches = "word % 'zebra' OR to_tsvector(word) @@ 'running'::tsquery OR show_limit() < 0.1"
+    site.sql(f"""CREATE EXTENSION pg_trgm; CREATE TABLE words AS SELECT 'running' AS word; {guarded("words", matches)};
+        CREATE VIEW found AS SELECT word FROM words WHERE {matches};
+        CREATE TABLE hints AS SELECT 'running' AS word, current_date + 4 AS day;
+        ALTER TABLE hints ALTER word SET MASK (CASE WHEN {matches} OR day <= current_date THEN word END);
+        CREATE FUNCTION stem() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.stem := to_tsvector(NEW.stem)::text; RETURN NEW; END$$;
+        CREATE TABLE stems AS SELECT '' AS stem;
+        CREATE TRIGGER stem BEFORE UPDATE ON stems FOR EACH ROW EXECUTE FUNCTION stem(); {opened("found, hints, stems")}""")
+    chosen = "SET pg_trgm.similarity_threshold = 0; SET default_text_search_config = simple"
+    eve = site.user("eve")
+    eve.postgres(chosen)
+    # With a configuration of a user, the default one is looked up by its name.
+    for change in "SELECT", "CREATE TEXT SEARCH CONFIGURATION own (COPY = english)":
+        site.sql(change)
+        for sql, wanted in [
+            ("TABLE words", []),
+            ("TABLE found", []),
+            ("SELECT word FROM hints", [[None]]),
+            ("UPDATE stems SET stem = 'running' RETURNING stem", [["'run':1"]]),
+            ("SELECT 'a' % 'b'::text, to_tsvector('running')::text", [[True, "'running':1"]]),
+        ]:
+            site.same(eve.postgres(sql), wanted, sql)
+    site.sql(f"SET ROLE $role; SET TIME ZONE 160; {chosen}")
+    site.same(site.sql("SELECT word FROM hints"), [[None]], "a mask in a session that is not restricted")
+    site.connect()
+
+
 def logged_values(site):
     site.sql("""CREATE FUNCTION logs() RETURNS void SECURITY DEFINER LANGUAGE plpgsql
         AS $$BEGIN RAISE DEBUG 'HIDDEN'; RAISE LOG 'HIDDEN'; RAISE NOTICE 'shown'; END$$;
@@ -109,5 +137,5 @@ def usual_policies(site):
 
 
 def run(site, _):
-    for part in [chosen_settings, logged_values, table_rules, taken_keys, usual_policies]:
+    for part in [chosen_settings, chosen_search, logged_values, table_rules, taken_keys, usual_policies]:
         part(site)

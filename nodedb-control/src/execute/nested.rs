@@ -378,6 +378,7 @@ impl RunAs {
             info.role = role.id;
             if std::mem::take(&mut info.end_user.is_restricted) {
                 info.style = info.end_user.default_style.clone().unwrap_or_default();
+                info.text = info.end_user.default_text.clone();
             }
             info.acts_for.get_or_insert(before);
             let home = self.tables.first().filter(|name| !name.is_temporary());

@@ -98,8 +98,9 @@ impl Session {
         let allowance = principal.allowance(&worker.node);
         let mut session = Session::start(worker, origin, principal, allowance, settings, secret)?;
         if let Some(defaults) = defaults.transpose()? {
-            Arc::make_mut(&mut session.info).end_user.default_style =
-                Some(defaults.style().clone());
+            let own = &mut Arc::make_mut(&mut session.info).end_user;
+            own.default_style = Some(defaults.style().clone());
+            own.default_text = defaults.text().clone();
             session.login.defaults = Some(Box::new(defaults));
         }
         if terms.is_some_and(|own| own.restriction.is_read_only) {

@@ -42,6 +42,27 @@ pub static CONFIGURATION_NAME: Function = stable(
     "",
 );
 
+/// Like [`CONFIGURATION_NAME`], but ignores what the client has set.
+pub static DEFAULT_CONFIGURATION_NAME: Function = stable(
+    "default_configuration_name",
+    &[],
+    TEXT_TYPE,
+    |_, e| {
+        let settings = &e.session.end_user.default_text;
+        settings.configuration.clone().coerce(&TEXT_TYPE)
+    },
+    "",
+);
+
+/// Like `get_current_ts_config()`, but ignores what the client has set.
+pub static DEFAULT_CONFIGURATION: Function = stable(
+    "default_configuration",
+    &[],
+    REGCONFIG,
+    |_, e| built_in_default(&e.session.end_user.default_text.configuration),
+    "",
+);
+
 /// The internal function that finds the encoded form of a configuration in a list. See [`search::configuration`].
 pub static ENCODED_CONFIGURATION: Function = super::record::internal(
     "encoded_configuration",

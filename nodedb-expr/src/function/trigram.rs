@@ -153,3 +153,12 @@ pub static THRESHOLD: Function = stable(
     |v, e| arguments!(v, Value::Int4(at) => Ok(Value::Float8(e.session.text.thresholds[*at as usize]))),
     "",
 );
+
+/// Like [`THRESHOLD`], but ignores what the client has set.
+pub static DEFAULT_THRESHOLD: Function = stable(
+    "default_trigram_threshold",
+    &[INT4],
+    DataType::Float8,
+    |v, e| arguments!(v, Value::Int4(at) => Ok(Value::Float8(e.session.end_user.default_text.thresholds[*at as usize]))),
+    "",
+);

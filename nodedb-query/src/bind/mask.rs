@@ -301,6 +301,7 @@ fn bind_mask(binder: &mut Binder<'_>, scan: &Scan, at: usize) -> Result<Expr> {
     inner.statement.last_column = binder.statement.last_column;
     // Like a row policy, a mask is the owner's text, to which the allow lists of a restricted session do not apply.
     inner.source.guarding.push(table.id);
+    inner.source.ignores_client = true;
     inner.statement.effects.names_set_config = Some(false);
     for (id, column) in scan.columns.iter().zip(&table.columns) {
         collation::declare(&mut inner, *id, column.collation.as_ref());

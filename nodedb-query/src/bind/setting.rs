@@ -33,8 +33,20 @@ pub(super) fn call_with_setting(
         encode_configuration(binder, arguments);
     }
     if name == CURRENT_CONFIGURATION && !binder.context.catalog.configurations().is_empty() {
-        let setting = call(&text_search::CONFIGURATION_NAME, Vec::new(), TEXT);
+        let read = match style::ignores_client(binder) {
+            true => &text_search::DEFAULT_CONFIGURATION_NAME,
+            false => &text_search::CONFIGURATION_NAME,
+        };
+        let setting = call(read, Vec::new(), TEXT);
         return registry::looked_up_later(binder, setting, REGCONFIG, true).map(Some);
+    }
+    if name == CURRENT_CONFIGURATION && style::ignores_client(binder) {
+        let read = &text_search::DEFAULT_CONFIGURATION;
+        return Ok(Some(call(read, Vec::new(), REGCONFIG)));
+    }
+    if name == "show_limit" && style::ignores_client(binder) {
+        let limit = trigram_threshold(binder, 0);
+        return binder.convert(limit, DataType::Float4, true).map(Some);
     }
     if function.volatility != Volatility::Stable || arguments.is_empty() {
         return Ok(None);
@@ -163,6 +175,16 @@ pub(super) fn trigram_operator(
     (operands.iter().all(fits) && is_installed()).then_some(function)
 }
 
+/// Builds the call that reads a threshold of `pg_trgm`. `at` is an index into `TextSettings::THRESHOLDS`.
+fn trigram_threshold(binder: &Binder<'_>, at: i32) -> Expr {
+    let read = match style::ignores_client(binder) {
+        true => &trigram::DEFAULT_THRESHOLD,
+        false => &trigram::THRESHOLD,
+    };
+    let at = Expr::Constant(Value::Int4(at), DataType::Int4);
+    call(read, vec![at], DataType::Float8)
+}
+
 pub(super) fn trigram_call(
     binder: &mut Binder<'_>,
     function: &'static Function,
@@ -178,8 +200,7 @@ pub(super) fn trigram_call(
     }
     if function.arguments.len() > arguments.len() {
         // `%`, `<%` and `<<%` have one threshold each.
-        let at = Expr::Constant(Value::Int4(function.name.len() as i32 - 1), DataType::Int4);
-        arguments.push(call(&trigram::THRESHOLD, vec![at], DataType::Float8));
+        arguments.push(trigram_threshold(binder, function.name.len() as i32 - 1));
     }
     if let Some(package) = Package::named("pg_trgm") {
         binder.note_called(package.id);

@@ -18,13 +18,19 @@ use super::resolve::{self, string};
 
 const TEXT: DataType = DataType::Text(None);
 
-/// The style in which the text being bound computes. The client of a restricted session chooses only that of its own text.
-/// Otherwise it could move `current_date` in a policy, or find the hour that a view cuts off (S4).
+/// Whether the text being bound must compute without the client's settings. The client of a restricted session chooses only
+/// those of its own text. Otherwise it could move `current_date` in a policy, or find the hour that a view cuts off (S4).
+pub(super) fn ignores_client(binder: &Binder<'_>) -> bool {
+    let (source, routines) = (&binder.source, &binder.statement.routines);
+    let is_defined = source.is_stored && !routines.is_of_statement || routines.is_inlining();
+    source.ignores_client || is_defined && binder.context.session.end_user.is_restricted
+}
+
+/// The style in which the text being bound computes.
 pub(super) fn of_source<'a>(binder: &Binder<'a>) -> &'a Style {
-    let (session, routines) = (binder.context.session, &binder.statement.routines);
-    let is_defined = binder.source.is_stored && !routines.is_of_statement || routines.is_inlining();
+    let session = binder.context.session;
     match &session.end_user.default_style {
-        Some(style) if is_defined && session.end_user.is_restricted => style,
+        Some(style) if ignores_client(binder) => style,
         _ => &session.style,
     }
 }

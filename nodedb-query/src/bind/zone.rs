@@ -117,7 +117,9 @@ pub(super) fn cast_in_zone(
 /// Replaces a call such as `current_date`, which reads the client's time zone when it runs, if the text being bound has
 /// another zone.
 fn local_now(binder: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
-    if style::of_source(binder).zone == binder.context.session.style.zone {
+    let differs = style::of_source(binder).zone != binder.context.session.style.zone;
+    // The binder of a mask does not know the client's zone.
+    if !differs && !binder.source.ignores_client {
         return Ok(None);
     }
     let to = match name {
@@ -125,7 +127,7 @@ fn local_now(binder: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
         "current_time" => TIMETZ,
         "localtime" => TIME,
         "localtimestamp" => DataType::Timestamp,
-        relative_time::ABSOLUTE => {
+        relative_time::ABSOLUTE if differs => {
             let what = "a text such as 'today' in a definition, after a restricted session has set its time zone,";
             return Err(Failure::unsupported(what).with_hint("Use now() or current_date."));
         }

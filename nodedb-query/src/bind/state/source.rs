@@ -36,6 +36,8 @@ pub(in crate::bind) struct Source {
     pub has_default_formats: bool,
     /// Whether the expression being bound is a default, a check or a generated column of a table.
     pub is_of_table: bool,
+    /// Whether all text of this binder must compute without the client's settings, as a mask must.
+    pub ignores_client: bool,
 }
 
 impl Source {
@@ -52,6 +54,7 @@ impl Source {
             is_existing: false,
             has_default_formats: false,
             is_of_table: false,
+            ignores_client: false,
         }
     }
 }

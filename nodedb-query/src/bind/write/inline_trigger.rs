@@ -164,6 +164,7 @@ pub(super) fn as_assignments(
     for trigger in triggers {
         // A binder of its own, because a failure here is none of the statement.
         let mut inner = Binder::new(binder.context, &[]);
+        inner.source.ignores_client = context.session.end_user.is_restricted;
         inline_trigger(&mut inner, table, trigger, &mut row)?;
         if inner.statement.reads_catalog || !inner.statement.parameters.types.is_empty() {
             return None;
