@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 
 use nodedb_control::catalog::Snapshot;
-use nodedb_control::session::Session;
+use nodedb_control::session::{Session, end_user};
 use nodedb_query::restricted;
 use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::failure::Object;
@@ -205,8 +205,10 @@ impl ClientSchema {
     pub(crate) fn describe(session: &Session) -> ClientSchema {
         let catalog = session.catalog();
         let who = session.who();
+        let may_list = end_user::check_beyond_routines(session).is_ok();
         let is_listed = |name: &RelationName| {
-            is_shown(&catalog, &who, name)
+            may_list
+                && is_shown(&catalog, &who, name)
                 && !name.is_temporary()
                 && catalog.check_uses(Some(name.schema())).is_ok()
         };

@@ -228,6 +228,7 @@ def restricted_tokens(site):
         for way in user.ways:
             site.same([way(sql) for sql in probes], wanted, f"{clause} over {way.__name__}")
         site.same([user.live("TABLE notes"), user.pull("r")], [wanted[1]] * 2, f"{clause} without a statement")
+        site.same(bool(user.tool("list_tables")["tables"]), "ROUTINES" not in clause, f"{clause} lists tables")
         site.sql("DROP TOKEN t FOR $role")
         site.same(user.native("SELECT 1"), EXPIRED, "a dropped token")
 
