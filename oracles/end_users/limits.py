@@ -106,6 +106,15 @@ def growing_parameters(site):
             site.check((answer := send()) in NO_MEMORY, f"{name} gives {answer}")
 
 
+def repeated_tables(site):
+    site.sql("""CREATE TABLE slow (id int PRIMARY KEY) WITH (sync = true); INSERT INTO slow VALUES (1);
+        GRANT ALL ON slow TO $role; ALTER TABLE slow ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY slow ON slow USING (nap(0.05) = 1)""")
+    eve, _ = limit(site, "statement_timeout = '200ms'")
+    reply = eve.request("POST", "/v1/sync/pull", {"replica": "slow", "tables": [{"table": "slow"}] * 8})
+    site.same(reply.get("code"), EXCEEDED, "a pull of many slow tables")
+
+
 def run(site, _):
     for attack in [
         encoded_results,
@@ -114,5 +123,6 @@ def run(site, _):
         copying_operators,
         combining_marks,
         growing_parameters,
+        repeated_tables,
     ]:
         attack(site)

@@ -13,11 +13,13 @@ use nodedb_control::execute::compute::offload;
 use nodedb_control::node::sync::{Copied, Position, PositionName};
 use nodedb_control::persist::sync::{PAGE_ROWS, now_us};
 use nodedb_control::session::Session;
+use nodedb_control::session::budget::limit;
 use nodedb_control::shutdown::Stage;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::digest::Sent;
 use nodedb_sync::{Difference, PullReply, PullRequest, PullTable, to_json};
 use nodedb_types::limits::{SYNC_POLL_MS, SYNC_POSITIONS_SHARE_OF_NODE, SYNC_REFRESH_MS};
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, SqlState, budget};
 
 use super::failure_of;
@@ -250,7 +252,13 @@ async fn compare(
         .ledger;
     let mut is_news = request.position.is_none() || ledger.applied != request.applied;
     let (mut known, mut tables) = (std::mem::take(&mut position.copies).into_iter(), Vec::new());
+    let began_ns = session.worker().runtime.now_ns();
     for wanted in &request.tables {
+        // Each read has a timeout of its own, so a list of tables would multiply the budget.
+        let spent_ms = (session.worker().runtime.now_ns() - began_ns) / NS_PER_MS;
+        if let Some(ms) = limit(session, Limit::StatementTimeout).filter(|ms| spent_ms >= *ms) {
+            return Err(Limit::StatementTimeout.exceeded(ms));
+        }
         let known = known.next();
         let before = known.as_ref().map(|copy| copy.table.clone());
         let (copy, difference) =
