@@ -39,3 +39,11 @@ def run(site, options):
 
     plain = subprocess.check_output([options.ndb, "dump", "--postgres", "--url", site.server.url("loaded")], text=True)
     site.check("CREATE FUNCTION auth.uid()" in plain.split("CREATE TABLE")[0], "PostgreSQL needs a definition")
+
+    rest = f"AUDIENCE 'a' SECRET '{'s' * 32}' ROLES"
+    site.sql(f"""CREATE ROLE promoted; ALTER ROLE promoted BUDGET (sessions = 1);
+        CREATE AUTH PROVIDER one ISSUER '1' {rest} (promoted, $role);
+        CREATE AUTH PROVIDER two ISSUER '2' {rest} ($role, promoted); ALTER ROLE promoted SUPERUSER""")
+    done = subprocess.run([options.ndb, "dump", "--url", site.server.url("loaded")], capture_output=True, text=True)
+    has = [text in done.stdout for text in ("promoted", "ISSUER '1'", "ISSUER '2'")]
+    site.same((has, done.stderr.count("superuser")), ([False, False, True], 2), "a role that is now a superuser")

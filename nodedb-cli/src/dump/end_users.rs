@@ -10,10 +10,11 @@ use super::{Dump, Script, ask, literal, quoted};
 const OPENED: &str = "SELECT kind, object FROM pg_catalog.ndb_restricted_access ORDER BY 1, 2";
 const BUDGETS: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name) \
      FROM pg_catalog.ndb_budgets WHERE role_name IN (SELECT unnest(roles) FROM pg_catalog.ndb_auth_providers) \
-     GROUP BY 1, 2 ORDER BY 1, 2";
-const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secret, string_agg(quote_ident(r), ', ' ORDER BY n) \
+     AND role_name NOT IN (SELECT rolname FROM pg_catalog.pg_roles WHERE rolsuper) GROUP BY 1, 2 ORDER BY 1, 2";
+const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secret, \
+     string_agg(quote_ident(r), ', ' ORDER BY n) FILTER (WHERE NOT rolsuper), min(n) FILTER (WHERE rolsuper) \
      FROM pg_catalog.ndb_auth_providers p LEFT JOIN pg_catalog.ndb_auth_secrets s ON s.name = p.name, \
-     unnest(p.roles) WITH ORDINALITY AS u (r, n) GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 1";
+     unnest(p.roles) WITH ORDINALITY AS u (r, n), pg_catalog.pg_roles WHERE rolname = r GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 1";
 
 /// Builds the statements. Only a superuser can create providers and budgets, so the dump of another role leaves them out.
 pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
@@ -47,7 +48,19 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         )?;
     }
     for row in providers {
-        let (name, roles) = (quoted(row.text(0)), row.text(6));
+        let name = quoted(row.text(0));
+        // A role that has become a superuser cannot be listed. Without the first role, its tokens would get the second.
+        match row.field(7) {
+            Some("1") => {
+                eprintln!("left out: auth provider {name}, whose first role is a superuser");
+                continue;
+            }
+            Some(_) => {
+                eprintln!("left out: the superusers among the roles of auth provider {name}")
+            }
+            None => {}
+        }
+        let roles = row.text(6);
         let [issuer, audience, claim] = [1, 2, 3].map(|at| literal(row.text(at)));
         let keys = match row.field(4) {
             Some(set) => format!("JWKS {}", literal(set)),
