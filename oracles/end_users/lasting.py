@@ -37,8 +37,9 @@ def run(site, options):
     site.connect()
     site.same(state(site), before, "after a dump")
 
+    site.sql("CREATE VIEW me AS SELECT auth.role(), auth.email()")
     plain = subprocess.check_output([options.ndb, "dump", "--postgres", "--url", site.server.url("loaded")], text=True)
-    site.check("CREATE FUNCTION auth.uid()" in plain.split("CREATE TABLE")[0], "PostgreSQL needs a definition")
+    site.same(plain.split("CREATE TABLE")[0].count("CREATE FUNCTION auth."), 3, "definitions for PostgreSQL")
 
     rest = f"AUDIENCE 'a' SECRET '{'s' * 32}' ROLES"
     site.sql(f"""CREATE ROLE promoted; ALTER ROLE promoted BUDGET (sessions = 1);

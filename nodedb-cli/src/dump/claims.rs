@@ -1,4 +1,4 @@
-//! Defines `auth.uid()` and `auth.jwt()` in a dump for PostgreSQL, where they are not built in.
+//! Defines `auth.uid()` and the other functions of claims in a dump for PostgreSQL, where they are not built in.
 
 use anyhow::Result;
 
@@ -6,8 +6,10 @@ use super::Script;
 
 const CLAIMS: &str = "NULLIF(current_setting('request.jwt.claims', true), '')::jsonb";
 /// The call of each function, its result type, and the operator that extracts its result from the claims.
-const FUNCTIONS: [(&str, &str, &str); 2] = [
+const FUNCTIONS: [(&str, &str, &str); 4] = [
     ("auth.uid()", "text", " ->> 'sub'"),
+    ("auth.role()", "text", " ->> 'role'"),
+    ("auth.email()", "text", " ->> 'email'"),
     ("auth.jwt()", "jsonb", ""),
 ];
 
