@@ -136,6 +136,22 @@ def usual_policies(site):
     site.check(SUBJECT in events and "HIDDEN" not in events, f"a stream under a policy: {events}")
 
 
+def uuid_subjects(site):
+    site.sql(f"""CREATE TABLE cards (id int PRIMARY KEY, user_id uuid NOT NULL DEFAULT auth.uid());
+        CREATE INDEX cards_user ON cards (user_id); {guarded("cards", "auth.uid() = user_id")};
+        INSERT INTO cards VALUES (0, gen_random_uuid())""")
+    ada = site.user(SUBJECT)
+    site.same(ada.http("INSERT INTO cards VALUES (1) RETURNING user_id"), [[SUBJECT]], "a default")
+    site.same(ada.http("SELECT uid, j ->> 'sub' FROM auth.uid(), auth.jwt() j"), [[SUBJECT] * 2], "calls in FROM")
+    site.same(site.user("eve").http("TABLE cards"), "22P02", "a subject that is not a UUID")
+    for condition in "user_id = auth.uid()", "(SELECT auth.uid()) = user_id", "auth.uid() = ANY (ARRAY[user_id])":
+        site.sql(f"ALTER POLICY own ON cards USING ({condition})")
+        site.same(ada.http("SELECT id FROM cards"), [[1]], condition)
+        site.sql(f"""BEGIN; SET LOCAL ROLE $role; SET LOCAL request.jwt.claims = '{{"sub": "{SUBJECT}"}}'""")
+        site.check("ANY" in condition or "cards_user" in str(site.sql("EXPLAIN TABLE cards")), f"no index: {condition}")
+        site.sql("ROLLBACK")
+
+
 def run(site, _):
-    for part in [chosen_settings, chosen_search, logged_values, table_rules, taken_keys, usual_policies]:
+    for part in [chosen_settings, chosen_search, logged_values, table_rules, taken_keys, usual_policies, uuid_subjects]:
         part(site)

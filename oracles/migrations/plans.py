@@ -93,7 +93,7 @@ def check(node, _):
         expect(database.value("SELECT b FROM t"), "2", "the default of a new domain")
     with Database(node) as database:
         database.must("CREATE ROLE end_user")
-        table = "CREATE TABLE p (id int PRIMARY KEY, owner text DEFAULT auth.uid(), phone text);"
+        table = "CREATE TABLE p (id int PRIMARY KEY, owner uuid DEFAULT auth.uid(), phone text);"
         protected = f"""{table} ALTER TABLE p ENABLE ROW LEVEL SECURITY; ALTER TABLE p ALTER phone SET MASK ('*');
             CREATE POLICY own ON p AS RESTRICTIVE USING (owner = auth.uid()); GRANT UNMASK (phone) ON p TO end_user;
             CREATE AUTH PROVIDER a ISSUER 'i' AUDIENCE 'a' SECRET '{"s" * 32}' ROLES (end_user);

@@ -15,7 +15,7 @@ use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
 use super::permit::Relation;
-use super::{Binder, record};
+use super::{Binder, policy, record};
 use crate::restricted::{self, closed, refused};
 
 /// What the statement of a restricted session names in its own text.
@@ -198,16 +198,47 @@ pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> 
     Ok(is_fixed.then(|| record::call(&auth::CLAIMS, Vec::new(), DataType::Text(None))))
 }
 
-/// Binds `auth.uid()`, `auth.jwt()`, `auth.role()` or `auth.email()`. Returns `None` for any other call.
-///
-/// Existing applications define these functions themselves. Such a function is called instead, but only if it belongs to a
-/// superuser or to the database's owner. Otherwise any role that can create a schema could take
-/// over the policies of others (S3).
+/// Casts `auth.uid()` or `(SELECT auth.uid())` to `uuid`, if that is the `wanted` type. Returns any other expression
+/// unchanged. A subject can be any text, but schemas for Supabase rely on its being a `uuid`.
+pub(super) fn subject_as(
+    binder: &mut Binder<'_>,
+    e: Expr,
+    wanted: Option<DataType>,
+) -> Result<Expr> {
+    let is_subject =
+        |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == auth::UID.name);
+    if wanted == Some(DataType::Uuid)
+        && is_subject(policy::selected_value(&e).as_ref().unwrap_or(&e))
+    {
+        return binder.convert(e, DataType::Uuid, true);
+    }
+    Ok(e)
+}
+
+/// Binds a call of a function of [`auth_value`]. Returns `None` for any other call.
 pub(super) fn auth_call(
     binder: &mut Binder<'_>,
     schema: Option<&str>,
     name: &str,
     call: &ast::Function,
+) -> Option<Result<Expr>> {
+    let is_plain = schema == Some("auth")
+        && call.over.is_none()
+        && call.filter.is_none()
+        && call.within_group.is_empty()
+        && binder.plain_arguments(call).ok()?.is_empty();
+    auth_value(binder, schema.filter(|_| is_plain), name)
+}
+
+/// Builds `auth.uid()`, `auth.jwt()`, `auth.role()` or `auth.email()`. Returns `None` for any other name.
+///
+/// Existing applications define these functions themselves. Such a function is called instead, but only if it belongs to a
+/// superuser or to the database's owner. Otherwise any role that can create a schema could take
+/// over the policies of others (S3).
+pub(super) fn auth_value(
+    binder: &mut Binder<'_>,
+    schema: Option<&str>,
+    name: &str,
 ) -> Option<Result<Expr>> {
     if schema != Some("auth") || !matches!(name, "uid" | "jwt" | "role" | "email") {
         return None;
@@ -222,11 +253,7 @@ pub(super) fn auth_call(
                 .access
                 .is_owned_by(&catalog.authority(own.access.owner))
         });
-    let is_plain = call.over.is_none()
-        && call.filter.is_none()
-        && call.within_group.is_empty()
-        && binder.plain_arguments(call).ok()?.is_empty();
-    (is_plain && !is_replaced).then(|| match name {
+    (!is_replaced).then(|| match name {
         "uid" => Ok(record::call(&auth::UID, Vec::new(), DataType::Text(None))),
         "jwt" => Ok(record::call(&auth::JWT, Vec::new(), DataType::Jsonb)),
         _ => claim(binder, name),

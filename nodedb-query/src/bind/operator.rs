@@ -23,8 +23,8 @@ use super::row::is_constructor;
 use super::row_subquery;
 use super::start::Start;
 use super::{
-    Binder, catalog, citext, collation, document, extension, quantified, registry, setting, time,
-    type_of, zone,
+    Binder, catalog, citext, collation, document, end_user, extension, quantified, registry,
+    setting, time, type_of, zone,
 };
 
 /// Returns the `CompareOp` for a comparison operator, or `None` for any other operator.
@@ -135,6 +135,8 @@ impl Binder<'_> {
         if document::is_field(&self.statement, &l) != document::is_field(&self.statement, &r) {
             return document::beside_field(self, l, r);
         }
+        let l = end_user::subject_as(self, l, type_of(&r))?;
+        let r = end_user::subject_as(self, r, type_of(&l))?;
         let l = self.beside_identifier(l, &r)?;
         let r = self.beside_identifier(r, &l)?;
         let l = self.beside_row(l, &r)?;
@@ -286,7 +288,7 @@ impl Binder<'_> {
         if let Some(call) = zone::call_in_zone(self, resolved.function, &mut arguments)? {
             return Ok(call);
         }
-        super::end_user::check_function(self, resolved.function)?;
+        end_user::check_function(self, resolved.function)?;
         self.statement.calls.sequences |= resolved.function.is_of_sequences();
         self.statement.calls.locks |= resolved.function.takes_locks();
         self.statement.effects.notifies |= resolved.function.notifies();
@@ -502,6 +504,8 @@ impl Binder<'_> {
             }
             _ => self.resolve_unknown(left)?,
         };
+        let left =
+            end_user::subject_as(self, left, type_of(&right).map(|of| of.element_or_self()))?;
         let own = plain(left.data_type());
         let right = match (&right, Element::of(beside_unknown(left.data_type()))) {
             (Expr::Unknown(kind), Some(element))

@@ -449,7 +449,7 @@ impl fmt::Debug for PolicyTest {
 
 /// Returns `value` for `(SELECT value)`, if it is the same for a whole statement. Policies for PostgreSQL are often
 /// written so, because it then computes the value only once.
-fn selected_value(e: &Expr) -> Option<Expr> {
+pub(super) fn selected_value(e: &Expr) -> Option<Expr> {
     let Expr::Subquery(subquery) = e else {
         return None;
     };

@@ -6,7 +6,6 @@ use nodedb_expr::name::{PG_CATALOG, schema_and_name};
 use nodedb_expr::rel::{JoinKind, Rel, SortKey};
 use nodedb_sql::extension::clauses::{RowsFrom, TableCall};
 use nodedb_types::{DataType, Failure, RelationName, Result, Value};
-use sqlparser::ast;
 
 use super::Binder;
 use super::from::named;
@@ -19,8 +18,17 @@ pub(super) fn call(binder: &mut Binder<'_>, call: &TableCall<'_>) -> Result<(Rel
     if let Some(rows) = system_view(binder, call)? {
         return Ok(rows);
     }
+    if call.arguments.is_empty() {
+        let (schema, function, _) = schema_and_name(call.name)?;
+        if let Some(value) = super::end_user::auth_value(binder, schema.as_deref(), &function) {
+            return single_value(binder, value?, function, call);
+        }
+    }
     match call.special() {
-        Some(value) => single_value(binder, value, call),
+        Some(written) => {
+            let value = binder.beside(written)?;
+            single_value(binder, value, output_name(written), call)
+        }
         None => binder.table_function(call.name, call.arguments, call.with_ordinality, call.alias),
     }
 }
@@ -70,16 +78,14 @@ fn system_view(
     Ok(Some((rel, named(function, columns, call.alias)?)))
 }
 
-/// The one row of an expression such as `CAST(…)` or `current_date`.
+/// The one row of an expression such as `CAST(…)` or `current_date`. `name` is its name without an alias.
 fn single_value(
     binder: &mut Binder<'_>,
-    written: &ast::Expr,
+    value: Expr,
+    name: String,
     call: &TableCall<'_>,
 ) -> Result<(Rel, NamedRelation)> {
-    let value = binder.beside(written)?;
-    let name = call
-        .alias
-        .map_or_else(|| output_name(written), |alias| fold_case(&alias.name));
+    let name = call.alias.map_or(name, |alias| fold_case(&alias.name));
     let value = binder.resolve_unknown(value)?;
     let (id, data_type) = (binder.column_of(&value), value.data_type());
     let mut expressions = vec![(id, value)];
