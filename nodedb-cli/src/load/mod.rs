@@ -207,7 +207,8 @@ impl<'a> Loader<'a> {
     /// Casts text to the type of the source's column `at`.
     fn cast(&self, at: usize, cell: &str) -> Result<Value> {
         let of = self.data_type(at);
-        let input = self.notation.input(cell.into(), of);
+        let shape = &self.shapes[self.chosen[at]].1;
+        let input = self.notation.input(cell.into(), of, shape);
         input
             .and_then(|text| exact::parse(&text, of))
             .map_err(|failure| self.fault(at, &failure))

@@ -29,6 +29,7 @@ fn no_row_is_committed_with_another_value() {
     // "a\n{}\n" in a stored block of gzip, with a wrong checksum.
     let damaged = b"\x1f\x8b\x08\0\0\0\0\0\0\xff\x01\x05\0\xfa\xffa\n{}\n\0\0\0\0\x05\0\0\0";
     std::fs::write(folder.path().join("a.csv.gz"), damaged).expect("the file");
+    let composite = "import - --format tsv --into u --date-format DD/MM/YYYY";
     let cases = [
         ("sql", "CREATE TABLE t (a date[], r daterange)", "CREATE"),
         ("import a.csv.gz --into t", "", "cannot read a.csv.gz"),
@@ -42,6 +43,13 @@ fn no_row_is_committed_with_another_value() {
             "SELECT count(*), min(a[2]), min(lower(r)) FROM t",
             "1,2026-02-01,2026-04-03",
         ),
+        (
+            "sql",
+            "CREATE TYPE p AS (a date, b date); CREATE TABLE u (p p)",
+            "CREATE TABLE",
+        ),
+        (composite, "p\n(1/2/2026,)\n", "inside a composite value"),
+        (composite, "p\n(2026-02-01,)\n", "1 row"),
     ];
     check(&start(&folder), &folder, &cases);
 }

@@ -4,6 +4,8 @@ use std::borrow::Cow;
 
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
+use super::shape::Shape;
+
 const NULL_MARKERS_MAX: usize = 32;
 /// What stands between the elements of an array or the bounds of a range.
 const DELIMITERS: [char; 9] = ['{', '}', '[', ']', '(', ')', ',', '"', '\\'];
@@ -90,7 +92,33 @@ impl Notation {
 
     /// Converts a value of the file to the input text of a column's type. With a date format, a date must have that format
     /// or begin with its year. Any other fails with 22007, because SQL might take its day for the month.
-    pub fn input<'a>(&self, text: Cow<'a, str>, to: &DataType) -> Result<Cow<'a, str>> {
+    /// In a composite value, a date that has the format fails with 0A000.
+    pub fn input<'a>(
+        &self,
+        text: Cow<'a, str>,
+        to: &DataType,
+        shape: &Shape,
+    ) -> Result<Cow<'a, str>> {
+        if self.dates.is_some() && !matches!(shape, Shape::Plain(_)) {
+            shape.check_with(&text, &|field: &str, of: &DataType| {
+                self.check_field(field, of)
+            })?;
+        }
+        self.with_iso_dates(text, to)
+    }
+
+    /// Fails unless the dates in a field of a composite value are in ISO 8601. An empty field is NULL.
+    fn check_field(&self, field: &str, of: &DataType) -> Result<()> {
+        if field.is_empty() || self.with_iso_dates(field.into(), of)? == field {
+            return Ok(());
+        }
+        Err(
+            Failure::unsupported("a date format inside a composite value")
+                .with_hint("Write these dates as YYYY-MM-DD."),
+        )
+    }
+
+    fn with_iso_dates<'a>(&self, text: Cow<'a, str>, to: &DataType) -> Result<Cow<'a, str>> {
         use DataType::{Date, Timestamp, TimestampTz};
         let single = || {
             let element = to.element_or_self();
@@ -106,7 +134,7 @@ impl Notation {
             for piece in text.split_inclusive(DELIMITERS) {
                 let value = piece.trim_end_matches(DELIMITERS);
                 match value.contains(|c: char| c.is_ascii_digit()) {
-                    true => whole.push_str(&self.input(value.trim().into(), &Date)?),
+                    true => whole.push_str(&self.with_iso_dates(value.trim().into(), &Date)?),
                     false => whole.push_str(value),
                 }
                 whole.push_str(&piece[value.len()..]);

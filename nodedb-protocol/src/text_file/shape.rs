@@ -79,8 +79,17 @@ impl Shape {
 
     /// Fails if importing the input text `written` into a column of this type would round or truncate the value.
     pub fn check(&self, written: &str) -> Result<()> {
+        self.check_with(written, &exact::check)
+    }
+
+    /// Like [`Shape::check`], but `plain` checks each value or field that has a plain type.
+    pub(super) fn check_with(
+        &self,
+        written: &str,
+        plain: &impl Fn(&str, &DataType) -> Result<()>,
+    ) -> Result<()> {
         match self {
-            Shape::Plain(of) => exact::check(written, of),
+            Shape::Plain(of) => plain(written, of),
             Shape::Name if written.len() > NAME_BYTES_MAX => {
                 Err(exact::changed("name", "all characters", written))
             }
@@ -89,13 +98,13 @@ impl Shape {
             }
             Shape::Name | Shape::Char => Ok(()),
             Shape::Row(fields) => (fields.iter().zip(fields_of(written)))
-                .try_for_each(|(field, written)| field.check(&written)),
+                .try_for_each(|(field, written)| field.check_with(&written, plain)),
             Shape::Array(of) => {
                 let Ok(Value::Array(texts)) = text::parse(written, &TEXTS) else {
                     return Ok(());
                 };
                 texts.items()?.iter().try_for_each(|item| match item {
-                    Value::Text(item) => of.check(item),
+                    Value::Text(item) => of.check_with(item, plain),
                     _ => Ok(()),
                 })
             }

@@ -414,7 +414,7 @@ fn visit_row(
             };
             let cell = |own: &Target| {
                 let text = record[own.source].as_deref().map(utf8).transpose()?;
-                text.map(|text| notation.input(text.into(), &own.data_type))
+                text.map(|text| notation.input(text.into(), &own.data_type, &own.shape))
                     .transpose()
             };
             let cells = columns.iter().map(cell).collect::<Result<Vec<_>>>()?;
@@ -431,7 +431,7 @@ fn visit_row(
             }
             let cells = columns.iter().map(|own| {
                 let text = ndjson::text_of(found[own.source].unwrap_or("null"), &own.data_type)?;
-                text.map(|text| notation.input(text, &own.data_type))
+                text.map(|text| notation.input(text, &own.data_type, &own.shape))
                     .transpose()
             });
             let cells = cells.collect::<Result<Vec<_>>>()?;
