@@ -1,7 +1,7 @@
 //! Opens a file to import. Its format comes from its extension or from an option, and its compression from its first bytes.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Read, Seek};
+use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail};
 use nodedb_client::{Client, DataType, Failure};
 use nodedb_server::text_file::sample::{Sample, Source};
-use nodedb_server::text_file::{Lines, TextFormat, decompressed};
+use nodedb_server::text_file::{Codec, Lines, TextFormat, decompressed};
 
 use super::mapping::{Mapping, MappingOptions, is_missing};
 use super::watch::Progress;
@@ -49,8 +49,10 @@ pub fn lines(file: impl Read + Send + 'static) -> Result<Source, Failure> {
 }
 
 /// Returns a file that can be read twice. The contents of a pipe are copied to a temporary file without a name.
-fn seekable(mut file: File) -> Result<File> {
-    if file.metadata()?.is_file() && file.stream_position()? == 0 {
+/// `first` has the bytes that were read already.
+fn seekable(first: &[u8], mut file: File) -> Result<File> {
+    if file.metadata()?.is_file() && file.stream_position()? == first.len() as u64 {
+        file.rewind()?;
         return Ok(file);
     }
     let path = std::env::temp_dir().join(format!("ndb-import-{:x}", getrandom::u64()?));
@@ -62,6 +64,7 @@ fn seekable(mut file: File) -> Result<File> {
         .open(&path);
     let mut copy = copy.with_context(|| format!("cannot create {}", path.display()))?;
     std::fs::remove_file(&path)?;
+    copy.write_all(first)?;
     io::copy(&mut file, &mut copy)?;
     copy.rewind()?;
     Ok(copy)
@@ -148,20 +151,26 @@ pub async fn file(
         false => File::open(path).with_context(|| format!("cannot open {}", path.display()))?,
     };
     let cannot = || format!("cannot read {}", path.display());
-    if compressed && file.metadata()?.is_file() {
+    let mut first = Vec::new();
+    (&mut file)
+        .take(Codec::MAGIC_BYTES)
+        .read_to_end(&mut first)
+        .with_context(cannot)?;
+    if Codec::of(&first).is_some() {
+        file = seekable(&std::mem::take(&mut first), file)?;
         // The checksum comes last, when rows with damaged values would be committed already.
         let mut bytes = decompressed(file.try_clone()?, None).map_err(plain)?;
         io::copy(&mut bytes, &mut io::sink()).with_context(cannot)?;
         file.rewind()?;
     }
     if format == FileFormat::Npy {
-        let bytes = decompressed(file, None)
+        let bytes = decompressed(Cursor::new(first).chain(file), None)
             .map_err(plain)
             .with_context(cannot)?;
         return npy::load(client, bytes, collection, placement, progress).await;
     }
     if is_missing(client, collection).await? {
-        file = seekable(file)?;
+        file = seekable(&std::mem::take(&mut first), file)?;
         let columns = columns(file.try_clone()?, format, &mapping).with_context(cannot)?;
         progress.check()?;
         mapping.create_table(client, collection, columns).await?;
@@ -170,7 +179,9 @@ pub async fn file(
     if format == FileFormat::Parquet {
         return parquet(client, file, collection, &mapping, progress).await;
     }
-    let mut lines = lines(file).map_err(plain).with_context(cannot)?;
+    let mut lines = lines(Cursor::new(first).chain(file))
+        .map_err(plain)
+        .with_context(cannot)?;
     lines.notation = mapping.notation.clone();
     match format {
         FileFormat::Csv => csv::load(client, lines, b',', collection, &mapping, progress).await,

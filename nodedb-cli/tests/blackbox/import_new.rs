@@ -51,7 +51,13 @@ fn no_row_is_committed_with_another_value() {
         (composite, "p\n(1/2/2026,)\n", "inside a composite value"),
         (composite, "p\n(2026-02-01,)\n", "1 row"),
     ];
-    check(&start(&folder), &folder, &cases);
+    let server = start(&folder);
+    check(&server, &folder, &cases);
+    let piped = ["import", "-", "--format", "csv", "--into", "t"];
+    let done = fed(ndb(&server, folder.path(), &piped), damaged);
+    assert!(!done.status.success());
+    let count = ("sql --format csv", "SELECT count(*) FROM t", "\n1\n");
+    check(&server, &folder, &[count]);
 }
 
 #[test]

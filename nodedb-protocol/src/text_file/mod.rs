@@ -57,22 +57,42 @@ pub fn decompressed(
 ) -> Result<Box<dyn Read + Send>> {
     let mut first = Vec::new();
     (&mut file)
-        .take(4)
+        .take(Codec::MAGIC_BYTES)
         .read_to_end(&mut first)
         .map_err(unreadable)?;
     let whole = Cursor::new(first.clone()).chain(file);
-    Ok(match first[..] {
-        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(whole)),
-        // The second is a skippable frame, with which parallel compressors begin.
-        [0x28, 0xb5, 0x2f, 0xfd] | [0x50..=0x5f, 0x2a, 0x4d, 0x18] => {
+    Ok(match Codec::of(&first) {
+        Some(Codec::Gzip) => Box::new(MultiGzDecoder::new(whole)),
+        Some(Codec::Zstd) => {
             let mut decoder = zstd::stream::read::Decoder::new(whole).map_err(unreadable)?;
             if let Some(most) = window_log_max {
                 decoder.window_log_max(most).map_err(unreadable)?;
             }
             Box::new(decoder)
         }
-        _ => Box::new(whole),
+        None => Box::new(whole),
     })
+}
+
+/// How a file is compressed.
+pub enum Codec {
+    Gzip,
+    Zstd,
+}
+
+impl Codec {
+    /// The number of bytes that [`Codec::of`] needs.
+    pub const MAGIC_BYTES: u64 = 4;
+
+    /// Recognizes a compressed file by its first bytes.
+    pub fn of(first: &[u8]) -> Option<Codec> {
+        match first {
+            [0x1f, 0x8b, ..] => Some(Codec::Gzip),
+            // The second is a skippable frame, with which parallel compressors begin.
+            [0x28, 0xb5, 0x2f, 0xfd, ..] | [0x50..=0x5f, 0x2a, 0x4d, 0x18, ..] => Some(Codec::Zstd),
+            _ => None,
+        }
+    }
 }
 
 /// A reader of the lines of a text file.
