@@ -1,6 +1,6 @@
 //! Holds a session to the budget of its login. [`nodedb_bridge::meter`] counts.
 //!
-//! Time and memory are part of every statement's deadline. [`Session::run`] takes a [`Turn`], which also counts the rows.
+//! Time and memory are part of every statement's deadline. [`Session::run`] takes a [`StatementSlot`], which also counts the rows.
 //! Listeners count their requests. The session of a background job is limited only through its deadlines.
 
 use std::cell::{Cell, RefCell};
@@ -72,12 +72,12 @@ impl Spending {
 }
 
 /// A statement's place among those that its principal may run at once. Dropping it releases the place.
-pub struct Turn {
+pub struct StatementSlot {
     spending: Rc<Spending>,
     _held: Rc<Held>,
 }
 
-impl Turn {
+impl StatementSlot {
     /// Fails with 53N01 if a statement may not return so many rows.
     pub(super) fn check_rows(&self, rows: u64) -> Result<()> {
         match self.spending.allowance.limit(Limit::RowsReturned) {
@@ -141,8 +141,8 @@ pub(super) fn timeout_ns(session: &Session, wanted_ns: Option<u64>) -> Option<u6
     least_ns
 }
 
-/// Takes a turn. Fails with 53N01 if too many other sessions of the principal run a statement.
-pub fn turn(session: &Session) -> Result<Option<Turn>> {
+/// Takes a slot. Fails with 53N01 if too many other sessions of the principal run a statement.
+pub fn take_slot(session: &Session) -> Result<Option<StatementSlot>> {
     let Some(spending) = of_client(session).cloned() else {
         return Ok(None);
     };
@@ -152,11 +152,11 @@ pub fn turn(session: &Session) -> Result<Option<Turn>> {
         None => Rc::new(spending.allowance.take(Limit::ConcurrentStatements)?),
     };
     spending.running.replace(Rc::downgrade(&_held));
-    Ok(Some(Turn { spending, _held }))
+    Ok(Some(StatementSlot { spending, _held }))
 }
 
 /// Admits a statement of the client. Fails with 28000 if its login has ended, and with 53N01 beyond its budget.
-pub(super) fn begin(session: &Session, statement: &Statement) -> Result<Option<Turn>> {
+pub(super) fn begin(session: &Session, statement: &Statement) -> Result<Option<StatementSlot>> {
     session.principal().check(&session.worker.node)?;
     let Some(own) = of_client(session) else {
         return Ok(None);
@@ -176,7 +176,11 @@ pub(super) fn begin(session: &Session, statement: &Statement) -> Result<Option<T
     if session.activity().origin.protocol == Protocol::Postgres {
         spend(session, Limit::RequestsPerSecond)?;
     }
-    if is_control { Ok(None) } else { turn(session) }
+    if is_control {
+        Ok(None)
+    } else {
+        take_slot(session)
+    }
 }
 
 /// Whether a counted statement pays for a message of PostgreSQL's protocol. If not, the listener must count the message as a

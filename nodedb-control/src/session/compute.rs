@@ -100,7 +100,7 @@ impl Session {
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<(T, Option<Charge>)> {
         let (deadline, runtime) = (self.deadline(), &self.worker.runtime);
-        let _turn = super::budget::turn(self)?;
+        let _slot = super::budget::take_slot(self)?;
         let from_ns = runtime.now_ns();
         let measured = move || Ok((work()?, budget::held()));
         let result = offload(&self.worker, &deadline, measured).await;

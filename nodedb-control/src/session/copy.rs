@@ -76,7 +76,7 @@ pub struct CopyIn {
     running: Running,
     /// Ends with it.
     _span: Option<nodedb_bridge::trace::Span>,
-    _turn: Option<super::budget::Turn>,
+    _slot: Option<super::budget::StatementSlot>,
 }
 
 /// Rows that are not sent to the cores yet.
@@ -194,7 +194,7 @@ impl Session {
             .admit(&parsed.statement)
             .and_then(|()| super::end_user::check_statement(self, parsed))
             .and_then(|()| super::budget::begin(self, &parsed.statement))
-            .and_then(|_turn| self.begin_copy(copy, &parsed.text, read_binary));
+            .and_then(|_slot| self.begin_copy(copy, &parsed.text, read_binary));
         begun
             .map(Some)
             .inspect_err(|f| self.activity().failed(&parsed.text, f))
@@ -335,7 +335,7 @@ impl Session {
             filter,
             expects_duplicates: false,
             _span: span,
-            _turn: super::budget::turn(self)?,
+            _slot: super::budget::take_slot(self)?,
         })
     }
 }

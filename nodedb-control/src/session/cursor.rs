@@ -613,7 +613,7 @@ impl Session {
                 .transaction()
                 .map(|transaction| transaction.last_command()),
         };
-        // A paused query computes ahead of its reader, with no timeout and no turn of a budget.
+        // A paused query computes ahead of its reader, with no timeout and no slot of a budget.
         if is_held || self.principal().is_restricted() {
             deadline.guard(cursor.read_to(None, self)).await??;
         }

@@ -18,7 +18,7 @@ use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result, budget};
 
-use super::budget::Turn;
+use super::budget::StatementSlot;
 use super::statistics::Measurement;
 use crate::node::activity::Running;
 use crate::node::cancel::{Deadline, timed_out};
@@ -86,7 +86,7 @@ struct Measured {
     /// The number of rows of a result that was computed at once.
     ready_rows: u64,
     /// Set while the statement counts against a budget.
-    turn: Option<Turn>,
+    slot: Option<StatementSlot>,
 }
 
 impl Drop for Measured {
@@ -221,10 +221,10 @@ impl Execution {
     }
 
     /// Counts the statement against a budget until its last row. Fails with 53N01 if it has computed too many rows already.
-    pub(super) fn with_turn(mut self, turn: Option<Turn>) -> Result<Execution> {
-        if let Some(turn) = turn.filter(|_| self.has_batches()) {
-            turn.check_rows(self.measured.ready_rows)?;
-            self.measured.turn = Some(turn);
+    pub(super) fn with_slot(mut self, slot: Option<StatementSlot>) -> Result<Execution> {
+        if let Some(slot) = slot.filter(|_| self.has_batches()) {
+            slot.check_rows(self.measured.ready_rows)?;
+            self.measured.slot = Some(slot);
             if let (Rows::Stream(rows), Some(deadline)) = (&mut self.rows, &self.deadline) {
                 let unlimited = std::mem::replace(rows, futures::stream::empty().boxed_local());
                 *rows = until_timeout(unlimited, deadline);
@@ -284,13 +284,13 @@ impl Execution {
             (None, None) => rows.next().await.transpose(),
         };
         let next = next.and_then(|batch| batch.map(|own| self.checked(own)).transpose());
-        let next = match (next, &self.measured.turn) {
-            (Ok(Some(batch)), Some(turn)) => {
+        let next = match (next, &self.measured.slot) {
+            (Ok(Some(batch)), Some(slot)) => {
                 let sent = self.running.as_ref().map_or(0, |own| own.rows);
-                turn.check_rows(sent + batch.num_rows() as u64)
+                slot.check_rows(sent + batch.num_rows() as u64)
                     .map(|()| Some(batch))
             }
-            (Err(failure), Some(turn)) => Err(turn.explain(failure)),
+            (Err(failure), Some(slot)) => Err(slot.explain(failure)),
             (next, _) => next,
         };
         if let (Err(failure), Some(running)) = (&next, &self.running) {
@@ -304,7 +304,7 @@ impl Execution {
         if !matches!(next, Ok(Some(_))) {
             self.rows = Rows::None;
             self.cursor = None;
-            self.measured.turn = None;
+            self.measured.slot = None;
         }
         let batch = next?.map(|batch| self.pad_first(batch)).transpose()?;
         self.count_rows(batch.as_ref().map_or(0, RecordBatch::num_rows));
@@ -324,8 +324,8 @@ impl Execution {
     /// Returns the batch, unless one of its rows needs more memory to be sent than the statement may take.
     fn checked(&self, batch: RecordBatch) -> Result<RecordBatch> {
         let bytes = encoded::largest_row(&batch)?;
-        if let (Some(turn), Some(columns)) = (&self.measured.turn, &self.columns) {
-            turn.check_row_bytes(bytes + padded_row_bytes(columns))?;
+        if let (Some(slot), Some(columns)) = (&self.measured.slot, &self.columns) {
+            slot.check_row_bytes(bytes + padded_row_bytes(columns))?;
         }
         Ok(batch)
     }

@@ -374,11 +374,11 @@ impl Session {
         let mut deadline = self.deadline();
         let measurement = self.measure(prepared, &mut deadline);
         let running = self.activity().run(prepared.text(), parameters);
-        let mut turn = None;
+        let mut slot = None;
         let read = self
             .admit(&prepared.parsed.statement)
             .and_then(|()| budget::begin(self, &prepared.parsed.statement))
-            .map(|taken| turn = taken)
+            .map(|taken| slot = taken)
             .and_then(|()| self.row_read(prepared, prepared.values(parameters)));
         let run = match read {
             Ok(Some(RowRead {
@@ -402,7 +402,7 @@ impl Session {
             Err(failure) => Err(failure),
         };
         self.forget_preparing();
-        match run.and_then(|execution| execution.with_turn(turn)) {
+        match run.and_then(|execution| execution.with_slot(slot)) {
             Ok(mut execution) => {
                 self.queue_notices(&mut execution);
                 if !self.is_in_transaction() {

@@ -89,7 +89,7 @@ impl<'a> LiveQueries<'a> {
         let session = &mut *self.session;
         end_user::check_beyond_routines(session)?;
         session.principal().check(&session.worker().node)?;
-        let _turn = budget::wait_for(session, budget::turn).await?;
+        let _slot = budget::wait_for(session, budget::take_slot).await?;
         let prepared = match &prepared.parsed.statement {
             Statement::Live(query) => {
                 let text = without_keyword(&prepared.parsed.text);
@@ -241,7 +241,7 @@ async fn serve(
     query: &mut LiveQuery,
     changes: Changes,
 ) -> Result<Option<Update>> {
-    let _turn = budget::wait_for(session, budget::turn).await?;
+    let _slot = budget::wait_for(session, budget::take_slot).await?;
     let node = &session.worker().node;
     node.stream_commits
         .published(ANY_STREAM, node.clock.now())

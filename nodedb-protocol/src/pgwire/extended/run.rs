@@ -49,7 +49,7 @@ pub(in crate::pgwire) async fn execute(
             };
             session.is_pausing = false;
             let mut execution = run??;
-            // Suspended portals would all compute at once, on one turn of the budget.
+            // Suspended portals would all compute at once, in one slot of the budget.
             if rows_max > 0 && session.principal().is_restricted() {
                 let mut buffer = Box::pin(execution.buffer(session.account()));
                 if let Err(failure) = watched(socket, buffer.as_mut()).await? {
