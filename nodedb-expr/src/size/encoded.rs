@@ -74,19 +74,26 @@ fn cell_bytes(array: &ArrayRef, row: usize) -> usize {
     }
 }
 
+/// Whether a value of this type can be far larger encoded than stored. A plain `char(n)` is not counted here.
+pub fn may_expand(of: DataType) -> bool {
+    matches!(
+        of,
+        DataType::Record(_) | DataType::Array(Element::Char(_) | Element::Record(_))
+    )
+}
+
 /// The columns of a result whose values can expand when they are encoded, each with its position and type.
 pub struct Expanding(Vec<(usize, DataType)>);
 
 impl Expanding {
     /// `types` are those of all columns of the result.
     pub fn new(types: impl Iterator<Item = DataType>) -> Expanding {
-        let expands = |(_, of): &(usize, DataType)| {
-            matches!(
-                of,
-                DataType::Record(_) | DataType::Array(Element::Char(_) | Element::Record(_))
-            )
-        };
-        Expanding(types.enumerate().filter(expands).collect())
+        Expanding(
+            types
+                .enumerate()
+                .filter(|(_, of)| may_expand(*of))
+                .collect(),
+        )
     }
 
     /// Returns how many rows at the start of a batch expand little enough to be encoded together. Fails with 54000 if a

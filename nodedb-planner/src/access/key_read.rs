@@ -13,6 +13,7 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::scalar::is_same_in_arrow;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{Query, Scan};
+use nodedb_expr::size::encoded::may_expand;
 use nodedb_types::{Collection, DataType, Result, Value, key};
 
 use super::{bare_column, chain_of, output_positions, within};
@@ -108,6 +109,7 @@ impl KeyRead {
             positions.push(scan.position(*id).filter(|position| {
                 let data_type = &scan.collection.columns[*position].data_type.unrounded();
                 *data_type == shown.data_type
+                    && !may_expand(*data_type)
                     && (is_same_in_arrow(data_type)
                         || matches!(data_type, DataType::Char(..=PADDED_LENGTH_MAX)))
             }));
