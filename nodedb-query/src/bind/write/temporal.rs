@@ -37,13 +37,8 @@ pub(super) fn portion(
         );
         return Err(Failure::new(SqlState::UndefinedObject, message));
     };
-    if binder
-        .context
-        .catalog
-        .referred(table.id)
-        .iter()
-        .any(|at| period.columns.contains(at))
-    {
+    let referred = binder.context.catalog.referred(table.id);
+    if referred.iter().any(|at| period.columns.contains(at)) {
         // Its actions would take a row that is only cut for one that is gone.
         return Err(Failure::unsupported(
             "FOR PORTION OF a period whose columns a foreign key refers to",
