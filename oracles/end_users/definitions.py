@@ -44,6 +44,34 @@ def chosen_settings(site):
             site.same(eve.postgres(sql), [[wanted]], f"{sql} after {settings[:17]}")
 
 
+def chosen_search(site):
+    matches = "word % 'zebra' OR to_tsvector(word) @@ 'running'::tsquery OR show_limit() < 0.1"
+    site.sql(f"""CREATE EXTENSION pg_trgm; CREATE TABLE words AS SELECT 'running' AS word; {guarded("words", matches)};
+        CREATE VIEW found AS SELECT word FROM words WHERE {matches};
+        CREATE TABLE hints AS SELECT 'running' AS word, current_date + 4 AS day;
+        ALTER TABLE hints ALTER word SET MASK (CASE WHEN {matches} OR day <= current_date THEN word END);
+        CREATE FUNCTION stem() RETURNS trigger LANGUAGE plpgsql AS $$BEGIN NEW.stem := to_tsvector(NEW.stem)::text; RETURN NEW; END$$;
+        CREATE TABLE stems AS SELECT '' AS stem;
+        CREATE TRIGGER stem BEFORE UPDATE ON stems FOR EACH ROW EXECUTE FUNCTION stem(); {opened("found, hints, stems")}""")
+    chosen = "SET pg_trgm.similarity_threshold = 0; SET default_text_search_config = simple"
+    eve = site.user("eve")
+    eve.postgres(chosen)
+    # With a configuration of a user, the default one is looked up by its name.
+    for change in "SELECT", "CREATE TEXT SEARCH CONFIGURATION own (COPY = english)":
+        site.sql(change)
+        for sql, wanted in [
+            ("TABLE words", []),
+            ("TABLE found", []),
+            ("SELECT word FROM hints", [[None]]),
+            ("UPDATE stems SET stem = 'running' RETURNING stem", [["'run':1"]]),
+            ("SELECT 'a' % 'b'::text, to_tsvector('running')::text", [[True, "'running':1"]]),
+        ]:
+            site.same(eve.postgres(sql), wanted, sql)
+    site.sql(f"SET ROLE $role; SET TIME ZONE 160; {chosen}")
+    site.same(site.sql("SELECT word FROM hints"), [[None]], "a mask in a session that is not restricted")
+    site.connect()
+
+
 def logged_values(site):
     site.sql("""CREATE FUNCTION logs() RETURNS void SECURITY DEFINER LANGUAGE plpgsql
         AS $$BEGIN RAISE DEBUG 'HIDDEN'; RAISE LOG 'HIDDEN'; RAISE NOTICE 'shown'; END$$;
@@ -108,6 +136,22 @@ def usual_policies(site):
     site.check(SUBJECT in events and "HIDDEN" not in events, f"a stream under a policy: {events}")
 
 
+def uuid_subjects(site):
+    site.sql(f"""CREATE TABLE cards (id int PRIMARY KEY, user_id uuid NOT NULL DEFAULT auth.uid());
+        CREATE INDEX cards_user ON cards (user_id); {guarded("cards", "auth.uid() = user_id")};
+        INSERT INTO cards VALUES (0, gen_random_uuid())""")
+    ada = site.user(SUBJECT)
+    site.same(ada.http("INSERT INTO cards VALUES (1) RETURNING user_id"), [[SUBJECT]], "a default")
+    site.same(ada.http("SELECT uid, j ->> 'sub' FROM auth.uid(), auth.jwt() j"), [[SUBJECT] * 2], "calls in FROM")
+    site.same(site.user("eve").http("TABLE cards"), "22P02", "a subject that is not a UUID")
+    for condition in "user_id = auth.uid()", "(SELECT auth.uid()) = user_id", "auth.uid() = ANY (ARRAY[user_id])":
+        site.sql(f"ALTER POLICY own ON cards USING ({condition})")
+        site.same(ada.http("SELECT id FROM cards"), [[1]], condition)
+        site.sql(f"""BEGIN; SET LOCAL ROLE $role; SET LOCAL request.jwt.claims = '{{"sub": "{SUBJECT}"}}'""")
+        site.check("ANY" in condition or "cards_user" in str(site.sql("EXPLAIN TABLE cards")), f"no index: {condition}")
+        site.sql("ROLLBACK")
+
+
 def run(site, _):
-    for part in [chosen_settings, logged_values, table_rules, taken_keys, usual_policies]:
+    for part in [chosen_settings, chosen_search, logged_values, table_rules, taken_keys, usual_policies, uuid_subjects]:
         part(site)
