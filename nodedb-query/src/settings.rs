@@ -697,7 +697,13 @@ fn definition(name: &str) -> Result<&'static Definition> {
         SqlState::UndefinedObject,
         format!("unrecognized configuration parameter \"{name}\""),
     );
-    Err(match similar(name, TABLE.iter().map(|d| d.name)) {
+    // A custom setting is often read before it is set, so it is compared only with the names that have its prefix.
+    let prefix = name.split_once('.').map_or("", |parts| parts.0);
+    let names = TABLE
+        .iter()
+        .map(|d| d.name)
+        .filter(|own| own.starts_with(prefix));
+    Err(match similar(name, names) {
         Some(similar) => failure.with_hint(format!("did you mean \"{similar}\"?")),
         None => failure,
     })

@@ -100,7 +100,10 @@ impl Session {
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<(T, Option<Charge>)> {
         let (deadline, runtime) = (self.deadline(), &self.worker.runtime);
-        let _slot = super::budget::take_slot(self)?;
+        let _slot = match super::budget::take_slot(self) {
+            Ok(slot) => slot,
+            Err(failure) => return Err(super::budget::refusal(self, failure).await),
+        };
         let from_ns = runtime.now_ns();
         let measured = move || Ok((work()?, budget::held()));
         let result = offload(&self.worker, &deadline, measured).await;
