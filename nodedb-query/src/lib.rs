@@ -29,7 +29,7 @@ pub use bind::{
     check_masked_update, check_policy, check_transform, is_default_volatile, literal_types,
     policy_condition, reads_of, rows_seen, stream_filter, type_over, view_of, view_types,
 };
-pub use bind::{Bucket, Incremental, PartKind, cursor_tables};
+pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
 pub use bind::{
     CallSite, check_body, declared_type, has_built_in_meaning, is_built_in, result_of, routine_of,
 };

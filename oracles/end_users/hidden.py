@@ -3,12 +3,15 @@
 import re
 import time
 
+import psycopg
+
 from .site import User
 
 POLICIES = {
     "plain": "owner = (SELECT auth.uid())",
     "listed": "owner = auth.uid() OR id IN (SELECT id FROM notes)",
     "called": "is_mine(owner)",
+    "wrapped": "wraps(owner)",
 }
 
 
@@ -18,30 +21,55 @@ def create(site, table, policy):
         ALTER TABLE {table} ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON {table} USING ({policy})""")
 
 
-def serialization_failures(site):
-    site.sql("""CREATE FUNCTION is_mine(o text) RETURNS bool STABLE LANGUAGE plpgsql AS 'BEGIN RETURN o = auth.uid(); END';
-        INSERT INTO notes VALUES (9, 'eve')""")
-    for table, policy in POLICIES.items():
-        create(site, table, policy)
-    site.sql("""CREATE VIEW lent AS SELECT * FROM plain WHERE is_mine(owner);
-        GRANT ALL ON lent TO $role; GRANT RESTRICTED ACCESS ON lent""")
-    eve = site.user("eve")
+def ordinary(site):
+    """A client with the role of the end users, whose session is not restricted."""
+    user = User(site, None)
+    user.connection = psycopg.connect(site.server.url(site.database), autocommit=True)
+    user.connection.execute(f"SET ROLE {site.role}")
+    return user
 
-    def outcome(verb, name, guess):
-        refusal = eve.postgres(f"BEGIN ISOLATION LEVEL SERIALIZABLE; {verb} FROM {name} WHERE body = '{guess}'")
-        site.sql(f"UPDATE {name if name in POLICIES else 'plain'} SET n = n + 1")
-        answer = refusal or eve.postgres("UPDATE notes SET body = ''; COMMIT")
-        eve.postgres("ROLLBACK")
+
+def serialization_failures(site):
+    create(site, "other", "true")
+    create(site, "written", "true")
+    site.sql("""CREATE FUNCTION is_mine(o text) RETURNS bool STABLE LANGUAGE plpgsql
+            AS 'BEGIN PERFORM n FROM other; RETURN o = auth.uid(); END';
+        CREATE FUNCTION wraps(o text) RETURNS bool STABLE RETURN is_mine(o)""")
+    for table, policy in {**POLICIES, "masked": "true"}.items():
+        create(site, table, policy)
+    site.sql("""CREATE VIEW lent WITH (security_barrier) AS SELECT * FROM plain WHERE is_mine(owner);
+        GRANT ALL ON lent TO $role; GRANT RESTRICTED ACCESS ON lent;
+        ALTER TABLE masked ALTER COLUMN body SET MASK (left(body, 1))""")
+
+    def outcome(user, statement, changed):
+        refusal = user.postgres(f"BEGIN ISOLATION LEVEL SERIALIZABLE; {statement}")
+        if changed:
+            site.sql(f"UPDATE {changed} SET n = n + 1")
+        answer = refusal or user.postgres("UPDATE written SET n = 1; COMMIT")
+        user.postgres("ROLLBACK")
         return answer
 
-    for name in [*POLICIES, "lent"]:
-        wanted = [] if name == "plain" else "0A000"
-        for verb in ("SELECT id", "DELETE"):
-            site.same([outcome(verb, name, guess) for guess in ("secret", "other")], [wanted] * 2, f"{verb} of {name}")
-    eve.postgres("SET default_transaction_isolation = serializable")
-    site.same(eve.postgres("DELETE FROM listed"), "0A000", "a statement outside of a block")
-    site.same(eve.postgres("BEGIN ISOLATION LEVEL REPEATABLE READ"), [], "a lower level")
-    site.same(eve.postgres("TABLE listed; COMMIT"), [], "a query at that level")
+    # What is read, the table that changes meanwhile, and the result of the commit.
+    cases = [
+        ("plain", "plain", []),
+        ("masked", "masked", []),
+        ("listed", "listed", "40001"),
+        ("listed", "other", []),
+        ("called", "called", "40001"),
+        ("called", "other", "40001"),
+        ("called", None, []),
+        ("wrapped", "other", "40001"),
+        ("lent", "plain", "40001"),
+        ("lent", "other", "40001"),
+    ]
+    for who, user in (("an end user", site.user("eve")), ("a role", ordinary(site))):
+        for name, changed, wanted in cases:
+            for verb in ("SELECT id", "DELETE"):
+                got = [outcome(user, f"{verb} FROM {name} WHERE body = '{own}'", changed) for own in ("secret", "sec")]
+                site.same(got, [wanted] * 2, f"{verb} of {name} by {who}, with a write to {changed}")
+        user.postgres("SET default_transaction_isolation = serializable")
+        site.same(user.postgres("UPDATE written SET n = (SELECT count(*) FROM listed)"), [], f"autocommit by {who}")
+        user.close()
 
 
 def live_runs(site):

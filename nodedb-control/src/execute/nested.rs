@@ -326,6 +326,7 @@ impl RunAs {
         context.depth = deeper(context.depth)?;
         context.trigger_depth += 1;
         context.schema_versions = bound.schema_versions().clone();
+        context.set_read_scope(bound.read_scope());
         // It is bound just now, and the outer statement would not retry for these tables.
         context.policies = Epoch::UNCHECKED;
         context.info = self.session_info(&catalog, context);

@@ -6,9 +6,8 @@ use std::sync::Arc;
 
 use nodedb_query::{Bound, restricted};
 use nodedb_sql::parse::{Parsed, Statement};
-use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::role_budget::Limit;
-use nodedb_types::{Failure, RelationName, Result};
+use nodedb_types::{RelationName, Result};
 
 use super::{Session, budget};
 
@@ -90,17 +89,7 @@ pub fn check_beyond_routines(session: &Session) -> Result<()> {
 }
 
 /// Fails with 42501 if a statement uses more than the routines to which the session's token is limited.
-///
-/// Fails with 0A000 if the read set of a restricted session would have the client's conditions without those that hide rows.
-/// A serialization failure would then tell whether a hidden row satisfies a condition (S1).
 pub(super) fn check_bound(session: &Session, bound: &Bound) -> Result<()> {
-    if bound.tests_hidden_rows() && session.principal().is_restricted() {
-        let level = session.transaction().map(|open| open.isolation());
-        if level.unwrap_or(session.settings.isolation()) == Isolation::Serializable {
-            let what = "in a restricted session, SERIALIZABLE with a view or a complex row policy";
-            return Err(Failure::unsupported(what).with_hint("Use REPEATABLE READ."));
-        }
-    }
     match only_routines(session) {
         Some(routines) if !bound.calls_only(routines) => check_beyond_routines(session),
         _ => Ok(()),

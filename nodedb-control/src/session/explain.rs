@@ -49,11 +49,7 @@ pub(super) async fn explain(
     let planned = match planner.plan(&environment).await?.into_relational() {
         Some(plan) => Some(
             outline(
-                &policy_changes::planned_context(
-                    session,
-                    bound.schema_versions().clone(),
-                    deadline,
-                ),
+                &policy_changes::bound_context(session, bound, deadline),
                 plan,
             )
             .await?,
@@ -148,8 +144,7 @@ async fn analyze(
     let (examined, deadline) = &examining(session, bound, outer);
     let (worker, mut environment) = (session.worker.clone(), session.environment());
     let sequences = session.sequence_calls(bound, false);
-    let mut context =
-        policy_changes::planned_context(session, bound.schema_versions().clone(), deadline);
+    let mut context = policy_changes::bound_context(session, bound, deadline);
     context.sequences.clone_from(&sequences);
     // Whether the small executor gives up can depend on hidden rows.
     context.reading.explained = planned.filter(|_| !bound.hides_rows());
@@ -245,11 +240,7 @@ async fn plans_of_parts(
         let plan = planner.plan_part(at, &environment).await?;
         let planned = match plan.into_relational() {
             Some(plan) => {
-                let context = policy_changes::planned_context(
-                    session,
-                    bound.schema_versions().clone(),
-                    deadline,
-                );
+                let context = policy_changes::bound_context(session, bound, deadline);
                 Some(outline(&context, plan).await?)
             }
             None => None,

@@ -619,8 +619,7 @@ impl Session {
         let planner = self.planner(bound, parameters, deadline, sequences.as_ref());
         let plan = planner.plan(&environment).await?;
         let again = async || planner.plan_again(&environment).await;
-        let mut context =
-            policy_changes::planned_context(self, bound.schema_versions().clone(), deadline);
+        let mut context = policy_changes::bound_context(self, bound, deadline);
         context.sequences.clone_from(&sequences);
         context.catalog_version = catalog_version;
         if let Some(calls) = sequences.as_ref().filter(|_| bound.takes_locks()) {
@@ -759,6 +758,7 @@ impl Session {
             lock_timeouts,
             reading: crate::transaction::ReadOptions::of(&self.settings),
             isolation: self.settings.isolation(),
+            read_scope: nodedb_query::ReadScope::Predicates,
             shared: None,
             sequences: None,
             routines: None,

@@ -1,5 +1,6 @@
 //! A session's side of [`crate::catalog::policy_changes`].
 
+use nodedb_query::Bound;
 use nodedb_types::Result;
 
 use super::Session;
@@ -25,6 +26,17 @@ pub(super) fn planned_context(
 ) -> StatementContext {
     let mut context = session.statement_context(tables, deadline);
     context.policies = session.preparing.policies.get();
+    context
+}
+
+/// Like [`planned_context`], with the tables and the read scope of a bound statement.
+pub(super) fn bound_context(
+    session: &Session,
+    bound: &Bound,
+    deadline: &Deadline,
+) -> StatementContext {
+    let mut context = planned_context(session, bound.schema_versions().clone(), deadline);
+    context.set_read_scope(bound.read_scope());
     context
 }
 

@@ -104,8 +104,7 @@ pub(super) async fn run_writable_cte(
     check_parts(session, bound, writes)?;
     let mut environment = session.environment();
     environment.sequences = sequences.clone().map(|calls| calls as _);
-    let mut context =
-        policy_changes::planned_context(session, bound.schema_versions().clone(), deadline);
+    let mut context = policy_changes::bound_context(session, bound, deadline);
     context.sequences.clone_from(&sequences);
     let parts = Planned {
         planner: session.planner(bound, parameters, deadline, sequences.as_ref()),

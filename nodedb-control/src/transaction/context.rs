@@ -10,6 +10,7 @@ use nodedb_bridge::request::Statement;
 use nodedb_executor::Reports;
 use nodedb_expr::catalog::{SessionInfo, Setting};
 use nodedb_planner::plan::small::Mode;
+use nodedb_query::ReadScope;
 use nodedb_query::settings::Settings;
 use nodedb_query::settings::accuracy::Accuracy;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
@@ -77,6 +78,8 @@ pub struct StatementContext {
     pub reading: ReadOptions,
     /// The isolation level to use if the statement runs in autocommit mode.
     pub isolation: Isolation,
+    /// What the statement counts as read if its transaction is serializable.
+    pub(crate) read_scope: ReadScope,
     /// A guard for the table locks that an autocommit write holds in shared mode. The locks are released when the last
     /// clone of the guard is dropped, so they last until the whole write has finished.
     pub shared: Option<Rc<dyn Any>>,
@@ -135,6 +138,29 @@ impl StatementContext {
     /// The read set of the statement's transaction. `None` unless the transaction is serializable.
     pub(crate) fn reads(&self) -> Option<&Reads> {
         self.command.as_ref()?.reads()
+    }
+
+    /// Sets the statement's read scope. In a serializable transaction, the tables of that scope now count as read (S1).
+    pub(crate) fn set_read_scope(&mut self, scope: ReadScope) {
+        self.read_scope = scope;
+        let reads = self.reads().filter(|_| scope != ReadScope::Predicates);
+        let (Some(reads), Some(command)) = (reads, &self.command) else {
+            return;
+        };
+        let catalog = command.transaction.catalog();
+        let tables = match scope == ReadScope::Database {
+            true => Vec::from_iter(catalog.all_collections()),
+            false => Vec::from_iter(self.tables().filter_map(|id| catalog.collection_by_id(id))),
+        };
+        for table in tables {
+            // Partitions are tables of their own. Sessions do not share temporary tables.
+            if !table.is_partitioned() && !table.name.is_temporary() {
+                reads.note_whole(table.id);
+                if let Some(versioning) = &table.properties.versioning {
+                    reads.note_whole(versioning.history);
+                }
+            }
+        }
     }
 
     /// Begins a read at the current MVCC snapshot. Returns the statement description to send to the cores, and a guard that

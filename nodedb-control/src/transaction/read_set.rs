@@ -111,6 +111,13 @@ impl Reads {
         }
     }
 
+    /// Counts all rows of a collection as read. Later reads of that collection add nothing.
+    pub fn note_whole(&self, collection: CollectionId) {
+        if !collection.is_system() {
+            self.0.borrow_mut().whole.insert(collection);
+        }
+    }
+
     /// Whether the transaction has read anything from this collection.
     pub fn has_read(&self, collection: CollectionId) -> bool {
         let all = self.0.borrow();

@@ -24,6 +24,8 @@ pub(super) async fn run<T>(
         let _within = context.locks.owner.within(transaction.id);
         let mut context = context.clone();
         context.command = Some(command.clone());
+        // The new transaction has an empty read set.
+        context.set_read_scope(context.read_scope);
         let failure = match statement(&context, &command, tries).await {
             Ok(done) => {
                 transaction.commit(&context).await?;

@@ -103,10 +103,9 @@ impl Bound {
         self.hides_rows
     }
 
-    /// Whether the cores may test the statement's conditions on hidden rows. That is so below a security barrier view, and
-    /// under a row policy that the cores cannot evaluate.
-    pub fn tests_hidden_rows(&self) -> bool {
-        self.tests_hidden_rows
+    /// Returns what the statement adds to the read set of a serializable transaction.
+    pub fn read_scope(&self) -> ReadScope {
+        self.read_scope
     }
 
     /// Returns the name of any one user-defined view that the statement reads or writes, or `None` if it uses no such view.

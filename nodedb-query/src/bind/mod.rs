@@ -69,6 +69,7 @@ mod policy;
 mod populate;
 mod property_graph;
 mod quantified;
+mod read_scope;
 mod record;
 mod recursive;
 mod registry;
@@ -150,6 +151,7 @@ pub use mask::guard::check_masked_update;
 pub use partition::{PartitionCheck, is_same_condition};
 pub use policy::{rows_seen, stream_filter};
 pub use property_graph::graph_of;
+pub use read_scope::ReadScope;
 pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
@@ -188,7 +190,7 @@ pub struct Bound {
     reads_catalog: bool,
     shows: Figures,
     hides_rows: bool,
-    tests_hidden_rows: bool,
+    read_scope: ReadScope,
     view: Option<nodedb_types::RelationName>,
     owners: permit::Owners,
     calls: Calls,
@@ -334,7 +336,7 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
             core_counters: state.effects.shows_core_counters,
         },
         hides_rows: state.effects.hides_rows,
-        tests_hidden_rows: state.effects.tests_hidden_rows,
+        read_scope: read_scope::of(&state.effects),
         view: state.effects.view,
         owners: state.effects.owners,
         calls: Calls {

@@ -83,6 +83,7 @@ async fn run_to_end(
         let undo_point = transaction.cursor_at(transaction.last_command() + 1);
         let mut context = session.statement_context(bound.schema_versions().clone(), deadline);
         context.policies = policies;
+        context.set_read_scope(bound.read_scope());
         context.sequences.clone_from(&sequences);
         let done = attempt(
             session,

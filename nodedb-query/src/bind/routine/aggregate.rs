@@ -27,7 +27,7 @@ use sqlparser::tokenizer::Span;
 use super::define::{check_types, declared_type, invalid};
 use super::overload::{self, Actual, Candidate, Given, Wanted};
 use super::{built_in, has_built_in_meaning, inline};
-use crate::bind::{Binder, collation, operator_function};
+use crate::bind::{Binder, collation, operator_function, read_scope};
 use crate::context::BindContext;
 
 /// The type that stands for `anyelement` while a polymorphic definition is checked.
@@ -338,7 +338,7 @@ pub(super) fn call(
     let collected = binder.function(&collecting(call, list, (&given, &callee), has_rows)?)?;
     let folding = folding(binder, &callee, actual, has_rows)?;
     callee.compiled.get_or_try(|| Ok(folding))?;
-    binder.statement.calls.routines = true;
+    read_scope::note_call(binder);
     let result = super::running::result(binder, callee, collected);
     Ok(Some(collation::as_call(&binder.statement, result, &values)))
 }

@@ -18,7 +18,7 @@ use sqlparser::ast::{self, SelectItem, SetExpr};
 
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
-use crate::bind::{Binder, collation, document, set_config};
+use crate::bind::{Binder, collation, document, read_scope, set_config};
 
 /// Levels of functions that are inlined into each other. Deeper ones are called.
 const DEPTH_MAX: usize = 8;
@@ -208,7 +208,9 @@ fn body_expression(
             && casts_on_assignment(body.data_type(), callee.returns)
     })?;
     let body = inner.coerce_exactly(body, callee.returns).ok()?;
-    binder.statement.calls.routines |= inner.statement.calls.routines;
+    if inner.statement.calls.routines {
+        read_scope::note_call(binder);
+    }
     binder.statement.calls.sequences |= inner.statement.calls.sequences;
     binder.statement.calls.locks |= inner.statement.calls.locks;
     binder.statement.effects.shows_core_counters |= inner.statement.effects.shows_core_counters;

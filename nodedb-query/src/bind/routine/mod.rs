@@ -208,13 +208,13 @@ impl Binder<'_> {
         if let Some(inlined) = inline::inlined(self, &callee, &arguments)? {
             return self.as_result(inlined, &routine);
         }
-        self.statement.calls.routines = true;
+        super::read_scope::note_call(self);
         let callee = Arc::new(callee);
         self.as_result(Expr::Routine { callee, arguments }, &routine)
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
-        self.statement.calls.routines = true;
+        super::read_scope::note_call(self);
         SetCall {
             returns: chosen.callee.returns,
             kind: SetCallKind::Routine(Arc::new(chosen.callee)),
