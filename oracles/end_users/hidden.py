@@ -73,21 +73,28 @@ def serialization_failures(site):
 
 
 def live_runs(site):
-    create(site, "watched", "owner = auth.uid()")
-    eve, monitor = site.user("eve"), User(site, None)
+    site.sql("CREATE ROLE $role_member LOGIN IN ROLE $role")
+    [[token]] = site.sql("CREATE TOKEN live FOR $role_member VALID FOR '1 hour'")
+    check_runs(site, site.user("eve"), "watched")
+    check_runs(site, User(site, token), "watched_by_role")
+
+
+def check_runs(site, eve, table):
+    create(site, table, "owner = 'eve'")
+    monitor = User(site, None)
 
     def runs():
         monitor.request("GET", "/metrics")
         return int(re.search(r"(?m)^\w*live\w*runs\w* (\d+)", monitor.heard)[1])
 
     # A query is indexed by the condition that the fewest others have, so the first one takes that of the policy.
-    eve.live("SELECT 1 FROM watched WHERE n % 2 = 7")
-    eve.live("SELECT count(*) FROM watched WHERE body = 'secret'", 2)
+    eve.live(f"SELECT 1 FROM {table} WHERE n % 2 = 7")
+    eve.live(f"SELECT count(*) FROM {table} WHERE body = 'secret'", 2)
     before = runs()
-    site.sql("UPDATE watched SET n = 1")
+    site.sql(f"UPDATE {table} SET n = 1")
     # Nothing signals that a run is left out. Without a pause, both writes could share one.
     time.sleep(0.3)
-    site.sql("INSERT INTO watched VALUES (2, 'eve', 'secret')")
+    site.sql(f"INSERT INTO {table} VALUES (2, 'eve', 'secret')")
     site.check("[1]" in eve.socket.recv(60), "a visible write is sent")
     site.same(runs() - before, 1, "the runs after a hidden and a visible write")
     eve.socket.close()

@@ -72,10 +72,9 @@ pub fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Result<Liv
         .map(|chain| RowQuery::new(chain, &query))
         .transpose()?
         .flatten();
-    let is_restricted = given.environment.session.end_user.is_restricted;
     let (rel, watched) = match &unfolded {
         Some(rel) => (rel, Watched::All),
-        None if is_restricted && rows.is_none() => (&query.rel, Watched::Visible),
+        None if rows.is_none() => (&query.rel, Watched::Visible),
         None => (&query.rel, Watched::Matching),
     };
     let mut tables = Vec::new();
