@@ -18,6 +18,7 @@ from . import (
     limits,
     lists,
     pushes,
+    stalls,
     state,
     subjects,
     tokens,
@@ -38,6 +39,7 @@ PARTS = {
     "budgets": budgets.run,
     "state": state.run,
     "crowds": state.crowds,
+    "stalls": stalls.run,
     "floods": floods.run,
     "lasting": lasting.run,
 }

@@ -6,12 +6,14 @@
 //! | file | holds |
 //! |---|---|
 //! | [`runner`] | one consumer's task: batches, retries and dead letters |
+//! | `postponed` | events that a handler has left for later |
 //! | `trace` | the spans of a batch |
 //! | [`feeds`] | the events of tables |
 //!
 //! Each kind of consumer has a folder beside this one, and `supervisor` starts the tasks.
 
 pub(crate) mod feeds;
+mod postponed;
 pub(crate) mod runner;
 mod trace;
 
@@ -67,6 +69,9 @@ pub(crate) type Event<H> = <<H as Handler>::Source as Source>::Event;
 pub enum Applied {
     /// The handler applied the first `n` events of the batch, where `n` is at least 1.
     Events(usize),
+    /// The handler applied the first `count` events, except for those at the ascending indexes `postponed`. It gets these
+    /// again later. After a restart it can also get the applied events that follow them again.
+    Except { count: usize, postponed: Vec<usize> },
     /// The consumer has processed all events up to the stream position `position`, which may lie beyond the batch that it
     /// was given. `events` is how many it processed.
     Until { position: Position, events: usize },
@@ -114,6 +119,11 @@ pub(crate) trait Handler {
     /// Returns the minimum time to wait before retrying after the last failure.
     fn retry_after(&mut self) -> Duration {
         Duration::ZERO
+    }
+
+    /// Estimates the memory that an event holds while it is postponed by [`Applied::Except`].
+    fn postponed_bytes(&self, event: &Event<Self>) -> usize {
+        std::mem::size_of_val(event)
     }
 
     fn dead_letter(&self, _event: &Event<Self>) -> Result<DeadLetter> {

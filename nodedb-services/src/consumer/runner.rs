@@ -27,6 +27,7 @@ use nodedb_types::limits::{CONSUMER_SAVE_BYTES, DEAD_LETTER_SHOWN_BYTES_MAX, DEA
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Value, json};
 use tokio::sync::watch;
 
+use super::postponed::Postponed;
 use super::{Applied, Batch, Event, Handler, Source, session_of, trace};
 
 struct Runner<H: Handler> {
@@ -46,6 +47,7 @@ struct Runner<H: Handler> {
     source: Option<H::Source>,
     /// Read and not applied.
     batch: Batch<Event<H>>,
+    postponed: Postponed<Event<H>>,
     retries: Retries,
 }
 
@@ -65,6 +67,7 @@ pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
         saved_at_bytes: None,
         source: None,
         batch: Batch::default(),
+        postponed: Postponed::default(),
         retries: Retries::new(H::ON_FAILURE),
     };
     let mut changes = *runner.wakes.borrow();
@@ -115,7 +118,9 @@ impl<H: Handler> Runner<H> {
                 self.retries.forget_attempts();
             }
         }
-        if self.batch.events.is_empty() {
+        let now_ns = self.worker.runtime.now_ns();
+        self.postponed.refill(&mut self.batch, now_ns);
+        if self.batch.events.is_empty() && !self.postponed.is_full() {
             let source = self
                 .source
                 .get_or_insert_with(|| self.handler.source(self.saved.clone()));
@@ -131,7 +136,10 @@ impl<H: Handler> Runner<H> {
                 } else {
                     State::Running
                 };
-                let begin = Position::at(first.commit_ts);
+                let begin = self
+                    .postponed
+                    .oldest()
+                    .unwrap_or_else(|| Position::at(first.commit_ts));
                 self.status
                     .update(|now| (now.state, now.position) = (state, begin));
                 self.apply().await
@@ -143,6 +151,7 @@ impl<H: Handler> Runner<H> {
     /// Releases the events that were read.
     fn close(&mut self) {
         (self.source, self.batch) = (None, Batch::default());
+        self.postponed = Postponed::default();
     }
 
     /// Waits for a statement or a change of the catalog, and then reads the row again.
@@ -171,10 +180,11 @@ impl<H: Handler> Runner<H> {
     }
 
     async fn idle(&mut self) -> Result<()> {
-        let (end, logged) = (
-            self.batch.end.clone(),
-            self.worker.node.sessions.consumers.logged_bytes(),
-        );
+        let (state, end) = match self.postponed.oldest() {
+            Some(oldest) => (State::Running, oldest),
+            None => (State::Waiting, self.batch.end.clone()),
+        };
+        let logged = self.worker.node.sessions.consumers.logged_bytes();
         // Its first position releases the log of earlier starts.
         if self
             .saved_at_bytes
@@ -187,13 +197,22 @@ impl<H: Handler> Runner<H> {
         }
         self.retries.forget_failures();
         self.status.update(|now| {
-            (now.state, now.position) = (State::Waiting, end);
+            (now.state, now.position) = (state, end);
             now.catalog_version = self.catalog_version;
         });
         let (Some(source), mut wakes) = (&mut self.source, self.wakes.clone()) else {
             return Ok(());
         };
-        match select(pin!(source.wait(&self.worker)), pin!(wakes.changed())).await {
+        let woken = runtime::until(
+            &*self.worker.runtime,
+            self.postponed.due_ns(),
+            wakes.changed(),
+        );
+        if self.postponed.is_full() {
+            woken.await;
+            return Ok(());
+        }
+        match select(pin!(source.wait(&self.worker)), pin!(woken)).await {
             Either::Left((waited, _)) => waited,
             Either::Right(_) => Ok(()),
         }
@@ -247,7 +266,7 @@ impl<H: Handler> Runner<H> {
             .handler
             .apply(session, &self.batch.events[..count])
             .await;
-        if let Ok(Applied::Events(count)) = applied {
+        if let Ok(Applied::Events(count) | Applied::Except { count, .. }) = applied {
             trace::keep_applied(&mut spans, count);
         }
         let committed = match applied {
@@ -259,7 +278,10 @@ impl<H: Handler> Runner<H> {
 
     async fn commit_applied(&mut self, session: &mut Session, applied: Applied) -> Result<()> {
         match applied {
-            Applied::Events(count) => self.finish(session, count, Vec::new()).await,
+            Applied::Events(count) => self.finish(session, count, &[], Vec::new()).await,
+            Applied::Except { count, postponed } => {
+                self.finish(session, count, &postponed, Vec::new()).await
+            }
             Applied::Until { position, events } => {
                 if self.commit(session, position.clone(), Vec::new()).await? {
                     self.close();
@@ -304,25 +326,35 @@ impl<H: Handler> Runner<H> {
             ]);
         }
         let mut session = self.begin()?;
-        self.finish(&mut session, count, letters).await
+        self.finish(&mut session, count, &[], letters).await
     }
 
-    /// Commits with the position after the first `count` events.
+    /// Commits with the position after the first `count` events, or before the oldest postponed event. `postponed` has the
+    /// indexes of the events that this transaction has left for later.
     async fn finish(
         &mut self,
         session: &mut Session,
         count: usize,
+        postponed: &[usize],
         letters: Vec<Vec<Value>>,
     ) -> Result<()> {
-        let last = &self.batch.positions[count - 1];
-        let to = match self.batch.positions.get(count) {
-            None => self.batch.end.clone(),
-            Some(_) => last.clone(),
+        let positions = &self.batch.positions;
+        let to = match (self.postponed.oldest(), postponed.first()) {
+            (Some(oldest), _) => oldest,
+            (None, Some(at)) => Position::at(positions[*at].commit_ts),
+            (None, None) if count < positions.len() => positions[count - 1].clone(),
+            (None, None) => self.batch.end.clone(),
         };
         if self.commit(session, to.clone(), letters).await? {
-            self.batch.events.drain(..count);
+            for (at, event) in self.batch.events.drain(..count).enumerate() {
+                if postponed.binary_search(&at).is_ok() {
+                    let bytes = self.handler.postponed_bytes(&event);
+                    self.postponed
+                        .push(event, self.batch.positions[at].commit_ts, bytes);
+                }
+            }
             self.batch.positions.drain(..count);
-            self.succeeded(count, to);
+            self.succeeded(count - postponed.len(), to);
         }
         Ok(())
     }

@@ -6,13 +6,16 @@
 //! 1. It reads the present texts of those that are still pending.
 //! 2. It calls the model, without holding a lock.
 //! 3. It writes each vector only if the row is still pending and has the same text. Otherwise a later event brings the key again.
+//! 4. It postpones the rows that another transaction has locked. Until they are written, its position says that a scan is due.
 //!
 //! It reads and writes all rows of its table as the owner, whatever the policies say, and fires no synchronous trigger.
 
 pub(crate) mod models;
 mod pending;
 
+use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -33,7 +36,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::limits::EMBEDDING_REQUEST_BYTES;
 use nodedb_types::properties::Embedding;
 use nodedb_types::{
-    Collection, CollectionId, CommitTs, Failure, Result, Value, budget, json, text,
+    Collection, CollectionId, CommitTs, Failure, Result, SqlState, Value, budget, json, text,
 };
 
 use crate::consumer::{Applied, DeadLetter, Handler, dropped};
@@ -51,6 +54,8 @@ pub struct Pending {
     /// The definition that `key` belongs to.
     table: Arc<Collection>,
     key: Vec<Value>,
+    /// For a postponed row, the hash of its text and the vector. So a lock causes no further calls of the model.
+    computed: RefCell<Option<(u64, Vec<f32>)>>,
 }
 
 /// An embedding as it is defined now.
@@ -89,18 +94,17 @@ impl Target {
         )
     }
 
-    /// Whether a row is pending and has the key that the first parameters give.
-    fn is_pending_key(&self) -> Sql {
+    /// Whether a row has the key that the first parameters give.
+    fn is_key(&self) -> Sql {
         let term = |(number, at): (usize, &usize)| {
             sql!("{} = {}", self.column(*at), Sql::parameter(number))
         };
-        Sql::join(
-            " AND ",
-            (1..)
-                .zip(&self.table.key)
-                .map(term)
-                .chain([self.is_pending()]),
-        )
+        Sql::join(" AND ", (1..).zip(&self.table.key).map(term))
+    }
+
+    /// Whether a row is pending and has the key that the first parameters give.
+    fn is_pending_key(&self) -> Sql {
+        Sql::join(" AND ", [self.is_key(), self.is_pending()])
     }
 
     /// Whether the row has a key of this definition. A change of the key rewrites the table, which is then scanned again.
@@ -174,12 +178,32 @@ impl Target {
         })
     }
 
-    /// Writes the vector of each row that is still pending with that text.
+    /// Locks a row without waiting. Returns false if another transaction holds the row, or if the row is gone.
+    async fn try_lock(&self, session: &Session, row: &Pending) -> Result<bool> {
+        let query = sql!(
+            "SELECT {} FROM {} WHERE {} FOR NO KEY UPDATE SKIP LOCKED",
+            self.column(self.embedding.column),
+            Sql::relation(&self.table.name),
+            self.is_key()
+        );
+        let mut context = session.statement_context([].into(), &session.deadline());
+        let plan = RunAs::owner_of(&self.table).plan(&mut context, &query, row.key.clone())?;
+        let Plan::Lock(lock) = plan else {
+            return Err(Failure::internal(
+                "a locking query was planned without locks",
+            ));
+        };
+        let done = Box::pin(write::row_locks::select(&context, &lock)).await?;
+        Ok(done.returning.iter().any(|batch| batch.num_rows() > 0))
+    }
+
+    /// Writes the vector of each row that is still pending with that text. Returns the indexes of the rows that it could
+    /// not lock.
     async fn write(
         &self,
         session: &mut Session,
         rows: impl Iterator<Item = (&Pending, &str, &[f32])>,
-    ) -> Result<()> {
+    ) -> Result<Vec<usize>> {
         let (without_triggers, width) = (
             Collection {
                 triggers: Vec::new(),
@@ -200,11 +224,19 @@ impl Target {
             Sql::parameter(width + 2),
         );
         let (update, run_as) = (update.tree()?, RunAs::owner_of(&self.table));
-        for (at, (row, text, vector)) in rows.filter(|(row, ..)| self.has_key_of(row)).enumerate() {
+        let mut skipped = Vec::new();
+        for (at, (row, text, vector)) in rows.enumerate() {
             if at == 1 {
                 session.set("lock_timeout", Some(FURTHER_LOCK_WAIT), false)?;
             }
             session.pace(&session.deadline()).await?;
+            if !self.has_key_of(row) {
+                continue;
+            }
+            if !self.try_lock(session, row).await? {
+                skipped.push(at);
+                continue;
+            }
             let parameters =
                 [&row.key[..], &[Value::Vector(vector.to_vec()), text.into()]].concat();
             let plan = |context: &mut _| match run_as.plan_over(
@@ -228,7 +260,7 @@ impl Target {
                 .run_restricted(run_as.role(), &deadline, write)
                 .await?;
         }
-        Ok(())
+        Ok(skipped)
     }
 }
 
@@ -238,6 +270,8 @@ pub struct Filler {
     embedder: Embedder,
     /// The vectors of a batch that is not written yet, by their texts. If that is repeated in parts, the model is not asked again.
     vectors: BTreeMap<String, Vec<f32>>,
+    /// Hashes the texts of postponed rows. Its key is secret, so a client cannot choose two texts with one hash.
+    hasher: RandomState,
     /// The last failure was the model's, and had nothing to do with the texts.
     is_model_down: bool,
 }
@@ -248,7 +282,17 @@ impl Filler {
             id,
             embedder: Embedder::default(),
             vectors: BTreeMap::new(),
+            hasher: RandomState::new(),
             is_model_down: false,
+        }
+    }
+
+    /// Adds the vector of a postponed row to `vectors`, if it was computed from this text.
+    fn recall(&mut self, row: &Pending, text: &str) {
+        if let Some((hash, vector)) = &*row.computed.borrow()
+            && *hash == self.hasher.hash_one(text)
+        {
+            self.vectors.insert(text.to_owned(), vector.clone());
         }
     }
 
@@ -297,11 +341,13 @@ impl Handler for Filler {
             .model_of(&target.embedding)?
             .options
             .texts_max();
-        let (mut rows, mut memory, mut count) = (Vec::new(), Charge::new(session.account()), 0);
+        let (mut rows, mut memory, mut count) =
+            (Vec::new(), Charge::new(session.account()), 0_usize);
         while count < events.len().min(texts_max) && memory.bytes() < EMBEDDING_REQUEST_BYTES {
             if let Some(text) = target.read(session, &events[count]).await? {
                 memory.add(text.len())?;
-                rows.push((&events[count], text));
+                self.recall(&events[count], &text);
+                rows.push((count, text));
             }
             count += 1;
         }
@@ -313,10 +359,27 @@ impl Handler for Filler {
         let target = Target::find(&session.catalog(), self.id)?;
         let complete = rows
             .iter()
-            .map(|(row, text)| (*row, &**text, &*self.vectors[text]));
-        target.write(session, complete).await?;
+            .map(|(at, text)| (&events[*at], &**text, &*self.vectors[text]));
+        let skipped = target.write(session, complete).await?;
+        let mut postponed = Vec::new();
+        for index in skipped {
+            let (at, text) = &rows[index];
+            let hash = self.hasher.hash_one(text.as_str());
+            *events[*at].computed.borrow_mut() = Some((hash, self.vectors[text].clone()));
+            postponed.push(*at);
+        }
         self.vectors.clear();
-        Ok(Applied::Events(count))
+        Ok(Applied::Except { count, postponed })
+    }
+
+    fn postponed_bytes(&self, row: &Pending) -> usize {
+        let mut key = String::new();
+        for value in &row.key {
+            text::format(value, &mut key);
+        }
+        let computed = row.computed.borrow();
+        let elements = computed.as_ref().map_or(0, |(_, vector)| vector.len());
+        size_of::<(Pending, Position, Value)>() + key.len() + elements * size_of::<f32>()
     }
 
     fn is_helped_by_halving(&self, _failure: &Failure) -> bool {
@@ -366,15 +429,18 @@ impl Handler for Filler {
             budget::scope(|| text::parse(text, &table.columns[*at].data_type))
         };
         let key = texts.iter().map(value).collect::<Result<_>>()?;
-        self.apply(
-            session,
-            &[Pending {
-                commit_ts: CommitTs(0),
-                table,
-                key,
-            }],
-        )
-        .await
-        .map(drop)
+        let rows = [Pending {
+            commit_ts: CommitTs(0),
+            table,
+            key,
+            computed: RefCell::default(),
+        }];
+        match self.apply(session, &rows).await? {
+            Applied::Except { postponed, .. } if !postponed.is_empty() => Err(Failure::new(
+                SqlState::LockNotAvailable,
+                "another transaction has locked the row",
+            )),
+            _ => Ok(()),
+        }
     }
 }

@@ -5,6 +5,7 @@
 //!
 //! A position says whether a scan is due. It does not say how far one has come: a scan that starts over finds only what is left.
 
+use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -89,6 +90,7 @@ fn left_by(change: &TableChange, embedding: &Embedding) -> Result<Option<Pending
         commit_ts: change.commit_ts,
         table: table.clone(),
         key: key.collect::<Result<_>>()?,
+        computed: RefCell::default(),
     }))
 }
 
@@ -171,6 +173,7 @@ impl PendingRows {
                     commit_ts,
                     table: table.clone(),
                     key,
+                    computed: RefCell::default(),
                 },
                 during.clone(),
             )
