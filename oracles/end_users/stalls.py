@@ -37,7 +37,44 @@ def locked_vectors(site):
     site.same(wrong_rows(site.sql("SELECT body, v::text FROM notes"), True), [], "the vectors")
 
 
+def guarded_trigger(site):
+    """A function that follows the guide passes a locked row and a large failing event, and records both."""
+    site.sql("""CREATE TABLE failed (note int, code text);
+        CREATE FUNCTION doubled() RETURNS trigger LANGUAGE plpgsql SET lock_timeout = '10ms' AS $$
+        BEGIN UPDATE notes SET body = body::int * 2 WHERE id = NEW.id; RETURN NULL;
+        EXCEPTION WHEN OTHERS THEN INSERT INTO failed VALUES (NEW.id, SQLSTATE); RETURN NULL; END $$;
+        CREATE TRIGGER doubled AFTER INSERT ON notes FOR EACH ROW ASYNC EXECUTE FUNCTION doubled()""")
+    site.sql("ALTER CONSUMER notes.doubled PAUSE")
+    eve, ada = site.user("eve"), site.user("ada")
+    eve.http("INSERT INTO notes (id, body) VALUES (1, '1'), (2, repeat('x', 600000))")
+    eve.postgres("BEGIN; SELECT FROM notes WHERE id = 1 FOR UPDATE")
+    ada.http("INSERT INTO notes (id, body) VALUES (3, '3')")
+    site.sql("ALTER CONSUMER notes.doubled RESUME")
+    site.check(until(lambda: ada.http("SELECT body FROM notes") == [["6"]], 20), "the event of another subject")
+    site.same(site.sql("TABLE failed ORDER BY 1"), [[1, "55P03"], [2, "22P02"]], "the recorded failures")
+    eve.postgres("ROLLBACK")
+    site.sql("DROP TRIGGER doubled ON notes")
+
+
+def guarded_view(site):
+    """A view continues after its failing row is deleted, and a generated column refuses such a row."""
+    site.sql("""CREATE TABLE items (id int PRIMARY KEY, kind int, n int);
+        GRANT ALL ON items TO $role; GRANT RESTRICTED ACCESS ON items""")
+    site.sql("CREATE MATERIALIZED VIEW sums WITH (incremental) AS SELECT kind, sum(n * n) FROM items GROUP BY kind")
+    eve, overflow = site.user("eve"), "INSERT INTO items VALUES (1, 1, 100000)"
+    eve.http(overflow)
+    failed = "SELECT 1 FROM ndb_consumers WHERE name = 'sums' AND failures > 0"
+    site.check(until(lambda: site.sql(failed), 20), "the view reports its failure")
+    site.sql("DELETE FROM items; INSERT INTO items VALUES (2, 1, 3)")
+    site.check(until(lambda: site.sql("TABLE sums") == [[1, 9]], 20), "the view continues")
+    site.sql("DROP MATERIALIZED VIEW sums")
+    site.sql("ALTER TABLE items ADD square int GENERATED ALWAYS AS (n * n) STORED")
+    site.same(eve.http(overflow), "22003", "the write fails instead")
+
+
 def run(site, options):
+    guarded_trigger(site)
+    guarded_view(site)
     with Server(options.ndb, cores=options.cores, options=["--outbound-allow", "127.0.0.1"]) as server:
         killed = Site(server, "killed")
         locked_vectors(killed)
