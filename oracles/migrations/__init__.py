@@ -4,6 +4,7 @@ pairs      plans between random schemas of `combinations` give the wanted dump, 
 plans      written cases for what those schemas lack, for consent and for renames
 owner      a role that is no superuser plans and migrates
 changes    two written schemas in which every object differs in place, in both directions
+indirect   changes that need steps for other objects: keys of histories, models, bounds of partitions, sequences
 objects    every kind of object is created from nothing, and removed again
 writers    harmless steps on a large table do not keep a writer waiting
 ledger     the rules of `ndb migrate`

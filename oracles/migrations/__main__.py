@@ -20,6 +20,7 @@ PARTS = {
     "plans": plans.check,
     "owner": plans.check_owner,
     "changes": changes.check,
+    "indirect": changes.check_indirect,
     "objects": plans.check_objects,
     "writers": plans.check_writers,
     "pairs": pairs.check,

@@ -64,14 +64,55 @@ GRANT «SELECT (n), UPDATE¦SELECT» ON t, high TO "combinations guest"«¦ WITH
 CREATE «TABLE shape (n int)¦VIEW shape AS SELECT 1 AS n»
 CREATE SCHEDULE job EVERY '«1¦2» day' AS SELECT 1
 """
+# Changes that need a step for another object, or a transaction of their own.
+INDIRECT = """
+CREATE TABLE past (a int, b int, PRIMARY KEY («a¦b»)) WITH SYSTEM VERSIONING WITH (history_retention = '1 day')
+CREATE TABLE later (id int PRIMARY KEY, a text)«¦ WITH SYSTEM VERSIONING»
+CREATE INDEX words ON later USING fulltext (a)«¦ WITH (analyzer = 'german')»
+CREATE TABLE shared (a int, b int, n int, PRIMARY KEY («a¦b»)) WITH (sync = true, sync_counters = 'n')
+CREATE ARRAY cells DIMS (x int [0..«9¦99»]) ATTRS (v int) TILE_EXTENTS (2)
+CREATE TABLE numbered (a «serial¦int GENERATED ALWAYS AS IDENTITY», b «int¦serial», c «int¦bigint»)
+CREATE CHANGE STREAM flow ON numbered WHERE c > 0
+CREATE TABLE p (k int PRIMARY KEY) PARTITION BY RANGE (k)
+CREATE TABLE p1 PARTITION OF p FOR VALUES FROM (0) TO («10¦20»)
+CREATE TABLE to_p (k int REFERENCES p)
+CREATE TABLE documents (id int PRIMARY KEY«¦, a text») WITH (engine = 'document')
+ALTER TABLE documents ALTER document SET MASK ('{}')
+CREATE VIEW fields AS SELECT a FROM documents
+CREATE MODEL m WITH (url = 'http://127.0.0.1:1/', dimensions = «2¦3»)
+CREATE TABLE texts (id int PRIMARY KEY, a text, v vector(«2¦3») EMBED (a) USING m)
+«INSERT INTO numbered (b) VALUES (7); INSERT INTO p VALUES (1); INSERT INTO to_p VALUES (1); INSERT INTO texts VALUES (1, 'a', '[1,2]')¦»
+"""
+
+
+def sides(text):
+    """The two schemas of a text."""
+    return [re.sub("«(.*?)¦(.*?)»", side, text) for side in (r"\1", r"\2")]
+
+
+def check_indirect(node, _):
+    before, after = sides(INDIRECT)
+    with Database(node) as database:
+        database.run_lines(before)
+        losses = "past,shared,cells,numbered_a_seq,flow,documents.a,texts.v"
+        plan = database.schema("apply", after.replace("\n", ";\n"), f"--allow-loss={losses}")
+        expect(
+            {step["loss"].removeprefix("public.") for step in plan if step["loss"]}, set(losses.split(",")), "losses"
+        )
+        expect(database.must("INSERT INTO numbered DEFAULT VALUES RETURNING a, b"), [("2", "8")], "the next numbers")
+    with Database(node) as database:
+        before, after = sides("CREATE TABLE t (k «numeric¦int» PRIMARY KEY«, gone int¦») WITH SYSTEM VERSIONING")
+        database.run_lines(f"{before}\nINSERT INTO t VALUES (1, 1), (1.1, NULL)\nUPDATE t SET gone = NULL WHERE k = 1")
+        counts = [(step["rejected_rows"], step["lost_rows"]) for step in database.schema("plan", after)]
+        expect(counts, [(0, 1), (None, 1)], "the counts for an old version, and for keys that become equal")
 
 
 def check(node, _):
     counts = Counter()
     for text in (TABLES, OTHERS):
         with Database(node) as first, Database(node) as second:
-            first.run_lines(re.sub("«(.*?)¦(.*?)»", r"\1", text))
-            second.run_lines(re.sub("«(.*?)¦(.*?)»", r"\2", text))
+            for database, side in zip((first, second), sides(text)):
+                database.run_lines(side)
             for database, wanted in [(first, second.dump()), (second, first.dump())]:
                 check_pair(database, wanted, [], counts)
     expect((counts["refused"], counts["failed"]), (0, 0), "refused and failed plans")

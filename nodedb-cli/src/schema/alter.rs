@@ -6,6 +6,7 @@ use nodedb_types::quote::quoted;
 
 use super::item::{Catalog, Item, Kind};
 use super::step::{Rows, Step, named_by, type_of};
+use crate::dump::literal;
 use crate::words::{Words, bare, identifiers, list, qualifier};
 
 /// Steps that succeed or fail together.
@@ -57,21 +58,6 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
         Kind::Composite => change_attributes(old, new)?,
         Kind::Column => change_type(old, new, current, wanted),
         Kind::Identity => Vec::from_iter(change_identity(old, new)),
-        Kind::Embedding => {
-            // The vectors of the old text or model would stay.
-            let clear = Step::on(new, format!("UPDATE {table} SET {name} = NULL")).slow();
-            let clear = clear.losing(
-                "the vectors",
-                &format!("{table}.{name}"),
-                Some(Rows::with_value(name)),
-            );
-            vec![
-                Step::removing(old)
-                    .into_iter()
-                    .chain([clear, creating])
-                    .collect(),
-            ]
-        }
         Kind::PrimaryKey => vec![
             by(format!(
                 "ALTER TABLE {table} DROP CONSTRAINT {}, ADD CONSTRAINT {name} {body}",
@@ -163,7 +149,11 @@ fn change_attributes(old: &Item, new: &Item) -> Result<Vec<Way>> {
              -- rename: ALTER TYPE {of} RENAME ATTRIBUTE old TO new"
         );
     }
-    let step = |action: String| Step::on(new, format!("ALTER TYPE {of} {action}")).slow();
+    let step = |action: String| {
+        Step::on(new, format!("ALTER TYPE {of} {action}"))
+            .slow()
+            .rejecting(Rows::Unknown)
+    };
     let mut steps = Vec::new();
     for (name, _) in dropped {
         steps.push(step(format!("DROP ATTRIBUTE {name}")).losing(
@@ -199,6 +189,11 @@ fn change_type(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> V
     let mut constraints = current.of_kind(Kind::Constraint);
     let is_constrained = constraints
         .any(|own| own.sql.contains(table) && identifiers(&own.body).contains(&bare(column)));
+    let has_rule = current.items.iter().any(|own| {
+        matches!(own.kind, Kind::PrimaryKey | Kind::Index | Kind::Generated)
+            && own.table() == table
+            && identifiers(&own.body).contains(&bare(column))
+    });
     let way = |(has_using, via): (bool, &str)| {
         let (casts, value) = (format!("{via}::{to}"), format!("{column}{via}::{to}"));
         let using = if has_using {
@@ -214,6 +209,10 @@ fn change_type(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> V
             ),
         );
         step.is_slow = is_constrained || target.is_some();
+        // The count covers neither old versions, nor the rules that changed values may violate.
+        step.may_reject_more = current.versioning(table).is_some()
+            && wanted.versioning(table).is_some()
+            || !is_exact && (is_constrained || has_rule);
         step.rejected = Some(match labels {
             // The database does not have the new enum yet.
             Some(labels) if !to.ends_with("[]") => {
@@ -255,6 +254,38 @@ fn identity(item: &Item) -> Option<(&str, String, &str)> {
         words.name()?,
         words.through(")")?,
     ))
+}
+
+/// If creating `item` gives a column of `original` a new ascending sequence: the step that makes it continue after the column's
+/// values. Otherwise new rows would get numbers that are taken.
+pub fn numbering(item: &Item, original: &Catalog, wanted: &Catalog) -> Option<Step> {
+    let parent = item.parent.as_ref()?;
+    let (column, sequence, options) = match item.kind {
+        Kind::Identity => identity(item).map(|(_, name, options)| (parent, name, options))?,
+        Kind::SequenceOwner if original.get(parent).is_none() => (
+            &item.body,
+            parent.clone(),
+            wanted.get(parent)?.body.as_str(),
+        ),
+        _ => return None,
+    };
+    let column = original.get(column).and(wanted.get(column))?;
+    let mut words = Words::printed(options);
+    let [_, start, increment, _, end] = [
+        "START WITH",
+        "INCREMENT BY",
+        "MINVALUE",
+        "MAXVALUE",
+        "CACHE",
+    ]
+    .map(|word| words.through(word));
+    let (sequence, name, table) = (literal(&sequence), &column.name, column.table());
+    let sql = format!(
+        "SELECT setval({sequence}, max({name})) FROM {table} HAVING max({name}) BETWEEN {} AND {}",
+        start?, end?
+    );
+    (INTEGERS.contains(&type_of(column)) && !increment?.starts_with('-'))
+        .then(|| Step::on(column, sql).slow())
 }
 
 fn change_identity(old: &Item, new: &Item) -> Option<Way> {

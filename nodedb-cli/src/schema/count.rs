@@ -24,8 +24,8 @@ struct Source {
 }
 
 impl Source {
-    /// The relation for `FROM`, as far as the SQL text `reader` needs its columns.
-    fn relation(&self, reader: &str) -> String {
+    /// The relation for `FROM`, as far as the SQL text `reader` needs its columns. `clause` follows the table's name.
+    fn relation(&self, reader: &str, clause: &str) -> String {
         let (mut needed, mut assignments) = (identifiers(reader), Vec::new());
         for (column, value) in self.assignments.iter().rev() {
             if needed.contains(&bare(column)) {
@@ -33,7 +33,7 @@ impl Source {
                 assignments.push((column, value));
             }
         }
-        let mut from = self.name.clone();
+        let mut from = format!("{}{clause}", self.name);
         if self.columns.iter().any(|(new, old)| new != old) {
             let list = Vec::from_iter(
                 self.columns
@@ -61,6 +61,8 @@ pub struct Counter<'a> {
     sources: HashMap<String, Source>,
     /// The names by which a query could call a user's routine with the rights of this session (S3).
     routines: BTreeSet<String>,
+    /// The tables that have gained or lost a partition with rows. The real database does not show which rows they have then.
+    regrouped: BTreeSet<String>,
 }
 
 impl<'a> Counter<'a> {
@@ -104,6 +106,7 @@ impl<'a> Counter<'a> {
             catalog,
             sources,
             routines,
+            regrouped: BTreeSet::new(),
         }
     }
 
@@ -112,13 +115,49 @@ impl<'a> Counter<'a> {
         let table = step.table.as_deref().unwrap_or_default();
         if step.creates_table {
             self.sources.remove(table);
-        } else if let Some(source) = self.sources.get_mut(table) {
-            source.assignments.extend(step.assignment.clone());
+        }
+        self.regrouped
+            .extend(step.moved.iter().flat_map(|own| own.parents.clone()));
+        if let (Some(assignment), Some(source)) = (&step.assignment, self.sources.get(table)) {
+            let name = source.name.clone();
+            for own in self.sources.values_mut() {
+                if own.name == name
+                    || self
+                        .catalog
+                        .tables_above(&own.name)
+                        .contains(&name.as_str())
+                {
+                    own.assignments.push(assignment.clone());
+                }
+            }
         }
     }
 
-    /// Counts rows of a step's table. Returns `None` if that is not possible.
-    pub async fn count(&self, step: &Step, rows: &Rows) -> Result<Option<u64>> {
+    /// Counts the rows for which a step fails. Returns `None` if it is not known whether there are any.
+    pub async fn rejected(&self, step: &Step, rows: &Rows) -> Result<Option<u64>> {
+        if step.table.iter().any(|own| self.regrouped.contains(own))
+            || matches!(rows, Rows::Orphans { parent, .. } if self.regrouped.contains(parent))
+        {
+            return Ok(None);
+        }
+        let count = self.count(step, rows, "").await?;
+        Ok(count.filter(|count| *count > 0 || !step.may_reject_more))
+    }
+
+    /// Counts the rows in which a step loses data, including their old versions.
+    pub async fn lost(&self, step: &Step, rows: &Rows) -> Result<Option<u64>> {
+        let source = step.table.as_ref().and_then(|own| self.sources.get(own));
+        let versioning = source.and_then(|own| self.catalog.versioning(&own.name));
+        self.count(
+            step,
+            rows,
+            versioning.map_or("", |_| " FOR SYSTEM_TIME ALL"),
+        )
+        .await
+    }
+
+    /// Counts rows of a step's table, which is read with `clause` after its name. Returns `None` if that is not possible.
+    async fn count(&self, step: &Step, rows: &Rows, clause: &str) -> Result<Option<u64>> {
         if let Rows::OfDomain { domain, check } = rows {
             return self.of_domain(domain, check).await;
         }
@@ -139,7 +178,10 @@ impl<'a> Counter<'a> {
                 parent,
                 matches,
             } => {
-                let parent = self.sources.get(parent).map(|own| own.relation(matches));
+                let parent = self
+                    .sources
+                    .get(parent)
+                    .map(|own| own.relation(matches, ""));
                 let unmatched = parent
                     .map(|from| format!("AND NOT EXISTS (SELECT FROM {from} p WHERE {matches})"));
                 (
@@ -148,7 +190,8 @@ impl<'a> Counter<'a> {
                 )
             }
             Rows::Unconvertible { column, to, casts } => {
-                let Some(column) = source.columns.get(column) else {
+                let is_unchanged = source.assignments.iter().all(|own| own.0 != *column);
+                let Some(column) = source.columns.get(column).filter(|_| is_unchanged) else {
                     return Ok(None);
                 };
                 let using = if casts.is_empty() {
@@ -165,7 +208,7 @@ impl<'a> Counter<'a> {
             }
             Rows::OfDomain { .. } | Rows::Unknown => return Ok(None),
         };
-        let from = source.relation(&rest);
+        let from = source.relation(&rest, clause);
         let query = format!(
             "SELECT coalesce(sum(n), 0) FROM (SELECT {select} AS n FROM {from} t {rest}) x"
         );

@@ -7,8 +7,9 @@ use nodedb_types::quote::quoted;
 
 use super::alter::{self, Way};
 use super::item::{Catalog, Item, Kind};
-use super::step::Step;
-use crate::words::{bare, identifiers};
+use super::replace;
+use super::step::{Moved, Step};
+use crate::words::bare;
 
 /// What must happen to one item.
 pub struct Change<'a> {
@@ -39,29 +40,9 @@ impl Diff<'_> {
 /// The item of the other schema that corresponds to one. A table has one primary key, whatever its name.
 fn counterpart<'a>(item: &Item, other: &'a Catalog) -> Option<&'a Item> {
     match other.get(&item.key) {
-        None if item.kind == Kind::PrimaryKey => {
-            other.of_kind(item.kind).find(|own| own.table == item.table)
-        }
+        None if item.kind == Kind::PrimaryKey => other.primary_key(item.table()),
         found => found,
     }
-}
-
-/// Whether a column gets a generation expression, which only a new column can.
-fn becomes_generated(column: &Item, current: &Catalog, wanted: &Catalog) -> bool {
-    let [old, new] =
-        [current, wanted].map(|all| all.property("EXPRESSION", &column.key).map(|own| &own.body));
-    new.is_some() && old != new
-}
-
-/// Whether a column in the partition key of a table gets another type, which only a new table can have.
-fn changes_key_type(table: &Item, current: &Catalog, wanted: &Catalog) -> bool {
-    let differs = |name: &String| {
-        let key = format!("{}.{}", table.key, quoted(name));
-        let both = current.get(&key).zip(wanted.get(&key));
-        both.is_some_and(|(old, new)| old.body != new.body)
-    };
-    let key = table.body.split_once('(').map_or("", |(_, rest)| rest);
-    table.kind == Kind::Table && identifiers(key).iter().any(differs)
 }
 
 fn renames<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Vec<Change<'a>> {
@@ -143,8 +124,7 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
             continue;
         }
         let must_go = old.sources.iter().any(|source| gone.contains(source))
-            || becomes_generated(old, current, wanted)
-            || changes_key_type(old, current, wanted);
+            || replace::is_needed(old, current, wanted);
         if let Some(new) = counterpart(old, wanted).filter(|_| !must_go) {
             if (old.kind, &old.key, &old.body, &old.sources)
                 == (new.kind, &new.key, &new.body, &new.sources)
@@ -172,11 +152,13 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
                     None,
                 );
             }
+            step.moved = Moved::by(old, current);
+            let way = [step].into_iter().chain(replace::clearing(old, wanted));
             gone.insert(&old.key);
             diff.removals.push(Change {
                 item: old,
                 old: Some(old),
-                ways: vec![vec![step]],
+                ways: vec![way.collect()],
             });
         }
     }
@@ -197,13 +179,14 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
         } else {
             created.insert(&item.key);
             let placeholder = item.placeholder.clone().map(|sql| Step::on(item, sql));
-            let ways = [Step::creating(item, wanted)]
-                .into_iter()
-                .chain(placeholder);
+            let way = vec![Step::creating(item, wanted)];
             diff.builds.push(Change {
                 item,
                 old: None,
-                ways: ways.map(|step| vec![step]).collect(),
+                ways: [way]
+                    .into_iter()
+                    .chain(placeholder.map(|step| vec![step]))
+                    .collect(),
             });
         }
     }

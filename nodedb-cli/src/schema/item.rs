@@ -212,6 +212,16 @@ impl Catalog {
         std::iter::successors(parent(table), |own| parent(own)).collect()
     }
 
+    pub fn primary_key(&self, table: &str) -> Option<&Item> {
+        self.of_kind(Kind::PrimaryKey)
+            .find(|own| own.table() == table)
+    }
+
+    /// The item that makes a table system-versioned.
+    pub fn versioning(&self, table: &str) -> Option<&Item> {
+        self.property("ADD SYSTEM VERSIONING", table)
+    }
+
     pub fn is_partitioned(&self, table: &str) -> bool {
         self.get(table)
             .is_some_and(|own| own.body.starts_with("PARTITION BY"))

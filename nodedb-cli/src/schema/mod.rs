@@ -2,7 +2,8 @@
 //!
 //! 1. [`wanted`] loads the [`files`] into a [`scratch`] database.
 //! 2. Both schemas are dumped, and [`parse`] splits the dumps into [`item`]s.
-//! 3. The [`planner`] tries what [`diff`] proposes in a [`rehearsal`], until no difference is left.
+//! 3. The [`planner`] tries what [`diff`] proposes in a [`rehearsal`], until no difference is left. Then the steps are
+//!    replayed in their transactions.
 //! 4. [`report`] grades each [`step`], with the rows that [`count`] finds in the real database.
 //! 5. [`apply`] runs the steps.
 
@@ -15,6 +16,7 @@ mod item;
 mod parse;
 mod planner;
 mod rehearsal;
+mod replace;
 mod report;
 mod scratch;
 mod step;
@@ -141,11 +143,13 @@ async fn plan(target: &Target, files: &[files::File]) -> Result<(Plan, String)> 
     if diff::compare(&present, &wanted.catalog).is_ok_and(|diff| diff.is_empty()) {
         return Ok((Plan::default(), dump));
     }
-    let mut rehearsal = Rehearsal::new(target, &dump).await?;
+    let mut rehearsal = Rehearsal::new(target, "rehearsal", &dump).await?;
     let renamed =
         planner::rename(&mut rehearsal, &wanted, present.clone(), renames.concat()).await?;
     let relations = rehearsal::relations(&rehearsal.client).await?;
     let counter = Counter::new(&target.client, &present, &rehearsal.original, &relations);
     Planner::run(&mut rehearsal, &wanted, &renamed).await?;
-    Ok((Plan::new(rehearsal.steps, counter).await?, dump))
+    let mut transactions = report::transactions(rehearsal.steps);
+    rehearsal::replay(target, &dump, &mut transactions).await?;
+    Ok((Plan::new(transactions, counter).await?, dump))
 }

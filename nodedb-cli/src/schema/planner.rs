@@ -12,9 +12,10 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use anyhow::{Result, bail};
 
+use super::alter;
 use super::diff::{self, Change, Diff};
 use super::item::{Catalog, Item, Kind};
-use super::rehearsal::Rehearsal;
+use super::rehearsal::{NO_PLAN, Rehearsal};
 use super::step::{Rows, Stage, Step};
 use super::wanted::Wanted;
 use crate::dump::{ask, told};
@@ -142,6 +143,19 @@ fn suspects(subject: &Item, current: &Catalog) -> Vec<Step> {
     }
 }
 
+/// Whether a definition of the schema may need the history of a table.
+fn reads_history(schema: &Catalog, table: &str) -> bool {
+    let is_of_past = |word: &String| {
+        ["system_time", "row_start", "row_end"]
+            .iter()
+            .any(|own| word.starts_with(own))
+    };
+    let derived = schema.items.iter().filter(|own| own.kind.is_derived());
+    derived
+        .map(|own| identifiers(&own.sql))
+        .any(|words| words.contains(&bare(table)) && words.iter().any(is_of_past))
+}
+
 impl<'a> Planner<'a> {
     /// Runs steps in the rehearsal until its schema, which is `original` now, is the wanted one.
     pub async fn run(
@@ -171,13 +185,13 @@ impl<'a> Planner<'a> {
                     .into_iter()
                     .filter(|own| seen.insert(own.clone()));
                 let reasons = Vec::from_iter(reasons.take(3)).join("\n  ");
-                bail!("no plan was found; make this change in a migration:\n  {reasons}");
+                bail!("{NO_PLAN}\n  {reasons}");
             }
             current = wanted.read_other(&planner.rehearsal.client).await?.0;
         }
     }
 
-    async fn round(&mut self, diff: Diff<'_>, current: &Catalog) -> Result<()> {
+    async fn round(&mut self, mut diff: Diff<'_>, current: &Catalog) -> Result<()> {
         let steps = self.rehearsal.steps.len();
         let has_advanced = |planner: &Self| planner.rehearsal.steps.len() > steps;
         for change in &diff.renames {
@@ -196,6 +210,13 @@ impl<'a> Planner<'a> {
         }
         if is_outdated {
             return Ok(());
+        }
+        for change in diff.builds.iter_mut().filter(|own| own.old.is_none()) {
+            change.ways[0].extend(alter::numbering(
+                change.item,
+                self.original,
+                &self.wanted.catalog,
+            ));
         }
         let (late, main) = self.split_late(diff.builds);
         self.build(&main, current).await?;
@@ -232,7 +253,13 @@ impl<'a> Planner<'a> {
             }
             let can_be_blocked = matches!(
                 item.kind,
-                Kind::Column | Kind::View | Kind::Routine | Kind::PrimaryKey | Kind::Composite
+                Kind::Column
+                    | Kind::View
+                    | Kind::Routine
+                    | Kind::PrimaryKey
+                    | Kind::Composite
+                    | Kind::Enum
+                    | Kind::Domain
             );
             if self
                 .attempt(change, can_be_blocked.then_some(current))
@@ -246,7 +273,7 @@ impl<'a> Planner<'a> {
                     item.kind,
                     Kind::Enum | Kind::Composite | Kind::Domain | Kind::Collation
                 );
-                if change.old.is_some() && (is_type || has_dropped) {
+                if change.old.is_some() && is_type || has_dropped {
                     break;
                 }
             }
@@ -262,13 +289,15 @@ impl<'a> Planner<'a> {
         for mut change in builds {
             let (item, table) = (change.item, change.item.table());
             let is_new = self.original.get(&item.key).is_none();
+            let has_rows =
+                self.original.get(table).is_some() && !self.rehearsal.new_tables.contains(table);
             let mut needed = item.parent.iter().chain(&item.sources);
             let is_late = match item.kind {
                 Kind::Stream => true,
                 Kind::Refresh => is_new,
+                // It cannot follow an index build in one transaction.
+                Kind::Versioning => has_rows && !reads_history(wanted, table),
                 Kind::Index => {
-                    let has_rows = self.original.get(table).is_some()
-                        && !self.rehearsal.new_tables.contains(table);
                     let is_in_tree =
                         wanted.is_partitioned(table) || !wanted.tables_above(table).is_empty();
                     is_new && has_rows && !is_in_tree && !item.body.starts_with("UNIQUE")
@@ -311,8 +340,12 @@ impl<'a> Planner<'a> {
             };
             first_refusal.get_or_insert(refusal);
         }
-        if let (None, Some(old), Some(current)) = (taken, change.old, current) {
-            let suspects = suspects(old, current);
+        // Definitions can be in the way of a new column too, if they read the whole row or a field of its name.
+        let table = current
+            .and_then(|all| all.get(change.item.table()))
+            .filter(|_| change.item.kind == Kind::Column);
+        if let (None, Some(subject), Some(current)) = (taken, change.old.or(table), current) {
+            let suspects = suspects(subject, current);
             for way in &ways {
                 if self.force(way, &suspects).await? {
                     taken = Some(way);

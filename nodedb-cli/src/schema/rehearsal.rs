@@ -4,7 +4,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Context, Result, anyhow, bail};
 use tokio_postgres::Client;
 
 use super::files::File;
@@ -20,6 +20,7 @@ const COLUMNS: &str = "SELECT c.oid, a.attnum, quote_ident(n.nspname) || '.' || 
     LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum > 0 AND NOT a.attisdropped \
     WHERE c.relkind IN ('r', 'p', 'm') AND n.nspname NOT IN ('pg_catalog', 'information_schema')";
 const LOCKS: &str = "SELECT relation, mode, pid = pg_backend_pid() FROM pg_locks";
+pub const NO_PLAN: &str = "no plan was found; make this change in a migration:";
 
 /// A table or a materialized view, with its columns by their numbers.
 pub struct Relation {
@@ -34,7 +35,7 @@ pub struct Rehearsal {
     pub steps: Vec<Step>,
     /// The relations that exist before the plan, by their OIDs.
     pub original: HashMap<String, Relation>,
-    /// The tables that the plan creates. They have no rows.
+    /// The tables that the plan creates, unless they have got a partition with rows.
     pub new_tables: HashSet<String>,
 }
 
@@ -57,10 +58,28 @@ pub async fn relations(client: &Client) -> Result<HashMap<String, Relation>> {
     Ok(all)
 }
 
+/// Runs the transactions of a plan on a new copy of the schema `dump`. The planner has committed after each change, but
+/// after other steps of its transaction a step may fail or rewrite its table. The latter is marked as slow.
+pub async fn replay(target: &Target, dump: &str, transactions: &mut [Vec<Step>]) -> Result<()> {
+    if transactions.iter().all(|steps| steps.len() == 1) {
+        return Ok(());
+    }
+    let mut copy = Rehearsal::new(target, "replay", dump).await?;
+    for steps in transactions {
+        if let Some(refusal) = copy.run(steps).await? {
+            bail!("{NO_PLAN}\n  {refusal}");
+        }
+        for (step, seen) in steps.iter_mut().zip(copy.steps.drain(..)) {
+            step.is_slow |= seen.is_slow && step.table.is_some();
+        }
+    }
+    Ok(())
+}
+
 impl Rehearsal {
     /// Creates the scratch database from a dump of the present schema.
-    pub async fn new(target: &Target, dump: &str) -> Result<Rehearsal> {
-        let client = target.scratch("rehearsal").await?;
+    pub async fn new(target: &Target, purpose: &str, dump: &str) -> Result<Rehearsal> {
+        let client = target.scratch(purpose).await?;
         let file = File {
             name: "ndb dump --schema-only".to_owned(),
             text: dump.to_owned(),
@@ -104,36 +123,40 @@ impl Rehearsal {
             self.steps.extend(refusal.is_none().then(|| step.clone()));
             return Ok(refusal);
         }
-        let mut done = Vec::new();
+        let (mut done, new_tables) = (Vec::new(), self.new_tables.clone());
         ask(&self.client, "BEGIN").await?;
+        let mut job = self.last_job().await?;
         for step in steps {
-            let job = self.last_job().await?;
             if let Some(refusal) = self.refusal(&step.sql).await? {
                 ask(&self.client, "ROLLBACK").await?;
+                self.new_tables = new_tables;
                 return Ok(Some(refusal));
             }
-            done.push(
-                self.observed(step.clone(), self.last_job().await? > job)
-                    .await?,
-            );
+            let earlier = std::mem::replace(&mut job, self.last_job().await?);
+            done.push(self.observed(step.clone(), job > earlier).await?);
         }
         ask(&self.client, "COMMIT").await?;
-        let created = done.iter().filter(|step| step.creates_table);
-        self.new_tables
-            .extend(created.filter_map(|step| step.table.clone()));
         self.steps.extend(done);
         Ok(None)
     }
 
     /// Completes a step that has just run. `has_job`: it has rewritten a table or built an index.
-    async fn observed(&self, mut step: Step, has_job: bool) -> Result<Step> {
+    async fn observed(&mut self, mut step: Step, has_job: bool) -> Result<Step> {
         step.blocks_writers = ask(&self.client, LOCKS).await?.iter().any(|lock| {
             let table = self.original.get(lock.text(0));
             table.is_some_and(|own| own.has_writers)
                 && (lock.text(1), lock.text(2)) == ("AccessExclusiveLock", "t")
         });
+        if step.creates_table {
+            self.new_tables.extend(step.table.clone());
+        }
+        step.moved
+            .take_if(|own| self.new_tables.contains(&own.partition));
+        for table in step.moved.iter().flat_map(|own| &own.parents) {
+            self.new_tables.remove(table);
+        }
         let has_rows = match &step.table {
-            Some(table) => !step.creates_table && !self.new_tables.contains(table),
+            Some(table) => !self.new_tables.contains(table),
             None => step.blocks_writers,
         };
         step.is_slow = step.is_refresh || has_rows && (step.is_slow || has_job);

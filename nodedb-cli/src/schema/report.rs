@@ -56,7 +56,7 @@ pub fn rows(count: u64) -> String {
 }
 
 /// Groups steps into transactions. Everything from the first to the last step of [`Stage::Main`] is one, if it can be.
-fn transactions(mut steps: Vec<Step>) -> Vec<Vec<Step>> {
+pub fn transactions(mut steps: Vec<Step>) -> Vec<Vec<Step>> {
     steps.sort_by_key(|step| step.stage != Stage::Before);
     let last = steps.iter().rposition(|step| step.stage == Stage::Main);
     let mut all: Vec<Vec<Step>> = Vec::new();
@@ -75,9 +75,9 @@ fn transactions(mut steps: Vec<Step>) -> Vec<Vec<Step>> {
 
 impl Plan {
     /// Grades the steps of a rehearsal, and counts their rows.
-    pub async fn new(steps: Vec<Step>, mut counter: Counter<'_>) -> Result<Plan> {
+    pub async fn new(transactions: Vec<Vec<Step>>, mut counter: Counter<'_>) -> Result<Plan> {
         let mut plan = Plan::default();
-        for steps in transactions(steps) {
+        for steps in transactions {
             // A lock lasts until the transaction ends.
             let last_slow = steps.iter().rposition(|step| step.is_slow);
             let (mut graded, mut is_locked) = (Vec::new(), false);
@@ -92,11 +92,11 @@ impl Plan {
                     (None, false, false) => Grade::Instant,
                 };
                 let rejected = match &step.rejected {
-                    Some(rows) => counter.count(&step, rows).await?,
+                    Some(rows) => counter.rejected(&step, rows).await?,
                     None => Some(0),
                 };
                 let lost = match step.loss.as_ref().map(|loss| &loss.rows) {
-                    Some(Some(rows)) => counter.count(&step, rows).await?,
+                    Some(Some(rows)) => counter.lost(&step, rows).await?,
                     Some(None) => None,
                     None => Some(0),
                 };

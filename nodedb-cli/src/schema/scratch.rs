@@ -17,7 +17,7 @@ pub const SETTINGS: &str = "SET search_path = ''; SET check_function_bodies = of
 const SESSION: &str = "SELECT pg_backend_pid(), current_setting('TimeZone'), CASE WHEN pg_has_role(datdba, 'MEMBER') \
     THEN 'OWNER ' || quote_ident(pg_get_userbyid(datdba)) END FROM pg_database WHERE datname = current_database()";
 /// The scratch databases of this session, and of sessions that have ended.
-const UNUSED: &str = "SELECT datname FROM pg_database WHERE datname ~ '^ndb_scratch_[0-9]+_(wanted|rehearsal)$' \
+const UNUSED: &str = "SELECT datname FROM pg_database WHERE datname ~ '^ndb_scratch_[0-9]+_(wanted|rehearsal|replay)$' \
     AND pg_has_role(datdba, 'USAGE') AND split_part(datname, '_', 3) NOT IN \
     (SELECT pid::text FROM pg_stat_activity WHERE pid <> pg_backend_pid())";
 
@@ -41,7 +41,7 @@ impl Target {
         })
     }
 
-    /// Creates an empty database and connects to it. `purpose` is `wanted` or `rehearsal`.
+    /// Creates an empty database and connects to it. `purpose` is `wanted`, `rehearsal` or `replay`.
     pub async fn scratch(&self, purpose: &str) -> Result<Client> {
         let rows = ask(&self.client, SESSION).await?;
         let session = rows.first().context("the database was dropped")?;

@@ -139,6 +139,30 @@ pub struct Loss {
     pub needs_rewrite: bool,
 }
 
+/// A partition whose rows enter or leave the tables above it.
+#[derive(Clone)]
+pub struct Moved {
+    pub partition: String,
+    pub parents: Vec<String>,
+}
+
+impl Moved {
+    /// What moves when an item of `schema` is created or removed.
+    pub fn by(item: &Item, schema: &Catalog) -> Option<Moved> {
+        let partition = match item.kind {
+            Kind::Attachment => item.parent.clone()?,
+            Kind::Table => item.key.clone(),
+            _ => return None,
+        };
+        let parents = schema
+            .tables_above(&partition)
+            .into_iter()
+            .map(str::to_owned)
+            .collect();
+        Some(Moved { partition, parents })
+    }
+}
+
 #[derive(Clone, Default)]
 pub struct Step {
     pub sql: String,
@@ -154,6 +178,9 @@ pub struct Step {
     pub creates_table: bool,
     /// The rows for which it fails.
     pub rejected: Option<Rows>,
+    /// Whether it can also fail for other rows than those of `rejected`.
+    pub may_reject_more: bool,
+    pub moved: Option<Moved>,
     pub loss: Option<Loss>,
     /// A column that gets new values, and their expression.
     pub assignment: Option<(String, String)>,
@@ -224,15 +251,16 @@ impl Step {
                 domain: item.parent.clone().unwrap_or_default(),
                 check: item.body.trim_start_matches("CHECK").to_owned(),
             }),
-            Kind::Attachment => step.slow().rejecting(Rows::Unknown),
-            Kind::Index | Kind::Period | Kind::Versioning | Kind::Graph | Kind::Routine => {
-                step.slow()
-            }
+            Kind::Attachment => Step {
+                moved: Moved::by(item, wanted),
+                ..step.slow().rejecting(Rows::Unknown)
+            },
+            Kind::Graph | Kind::Routine => step.slow().rejecting(Rows::Unknown),
+            Kind::Index | Kind::Period | Kind::Versioning => step.slow(),
             Kind::Refresh => Step {
                 is_refresh: true,
                 ..step
             },
-            Kind::TableOption if item.name == "bounds" => step.slow().rejecting(Rows::Unknown),
             Kind::TableOption if DELETING_OPTIONS.contains(&item.name.as_str()) => {
                 let time = wanted
                     .property("time_column", item.table())
@@ -280,7 +308,13 @@ impl Step {
             value = format!("coalesce({field}::{of}, {value})");
             without_value = Rows::Where(format!("{field} IS NULL"));
             self = self.slow().rejecting(Rows::Unknown);
-            if !EXACT_TYPES.contains(&of) || property("EXPRESSION").is_some() {
+            if wanted
+                .property("MASK", &format!("{table}.document"))
+                .is_some()
+                && property("MASK").is_none()
+            {
+                self = self.losing("the protection", &column.key, None);
+            } else if !EXACT_TYPES.contains(&of) || property("EXPRESSION").is_some() {
                 self = self.losing(
                     "the exact field values",
                     &column.key,

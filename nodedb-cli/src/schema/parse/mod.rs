@@ -322,7 +322,11 @@ impl Parser {
             },
             "TABLE" | "TOPIC" | "INDEX" if words.sees("SET (") && words.eat("SET") => {
                 for (name, value) in options(words.group()?)? {
-                    self.add(table::option(object.word, &object.name, name, value));
+                    let mut item = table::option(object.word, &object.name, name, value);
+                    if name == "history_retention" {
+                        item = item.under(&self.catalog.versioning(&object.name)?.key);
+                    }
+                    self.add(item);
                 }
                 return Some(());
             }
