@@ -22,6 +22,9 @@ RENAME = re.compile(r"ALTER (TABLE|TYPE) ([^;]|semi;)* RENAME (TO|COLUMN|VALUE|A
 COLUMNS = """SELECT c.oid, c.oid::regclass, attnum, quote_ident(attname), atttypid, 'engine=document' = ANY (reloptions)
     FROM pg_class c JOIN pg_attribute ON attrelid = c.oid JOIN pg_namespace n ON n.oid = relnamespace WHERE relkind = 'r'
     AND nspname NOT IN ('pg_catalog', 'information_schema', 'vault') AND attnum > 0 AND NOT attisdropped ORDER BY 1, 3"""
+LOCKED = """SELECT c.oid, CASE nspname WHEN 'public' THEN '' ELSE nspname || '.' END || relname FROM pg_locks
+    JOIN pg_class c ON c.oid = relation JOIN pg_namespace n ON n.oid = relnamespace
+    WHERE pid = pg_backend_pid() AND mode = 'AccessExclusiveLock'"""
 
 
 def values(database):
@@ -46,8 +49,17 @@ def check_kept(before, after, steps):
             raise Difference(f"{name} had {old}, and has {after.get(key)} after {[step['sql'] for step in steps]}")
 
 
-def rewrites(database):
-    return {row[0] for row in database.must("SHOW JOBS") if row[1] == "rewrite table"}
+def jobs(database):
+    """The id, the kind and the object of each rewrite and index build."""
+    return {row[:3] for row in database.must("SHOW JOBS")}
+
+
+def check_harmless(database, step, started, filled):
+    """A step that is graded as harmless does no long work while a table with rows, one of the OIDs `filled`, is locked."""
+    if step["grade"] == "scans" or started:
+        locked = {name for oid, name in database.must(LOCKED) if oid in filled}
+        if locked and step["grade"] == "scans" or locked & {name for *_, name in started}:
+            raise Difference(f"{step} keeps the writers of {locked} waiting, with the jobs {started}")
 
 
 def run_transaction(database, steps, has_rows, counts):
@@ -60,8 +72,8 @@ def run_transaction(database, steps, has_rows, counts):
         run, before = list(group), values(database) if has_rows and not is_exempt else None
         for step in run:
             is_refresh = "REFRESH MATERIALIZED" in step["sql"]
-            is_watched = has_rows and step["grade"] == "scans" and not is_refresh
-            earlier = is_watched and rewrites(database)
+            is_watched = before and step["grade"] in ("instant", "scans")
+            earlier = is_watched and jobs(database)
             answer = database.connection.run(step["sql"])
             if answer.code and not (has_rows and (step["rejected_rows"] != 0 or is_refresh)):
                 raise Difference(f"{step} fails: {answer}")
@@ -70,8 +82,9 @@ def run_transaction(database, steps, has_rows, counts):
                 return False
             if has_rows and step["rejected_rows"]:
                 raise Difference(f"{step} succeeds")
-            if is_watched and rewrites(database) - earlier:
-                raise Difference(f"{step} rewrites its table")
+            if is_watched:
+                filled = {oid for (oid, _), (*_, found) in before.items() if found}
+                check_harmless(database, step, jobs(database) - earlier, filled)
         if before:
             check_kept(before, values(database), run)
     return True
@@ -89,9 +102,8 @@ def run_plan(database, plan, counts):
         database.must("BEGIN")
         while not run_transaction(database, steps, has_rows, counts):
             database.must("ROLLBACK; SET session_replication_role = replica")
-            database.must(
-                f"SET search_path = public; TRUNCATE {', '.join({row[1] for row in database.must(COLUMNS)})} CASCADE"
-            )
+            for table in {row[1] for row in database.must(COLUMNS)}:
+                database.must(f"SET search_path = public; DELETE FROM {table}")
             for (table,) in database.must("SELECT format('%I.%I', schema_name, table_name) FROM ndb_versioned_tables"):
                 database.must(f"DELETE HISTORY FROM {table}")
             database.must("SET search_path = ''; RESET session_replication_role")
@@ -124,11 +136,12 @@ def pairs_of(node, reference, seed, first):
     for number in itertools.count(first):
         round_ = Round(node, reference, seed, number)
         round_.is_slow = False
-        round_.open()
         with contextlib.ExitStack() as stack:
             copies, marks = [], []
             for moment in MOMENTS:
                 try:
+                    if not copies:
+                        round_.open()
                     round_.advance(moment)
                 except Difference as difference:
                     print(f"round {number} is left out, because it differs from PostgreSQL: {difference}")
@@ -157,7 +170,12 @@ def check(node, arguments):
             before = counts["failed"] + counts["refused"]
             check_pair(*pair, counts)
             if counts["failed"] + counts["refused"] > before:
-                print(f"replay: pairs --seed {arguments.seed} --first {number - number % 2} --pairs 6\n", flush=True)
+                print(
+                    f"replay: pairs --seed {arguments.seed} --first {number - number % 2} --pairs {3 + number % 2 * 3}\n",
+                    flush=True,
+                )
+            if counts["pairs"] % 50 == 0:
+                print(f"{counts['pairs']} pairs", flush=True)
             if time.monotonic() > deadline:
                 break
     print(", ".join(f"{count} {what}" for what, count in sorted(counts.items())))
