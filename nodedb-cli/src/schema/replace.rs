@@ -52,18 +52,28 @@ pub fn is_needed(item: &Item, current: &Catalog, wanted: &Catalog) -> bool {
             })
         }
         Kind::Embedding => vector_options(item, current) != vector_options(item, wanted),
-        // A partition is detached to change its bound, which a row that refers to it would prevent.
+        // A row that refers to a partition would keep it from being detached.
         Kind::Constraint => referenced(item).is_some_and(|parent| {
-            current
-                .of_kind(Kind::Attachment)
-                .filter_map(|own| own.parent.as_deref())
-                .any(|own| {
-                    current.tables_above(own).contains(&parent.as_str())
-                        && changes("ATTACHMENT", own)
-                })
+            current.of_kind(Kind::Attachment).any(|own| {
+                let partition = own.parent.as_deref().unwrap_or_default();
+                current.tables_above(partition).contains(&parent.as_str())
+                    && is_detached(own, current, wanted)
+            })
         }),
         _ => false,
     }
+}
+
+/// Whether an attachment ends, at least for a while: it changes, or one of its two tables is dropped.
+fn is_detached(attachment: &Item, current: &Catalog, wanted: &Catalog) -> bool {
+    let tables = attachment.parent.iter().chain(&attachment.sources);
+    tables
+        .filter_map(|key| current.get(key))
+        .chain([attachment])
+        .any(|old| {
+            wanted.get(&old.key).is_none_or(|new| new.body != old.body)
+                || is_needed(old, current, wanted)
+        })
 }
 
 /// The table that a foreign key refers to.
