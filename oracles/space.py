@@ -539,6 +539,8 @@ def quota(options, rng):
             f"ALTER DATABASE nodedb BUDGET (size = {limit})",
         )
         sql = lambda *texts: lambda n=0: db.run(*(own.format(n=n, text=text(), rows=rows(n)) for own in texts))
+        cycle = sql("INSERT INTO t {rows}", "DELETE FROM t WHERE id > 1")
+        check(not any(is_over_quota(cycle, 1) for _ in range(20)), "small writes on several cores count forever")
         # How to write, and how to delete.
         kinds = {
             "inserts": (
@@ -567,8 +569,6 @@ def quota(options, rng):
         check(any(is_over_quota(kinds["inserts"][0], n) for n in range(60)), "the quota is not reached")
         db.run("DELETE FROM t")
         check(not is_over_quota(kinds["inserts"][0], 1), "a deletion makes no room")
-        cycle = sql("INSERT INTO t {rows}", "DELETE FROM t WHERE id > 1")
-        check(not any(is_over_quota(cycle, 1) for _ in range(20)), "small writes on several cores count forever")
         db.run("ALTER DATABASE nodedb BUDGET (size = '3MB')", "INSERT INTO t SELECT generate_series(2, 100)")
         check(is_over_quota(db.run, "UPDATE t SET t = repeat('x', 100000)"), "a write of many requests passes")
         db.run("ALTER DATABASE nodedb BUDGET (size = '1kB')")

@@ -39,6 +39,7 @@ const STEPS: &[(&str, &str, &str)] = &[
     ("end_users", "NODEDB_TEST_ALL_CASES", "1"),
     ("literals", "NODEDB_TEST_ALL_CASES", "1"),
     ("cost", "NODEDB_TEST_ALL_CASES", "1"),
+    ("floods", "NODEDB_TEST_ALL_CASES", "1"),
     ("long_run", "NODEDB_TEST_MINUTES", "45"),
 ];
 

@@ -95,11 +95,11 @@ def check_own_logins(cluster, rules, node):
 
 
 def check_writes(cluster, rules, node):
-    """Sync, stored replies and the quota. A replica and an idempotency key keep their subject for the whole run."""
+    """Sync, stored replies and the quota. Each subject has its own replicas and idempotency keys."""
     where, body = place(node), uuid.uuid4().hex
     with Visitor(node, rules.jwt("ada")) as ada, Visitor(node, rules.jwt("bob")) as bob:
         cluster.same(ada.push("phone", 1, "update", 1, body=""), None, f"a repeated push at {where}")
-        cluster.same(bob.pull("phone"), DENIED, f"the other's replica at {where}")
+        cluster.same([row[1] for row in bob.pull("phone")], ["bob"], f"a replica with the other's id at {where}")
         cluster.same(ada.http(f"UPDATE notes SET body = '{body}' RETURNING id"), [[1]], f"a write at {where}")
         cluster.same(ada.pull("phone"), [[1, "ada", body, *rules.secrets()]], f"a pull at {where}")
         for name, user in (("ada", ada), ("bob", bob)):
