@@ -28,6 +28,8 @@ use crate::context::BindContext;
 
 /// The rows of a key-value collection that statements see.
 const NOT_EXPIRED: &str = "expires_at IS NULL OR expires_at > now()";
+/// The work of parsing and binding a stored condition, in the units of [`nodedb_types::budget::spend`].
+const CONDITION_UNITS: usize = 2048;
 
 /// Whether the table's row policies apply to the statement's role.
 pub(super) fn is_guarded(binder: &Binder<'_>, collection: &Collection) -> bool {
@@ -184,6 +186,7 @@ pub(super) fn stored_policy(
     columns: &[ColumnId],
     condition: &Condition,
 ) -> Result<Expr> {
+    nodedb_types::budget::spend(CONDITION_UNITS);
     let written = nodedb_sql::parse::expression(&condition.text)?;
     let reads = std::mem::take(&mut binder.source.reads);
     // It is kept with names that do not depend on who reads them.
