@@ -46,7 +46,7 @@ enum Watched {
     /// The rows that satisfy the conditions right above the scan.
     Matching,
     /// Like `Matching`, but under a row policy only the policy counts. The event plane tests just one condition, and a client
-    /// can time the runs of its query. So its own conditions would tell it what is written to hidden rows (S1).
+    /// can time the runs of its query. So its own conditions would reveal the values of hidden rows (S1).
     Visible,
 }
 
