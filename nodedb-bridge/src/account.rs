@@ -17,6 +17,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use crate::examined::Examined;
 use crate::share::{Claimant, allowance, lock};
 use crate::throttle::Throttle;
+use crate::write_meter::WriteMeter;
 
 /// Bytes that every statement may hold without asking the pool.
 const FREE_BYTES: usize = 256 << 10;
@@ -47,6 +48,8 @@ pub struct MemoryPool {
     temporary_bytes_max: Option<u64>,
     /// Limits the CPU time of the statements that use this pool.
     throttle: Option<Arc<Throttle>>,
+    /// Limits the bytes that those statements write.
+    write_meter: Option<Arc<WriteMeter>>,
     /// The shares of this pool that are in use.
     shares: Mutex<BTreeMap<Claimant, Weak<MemoryPool>>>,
 }
@@ -63,6 +66,7 @@ impl MemoryPool {
             is_at_peak: AtomicBool::new(false),
             temporary_bytes_max: parent.as_ref().and_then(|all| all.temporary_bytes_max),
             throttle: parent.as_ref().and_then(|all| all.throttle.clone()),
+            write_meter: parent.as_ref().and_then(|all| all.write_meter.clone()),
             parent,
             claimant,
             shares: Mutex::default(),
@@ -74,16 +78,18 @@ impl MemoryPool {
         MemoryPool::within(Some(self.clone()), self.claimant, limit)
     }
 
-    /// Creates a sub-pool of the same size, whose statements have limits on their temporary files and their CPU time.
+    /// Creates a sub-pool of the same size, whose statements have limits on their temporary files, CPU time and writes.
     pub fn with_limits(
         self: &Arc<Self>,
         temporary_bytes_max: Option<u64>,
         throttle: Option<Throttle>,
+        write_meter: Option<WriteMeter>,
     ) -> Arc<MemoryPool> {
         let mut part = self.part(self.limit);
         let own = Arc::get_mut(&mut part).expect("it is new");
         own.temporary_bytes_max = temporary_bytes_max;
         own.throttle = throttle.map(Arc::new);
+        own.write_meter = write_meter.map(Arc::new);
         part
     }
 
@@ -336,6 +342,11 @@ impl MemoryAccount {
     /// The limit on CPU time in the budget of the account's role, if it has one.
     pub fn throttle(&self) -> Option<&Arc<Throttle>> {
         self.pool.as_ref()?.throttle.as_ref()
+    }
+
+    /// The limit on written bytes in the budget of the account's role, if it has one.
+    pub fn write_meter(&self) -> Option<&Arc<WriteMeter>> {
+        self.pool.as_ref()?.write_meter.as_ref()
     }
 
     /// The most bytes of temporary files that the budget of the account's role allows for one query.

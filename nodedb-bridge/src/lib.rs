@@ -53,6 +53,7 @@ pub mod trace;
 pub mod upcall;
 pub mod wake;
 pub mod wiring;
+pub mod write_meter;
 
 pub use wiring::replica;
 

@@ -5,7 +5,7 @@
 //! generic cell rate algorithm (ITU-T I.371), with a burst of one period.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
 use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
@@ -17,11 +17,11 @@ use crate::account::MemoryPool;
 use crate::clock::TimeSource;
 use crate::share::{Claimant, lock};
 use crate::throttle::{Rate, Throttle};
+use crate::write_meter::{DAY_NS, DailyBytes, WriteMeter};
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// A meter that was unused for so long is discarded (B1), as soon as all of its daily rate is available again.
+/// A meter that was unused for so long is discarded (B1), as soon as all of its daily rates are available again.
 const MINUTE_NS: u64 = 60 * SECOND_NS;
-const DAY_NS: u64 = 24 * 60 * MINUTE_NS;
 /// The time between two refusals of a subject that has many clients, as far as [`REFUSAL_PAUSE_NS_MAX`] allows.
 const REFUSAL_INTERVAL_NS: u64 = SECOND_NS / 20;
 const REFUSAL_PAUSE_NS_MAX: u64 = 2 * SECOND_NS;
@@ -58,6 +58,8 @@ pub struct Use {
     memory: Weak<MemoryPool>,
     /// See [`Rate::reserved_ns`].
     cpu_reserved_ns: Arc<AtomicU64>,
+    /// See [`DailyBytes::full_ns`].
+    written_full_ns: Arc<AtomicU64>,
     /// When the last refusal is due.
     refused_ns: u64,
     used_ns: u64,
@@ -115,8 +117,9 @@ impl Meters {
             table.meters.retain(|_, meter| {
                 let is_shared = Arc::strong_count(meter) > 1;
                 let own = lock(meter);
-                is_shared
-                    || now_ns < (own.used_ns + MINUTE_NS).max(own.held(Limit::SystemBytesPerDay))
+                let written_ns = own.written_full_ns.load(Ordering::Relaxed);
+                let full_ns = own.held(Limit::SystemBytesPerDay).max(written_ns);
+                is_shared || now_ns < full_ns.max(own.used_ns + MINUTE_NS)
             });
         }
         let scopes = [Scope::Each(subject.cloned()), Scope::Total];
@@ -277,6 +280,23 @@ impl Allowance {
         })
     }
 
+    fn write_meter(&self, time: &Arc<dyn TimeSource>) -> Option<WriteMeter> {
+        let limits = self
+            .meters
+            .iter()
+            .zip(self.values(Limit::WrittenBytesPerDay));
+        let limits = Vec::from_iter(limits.filter_map(|(meter, most)| {
+            Some(DailyBytes {
+                most: most?,
+                full_ns: lock(meter).written_full_ns.clone(),
+            })
+        }));
+        (!limits.is_empty()).then(|| WriteMeter {
+            limits,
+            time: time.clone(),
+        })
+    }
+
     /// Returns the pool for the statements of the login. `node` is the pool of all statements. A subject gets a fair
     /// share of what its role has.
     pub fn memory(
@@ -288,6 +308,7 @@ impl Allowance {
         let ([own, all], [each, total]) = (&self.meters, self.values(Limit::Memory));
         let of_role = lock(all).pool(&node.share_of(Claimant::of_role(&self.role)), total);
         let pool = lock(own).pool(&of_role.share_of(claimant), each);
-        pool.with_limits(self.limit(Limit::TemporaryBytes), self.throttle(time))
+        let temporary_bytes = self.limit(Limit::TemporaryBytes);
+        pool.with_limits(temporary_bytes, self.throttle(time), self.write_meter(time))
     }
 }

@@ -671,6 +671,10 @@ pub struct EndUser {
     /// Whether the allow lists of functions and relations apply. They do in a restricted session, except in code that runs
     /// as another role. Bound statements depend on this field, but not on the claims.
     pub is_restricted: bool,
+    /// Whether a routine is running that a trigger, a check or a policy has called in a restricted session. Its statements
+    /// fail if a row policy does, because missing rows could make the routine allow too much. Bound statements depend on
+    /// this field.
+    pub is_in_definition: bool,
     /// In a restricted session, the time zone and the formats that the database and the role give it. Stored definitions
     /// compute with these, whatever the client has set.
     pub default_style: Option<Style>,

@@ -82,6 +82,8 @@ pub struct Prepared {
     pub is_replica: bool,
     /// Whether it was bound under the allow lists of a restricted session.
     pub is_restricted: bool,
+    /// See [`nodedb_expr::catalog::EndUser::is_in_definition`].
+    pub is_in_definition: bool,
     pub system_time: Option<Arc<str>>,
     /// The memory reservation for the bound statement. `None` if the statement is small.
     pub memory: Option<Charge>,
@@ -245,6 +247,7 @@ struct Key {
     row_security: bool,
     is_replica: bool,
     is_restricted: bool,
+    is_in_definition: bool,
     system_time: Option<Arc<str>>,
     /// Whether `text` is the key of a [`shared`] statement.
     is_shared: bool,
@@ -269,6 +272,7 @@ impl Key {
             row_security: session.row_security,
             is_replica: session.is_replica,
             is_restricted: session.end_user.is_restricted,
+            is_in_definition: session.end_user.is_in_definition,
             system_time: session.system_time.clone(),
             is_shared: false,
         }
@@ -376,6 +380,7 @@ impl PlanCache {
             row_security: prepared.row_security,
             is_replica: prepared.is_replica,
             is_restricted: prepared.is_restricted,
+            is_in_definition: prepared.is_in_definition,
             system_time: prepared.system_time.clone(),
             is_shared: false,
         };
@@ -449,6 +454,7 @@ mod tests {
             row_security: true,
             is_replica: false,
             is_restricted: false,
+            is_in_definition: false,
             system_time: None,
             memory: None,
             query_id: Default::default(),

@@ -21,6 +21,7 @@ pub enum Limit {
     LiveQueries,
     RequestsPerSecond,
     ModelCallsPerMinute,
+    WrittenBytesPerDay,
     SystemBytesPerDay,
     LogLinesPerMinute,
 }
@@ -40,7 +41,7 @@ const SIZE: Units = &[("", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)
 
 /// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`].
 #[rustfmt::skip]
-const LIMITS: [(Limit, &str, Units, u64); 14] = [
+const LIMITS: [(Limit, &str, Units, u64); 15] = [
     (Limit::StatementTimeout, "statement_timeout", TIME, 10_000),
     (Limit::TransactionTimeout, "transaction_timeout", TIME, 60_000),
     (Limit::RowsReturned, "rows_returned", COUNT, 100_000),
@@ -53,6 +54,7 @@ const LIMITS: [(Limit, &str, Units, u64); 14] = [
     (Limit::LiveQueries, "live_queries", COUNT, 100),
     (Limit::RequestsPerSecond, "requests_per_second", COUNT, 200),
     (Limit::ModelCallsPerMinute, "model_calls_per_minute", COUNT, 120),
+    (Limit::WrittenBytesPerDay, "written_bytes_per_day", SIZE, 1 << 30),
     (Limit::SystemBytesPerDay, "system_bytes_per_day", SIZE, 16 << 20),
     (Limit::LogLinesPerMinute, "log_lines_per_minute", COUNT, 60),
 ];

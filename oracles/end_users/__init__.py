@@ -6,6 +6,8 @@ attacks     planted plans, what routines leave behind, and ways around a budget
 limits      short requests whose parameters, work or results are huge
 definitions what policies, defaults and routines can do, and what a client cannot make them do
 hidden      serialization failures and the runs of live queries do not depend on the values of hidden rows
+failures    a policy or a view that fails shows nothing about hidden rows, and grants nothing
+exclusions  an exclusion constraint blocks only conflicting rows, and holds among racing writers
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 jobs        schedules and async triggers have their owner's budget
 pushes      a push whose token ends loses no change

@@ -11,6 +11,8 @@ from . import (
     attacks,
     budgets,
     definitions,
+    exclusions,
+    failures,
     floods,
     hidden,
     jobs,
@@ -31,6 +33,8 @@ PARTS = {
     "limits": limits.run,
     "definitions": definitions.run,
     "hidden": hidden.run,
+    "failures": failures.run,
+    "exclusions": exclusions.run,
     "tokens": tokens.run,
     "jobs": jobs.run,
     "pushes": pushes.run,
@@ -51,6 +55,7 @@ parser.add_argument("--seed", type=int, default=1)
 parser.add_argument("--cores", type=int, default=2)
 parser.add_argument("--requests", type=int, default=5000)
 parser.add_argument("--detours", type=int, help="the ways in which each forbidden statement is tried; by default all")
+parser.add_argument("--policies", type=int, help="the failing policies that are tried; by default all")
 parser.add_argument("--flood-seconds", type=float, default=0, help="for each flood; 0 leaves them out")
 parser.add_argument("--floods", nargs="+", choices=floods.FLOODS, default=list(floods.FLOODS))
 options = parser.parse_args()

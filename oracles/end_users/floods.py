@@ -14,7 +14,7 @@ from .site import EXCEEDED
 
 BUDGET = """statement_timeout = '500ms', transaction_timeout = '1s', memory = '24MB', temporary_bytes = '1MB',
     concurrent_statements = 2, sessions = 20, live_queries = 10, requests_per_second = 200, rows_returned = 1000,
-    model_calls_per_minute = 10, system_bytes_per_day = '64kB', replicas = 5"""
+    model_calls_per_minute = 10, system_bytes_per_day = '64kB', replicas = 5, written_bytes_per_day = '1MB'"""
 CLIENTS, ROUNDS = 16, 3
 TABLES = """
 CREATE TABLE words AS SELECT g AS id, md5(g::text) AS word FROM generate_series(1, 300000) g;
@@ -33,6 +33,9 @@ FLOODS = {
     "sessions": lambda user: user.request("POST", "/v1/transactions").get("code"),
     "system_bytes_per_day": lambda user: user.http(
         "DELETE FROM notes RETURNING *", Idempotency_Key=str(time.time_ns())
+    ),
+    "written_bytes_per_day": lambda user: user.http(
+        "INSERT INTO notes (id, body) SELECT -g, repeat(md5(g::text), 1000) FROM generate_series(1, 40) g"
     ),
     "replicas": lambda user: user.push(f"r{time.time_ns()}", 1, "delete", 0),
     # These load the data plane and the planner, and reach only the limit on concurrent statements.

@@ -44,6 +44,25 @@ def other_rows(site):
     site.check(refused in range(1, 20), f"stored refusals: {refused}")
 
 
+def written_rows(site):
+    name, text = "written_bytes_per_day", "(SELECT string_agg(md5(g::text), '') FROM generate_series(1, 100) g)"
+    site.sql("CREATE TABLE filled (id int PRIMARY KEY, a text); GRANT ALL ON filled TO $role")
+    site.sql("GRANT RESTRICTED ACCESS ON filled")
+    eve, ada = limit(site, f"{name} = '8kB'")
+    fill = f"INSERT INTO filled SELECT g, {text} FROM generate_series({{}}, {{}}) g".format
+    for _ in range(3):
+        is_refused(site, eve, eve.http(fill(1, 3)), name)
+        site.same(eve.postgres(f"BEGIN; {fill(1, 2)}; ROLLBACK"), [], "a rollback is refunded")
+    site.same(eve.http(fill(1, 2)), [], "rows within the limit")
+    for sql in [fill(3, 3), "UPDATE filled SET a = a || 'x' WHERE id = 1", "UPDATE filled SET a = a || 'x'"]:
+        is_refused(site, eve, eve.http(sql), name)
+    is_refused(site, eve, push(eve, [insert(1, 50, "x" * 3200)]), name)
+    site.same([ada.http(fill(3, 4)), eve.http("DELETE FROM filled")], [[], []], "another subject, and a deletion")
+    eve, ada = limit(site, f"{name} = '8kB'", "TOTAL")
+    site.same(eve.http(fill(1, 2)), [], "rows within the total")
+    is_refused(site, ada, ada.http(fill(3, 3)), name)
+
+
 def log_lines(site):
     eve, ada = limit(site, "log_lines_per_minute = 1")
     for user in (eve, eve, eve, ada):
@@ -95,7 +114,7 @@ def embeddings(site):
 
 
 def run(site, _):
-    for check in (replies, other_rows, log_lines, replica_ids, enum_labels, embeddings):
+    for check in (replies, other_rows, written_rows, log_lines, replica_ids, enum_labels, embeddings):
         check(site)
 
 

@@ -32,7 +32,7 @@ use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::{CoreId, limits};
 
 use self::collect::Gathered;
-use self::quota::Quota;
+use self::quota::{Payments, Quota};
 
 /// How long a sender waits before it looks at a full ring again without having been told,
 /// nanoseconds.
@@ -57,6 +57,7 @@ struct Inner {
     news: Cell<u64>,
     /// By core: the processor on which a broadcast wakes it.
     processors: OnceCell<Vec<usize>>,
+    payments: Payments,
     runtime: Rc<dyn Runtime>,
 }
 
@@ -120,6 +121,7 @@ impl Dispatcher {
             ringer: Cell::default(),
             news: Cell::new(0),
             processors: OnceCell::new(),
+            payments: Payments::default(),
             runtime,
         });
         inner.runtime.spawn(Box::pin(ring(Rc::downgrade(&inner))));
@@ -168,7 +170,7 @@ impl Dispatcher {
 
     /// Sends a request and opens its reply stream. Waits while the core's ring is full.
     pub async fn send(&self, core: CoreId, statement: &Arc<Statement>, mut op: Op) -> ReplyReader {
-        if self.quota().is_set()
+        if (self.quota().is_set() || statement.account.write_meter().is_some())
             && let Err(failure) = Box::pin(self.admit(statement, &mut op)).await
         {
             let wake = self.0.channels[core.0 as usize].wake.clone();

@@ -7,8 +7,9 @@
 //! 2. The size is measured again before a request is refused, and when a part of the free room has been written. So
 //!    deleted rows count no longer, and indexes count soon.
 //!
-//! A database without a quota pays one atomic load for each request.
+//! A database without a quota pays one atomic load for each request. The same rows count against the [`budget`] of a login.
 
+mod budget;
 mod metered;
 
 use std::collections::{BTreeSet, HashMap};
@@ -21,7 +22,8 @@ use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::space::SpaceReport;
 use nodedb_types::{CollectionId, Failure, Index, IndexId, Result, SqlState, TxnId};
 
-use self::metered::Allowance;
+pub(super) use self::budget::Payments;
+use self::metered::{Allowance, Payer};
 use super::Dispatcher;
 use super::collect::unexpected;
 
@@ -123,7 +125,7 @@ impl Quota {
     }
 
     /// Notes that a transaction has ended. Its bytes count until the next measurement, also after a rollback.
-    pub fn end(&self, txn: TxnId) {
+    fn end(&self, txn: TxnId) {
         if !self.is_set() {
             return;
         }
@@ -228,24 +230,47 @@ fn written_by(op: &Op) -> Option<(CollectionId, u64)> {
 }
 
 impl Dispatcher {
-    /// Charges a request to the quota of the dispatcher's database. Fails with 53100 if its rows do not fit.
+    /// Charges a request to the budget of its login, and to the quota of the dispatcher's database. Fails with 53N01 or
+    /// 53100 if its rows do not fit.
     pub(super) async fn admit(&self, statement: &Arc<Statement>, op: &mut Op) -> Result<()> {
         let Some((collection, bytes)) = written_by(op).filter(|(id, _)| !id.is_system()) else {
             return Ok(());
         };
-        if self.quota().is_stale(bytes, self.runtime().now_ns()) {
-            self.measure(statement).await?;
-        }
         // No measurement sees staged rows, so those of an autocommit statement count as a transaction too.
         let txn = match &*op {
             Op::Stage(staged) => Some(staged.txn),
             _ => statement.transaction_ref.as_ref().map(|own| own.txn),
         };
-        metered::wrap(op, &Arc::new(self.quota().charge(txn, collection, bytes)?));
+        let meter = statement.account.write_meter();
+        let paid = meter.map(|meter| self.0.payments.of(txn, meter));
+        if let Some(paid) = &paid {
+            paid.take(bytes)?;
+            metered::wrap(op, &(paid.clone() as _));
+        }
+        if !self.quota().is_set() {
+            return Ok(());
+        }
+        if self.quota().is_stale(bytes, self.runtime().now_ns()) {
+            self.measure(statement).await?;
+        }
+        let allowance = self.quota().charge(txn, collection, bytes);
+        let allowance = allowance.inspect_err(|_| paid.iter().for_each(|own| own.refund(bytes)))?;
+        metered::wrap(op, &(Arc::new(allowance) as _));
         if txn.is_none() || matches!(op, Op::Stage(_)) {
             self.quota().note_unlisted(collection);
         }
         Ok(())
+    }
+
+    /// Gives the bytes that a transaction has written back to its budget. Call it when the transaction is rolled back.
+    pub fn refund_writes(&self, txn: TxnId) {
+        self.0.payments.roll_back(txn);
+    }
+
+    /// Notes that a transaction has ended, whatever its outcome.
+    pub fn end_writes(&self, txn: TxnId) {
+        self.0.payments.end(txn);
+        self.quota().end(txn);
     }
 
     /// Charges a transaction for an index that it has built. Fails with 53100 if the index does not fit. That of an empty

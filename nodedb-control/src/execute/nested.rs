@@ -218,6 +218,7 @@ impl RunAs {
                 row_security: info.row_security,
                 is_replica: info.is_replica,
                 is_restricted: info.end_user.is_restricted,
+                is_in_definition: info.end_user.is_in_definition,
                 system_time: info.system_time.clone(),
                 memory: None,
                 query_id: Default::default(),

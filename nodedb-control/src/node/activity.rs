@@ -317,6 +317,19 @@ impl Activity {
         })
     }
 
+    /// Logs the error of a routine in a row policy, which the client does not get.
+    pub fn policy_failed(&self, failure: &Failure) {
+        if self.may_log() {
+            tracing::info!(
+                session = self.session.0,
+                user = &*self.user,
+                code = failure.sqlstate(),
+                error = cut(failure.message()),
+                "a row policy has failed, so its row is hidden"
+            );
+        }
+    }
+
     /// Counts and logs a failed statement. The level is error if the server caused the failure, and info otherwise.
     pub fn failed(&self, statement: &str, failure: &Failure) {
         self.recipients.monitor.errors.count(failure.code());

@@ -63,6 +63,7 @@ use batches::Batches;
 use cancel::Deadline;
 use job::Jobs;
 use locks::advisory::Advisory;
+use locks::range::RangeLocks;
 use locks::table::TableLocks;
 use locks::victims::Victims;
 use polls::Polls;
@@ -114,6 +115,7 @@ pub struct Node {
     started_us: i64,
     pub victims: Victims,
     pub advisory: Advisory,
+    pub ranges: RangeLocks,
     pub relations: TableLocks,
     pub counters: Counters,
     pub statistics: statistics::Statistics,
@@ -213,6 +215,7 @@ impl Node {
             started_us: clock.time().unix_us(),
             victims: Victims::default(),
             advisory: Advisory::default(),
+            ranges: RangeLocks::default(),
             relations: TableLocks::default(),
             counters: Counters::default(),
             statistics: statistics::Statistics::default(),

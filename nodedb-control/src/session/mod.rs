@@ -287,6 +287,7 @@ impl Session {
             row_security: self.info.row_security,
             is_replica: self.info.is_replica,
             is_restricted: self.info.end_user.is_restricted,
+            is_in_definition: self.info.end_user.is_in_definition,
             system_time: self.info.system_time.clone(),
             memory,
             query_id: Default::default(),
@@ -554,6 +555,7 @@ impl Session {
             && prepared.row_security == self.info.row_security
             && prepared.is_replica == self.info.is_replica
             && prepared.is_restricted == self.info.end_user.is_restricted
+            && prepared.is_in_definition == self.info.end_user.is_in_definition
             && prepared.system_time == self.info.system_time
             && (!shows_settings || prepared.settings_version == self.settings_version())
     }

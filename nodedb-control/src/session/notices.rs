@@ -21,9 +21,25 @@ pub struct Notices {
     queue: RefCell<Vec<Notice>>,
     bytes: Cell<usize>,
     dropped: Cell<u64>,
+    /// The number of [`Muted`] guards.
+    mutes: Cell<usize>,
+}
+
+/// While this guard exists, new notices are discarded.
+pub(super) struct Muted(Rc<Notices>);
+
+impl Drop for Muted {
+    fn drop(&mut self) {
+        self.0.mutes.set(self.0.mutes.get() - 1);
+    }
 }
 
 impl Notices {
+    pub(super) fn mute(self: &Rc<Self>) -> Muted {
+        self.mutes.set(self.mutes.get() + 1);
+        Muted(self.clone())
+    }
+
     pub fn is_empty(&self) -> bool {
         self.bytes.get() == 0
     }
@@ -69,6 +85,7 @@ impl Session {
         // The author of a routine writes these levels for operators.
         let is_private = level <= Level::Log && self.principal().is_restricted();
         !is_private
+            && self.inner.notices.mutes.get() == 0
             && !matches!(protocol, Protocol::Resp | Protocol::Points)
             && self.settings.sends(level)
     }

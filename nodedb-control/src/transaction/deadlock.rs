@@ -19,6 +19,7 @@ use crate::node::activity::RowLockWait;
 const LATER_CHECKS: u64 = 10;
 
 /// Where a wait is, if not on the core of that number.
+const RANGES: usize = usize::MAX - 2;
 const ADVISORY: usize = usize::MAX - 1;
 const TABLES: usize = usize::MAX;
 
@@ -81,7 +82,7 @@ pub(super) async fn unless_in_cycle<T>(
 }
 
 /// The transactions of a wait-for cycle through `txn`. Each edge is in two consecutive reports, so all existed at the
-/// same time. `shown` gets the wait for row locks that `pg_locks` shows.
+/// same time. `shown` gets the wait for row or range locks that `pg_locks` shows.
 async fn cycle(
     context: &StatementContext,
     txn: TxnId,
@@ -120,6 +121,8 @@ async fn lock_waits(context: &StatementContext) -> Result<Vec<(usize, LockWait)>
     }
     let relations = context.worker.node.relations.waits();
     all.extend(relations.into_iter().map(|wait| (TABLES, wait)));
+    let ranges = context.worker.node.ranges.waits();
+    all.extend(ranges.into_iter().map(|wait| (RANGES, wait)));
     let advisory = context.worker.node.advisory.waits();
     all.extend(advisory.into_iter().map(|wait| (ADVISORY, wait)));
     Ok(all)

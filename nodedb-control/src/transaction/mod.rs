@@ -45,7 +45,7 @@ use nodedb_types::{
 
 use crate::catalog::pending::{Leftover, Pending};
 use crate::catalog::{Snapshot, stream_history};
-use crate::node::locks::advisory;
+use crate::node::locks::{advisory, range};
 use crate::node::notifications::Ticket;
 use crate::node::{Worker, sync};
 use crate::persist::{audit, cores};
@@ -70,11 +70,19 @@ struct Savepoint {
     command: CommandNumber,
 }
 
-/// The table locks and advisory locks of a transaction, by the statement that has taken them.
+/// The table locks, range locks and advisory locks of a transaction, by the statement that has taken them.
 #[derive(Default)]
 struct HeldLocks {
     relations: RefCell<Vec<(CommandNumber, Held)>>,
+    ranges: RefCell<Vec<(CommandNumber, range::Held)>>,
     advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
+}
+
+impl HeldLocks {
+    /// Removes the locks that protect the transaction's writes. Dropping the result releases them.
+    fn take_of_writes(&self) -> impl Sized + use<> {
+        (self.ranges.take(), self.relations.take())
+    }
 }
 
 /// A transaction that has begun and not ended.
@@ -523,6 +531,9 @@ impl Transaction {
         sweep(&self.worker, leftovers).await;
         if !keeps_locks {
             // Last, so that the next holder finds the table as it was.
+            let mut ranges = self.held.ranges.borrow_mut();
+            let kept = ranges.partition_point(|(taken, _)| *taken < from);
+            ranges.truncate(kept);
             self.held
                 .relations
                 .borrow_mut()
@@ -579,7 +590,7 @@ impl Transaction {
         let identity = self.identity.take();
         if shards.is_empty() {
             identity::end(identity, None);
-            self.held.relations.take();
+            self.held.take_of_writes();
             return Ok(());
         }
         let (transaction, by) = (self.clone(), context.clone());
@@ -615,7 +626,7 @@ impl Transaction {
             sweep(&transaction.worker, steps).await;
             transaction.worker.node.victims.remove(transaction.id);
             // Released after publishing, so that a waiter sees the new catalog.
-            transaction.held.relations.take();
+            transaction.held.take_of_writes();
             if committed.is_ok() && transaction.is_audited.get() {
                 audit::seal_soon(&transaction.worker);
             }
@@ -680,6 +691,7 @@ impl Transaction {
     /// Rolls the transaction back.
     pub async fn roll_back(&self) {
         self.deferred.payments.take();
+        self.worker.dispatcher.refund_writes(self.id);
         if let Some(end) = self.abort() {
             Box::pin(end).await;
         }
@@ -693,16 +705,16 @@ impl Transaction {
         self.shards.take();
         self.deferred.changes.take();
         let steps = self.schema.undo(0);
-        let relations = self.held.relations.take();
+        let locks = self.held.take_of_writes();
         if cores.is_empty() && steps.is_empty() {
-            drop(relations);
+            drop(locks);
             self.worker.node.victims.remove(self.id);
             return None;
         }
         let (worker, txn) = (self.worker.clone(), self.id);
         Some(async move {
             abort(worker, txn, cores, steps).await;
-            drop(relations);
+            drop(locks);
         })
     }
 }
@@ -720,7 +732,7 @@ impl Drop for Transaction {
     /// Its client has gone.
     fn drop(&mut self) {
         self.abort_later();
-        self.worker.dispatcher.quota().end(self.id);
+        self.worker.dispatcher.end_writes(self.id);
     }
 }
 

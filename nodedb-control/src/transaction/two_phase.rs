@@ -113,7 +113,10 @@ pub(crate) async fn commit(
             transaction.abort(&context, failure).await
         }
     };
-    context.worker.dispatcher.quota().end(txn);
+    if outcome.is_err() {
+        context.worker.dispatcher.refund_writes(txn);
+    }
+    context.worker.dispatcher.end_writes(txn);
     outcome
 }
 

@@ -1,14 +1,14 @@
 //! The exclusion stage: checks `EXCLUDE` constraints and deferrable `UNIQUE` constraints.
 //!
-//! 1. The transaction locks the values that its new rows have in the columns with the operator `=`. Rows that differ there
-//!    cannot conflict. The lock is a row of `sys.names` that it inserts and deletes.
+//! 1. The transaction locks a range of keys for each new row ([`locked_keys`]). Rows whose ranges do not overlap cannot
+//!    conflict.
 //! 2. A query joins the new rows with the table, at the newest snapshot. For ranges, it gets only rows that overlap a
 //!    neighbour in the index ([`suspects`]).
 //!
 //! So of two transactions with conflicting rows, the second waits for the first and then sees its row.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::rc::Rc;
 
@@ -22,21 +22,22 @@ use nodedb_types::datatype::table::range::ranges;
 use nodedb_types::failure::Object;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::{
-    Collection, CollectionId, Failure, Index, IndexId, Result, SqlState, Value, key, text,
+    Collection, CollectionId, Failure, Index, IndexId, Result, SqlState, Value, budget, key, text,
     threshold,
 };
 
-use super::staged::write_system;
 use super::tracked::Written;
 use super::trigger::row_bytes;
-use crate::catalog::system;
 use crate::execute::nested::{RunAs, as_stored};
-use crate::persist::{parts, store};
+use crate::node::locks::range::Keys;
 use crate::transaction::deferred::{DeferredCheck, Rule};
+use crate::transaction::locks::range;
 use crate::transaction::{Command, StatementContext};
 
 /// New rows that one query checks.
 const ROWS_AT_A_TIME: usize = 128;
+/// With more ranges in one group, a check locks everything from the first to the last, so that a load needs little memory.
+const LOCKED_RANGES_MAX: usize = 10_000;
 /// With more groups in one check, those with at most [`JOINED_GROUP_ROWS_MAX`] new rows may go to the join without a search.
 const SEARCHED_GROUPS_MAX: usize = 16;
 const JOINED_GROUP_ROWS_MAX: usize = 8;
@@ -206,40 +207,47 @@ async fn lock(
     (index, exclusion): (&Index, &Exclusion),
     rows: &[Vec<Value>],
 ) -> Result<()> {
-    let mut hashes = BTreeSet::new();
+    let keys = budget::scope(|| locked_keys(index, exclusion, rows))?;
+    range::lock(context, command, &keys).await
+}
+
+/// Returns the keys that rows lock, in ascending order. A key has the index, a hash of the values in the columns with `=`,
+/// and a position in the first range column with `&&`. Without such a column a row locks all positions.
+fn locked_keys(index: &Index, exclusion: &Exclusion, rows: &[Vec<Value>]) -> Result<Vec<Keys>> {
+    let mut groups = BTreeMap::<u64, Vec<Keys>>::new();
     for row in rows {
-        let equal = row
-            .iter()
-            .zip(&exclusion.operators)
-            .filter(|(_, operator)| *operator == "=");
-        hashes.insert(
-            BuildHasherDefault::<DefaultHasher>::default()
-                .hash_one(key::of_all(equal.map(|(value, _)| value))?),
-        );
+        let with = |wanted: &'static str| {
+            let all = row.iter().zip(&exclusion.operators);
+            all.filter_map(move |(value, operator)| (operator == wanted).then_some(value))
+        };
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(key::of_all(with("="))?);
+        let positions = groups.entry(hash).or_default();
+        match with("&&").find_map(|value| ranges(value).ok()) {
+            // The upper bound is inside its range, and the next key is that bound with a zero byte appended.
+            Some(all) => {
+                positions.extend(all.iter().map(|own| {
+                    own.lower.position().to_vec()..[own.upper.position(), &[0]].concat()
+                }))
+            }
+            None => positions.push(Vec::new()..vec![u8::MAX]),
+        }
     }
-    let keys: Vec<Value> = hashes
-        .iter()
-        .map(|hash| Value::Text(format!("\0\0exclusion\0{}\0{hash:016x}", index.id)))
-        .collect();
-    let command = &command.again().at_newest();
-    for keys in keys.chunks(parts::ROWS_AT_A_TIME) {
-        let insert = |key: &Value| store::row_write(system::NAMES, &[key.clone(), Value::Int8(0)]);
-        write_system(
-            context,
-            command,
-            system::NAMES,
-            keys.iter().map(insert).collect::<Result<_>>()?,
-        )
-        .await?;
-        write_system(
-            context,
-            command,
-            system::NAMES,
-            keys.iter().map(store::row_delete).collect::<Result<_>>()?,
-        )
-        .await?;
+    let mut all = Vec::new();
+    for (hash, mut positions) in groups {
+        positions.sort_by(|a, b| a.start.cmp(&b.start));
+        let is_joined = positions.len() > threshold(LOCKED_RANGES_MAX, 4);
+        positions.dedup_by(|next, last| {
+            let is_merged = is_joined || next.start <= last.end;
+            if is_merged && next.end > last.end {
+                last.end = std::mem::take(&mut next.end);
+            }
+            is_merged
+        });
+        let key =
+            |position| [&index.id.0.to_be_bytes()[..], &hash.to_be_bytes(), position].concat();
+        all.extend(positions.iter().map(|own| key(&own.start)..key(&own.end)));
     }
-    Ok(())
+    Ok(all)
 }
 
 fn elements_and_condition(table: &Collection, index: &Index) -> Result<(Vec<Sql>, Sql)> {

@@ -16,7 +16,7 @@ use nodedb_expr::batch::{rows_only, single};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::call::is_light;
-use nodedb_expr::expr::fold::cast_constant;
+use nodedb_expr::expr::fold::{cast_constant, fold_try};
 use nodedb_expr::expr::list::ConstantSet;
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_expr::function::search::{ERROR_OF, FUSED_KEYS, KEYS};
@@ -231,6 +231,9 @@ fn arguments_of<'e>(e: &'e Expr, called: &Function) -> Option<&'e [Expr]> {
 fn settled(e: &Expr) -> Option<Expr> {
     if let Some([subquery]) = arguments_of(e, &ERROR_OF) {
         return arguments_of(subquery, &FAILED)?.get(1).cloned();
+    }
+    if e.tried().is_some() {
+        return Some(fold_try(e.clone()));
     }
     let Expr::InArray(operand, array) = e else {
         return None;

@@ -1,14 +1,16 @@
-//! The operator that plans and runs a search for each of its input rows ([`nodedb_planner::relational::search`]).
+//! The operator that plans and runs a subplan, such as a search, for each of its input rows ([`nodedb_planner::relational::search`]).
 
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
+use futures::future::ready;
 use futures::{StreamExt, TryStreamExt};
 use nodedb_expr::batch::{arrow_failure, batch_of, single};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::{Expr, eval};
+use nodedb_expr::function::attempt::is_caught;
 use nodedb_expr::rel::search::Subplan;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::relational::{Columns, search};
@@ -83,6 +85,9 @@ impl Runs {
                 found.num_rows(),
             )
         });
+        let is_tried = self.plan.is_tried;
+        let is_kept = move |found: &Result<_>| !(is_tried && found.as_ref().is_err_and(is_caught));
+        let rows = rows.filter(move |found| ready(is_kept(found)));
         Ok(rows.map_err(wrap).boxed())
     }
 }

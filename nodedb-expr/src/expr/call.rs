@@ -22,6 +22,7 @@ use super::eval::true_only;
 use super::fold::may_be_long;
 use super::{ColumnId, Expr};
 use crate::batch::{array_of, arrow_failure, batch_of};
+use crate::function::attempt::is_caught;
 use crate::routine::{Callee, Pieces};
 use crate::size::{check_length, heap_bytes};
 
@@ -149,6 +150,7 @@ pub fn evaluate<'a>(
             Expr::Routine { callee, arguments } => {
                 call(callee, arguments, e.is_volatile(), batch, routines).await
             }
+            _ if let Some(inner) = e.tried() => null_on_error(inner, batch, routines).await,
             Expr::With(value, body) => {
                 let value = evaluate(value, batch, routines).await?;
                 let wider = unnamed([batch.columns(), &[value]].concat(), rows)?;
@@ -161,6 +163,26 @@ pub fn evaluate<'a>(
         }
     }
     .boxed()
+}
+
+/// Evaluates `try(e)`. If the batch fails, each row is evaluated alone.
+async fn null_on_error(e: &Expr, batch: &RecordBatch, routines: &dyn Routines) -> Result<ArrayRef> {
+    let attempt = async |rows: &RecordBatch| match evaluate(e, rows, routines).await {
+        Err(failure) if !is_caught(&failure) => Err(failure),
+        outcome => Ok(outcome.ok()),
+    };
+    if let Some(all) = attempt(batch).await? {
+        return Ok(all);
+    }
+    let (data_type, mut values) = (e.data_type(), vec![Value::Null; batch.num_rows()]);
+    if batch.num_rows() > 1 {
+        for (row, value) in values.iter_mut().enumerate() {
+            if let Some(one) = attempt(&batch.slice(row, 1)).await? {
+                *value = budget::scope(|| value_at(&one, 0, &data_type))?;
+            }
+        }
+    }
+    budget::scope(|| array_of(&data_type, &values))
 }
 
 /// The value of each operand of a node. It is NULL in the rows that do not reach that operand.

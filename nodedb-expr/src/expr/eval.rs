@@ -23,6 +23,7 @@ use super::Expr;
 use super::fold::may_be_long;
 use super::list::ConstantSet;
 use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
+use crate::function::attempt::is_caught;
 use crate::function::compare::{CompareOp, with_one_nan};
 use crate::function::mask::MASK;
 use crate::function::user_type::EACH_ELEMENT;
@@ -93,7 +94,10 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             function,
             arguments,
             ..
-        } if std::ptr::eq(*function, &MASK) => null_on_error(&arguments[1], batch)?,
+        } if std::ptr::eq(*function, &MASK) => null_on_error(&arguments[1], batch, is_masked)?,
+        Expr::Call { .. } if let Some(inner) = expr.tried() => {
+            null_on_error(inner, batch, is_caught)?
+        }
         Expr::Call {
             function,
             arguments,
@@ -223,13 +227,20 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
     })
 }
 
-/// Evaluates an expression, with NULL for each row for which it fails. A cancellation or a lack of memory stays an error.
-fn null_on_error(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
+/// Whether a mask turns this error into NULL. A cancellation or a lack of memory stays an error.
+fn is_masked(failure: &Failure) -> bool {
     use nodedb_types::SqlState::{AdminShutdown, OutOfMemory, QueryCanceled};
+    ![AdminShutdown, OutOfMemory, QueryCanceled].contains(&failure.code())
+}
+
+/// Evaluates an expression, with NULL for each row for which it fails with an error that `is_null` accepts.
+fn null_on_error(
+    expr: &Expr,
+    batch: &RecordBatch,
+    is_null: fn(&Failure) -> bool,
+) -> Result<Evaluated> {
     let attempt = |rows: &RecordBatch| match eval(expr, rows) {
-        Err(failure) if [AdminShutdown, OutOfMemory, QueryCanceled].contains(&failure.code()) => {
-            Err(failure)
-        }
+        Err(failure) if !is_null(&failure) => Err(failure),
         outcome => Ok(outcome.ok()),
     };
     if let Some(all) = attempt(batch)? {

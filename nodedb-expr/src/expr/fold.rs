@@ -138,6 +138,7 @@ impl<'a> Given<'a> {
             Expr::With(value, body) if value.constant().is_some() => {
                 self.fold(with_value(*body, &value))
             }
+            e if e.tried().is_some() => Ok(fold_try(e)),
             Expr::And(terms) => Ok(junction(terms, true)),
             Expr::Or(terms) => Ok(junction(terms, false)),
             e if is_null_by_operand(&e) => Ok(Expr::Constant(Value::Null, e.data_type())),
@@ -301,6 +302,15 @@ fn constant(e: Expr) -> Expr {
     match value.flatten() {
         Some(value) => Expr::Constant(value, data_type),
         None => e,
+    }
+}
+
+/// Simplifies `try(part)`, whose part is folded already. A constant part that fails gives NULL.
+pub fn fold_try(e: Expr) -> Expr {
+    match e.tried() {
+        Some(part) if !part.may_fail() => part.clone(),
+        _ if e.is_constant() => constant(e),
+        _ => e,
     }
 }
 

@@ -29,6 +29,7 @@ use self::rel::Subquery;
 use crate::catalog::lookup::SharedLookup;
 use crate::catalog::{Sequences, Sessions};
 use crate::function::Function;
+use crate::function::attempt::TRY;
 use crate::function::compare::CompareOp;
 use crate::routine::Callee;
 use list::ConstantSet;
@@ -243,6 +244,27 @@ impl Expr {
             Expr::And(terms) => terms.into_iter().flat_map(Expr::conjuncts).collect(),
             Expr::Constant(Value::Bool(true), _) => Vec::new(),
             other => vec![other],
+        }
+    }
+
+    /// Returns `try(self)`, which is NULL where the expression fails ([`TRY`]).
+    pub fn into_try(self) -> Expr {
+        Expr::Call {
+            function: &TRY,
+            returns: self.data_type(),
+            arguments: vec![self],
+        }
+    }
+
+    /// If the expression is `try(e)`, returns `e`.
+    pub fn tried(&self) -> Option<&Expr> {
+        match self {
+            Expr::Call {
+                function,
+                arguments,
+                ..
+            } if std::ptr::eq(*function, &TRY) => arguments.first(),
+            _ => None,
         }
     }
 

@@ -10,6 +10,7 @@ mod accumulate;
 mod advisory;
 pub(crate) mod arithmetic;
 pub mod array;
+pub mod attempt;
 pub mod auth;
 pub mod bit;
 pub mod byte_count;

@@ -11,7 +11,8 @@ use nodedb_types::datatype::table::snapshot::{PG_SNAPSHOT, TXID_SNAPSHOT};
 use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::{
-    Attributes, Callee, Compiled, Declared, Form, Language, Mode, Parameter, Routine, RoutineKind,
+    Attributes, Callee, Caller, Compiled, Declared, Form, Language, Mode, Parameter, Routine,
+    RoutineKind,
 };
 use crate::name::PG_CATALOG;
 use crate::volatility::Volatility;
@@ -139,6 +140,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
+            caller: Caller::Statement,
             compiled: Compiled::default(),
         }
     }
@@ -156,6 +158,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
+            caller: Caller::Statement,
             compiled: Compiled::default(),
         }
     }
@@ -176,6 +179,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
+            caller: Caller::Statement,
             compiled: Compiled(OnceLock::from(part)),
         }
     }

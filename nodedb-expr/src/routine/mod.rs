@@ -349,6 +349,17 @@ impl Routine {
     }
 }
 
+/// What makes a call. It matters only in a restricted session.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Caller {
+    /// The text of a statement.
+    Statement,
+    /// A definition that an owner has written, such as a trigger or a check.
+    Definition,
+    /// A condition that hides rows, inside `try`. The call may be for a hidden row, so the client must not notice it.
+    HidingCondition,
+}
+
 /// A routine (function or procedure), with the concrete parameter and return types that it has at one call site.
 #[derive(Clone)]
 pub struct Callee {
@@ -365,6 +376,7 @@ pub struct Callee {
     pub collation: Option<String>,
     /// The owner of the domain whose constraint or default makes this call, unless that is a superuser.
     pub domain_owner: Option<nodedb_types::RoleId>,
+    pub caller: Caller,
     /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
 }
@@ -378,6 +390,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
+            caller: Caller::Definition,
             compiled: Compiled::default(),
         }
     }

@@ -4,6 +4,7 @@
 //! holds `CASE WHEN condition THEN expression END`. It stands for the expression only in queries that have
 //! the condition among their own.
 
+use nodedb_expr::expr::fold::fold_try;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::Scan;
 use nodedb_types::Value;
@@ -88,6 +89,10 @@ impl<'a> IndexedExpressions<'a> {
     fn replaced(&self, e: Expr, partial: &[Partial<'_>]) -> Expr {
         let scan = self.scan;
         e.replace(&|part| {
+            // A stored value cannot fail.
+            if let Some(inner) = part.tried() {
+                return Some(fold_try(self.replaced(inner.clone(), partial).into_try()));
+            }
             let whole = scan
                 .computed
                 .iter()

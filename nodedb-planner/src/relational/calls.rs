@@ -101,7 +101,7 @@ fn is_opaque(e: &Expr) -> bool {
             | Expr::Coalesce(..)
             | Expr::With(..)
             | Expr::Or(_)
-    )
+    ) || e.tried().is_some()
 }
 
 /// Numbers the rows of `side` and makes it a shared part. Returns the number, and a second reader of the part with its

@@ -23,6 +23,7 @@ mod calls;
 pub(crate) mod constants;
 mod demand;
 mod domain;
+pub mod fail_closed;
 mod flatten;
 mod graph;
 mod guards;

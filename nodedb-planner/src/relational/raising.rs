@@ -101,10 +101,16 @@ fn is_single_row(rel: &Rel) -> bool {
 
 /// Whether an operator can raise a data error. Its inputs are not considered.
 pub(super) fn operator_raises(rel: &Rel) -> bool {
-    let expressions = rel.expressions();
-    let by_itself = match rel {
+    raises_by_itself(rel) || rel.expressions().into_iter().any(raises)
+}
+
+/// Whether an operator can raise a data error although its expressions do not.
+pub(super) fn raises_by_itself(rel: &Rel) -> bool {
+    match rel {
         Rel::Join { kind, right, .. } => *kind == JoinKind::Single && !is_single_row(right),
-        Rel::Expand { .. } | Rel::Series { .. } => !expressions.iter().all(|e| e.is_constant()),
+        Rel::Expand { .. } | Rel::Series { .. } => {
+            !rel.expressions().iter().all(|e| e.is_constant())
+        }
         Rel::Aggregate { aggregates, .. } => aggregates.iter().any(|(_, call)| match call.kind {
             // A key may be NULL.
             AggregateKind::JsonObjectAgg | AggregateKind::JsonbObjectAgg => true,
@@ -116,8 +122,7 @@ pub(super) fn operator_raises(rel: &Rel) -> bool {
             _ => false,
         }),
         _ => false,
-    };
-    by_itself || expressions.into_iter().any(raises)
+    }
 }
 
 /// Whether an operator of a query tree can raise a data error. Shared subplans are not considered.

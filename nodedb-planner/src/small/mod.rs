@@ -34,6 +34,7 @@ use crate::plan::kept::{PLAN_BYTES_MAX, if_small};
 use crate::plan::relational::RelationalPlan;
 use crate::plan::small::{CachedQuery, Mode, Needs, Node, Overflow, Ranking, Step};
 use crate::plan::stamp::Stamp;
+use crate::relational::fail_closed::needs_subplan;
 pub use parts::{Part, parts};
 pub use request::{Fetch, Request, Requests};
 use term::{Ids, Term};
@@ -301,6 +302,8 @@ impl Planner<'_> {
         match e {
             _ if depth > 2 * DEPTH_MAX => return None,
             Expr::Volatile { .. } | Expr::Routine { .. } => return None,
+            // Its failure for a hidden row would make the executor give up.
+            _ if needs_subplan(e) => return None,
             // The general executor ranks by distance through an index.
             Expr::Call { function, .. } if Metric::from_operator(function.name).is_some() => {
                 return None;

@@ -7,7 +7,9 @@ use nodedb_expr::catalog::Registry;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
 use nodedb_expr::oid::sequence_of_oid;
-use nodedb_expr::routine::{Language, Routine};
+use nodedb_expr::rel::Rel;
+use nodedb_expr::routine::{Caller, Language, Routine};
+use nodedb_planner::relational::fail_closed::FailClosed;
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
 use nodedb_types::{DataType, RelationName, Result, Value};
@@ -51,6 +53,43 @@ pub(super) fn is_restricted(binder: &Binder<'_>) -> bool {
 pub(super) fn is_barrier(binder: &Binder<'_>, view: &View) -> bool {
     view.options.is_barrier()
         || binder.context.session.end_user.is_restricted && !view.options.is_invoker()
+}
+
+/// Whether the conditions that hide rows from the text that is being bound must not fail. Inside a policy or a view they may,
+/// because the outermost one is rewritten as a whole.
+fn fails_closed(binder: &Binder<'_>) -> bool {
+    is_restricted(binder) && !binder.context.session.end_user.is_in_definition
+}
+
+/// Returns a condition that hides rows as the session must test it. In a restricted session it rejects a row instead of
+/// failing, because an error would show that a hidden row satisfies the client's conditions (S1).
+pub(super) fn hiding_condition(binder: &mut Binder<'_>, condition: Expr) -> Expr {
+    match fails_closed(binder) {
+        true => FailClosed(&mut || binder.column_id()).condition(condition),
+        false => condition,
+    }
+}
+
+/// Puts the query of a view behind its security barrier. Its conditions are treated as by [`hiding_condition`]. If it can
+/// still fail for a hidden row, none of the statement's conditions pass the barrier.
+pub(super) fn behind_barrier(binder: &mut Binder<'_>, mut query: Rel) -> Rel {
+    if fails_closed(binder) && !FailClosed(&mut || binder.column_id()).view(&mut query) {
+        query = Rel::Limit {
+            input: Box::new(query),
+            limit: Some(Expr::Constant(Value::Int8(i64::MAX), DataType::Int8)),
+            offset: None,
+        };
+    }
+    binder.statement.note_barrier(&query);
+    query.barrier()
+}
+
+/// Returns what makes the calls in the text that is being bound.
+pub(super) fn caller(binder: &Binder<'_>) -> Caller {
+    match binder.context.session.end_user.is_restricted && !is_restricted(binder) {
+        true => Caller::Definition,
+        false => Caller::Statement,
+    }
 }
 
 /// Fails with 42501 if a table or a view is closed to the session.

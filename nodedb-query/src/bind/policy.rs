@@ -86,7 +86,7 @@ pub(super) fn using_condition(
     let allowed = Expr::all(all.into_iter().map(|(_, e)| e).collect());
     let simplified = allowed.clone().replace(&selected_value);
     binder.statement.effects.tests_hidden_rows |= !is_of_row(&simplified, columns);
-    Ok(allowed)
+    Ok(super::end_user::hiding_condition(binder, allowed))
 }
 
 /// Whether a core can compute a condition from a stored row with these columns. What an index says of a row is not in the row.

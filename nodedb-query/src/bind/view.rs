@@ -194,11 +194,8 @@ pub(super) fn bind(
         });
     let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
     relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
-    if super::end_user::is_barrier(binder, view) {
-        binder.statement.note_barrier(&bound.rel);
-    }
     Ok(match super::end_user::is_barrier(binder, view) {
-        true => (bound.rel.barrier(), relation),
+        true => (super::end_user::behind_barrier(binder, bound.rel), relation),
         false => (bound.rel, relation),
     })
 }

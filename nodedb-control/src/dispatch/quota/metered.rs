@@ -1,4 +1,4 @@
-//! Charges a quota for the rows that a core computes: those of updates by key, and of key operations such as Redis commands.
+//! Charges a quota or a budget for the rows that a core computes: those of updates by key, and of key operations such as Redis commands.
 //!
 //! This code runs on the cores, so it uses only atomic operations (P2).
 
@@ -17,6 +17,12 @@ use super::{Limit, Quota, row_bytes};
 /// The bytes that a key operation may add for free if it deletes a row. Deleting a large Redis key adds a small row.
 const DELETION_BYTES_MAX: u64 = 256;
 
+/// A limit to which the bytes of written rows are charged.
+pub(super) trait Payer: std::fmt::Debug + Send + Sync {
+    /// Charges `bytes`. Fails if they do not fit.
+    fn take(&self, bytes: u64) -> Result<()>;
+}
+
 /// The part of a quota that one request may use.
 #[derive(Debug)]
 pub(super) struct Allowance {
@@ -27,9 +33,8 @@ pub(super) struct Allowance {
     pub account: Arc<AtomicU64>,
 }
 
-impl Allowance {
-    /// Charges `bytes`. Fails with 53100 if they do not fit.
-    pub fn take(&self, bytes: u64) -> Result<()> {
+impl Payer for Allowance {
+    fn take(&self, bytes: u64) -> Result<()> {
         if self
             .room
             .fetch_update(Relaxed, Relaxed, |room| room.checked_sub(bytes))
@@ -43,8 +48,8 @@ impl Allowance {
     }
 }
 
-/// Makes the callbacks of a request charge `allowance` for the rows that they write.
-pub(super) fn wrap(op: &mut Op, allowance: &Arc<Allowance>) {
+/// Makes the callbacks of a request charge `payer` for the rows that they write.
+pub(super) fn wrap(op: &mut Op, payer: &Arc<dyn Payer>) {
     match op {
         Op::Write(batch) => {
             for row in &mut batch.rows {
@@ -54,13 +59,13 @@ pub(super) fn wrap(op: &mut Op, allowance: &Arc<Allowance>) {
                     ..
                 } = &mut row.action
                 {
-                    *inner = Arc::new(Metered(inner.clone(), allowance.clone()));
+                    *inner = Arc::new(Metered(inner.clone(), payer.clone()));
                 }
             }
         }
         Op::Run(run) => {
             for placed in &mut run.operations {
-                placed.operation = Arc::new(Metered(placed.operation.clone(), allowance.clone()));
+                placed.operation = Arc::new(Metered(placed.operation.clone(), payer.clone()));
             }
         }
         _ => {}
@@ -68,7 +73,7 @@ pub(super) fn wrap(op: &mut Op, allowance: &Arc<Allowance>) {
 }
 
 #[derive(Debug)]
-struct Metered<T>(T, Arc<Allowance>);
+struct Metered<T>(T, Arc<dyn Payer>);
 
 impl RowRewrite for Metered<Arc<dyn RowRewrite>> {
     fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite> {

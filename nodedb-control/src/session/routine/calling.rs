@@ -12,7 +12,8 @@ use futures::StreamExt;
 use futures::future::{Either, select};
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::routine::ProcedureCall;
+use nodedb_expr::function::attempt::is_caught;
+use nodedb_expr::routine::{Caller, ProcedureCall};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
 use nodedb_types::arrow_map::value_at;
@@ -185,7 +186,14 @@ pub(in crate::session) async fn serving<T>(
         let before = session
             .transaction()
             .map(|transaction| transaction.last_command());
-        let results = Box::pin(serve(session, calls, table_owner, &requests, deadline)).await;
+        let caller = calls.first().map(|call| call.callee.caller);
+        let serve = async |session: &mut Session| {
+            Box::pin(serve(session, calls, table_owner, &requests, deadline)).await
+        };
+        let results = match caller {
+            Some(Caller::HidingCondition) => Box::pin(unnoticed(session, serve)).await,
+            _ => serve(session).await,
+        };
         let after = session
             .transaction()
             .map(|transaction| transaction.last_command());
@@ -195,6 +203,24 @@ pub(in crate::session) async fn serving<T>(
         // An inner statement has had its own retries. The statement may have failed meanwhile.
         let _ = answer.send(results.map_err(Failure::without_retry));
     }
+}
+
+/// Runs calls that may be for hidden rows (S1). The client gets none of their notices. If they fail, the statement goes
+/// on, so they are rolled back and the error is logged.
+async fn unnoticed<T>(
+    session: &mut Session,
+    calls: impl AsyncFnOnce(&mut Session) -> Result<T>,
+) -> Result<T> {
+    let _muted = session.notices().mute();
+    let savepoint = session.inner.savepoint_name();
+    session.savepoint(&savepoint)?;
+    let outcome = calls(session).await;
+    if let Some(failure) = outcome.as_ref().err().filter(|own| is_caught(own)) {
+        session.activity().policy_failed(failure);
+        session.roll_back_to(&savepoint).await?;
+    }
+    session.release_savepoint(&savepoint)?;
+    outcome
 }
 
 async fn serve(

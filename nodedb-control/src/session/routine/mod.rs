@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_expr::name::PG_CATALOG;
-use nodedb_expr::routine::{Declared, Internal, Language, Routine};
+use nodedb_expr::routine::{Caller, Declared, Internal, Language, Routine};
 use nodedb_query::settings::Settings;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
@@ -96,7 +96,8 @@ impl Session {
             let folded = aggregate::fold(session, &call, deadline, calling_command);
             return Box::pin(folded).await.map(Returned::Value);
         }
-        let scope = Scope::enter(session, &routine, may_commit)?;
+        let mut scope = Scope::enter(session, &routine, may_commit)?;
+        scope.note_caller(call.callee.caller);
         let mut memory = Charge::new(scope.session.inner.account()?);
         memory.add(scope.settings.iter().map(|saved| saved.value.len()).sum())?;
         if matches!(routine.language, Language::Sql) {
@@ -135,6 +136,8 @@ struct Scope<'s> {
     of_client: Option<Box<Settings>>,
     /// Whether the routine's signature has a cursor.
     gives_cursors: bool,
+    /// Whether this call has set `EndUser::is_in_definition`.
+    enters_definition: bool,
 }
 
 /// A setting as it was before the call.
@@ -154,6 +157,7 @@ impl<'s> Scope<'s> {
             settings: Vec::new(),
             defaults: None,
             of_client: None,
+            enters_definition: false,
             gives_cursors: is_cursor(&routine.returns)
                 || routine
                     .parameters
@@ -194,6 +198,16 @@ impl<'s> Scope<'s> {
         Ok(scope)
     }
 
+    fn note_caller(&mut self, caller: Caller) {
+        let own = &self.session.info.end_user;
+        if caller != Caller::Statement && own.is_restricted && !own.is_in_definition {
+            self.enters_definition = true;
+            Arc::make_mut(&mut self.session.info)
+                .end_user
+                .is_in_definition = true;
+        }
+    }
+
     fn has_changes(&self) -> bool {
         self.definer.is_some() || !self.settings.is_empty() || self.of_client.is_some()
     }
@@ -203,6 +217,11 @@ impl Drop for Scope<'_> {
     fn drop(&mut self) {
         if let Some(defaults) = self.defaults.take() {
             self.session.login.defaults = Some(defaults);
+        }
+        if self.enters_definition {
+            Arc::make_mut(&mut self.session.info)
+                .end_user
+                .is_in_definition = false;
         }
         if !self.has_changes() {
             return;

@@ -1,4 +1,5 @@
-//! Acquires table locks and advisory locks for statements. Their state is in [`crate::node::locks`].
+//! Acquires table locks, range locks and advisory locks for statements. Their state is in [`crate::node::locks`].
 
 pub mod advisory;
+pub(crate) mod range;
 pub mod table;

@@ -22,6 +22,8 @@ pub struct Subplan {
     /// The columns of `rel` that stand for the values of the outer row.
     pub parameters: Vec<Column>,
     pub columns: Vec<Column>,
+    /// Whether a run that fails has no rows instead, as `try` requires. Such a subplan has at most one row.
+    pub is_tried: bool,
 }
 
 /// If `e` is a text search with a computed query, returns the scan's column for its result, and the query. The scan has

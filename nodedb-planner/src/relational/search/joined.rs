@@ -285,6 +285,7 @@ fn subplan(scan: &Scan, condition: Option<&Expr>, value: Option<&Expr>) -> Subpl
     Subplan {
         columns: rel.columns(),
         parameters: vec![QUERY],
+        is_tried: false,
         rel,
     }
 }

@@ -32,6 +32,7 @@ pub(super) fn isolate(graph: &mut Graph, rel: &mut Rel) {
                 rel: body,
                 parameters: outer,
                 columns: columns.clone(),
+                is_tried: false,
             };
             *rel = project(for_each_row(one_row(), plan, arguments, &columns), shown);
             return;

@@ -8,12 +8,14 @@
 //! | any other row, and the searched rows have no key | a lateral join ([`keyless`]) |
 //!
 //! [`branches`] moves a top-k ranking into the partitions of a table. [`scores`] lets a table have several text scores.
+//! [`tried`] uses subplans for the row policies whose errors must be caught.
 
 mod branches;
 mod joined;
 mod keyless;
 mod lateral;
 mod scores;
+mod tried;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -39,6 +41,7 @@ const FIRST_ID: u32 = 1 << 29;
 /// subqueries must have been replaced by their values.
 pub fn prepare(rel: &mut Rel, environment: &Environment) -> Result<()> {
     let given = Given::new(&[], environment);
+    tried::isolate(rel);
     if rel.has_search() {
         let mut graph = Graph::numbered_from(FIRST_ID);
         fill_in_queries(rel, &given)?;

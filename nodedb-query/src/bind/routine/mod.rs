@@ -739,6 +739,7 @@ impl Binder<'_> {
             parameters,
             columns: fields_of(returns),
             domain_owner: None,
+            caller: super::end_user::caller(self),
             returns,
             collation: None,
             compiled: Compiled::default(),

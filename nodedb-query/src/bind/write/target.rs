@@ -520,6 +520,10 @@ impl Binder<'_> {
             searches.note_derived(&Rel::Scan(target.scan.clone()));
         }
         if end_user::is_barrier(self, view) {
+            for level in &mut target.views {
+                let condition = level.condition.take();
+                level.condition = condition.map(|e| end_user::hiding_condition(self, e));
+            }
             self.statement.effects.tests_hidden_rows = true;
             self.statement.note_written_barrier(&target.rows());
         }

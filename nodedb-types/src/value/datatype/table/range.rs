@@ -144,6 +144,11 @@ impl Bound {
         }
     }
 
+    /// Bytes that sort as the bounds do.
+    pub fn position(&self) -> &[u8] {
+        &self.position
+    }
+
     pub fn is_inclusive(&self) -> bool {
         self.position.last() == Some(&AT)
     }
