@@ -17,6 +17,10 @@ pub const KEY_SET_BYTES_MAX: usize = 256 << 10;
 /// again at once would keep a worker busy with refusals.
 pub const BUDGET_REFUSAL_PAUSE_MS: u64 = 250;
 
+/// How long a core tests the conditions of a serializable transaction at its commit, if the login has a limit on CPU time,
+/// in milliseconds. Readers of the written tables wait meanwhile. Beyond it the transaction fails with 40001.
+pub const LIMITED_VALIDATION_MS_MAX: u64 = 20;
+
 /// The minimum number of shards in a data directory. It is enough to use all cores of a laptop.
 pub const SHARDS_MIN: u16 = 4;
 /// The maximum number of shards. Each step of a schema change writes a record per shard, which must stay cheap.

@@ -8,6 +8,7 @@ definitions what policies, defaults and routines can do, and what a client canno
 hidden      serialization failures and the runs of live queries do not depend on the values of hidden rows
 failures    a policy or a view that fails shows nothing about hidden rows, and grants nothing
 exclusions  an exclusion constraint blocks only conflicting rows, and holds among racing writers
+damage      awkward values, pushes and commits of one subject leave dumps and the others' rows and reads intact
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 jobs        schedules and async triggers have their owner's budget
 pushes      a push whose token ends loses no change

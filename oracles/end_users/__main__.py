@@ -10,6 +10,7 @@ from . import __doc__ as about
 from . import (
     attacks,
     budgets,
+    damage,
     definitions,
     exclusions,
     failures,
@@ -35,6 +36,7 @@ PARTS = {
     "hidden": hidden.run,
     "failures": failures.run,
     "exclusions": exclusions.run,
+    "damage": damage.run,
     "tokens": tokens.run,
     "jobs": jobs.run,
     "pushes": pushes.run,

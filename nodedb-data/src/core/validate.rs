@@ -8,16 +8,21 @@
 //!
 //! The outcome of another prepared transaction may be unknown. Then the younger of the two fails
 //! and the older waits, so there is no wait-for cycle.
+//!
+//! Readers wait for prepared writes, and the conditions of a read can be as slow as the client
+//! likes. So for a login with a limit on CPU time, a slow validation counts as a conflict (B2).
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::Validate;
 use nodedb_bridge::request::Statement;
+use nodedb_types::limits::LIMITED_VALIDATION_MS_MAX;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, TxnId};
 
 use super::reply::Reply;
 use super::state::State;
+use crate::offload::Host;
 use crate::rows::Rows;
 use crate::set::{self, Context};
 use crate::shard::intent::Phase;
@@ -32,12 +37,12 @@ impl State {
         validate: &Validate,
         reply: &Reply,
     ) -> Result<()> {
-        let at = |snapshot: CommitTs| {
+        let at = |snapshot: CommitTs, deadline_ns| {
             let statement = Statement {
                 session: statement.session,
                 actor: statement.actor,
                 trace: statement.trace.clone(),
-                deadline_ns: statement.deadline_ns,
+                deadline_ns,
                 snapshot,
                 schema_versions: statement.schema_versions.clone(),
                 account: statement.account.clone(),
@@ -45,7 +50,8 @@ impl State {
             };
             Context::new(Arc::new(statement), self.clone(), reply.sink())
         };
-        let (before, after) = (at(validate.since), at(statement.snapshot));
+        let is_limited = statement.account.throttle().is_some();
+        let mut left_ns = LIMITED_VALIDATION_MS_MAX * 1_000_000;
         for query in &*validate.reads {
             // A collection that was dropped since has other rows than it had.
             let tables = self.tables(query.collection, query.shard);
@@ -55,7 +61,16 @@ impl State {
                     .await?;
             }
             let rows = tables.into_iter().map(|t| t as Rc<dyn Rows>).collect();
-            if set::has_changed(query, rows, &before, &after).await? {
+            let began_ns = self.monotonic_ns();
+            let limit_ns = is_limited.then_some(began_ns + left_ns);
+            let deadline_ns = statement.deadline_ns.into_iter().chain(limit_ns).min();
+            let (before, after) = (
+                at(validate.since, deadline_ns),
+                at(statement.snapshot, deadline_ns),
+            );
+            let changed = set::has_changed(query, rows, &before, &after).await;
+            left_ns = left_ns.saturating_sub(self.monotonic_ns() - began_ns);
+            if (changed.is_err() && is_limited && left_ns == 0) || changed? {
                 return Err(conflict());
             }
         }

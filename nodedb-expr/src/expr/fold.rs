@@ -116,15 +116,13 @@ impl<'a> Given<'a> {
                 let Kernel::Stable(kernel) = function.kernel else {
                     return Err(Failure::internal("a stable function without its kernel"));
                 };
-                let values: Option<Vec<Value>> =
-                    arguments.iter().map(|a| a.constant().cloned()).collect();
-                match values {
-                    Some(values) => Ok(Expr::Constant(kernel(&values, self.environment)?, returns)),
-                    None => Err(Failure::unsupported(format!(
-                        "{}() of anything but a constant",
-                        function.name
-                    ))),
+                if !arguments.iter().all(Expr::is_constant) {
+                    let what = format!("{}() of anything but a constant", function.name);
+                    return Err(Failure::unsupported(what));
                 }
+                let values = arguments.iter().map(|argument| self.value(argument));
+                let values = values.collect::<Result<Vec<_>>>()?;
+                Ok(Expr::Constant(kernel(&values, self.environment)?, returns))
             }
             Expr::Constant(..) | Expr::Column { .. } => Ok(e),
             Expr::Cast {

@@ -7,7 +7,7 @@ use nodedb_types::json::Json;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value, text};
 
-use super::{Argument, Function, INT8, row, wrong_arguments};
+use super::{Argument, Function, INT8, Kernel, Returns, row, wrong_arguments};
 
 pub const KEPT_MOMENT: &str = "ndb_kept_moment";
 pub const CHANGED_FIELDS: &str = "ndb_changed_fields";
@@ -62,6 +62,17 @@ fn changed_fields(values: &[Value]) -> Result<Value> {
         .collect();
     Ok(Value::Array(Array::new(Element::Text(None), &names)?))
 }
+
+/// Returns its constant argument. It is stable, so the argument is evaluated before any row is read, and an error in it
+/// does not depend on the rows. SQL cannot call it: it is in no table.
+pub static BEFORE_ROWS: Function = Function::new(
+    "before_rows",
+    &[Argument::Any],
+    Returns::Same,
+    Kernel::Stable(|values, _| Ok(values[0].clone())),
+    "a value that is computed before the statement reads rows",
+)
+.sees_null();
 
 pub(super) static FUNCTIONS: &[Function] = &[
     row(

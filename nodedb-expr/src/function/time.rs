@@ -63,7 +63,7 @@ fn shift(value: &Value, by: &Interval, sign: i64) -> Result<Value> {
     let (micros, offset) = parts(value)?;
     let micros = (micros + sign * (by.micros % DAY_US)).rem_euclid(DAY_US);
     Ok(match offset {
-        Some(offset) => timetz::from_parts(micros, offset),
+        Some(offset) => timetz::from_parts(micros, offset)?,
         None => time::after_midnight(micros),
     })
 }
@@ -100,7 +100,7 @@ fn at_zone(time: &Value, zone: &TimeZone, now_us: i64) -> Result<Value> {
     let (micros, old) = timetz::parts(time)?;
     let new = zone.offset_at(now_us.div_euclid(1_000_000));
     let micros = micros + i64::from(new - old) * 1_000_000;
-    Ok(timetz::from_parts(micros.rem_euclid(DAY_US), new))
+    timetz::from_parts(micros.rem_euclid(DAY_US), new)
 }
 
 /// The casts to `timetz` that depend on the session's time zone.
@@ -111,7 +111,7 @@ fn in_session(value: &Value, now_us: i64, zone: &TimeZone) -> Result<Value> {
         time => {
             let micros = time::micros(time)?;
             let offset = timetz::offset_today(micros, zone, now_us)?;
-            Ok(timetz::from_parts(micros, offset))
+            timetz::from_parts(micros, offset)
         }
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::history::KEPT_MOMENT;
+use nodedb_expr::function::history::{BEFORE_ROWS, KEPT_MOMENT};
 use nodedb_expr::name::{denied, schema_and_name};
 use nodedb_expr::rel::{Rel, Scan, Subquery, SubqueryKind};
 use nodedb_sql::build::Sql;
@@ -255,11 +255,15 @@ pub(super) fn history_of(
     binder.reads(Relation::Table(table.clone()), &scan.columns, false)?;
     binder.hide_keys(&Relation::Table(table.clone()), &scan.columns, &mut rel);
     let in_time = time_conditions(binder, &scan, versioning, versions.clone())?;
-    // A moment from an outer row is an ordinary condition, which the planner makes a join of.
-    let (correlated, mut allowed): (Vec<_>, Vec<_>) = in_time
-        .into_iter()
-        .partition(|e| e.any(|e| matches!(e, Expr::Column { outer: true, .. })));
-    if policy::is_guarded(binder, table) {
+    let is_guarded = policy::is_guarded(binder, table);
+    // A moment from an outer row is an ordinary condition, which the planner makes a join of. So is one that may be
+    // evaluated late, because its error would show that a hidden row has reached it (S1).
+    let (ordinary, mut allowed): (Vec<_>, Vec<_>) = in_time.into_iter().partition(|e| {
+        e.any(|e| matches!(e, Expr::Column { outer: true, .. }))
+            || is_guarded && (e.has_subquery() || e.calls_routine())
+    });
+    if is_guarded {
+        allowed = Vec::from_iter(allowed.into_iter().map(|e| e.replace(&before_rows)));
         allowed.extend(
             policy::using_condition(binder, table, &scan.columns, PolicyCommand::Select)?
                 .conjuncts(),
@@ -268,19 +272,28 @@ pub(super) fn history_of(
     if !allowed.is_empty() {
         rel = under(rel, Expr::all(allowed));
     }
-    if !correlated.is_empty() {
+    if !ordinary.is_empty() {
         // Scores would count the versions of all moments.
         binder.statement.searches.refuse_scores(
             scan.id,
-            "with a FOR SYSTEM_TIME that refers to an outer query",
+            "with a FOR SYSTEM_TIME that refers to an outer query, or has a subquery or a routine under a row policy",
         );
         rel.scans_mut(&mut |own| own.is_fenced |= own.id == scan.id);
         rel = Rel::Filter {
             input: Box::new(rel),
-            predicate: Expr::all(correlated),
+            predicate: Expr::all(ordinary),
         };
     }
     Ok((super::mask::read(binder, rel, &mut relation)?, relation))
+}
+
+/// Makes a part of a condition that reads no column fail before any row is read, if it fails at all.
+fn before_rows(part: &Expr) -> Option<Expr> {
+    part.columns().is_empty().then(|| Expr::Call {
+        function: &BEFORE_ROWS,
+        arguments: vec![part.clone()],
+        returns: part.data_type(),
+    })
 }
 
 fn time_conditions(

@@ -339,7 +339,11 @@ pub(super) async fn merge_change(
         if op == Op::Insert && !stamps.is_deleted() {
             stamps.insert(now_us);
         }
-        if op != Op::Delete && (!stamps.is_deleted() || stamps == before) {
+        // A trigger may have given the new row another key. The pushed one may then belong to a hidden row (S1).
+        let has_moved = op == Op::Insert
+            && !table.triggers.is_empty()
+            && (has_row || stored_row(session, &typed).await?.is_none());
+        if op != Op::Delete && !has_moved && (!stamps.is_deleted() || stamps == before) {
             stamps.write(&won, Some((replica, change.time_us)), own.role, now_us);
             stamps.set_pushed(own.pushed);
             rows.push(write::sync::stamps_entry(stamps_key, &stamps).put()?);
@@ -383,13 +387,27 @@ async fn stamps(session: &Session, key: &[u8]) -> Result<Stamps> {
     entry.map_or_else(|| Ok(Stamps::default()), |entry| entry.parse())
 }
 
-/// The values of a row by the positions of their columns, and its stamps.
+/// Locks the row that a change names. Returns what [`stored_row`] does, and the row's stamps.
 async fn locked_row(
     session: &Session,
     typed: &Typed,
     key: &[u8],
     stamps_key: &[u8],
 ) -> Result<(Option<Vec<Value>>, Stamps)> {
+    let mut row = None;
+    // The row may be inserted between the lock and the read. The second round locks it then.
+    for _ in 0..2 {
+        let is_locked = write::sync::lock(&next_command(session), &typed.table, key).await?;
+        row = stored_row(session, typed).await?;
+        if is_locked || row.is_none() {
+            break;
+        }
+    }
+    Ok((row, stamps(session, stamps_key).await?))
+}
+
+/// Reads the row that a change names, even if it is hidden. Returns its values by the positions of their columns.
+async fn stored_row(session: &Session, typed: &Typed) -> Result<Option<Vec<Value>>> {
     let (table, is_deletion) = (&typed.table, typed.columns().next().is_none());
     let columns = match is_deletion {
         true => Vec::from_iter(table.kept()),
@@ -411,19 +429,11 @@ async fn locked_row(
         Sql::relation(&table.name),
         has_key(table, 1)
     );
-    let mut row = None;
-    // The row may be inserted between the lock and the read. The second round locks it then.
-    for _ in 0..2 {
-        let is_locked = write::sync::lock(&next_command(session), table, key).await?;
-        let batches = RunAs::owner_of(table)
-            .query(&next_command(session), &query, typed.key.clone())
-            .await?;
-        let batch = batches.iter().find(|batch| batch.num_rows() > 0);
-        row = batch.map(|batch| row_at(batch, 0, &types)).transpose()?;
-        if is_locked || row.is_none() {
-            break;
-        }
-    }
+    let batches = RunAs::owner_of(table)
+        .query(&next_command(session), &query, typed.key.clone())
+        .await?;
+    let batch = batches.iter().find(|batch| batch.num_rows() > 0);
+    let row = batch.map(|batch| row_at(batch, 0, &types)).transpose()?;
     let by_position = |values: Vec<Value>| {
         let mut row = vec![Value::Null; table.columns.len()];
         columns
@@ -432,7 +442,7 @@ async fn locked_row(
             .for_each(|(at, value)| row[*at] = value);
         row
     };
-    Ok((row.map(by_position), stamps(session, stamps_key).await?))
+    Ok(row.map(by_position))
 }
 
 fn conflict(

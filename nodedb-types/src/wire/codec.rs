@@ -348,8 +348,8 @@ impl<'a> Reader<'a> {
                 crate::vector::check_elements(&vector)?;
                 Value::Vector(vector)
             }
-            17 => Value::Geometry(self.ewkb()?),
-            18 => Value::Geography(self.ewkb()?),
+            17 => Value::Geometry(self.shape()?.to_ewkb()),
+            18 => Value::Geography(self.shape()?.into_geography()?.to_ewkb()),
             19 => Value::Array(self.elements()?),
             21 => Value::Numeric(Numeric::receive(self.bytes()?)?),
             20 => match LogicalType::from_oid(self.u32()?) {
@@ -385,8 +385,8 @@ impl<'a> Reader<'a> {
         array.map(element, |item| checked(item)?.coerce(&element.into()))
     }
 
-    fn ewkb(&mut self) -> Result<Vec<u8>> {
-        Ok(crate::geo::Geometry::from_ewkb(self.bytes()?)?.to_ewkb())
+    fn shape(&mut self) -> Result<crate::geo::Geometry> {
+        crate::geo::Geometry::from_ewkb(self.bytes()?)
     }
 
     pub fn failure(&mut self) -> Result<Failure> {

@@ -169,7 +169,7 @@ impl Value {
             }
             Value::Logical(_) => {
                 let (micros, offset) = timetz::parts(&self)?;
-                timetz::from_parts(of_time(micros)?, offset)
+                timetz::from_parts(of_time(micros)?, offset)?
             }
             other => other,
         })

@@ -68,9 +68,10 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
     ..TypeDefinition::new(TIMETZ, LOGICAL.oid, "time with time zone")
 };
 
-/// Creates a `timetz` value from microseconds since midnight and an offset in seconds east of UTC.
-pub fn from_parts(micros: i64, offset: i32) -> Value {
-    LOGICAL.value(packed(micros, offset))
+/// Creates a `timetz` value from microseconds since midnight and an offset in seconds east of UTC. Fails with 22009 if the
+/// offset has 16 hours or more, because the text of such a value could not be read again.
+pub fn from_parts(micros: i64, offset: i32) -> Result<Value> {
+    packed(micros, offset).map(|datum| LOGICAL.value(datum))
 }
 
 /// Splits a `timetz` value into microseconds since midnight and an offset in seconds east of UTC. Fails with XX000 for a
@@ -88,7 +89,7 @@ pub fn of_moment(micros: i64, zone: &TimeZone) -> Result<Value> {
         return Ok(Value::Null);
     }
     let offset = zone.offset_at(micros.div_euclid(1_000_000));
-    Ok(from_parts(zone.local(micros)?.rem_euclid(DAY_US), offset))
+    from_parts(zone.local(micros)?.rem_euclid(DAY_US), offset)
 }
 
 /// Parses a `timetz`. If the text names no time zone, `zone` is used.
@@ -122,7 +123,7 @@ fn read(text: &str, zone: &TimeZone, order: DateOrder, now_us: Option<i64>) -> R
             return Err(Failure::unsupported(what).with_hint(hint));
         }
     };
-    Ok(packed(time.micros, offset))
+    packed(time.micros, offset)
 }
 
 /// Returns the UTC offset that `zone` has today at the local time of day `micros`. `now_us` determines today's date.
@@ -130,9 +131,14 @@ pub fn offset_today(micros: i64, zone: &TimeZone, now_us: i64) -> Result<i32> {
     zone.offset_of_local(zone.local(now_us)?.div_euclid(DAY_US) * DAY_US + micros)
 }
 
-fn packed(micros: i64, offset: i32) -> Datum {
+fn packed(micros: i64, offset: i32) -> Result<Datum> {
     let offset = i64::from(offset);
-    Datum::Int8(((micros - offset * 1_000_000) << OFFSET_BITS) + OFFSET_BIAS - offset)
+    if offset.abs() > ZONE_SECONDS_MAX {
+        let message = "time zone displacement out of range";
+        return Err(Failure::new(SqlState::InvalidTimeZoneDisplacement, message));
+    }
+    let utc = micros - offset * 1_000_000;
+    Ok(Datum::Int8((utc << OFFSET_BITS) + OFFSET_BIAS - offset))
 }
 
 fn unpacked(datum: Datum<&str, &[u8]>) -> (i64, i32) {
@@ -158,9 +164,5 @@ fn receive(bytes: &[u8]) -> Result<Datum> {
     };
     let (micros, west) = (i64::from_be_bytes(*micros), i32::from_be_bytes(*west));
     time::from_micros(micros)?;
-    if i64::from(west).abs() > ZONE_SECONDS_MAX {
-        let message = "time zone displacement out of range";
-        return Err(Failure::new(SqlState::InvalidTimeZoneDisplacement, message));
-    }
-    Ok(packed(micros, -west))
+    packed(micros, west.saturating_neg())
 }

@@ -1,0 +1,59 @@
+"""What one subject writes or commits leaves the rows, the dumps and the readers of the others intact."""
+
+import struct
+import time
+
+from .site import counted
+
+
+def values_that_cannot_be_loaded(site):
+    site.sql("""CREATE TABLE odd (at timetz, place geography); GRANT ALL ON odd TO $role;
+        GRANT RESTRICTED ACCESS ON odd""")
+    eve = site.user("eve")
+    for zone in ("interval '-20 hours'", "interval '100 hours'", "'UTC+167'"):
+        site.same(eve.http(f"INSERT INTO odd VALUES (timetz '10:00+00' AT TIME ZONE {zone})"), "22009", zone)
+    for value in ("'10:00'", "now()", "time '10:00'"):
+        site.same(eve.postgres(f"SET TIME ZONE 'UTC+167'; INSERT INTO odd VALUES ({value})"), "22009", value)
+    for srid, wanted in ((3857, "0A000"), (4326, [])):
+        shape = b"\1" + struct.pack("<Iidd", 0x20000001, srid, 370, 1)
+        request = b"\0" + counted("INSERT INTO odd (place) VALUES ($1)") + struct.pack("<IBI", 1, 18, len(shape))
+        site.same(eve.channel.ask(request + shape), wanted, f"a native geography in {srid}")
+    site.same(site.sql("SELECT ST_AsText(place) FROM odd"), [["POINT(10 1)"]], "its coordinates are normalised")
+    eve.close()
+
+
+def stamps_of_a_hidden_row(site):
+    site.sql("""CREATE TABLE options (owner text, id text, body text, PRIMARY KEY (owner, id)) WITH (sync = true);
+        ALTER TABLE options ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON options USING (owner = auth.uid());
+        CREATE FUNCTION own() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.owner := auth.uid(); RETURN NEW; END';
+        CREATE TRIGGER own BEFORE INSERT ON options FOR EACH ROW EXECUTE FUNCTION own(); GRANT ALL ON options TO $role""")
+
+    def push(user, number, op, key, body, ahead_us=0):
+        change = {"number": number, "table": "options", "op": op, "key": {"owner": "ada", "id": key}}
+        change |= {"time_us": time.time_ns() // 1000 + ahead_us, "set": {"body": body}}
+        return user.request("POST", "/v1/sync/push", {"replica": "r", "changes": [change]})["refused"]
+
+    eve, ada = site.user("eve"), site.user("ada")
+    push(ada, 1, "insert", "old", "one")
+    for number, key in enumerate(("old", "new"), 1):
+        site.same(push(eve, number, "insert", key, "evil", 290_000_000), [], "a trigger moves the row")
+    push(ada, 2, "insert", "new", "one")
+    site.same([push(ada, 3, "update", "old", "two"), push(ada, 4, "update", "new", "two")], [[], []], "later edits")
+    site.same(ada.http("SELECT body FROM options"), [["two"], ["two"]], "their values")
+
+
+def slow_validation(site):
+    """Readers wait while a commit tests its conditions on new rows, so a slow test must end as a conflict."""
+    eve = site.user("eve")
+    eve.postgres("BEGIN ISOLATION LEVEL SERIALIZABLE")
+    for number in range(20):
+        eve.postgres(f"SELECT id FROM notes WHERE md5(repeat(body, 20000)) = '{number}'")
+    eve.postgres("INSERT INTO notes (id, body) SELECT g, '' FROM generate_series(10, 20) g")
+    eve.http("INSERT INTO notes (id, body) SELECT g, 'abcdefghij' FROM generate_series(100, 600) g")
+    site.same(eve.postgres("COMMIT"), "40001", "a slow validation")
+    eve.close()
+
+
+def run(site, _):
+    for check in (values_that_cannot_be_loaded, stamps_of_a_hidden_row, slow_validation):
+        check(site)
