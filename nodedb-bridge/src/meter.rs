@@ -291,7 +291,9 @@ impl Allowance {
                 full_ns: lock(meter).written_full_ns.clone(),
             })
         }));
-        (!limits.is_empty()).then(|| WriteMeter {
+        let transaction_bytes_max = self.limit(Limit::TransactionBytes);
+        (!limits.is_empty() || transaction_bytes_max.is_some()).then(|| WriteMeter {
+            transaction_bytes_max,
             limits,
             time: time.clone(),
         })

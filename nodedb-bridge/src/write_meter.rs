@@ -1,4 +1,4 @@
-//! Limits the bytes of rows that a subject or a role writes in a day (B2).
+//! Limits the bytes of rows that a subject or a role writes in a day, and in one transaction (B2).
 //!
 //! Cores compute some rows themselves and count them here, so this module takes no lock (P2). The rate is counted by the
 //! generic cell rate algorithm (ITU-T I.371), with a burst of one day.
@@ -44,8 +44,11 @@ impl DailyBytes {
     }
 }
 
-/// The limits `written_bytes_per_day` of one login: that of its subject, and that of its role.
+/// The limits on the writes of one login.
 pub struct WriteMeter {
+    /// The limit `transaction_bytes`. Later commits wait while a core indexes the rows of a transaction.
+    pub transaction_bytes_max: Option<u64>,
+    /// The limits `written_bytes_per_day` of the subject and of the role.
     pub(crate) limits: Vec<DailyBytes>,
     pub(crate) time: Arc<dyn TimeSource>,
 }

@@ -142,9 +142,13 @@ impl<R: Read> Script<R> {
                 piece.extend_from_slice(&line);
             }
             if piece.len() >= PIECE_BYTES || is_end && !piece.is_empty() {
-                let piece = Bytes::from(std::mem::take(&mut piece));
-                if let Err(error) = sink.send(piece).await {
-                    return Ok(Err(error));
+                // One line can be longer than a message may be.
+                let mut rest = Bytes::from(std::mem::take(&mut piece));
+                while !rest.is_empty() {
+                    let part = rest.split_to(rest.len().min(2 * PIECE_BYTES));
+                    if let Err(error) = sink.send(part).await {
+                        return Ok(Err(error));
+                    }
                 }
             }
             if is_end {

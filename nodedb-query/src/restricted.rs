@@ -4,7 +4,8 @@
 //! lists, in `bind/end_user.rs`.
 
 use nodedb_expr::function::{Function, Kernel, relative_time, text_search};
-use nodedb_expr::routine::{EventFunction, Internal};
+use nodedb_expr::name::PG_CATALOG;
+use nodedb_expr::routine::{EventFunction, Internal, Language, Routine};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_sql::statement::setting::SettingStatement;
@@ -156,14 +157,18 @@ pub(crate) fn allows_function(function: &Function) -> bool {
     }
 }
 
-/// Whether a restricted session may call a built-in function that the session runs.
-pub(crate) fn allows_internal(function: Internal) -> bool {
+/// Whether a restricted session may call a routine, if it is a built-in one. Those that run a text as SQL, such as
+/// `ts_stat`, are refused, because a client could run statements between a write and the checks of its rows.
+pub(crate) fn allows_routine(routine: &Routine) -> bool {
     use EventFunction::{BudgetUse, Publish, Stream, StreamJson, SyncConflicts};
-    matches!(
-        function,
-        Internal::Embed
-            | Internal::Event(BudgetUse | Publish | Stream | StreamJson | SyncConflicts)
-    )
+    match routine.language {
+        Language::Internal(function) => matches!(
+            function,
+            Internal::Embed
+                | Internal::Event(BudgetUse | Publish | Stream | StreamJson | SyncConflicts)
+        ),
+        _ => routine.name.schema() != PG_CATALOG || !routine.source.contains("EXECUTE"),
+    }
 }
 
 /// Whether a restricted session may read a relation that the server computes. `name` is `schema.name`.

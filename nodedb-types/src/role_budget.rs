@@ -13,6 +13,7 @@ pub enum Limit {
     TransactionTimeout,
     RowsReturned,
     TemporaryBytes,
+    TransactionBytes,
     Replicas,
     Memory,
     CpuPerSecond,
@@ -41,11 +42,12 @@ const SIZE: Units = &[("", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)
 
 /// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`].
 #[rustfmt::skip]
-const LIMITS: [(Limit, &str, Units, u64); 15] = [
+const LIMITS: [(Limit, &str, Units, u64); 16] = [
     (Limit::StatementTimeout, "statement_timeout", TIME, 10_000),
     (Limit::TransactionTimeout, "transaction_timeout", TIME, 60_000),
     (Limit::RowsReturned, "rows_returned", COUNT, 100_000),
     (Limit::TemporaryBytes, "temporary_bytes", SIZE, 1 << 30),
+    (Limit::TransactionBytes, "transaction_bytes", SIZE, 16 << 20),
     (Limit::Replicas, "replicas", COUNT, 1000),
     (Limit::Memory, "memory", SIZE, 256 << 20),
     (Limit::CpuPerSecond, "cpu_per_second", TIME, 1000),

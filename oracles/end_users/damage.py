@@ -2,8 +2,9 @@
 
 import struct
 import time
+from concurrent.futures import ThreadPoolExecutor
 
-from .site import counted
+from .site import DENIED, counted, until
 
 
 def values_that_cannot_be_loaded(site):
@@ -54,6 +55,49 @@ def slow_validation(site):
     eve.close()
 
 
+def unchecked_rows(site):
+    """A row that violates a constraint grants nothing before its check, but a push can still exchange unique values."""
+    site.sql("""CREATE TABLE profiles (id text PRIMARY KEY, handle text UNIQUE) WITH (sync = true);
+        CREATE TABLE pages (id int PRIMARY KEY, handle text, rank int UNIQUE, body text) WITH (sync = true);
+        ALTER TABLE profiles ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON profiles USING (id = auth.uid());
+        ALTER TABLE pages ENABLE ROW LEVEL SECURITY; GRANT ALL ON profiles, pages TO $role;
+        CREATE POLICY own ON pages USING (EXISTS (SELECT FROM profiles p WHERE p.handle = pages.handle));
+        INSERT INTO profiles VALUES ('ada', 'ada'), ('eve', 'eve');
+        INSERT INTO pages VALUES (1, 'ada', 1, 'kept'), (2, 'eve', 2, ''), (3, 'eve', 3, '')""")
+    eve = site.user("eve")
+
+    def push(replica, *updates):
+        common = {"until": len(updates), "op": "update", "time_us": time.time_ns() // 1000}
+        changes = [
+            {**common, "number": number, "table": table, "key": {"id": key}, "set": values}
+            for number, (table, key, values) in enumerate(updates, 1)
+        ]
+        return eve.request("POST", "/v1/sync/push", {"replica": replica, "changes": changes})["refused"]
+
+    forged, restored = (("profiles", "eve", {"handle": own}) for own in ("ada", "eve"))
+    site.check(push("a", forged, ("pages", 1, {"body": "defaced"}), restored), "a forged handle is refused")
+    site.same(push("b", ("pages", 2, {"rank": 3}), ("pages", 3, {"rank": 2})), [], "an exchange")
+    site.same(site.sql("SELECT rank, body FROM pages ORDER BY id"), [[1, "kept"], [3, ""], [2, ""]], "the pages")
+    for call in ("ts_stat('SELECT null::tsvector')", "ts_rewrite('a', 'SELECT null::tsquery, null::tsquery')"):
+        site.same(eve.http(f"SELECT * FROM {call}"), DENIED, call)
+
+
+def waiting_commit(site):
+    """A commit whose deferred check waits for a lock does not hold the partitions of its topics."""
+    site.sql("CREATE TOPIC news WITH (partitions = 1)")
+    site.sql("""CREATE TABLE parents (id int PRIMARY KEY); INSERT INTO parents VALUES (1);
+        CREATE TABLE children (id int REFERENCES parents DEFERRABLE INITIALLY DEFERRED);
+        GRANT ALL ON parents, children, news TO $role; GRANT RESTRICTED ACCESS ON parents, children, news""")
+    holder, eve, ada = site.user("eve"), site.user("eve"), site.user("ada")
+    holder.postgres("BEGIN; DELETE FROM parents")
+    with ThreadPoolExecutor() as pool:
+        commit = pool.submit(eve.postgres, "BEGIN; INSERT INTO children VALUES (1); PUBLISH TO news VALUE '1'; COMMIT")
+        until(lambda: site.sql("SELECT 1 FROM pg_stat_activity WHERE cardinality(pg_blocking_pids(pid)) > 0"))
+        site.check(not isinstance(ada.http("PUBLISH TO news VALUE '2'"), str) and not commit.done(), ada.heard)
+        holder.close()
+    eve.close()
+
+
 def run(site, _):
-    for check in (values_that_cannot_be_loaded, stamps_of_a_hidden_row, slow_validation):
+    for check in (values_that_cannot_be_loaded, stamps_of_a_hidden_row, slow_validation, unchecked_rows, waiting_commit):
         check(site)

@@ -24,6 +24,8 @@ CREATE FUNCTION asserts(t int) RETURNS bool SECURITY DEFINER LANGUAGE plpgsql AS
     RAISE NOTICE 'team %', t;
     IF t > 2 THEN INSERT INTO calls VALUES (t); RAISE insufficient_privilege; END IF;
     RETURN t = 1; END $$;
+CREATE FUNCTION step(a int, b int) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN a + b; END';
+CREATE AGGREGATE total(int) (sfunc = step, stype = int, initcond = 0);
 CREATE TABLE teams (id int PRIMARY KEY, lead text);
 INSERT INTO teams VALUES (1, 'ada'), (2, 'eve'), (3, 'eve'), (4, 'bob');
 ALTER TABLE teams ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON teams USING (in_team(id));
@@ -65,9 +67,14 @@ CONDITIONS = [
     f"({MEMBER.format('who = auth.uid()')})",
     f"({MEMBER.format('count(*)')} AND in_team(m.team)) > 0",
     f"({MEMBER.format('1 / (4 - max(m.team))')}) = 0",
+    f"({MEMBER.format('sum(1e308::float8)')}) > 0",
+    f"({MEMBER.format('total(1 / (4 - m.team))')}) = 0",
+    f"1 IN ({MEMBER.format('ntile(4 - $t.team) OVER ()')})",
+    "date_trunc(CASE $t.team WHEN 4 THEN 'timezone' ELSE 'day' END, now()) <= now()",
     "(SELECT lead FROM teams WHERE teams.id = $t.team) = auth.uid()",
 ]
 OR_OWN = "$t.owner = auth.uid() OR "
+BUT_FIRST = "CASE WHEN $t.id > 1 THEN "
 PLACES = [
     "{}",
     "NOT ({})",
@@ -75,7 +82,7 @@ PLACES = [
     "({}) IS NOT TRUE",
     "coalesce({}, true)",
     "CASE WHEN {} THEN false ELSE true END",
-    "CASE WHEN $t.id > 1 THEN {} ELSE true END",
+    BUT_FIRST + "{} ELSE true END",
     "EXISTS (SELECT FROM members o WHERE o.who = $t.owner AND {})",
     "NOT EXISTS (SELECT FROM members o WHERE o.who = $t.owner AND {})",
 ]
@@ -104,9 +111,10 @@ def allowed_rows(site, reference, policy, subject, as_role):
             query = f"SELECT {policy} FROM (SELECT * FROM plain WHERE id = {key} LIMIT 1) $t"
             rows |= {key} if reference.execute(query.replace("$t", "own")).fetchone()[0] else set()
         except psycopg.Error as error:
-            assert error.sqlstate[:2] in ("21", "22") or error.sqlstate == "42501", (policy, error)
-    # The reference may evaluate the second operand first.
-    return rows | ({2} if subject == "eve" and policy.startswith(OR_OWN) else set())
+            assert error.sqlstate[:2] in ("0A", "21", "22") or error.sqlstate == "42501", (policy, error)
+    # The reference may evaluate an uncorrelated subquery that the row does not reach.
+    rows |= {2} if subject == "eve" and policy.startswith(OR_OWN) else set()
+    return rows | ({1} if policy.startswith(BUT_FIRST) else set())
 
 
 def check(site, user, statement, allowed, what):
@@ -134,12 +142,39 @@ def definitions_fail(site, eve):
         site.same(eve.postgres("SELECT is_banned()"), [[False]], "the client's own call")
         site.same(eve.postgres("INSERT INTO notes (id) VALUES (1)"), "21000", "a call by a trigger")
         site.same(eve.postgres("SELECT id FROM guarded"), [], "a call by a policy")
+    site.sql("""CREATE FUNCTION may_post() RETURNS bool STABLE RETURN NOT is_banned();
+        CREATE DOMAIN post AS text CHECK (NOT is_banned() OR VALUE IS NULL);
+        CREATE TABLE by_check (a text CHECK (may_post())); CREATE TABLE by_domain (a post);
+        CREATE VIEW led WITH (security_invoker) AS SELECT * FROM teams WHERE lead = auth.uid();
+        CREATE VIEW unless_led AS SELECT * FROM plain WHERE NOT EXISTS (TABLE led);
+        GRANT ALL ON by_check, by_domain, led, unless_led TO $role; GRANT RESTRICTED ACCESS ON by_check, by_domain, unless_led""")
+    for table in ("by_check", "by_domain"):
+        site.same(eve.postgres(f"INSERT INTO {table} VALUES ('x')"), "21000", table)
+    for verb in ("SELECT id FROM unless_led", "DELETE FROM unless_led RETURNING id"):
+        site.same(eve.postgres(verb), [], verb)
     site.sql("ALTER POLICY own ON guarded USING (in_team(team))")
     for way in eve.ways:
         site.same(way("SELECT id FROM guarded WHERE pin >= 4711"), [], way.__name__)
     site.same(eve.live("SELECT id FROM guarded WHERE pin >= 4711"), [], "a live query")
     site.same(eve.postgres("INSERT INTO guarded (id, team) VALUES (9, 2)"), "21000", "the check of a new row")
     site.check("a row policy has failed" in site.server.output(0), "the failure is logged")
+
+
+def views_fail(site, eve):
+    """Neither a computed column nor the policy of a view's owner is evaluated for hidden rows with an error."""
+    site.sql("""CREATE VIEW joined AS SELECT id, pin, tag::int AS n FROM plain JOIN members m USING (team)
+            WHERE m.who = auth.uid();
+        CREATE VIEW grouped AS SELECT pin, tag::int AS n, count(*) FROM plain
+            WHERE owner = auth.uid() OR team IN (SELECT team FROM members WHERE who = auth.uid()) GROUP BY 1, 2;
+        CREATE VIEW optional AS SELECT p.pin, coalesce(o.id, 1) AS n FROM plain p LEFT JOIN plain o
+            ON o.id = p.id AND o.tag::int = 1 WHERE p.team IN (SELECT team FROM members WHERE who = auth.uid());
+        CREATE VIEW lent AS SELECT *, id AS n FROM guarded;
+        CREATE ROLE $role_api; GRANT ALL ON guarded TO $role_api; ALTER VIEW lent OWNER TO $role_api;
+        GRANT ALL ON joined, grouped, optional, lent TO $role; GRANT RESTRICTED ACCESS ON joined, grouped, optional, lent""")
+    reads = [f"SELECT pin FROM {view} WHERE n > 0 AND pin >= {{}}" for view in ("joined", "grouped", "optional", "lent")]
+    writes = ["UPDATE lent SET pin = 1 WHERE pin >= {}", "DELETE FROM lent WHERE pin >= {}", reads[-1] + " FOR UPDATE"]
+    for statement in reads + writes:
+        site.same(eve.postgres(statement.format(4711)), eve.postgres(statement.format(4712)), statement)
 
 
 def moments_fail(site, eve):
@@ -180,6 +215,7 @@ def run(site, options):
     site.same(sorted(users["eve"].postgres("SELECT id FROM guarded")), [[1], [4]], "a routine that writes and fails")
     site.same(site.sql("TABLE calls"), [], "its writes")
     definitions_fail(site, users["eve"])
+    views_fail(site, users["eve"])
     moments_fail(site, users["eve"])
     for user in users.values():
         user.close()

@@ -14,7 +14,8 @@ from .site import EXCEEDED
 
 BUDGET = """statement_timeout = '500ms', transaction_timeout = '1s', memory = '24MB', temporary_bytes = '1MB',
     concurrent_statements = 2, sessions = 20, live_queries = 10, requests_per_second = 200, rows_returned = 1000,
-    model_calls_per_minute = 10, system_bytes_per_day = '64kB', replicas = 5, written_bytes_per_day = '1MB'"""
+    model_calls_per_minute = 10, system_bytes_per_day = '64kB', replicas = 5, written_bytes_per_day = '1MB',
+    transaction_bytes = '512kB'"""
 CLIENTS, ROUNDS = 16, 3
 TABLES = """
 CREATE TABLE words AS SELECT g AS id, md5(g::text) AS word FROM generate_series(1, 300000) g;
@@ -35,6 +36,9 @@ FLOODS = {
         "DELETE FROM notes RETURNING *", Idempotency_Key=str(time.time_ns())
     ),
     "written_bytes_per_day": lambda user: user.http(
+        "INSERT INTO notes (id, body) VALUES (-1 - (random() * 2e9)::int, repeat(md5('a'), 1000))"
+    ),
+    "transaction_bytes": lambda user: user.http(
         "INSERT INTO notes (id, body) SELECT -g, repeat(md5(g::text), 1000) FROM generate_series(1, 40) g"
     ),
     "replicas": lambda user: user.push(f"r{time.time_ns()}", 1, "delete", 0),

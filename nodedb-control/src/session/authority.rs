@@ -147,6 +147,19 @@ impl Session {
         nodedb_query::rows_seen(of, &context, self.environment(), time)
     }
 
+    /// Returns the tables that the row policies of `table` may read, or none if they do not apply to the session.
+    pub fn read_by_policies(&self, table: &Collection) -> Vec<nodedb_types::CollectionId> {
+        if !table.policies.hold_for(&table.access, &self.who()) {
+            return Vec::new();
+        }
+        let context = BindContext {
+            catalog: self.session_catalog(self.catalog()),
+            session: &self.info,
+            text: "",
+        };
+        nodedb_query::read_by_policies(&context, table)
+    }
+
     /// Compiles the filter condition of a change stream into a row predicate.
     pub fn stream_filter(&self, of: &Arc<Collection>, condition: &str) -> Result<Arc<dyn RowTest>> {
         let context = BindContext {

@@ -319,10 +319,11 @@ impl Session {
     }
 
     pub(super) async fn commit(&mut self, deadline: &Deadline) -> Result<()> {
-        let has_triggers = self
-            .transaction()
-            .is_some_and(|transaction| transaction.deferred.has_triggers());
-        if has_triggers && let Err(failure) = Box::pin(self.run_deferred(true, deadline)).await {
+        // Appending messages locks their partitions, so no check may wait after that (B2).
+        let checks_first = self.transaction().is_some_and(|transaction| {
+            transaction.deferred.has_triggers() || !transaction.deferred.messages.is_empty()
+        });
+        if checks_first && let Err(failure) = Box::pin(self.run_deferred(true, deadline)).await {
             self.roll_back().await;
             return Err(redacted(&self.catalog(), &self.info, failure));
         }

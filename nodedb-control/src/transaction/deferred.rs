@@ -252,6 +252,18 @@ impl Deferred {
             .retain(|(_, id)| *id != table);
     }
 
+    /// Whether a check of one of `tables` is pending. The first `seen` queued checks are skipped, and `seen` is set to
+    /// their present number, so that repeated calls look at each check once.
+    pub fn has_unchecked(&self, tables: &[CollectionId], seen: &mut usize) -> bool {
+        let entries = self.entries.borrow();
+        let new = entries.get(std::mem::replace(seen, entries.len())..);
+        let new = new.unwrap_or(&entries);
+        tables.iter().any(|table| {
+            let is_pending = |own: &Entry| own.passed_in.is_none() && own.check.concerns(*table);
+            self.replay.concerns(*table) || new.iter().any(is_pending)
+        })
+    }
+
     /// Fails with 55006 if the transaction has a pending deferred check on this table. The table must not be altered
     /// before that check has run.
     pub fn check_settled(&self, table: &Collection) -> Result<()> {

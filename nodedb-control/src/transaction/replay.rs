@@ -2,6 +2,7 @@
 //!
 //! A replica sends rows, not statements. One of its statements may have written a row before the row that it refers to,
 //! or exchanged unique values. So a replay can be *relaxed*: all constraints between rows are then checked at its end.
+//! A row policy must not read rows that are still unchecked, so the checks also run before a policy could do that (S1).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -58,6 +59,15 @@ impl Replay {
             all.entry((table, index)).or_default().extend(insert);
         }
         all
+    }
+
+    /// Whether an entry of a unique index of `table` is postponed.
+    pub(super) fn concerns(&self, table: CollectionId) -> bool {
+        let first = (table, IndexId(0), Box::default(), Box::default());
+        let all = self.postponed.borrow();
+        all.range(first..)
+            .next()
+            .is_some_and(|((own, ..), _)| *own == table)
     }
 
     /// Rolls back the postponed index changes of the statements numbered `from` and later.

@@ -96,6 +96,7 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             ..
         } if std::ptr::eq(*function, &MASK) => null_on_error(&arguments[1], batch, is_masked)?,
         Expr::Call { .. } if let Some(inner) = expr.tried() => {
+            inner.refuse_calls("here")?;
             null_on_error(inner, batch, is_caught)?
         }
         Expr::Call {

@@ -15,9 +15,9 @@ pub static TRY: Function = Function::new(
 )
 .sees_null();
 
-/// Whether [`TRY`] turns this error into NULL. It does not catch conflicts, limits on resources, cancellations, unsupported
-/// features and failures of the server. An error that a routine raises is caught, whatever its SQLSTATE.
+/// Whether [`TRY`] turns this error into NULL. It does not catch conflicts, limits on resources, cancellations and failures
+/// of the server. An error that a routine raises is caught, whatever its SQLSTATE.
 pub fn is_caught(failure: &Failure) -> bool {
-    const NOT_CAUGHT: [&str; 9] = ["08", "0A", "40", "53", "55", "57", "58", "72", "XX"];
+    const NOT_CAUGHT: [&str; 8] = ["08", "40", "53", "55", "57", "58", "72", "XX"];
     !failure.retry() && !NOT_CAUGHT.contains(&&failure.code().code()[..2])
 }

@@ -231,6 +231,11 @@ pub struct Requires {
 pub struct Compiled(OnceLock<Arc<dyn Any + Send + Sync>>);
 
 impl Compiled {
+    /// Returns a cache with the same content, for a copy whose body and types stay the same.
+    pub fn shared(&self) -> Compiled {
+        Compiled(self.0.clone())
+    }
+
     pub fn get_or_try<T: Any + Send + Sync>(
         &self,
         make: impl FnOnce() -> Result<T>,

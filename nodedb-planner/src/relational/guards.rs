@@ -11,6 +11,7 @@
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, SetKind};
 
+use super::fail_closed::reads_safe_columns;
 use super::graph::{Columns, Graph, column, filter, join, kept, one_row, substituted, visible};
 use super::raising::{node_raises, tree_raises};
 
@@ -55,7 +56,11 @@ fn for_input(rel: &Rel, at: usize, term: &Expr) -> Option<Expr> {
             return None;
         }
         Rel::Filter { .. } if term.is_leakproof() => unchanged(),
-        Rel::Limit { .. } if rel.is_barrier() && term.is_leakproof() => unchanged(),
+        Rel::Limit { .. }
+            if rel.is_barrier() && term.is_leakproof() && reads_safe_columns(input, term) =>
+        {
+            unchanged()
+        }
         Rel::Mark { .. } if at == 0 => unchanged(),
         Rel::Join { kind, .. } => match (kind, at) {
             (JoinKind::Inner, _)

@@ -14,6 +14,7 @@ use std::slice::from_ref;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{JoinKind, Rel};
 
+use super::fail_closed::reads_safe_columns;
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, substituted, visible};
 use super::raising::raises_on;
 use super::{buckets, constants, order, walk};
@@ -118,8 +119,8 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
             filter(rel, here)
         }
         mut barrier if barrier.is_barrier() => {
-            let (mut down, here): (Vec<Expr>, Vec<Expr>) =
-                conditions.into_iter().partition(Expr::is_leakproof);
+            let passes = |e: &Expr| e.is_leakproof() && reads_safe_columns(&barrier, e);
+            let (mut down, here): (Vec<Expr>, Vec<Expr>) = conditions.into_iter().partition(passes);
             for slot in barrier.inputs_mut() {
                 let input = std::mem::replace(slot, one_row());
                 *slot = push_down(graph, input, std::mem::take(&mut down));

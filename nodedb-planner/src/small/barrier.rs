@@ -10,14 +10,16 @@ use nodedb_expr::rel::{Rel, SetKind};
 use super::term::{self, Ids, Term};
 use super::{Demand, Planned, Planner};
 use crate::plan::small::{Node, Step};
+use crate::relational::fail_closed::reads_safe_columns;
 
 impl Planner<'_> {
     /// Plans a security barrier over `input`. Only leakproof conditions and sort keys pass it.
     pub(super) fn barrier(&mut self, input: &Rel, mut demand: Demand) -> Option<Planned> {
         self.fence(input)?;
-        let above = demand.retain(|term| term::is_leakproof(&term.expr));
+        let passes = |e: &Expr| term::is_leakproof(e) && reads_safe_columns(input, e);
+        let above = demand.retain(|term| passes(&term.expr));
         let keys = demand.order.iter();
-        let safe = keys.take_while(|key| term::is_leakproof(&key.expr)).count();
+        let safe = keys.take_while(|key| passes(&key.expr)).count();
         demand.order.truncate(safe);
         let planned = self.rel(input, demand)?;
         self.filter(planned, &above)

@@ -291,7 +291,9 @@ pub(super) fn as_owner<'a>(
     bind: impl FnOnce(&mut Binder<'a>) -> Result<Expr>,
 ) -> Result<Expr> {
     binder.statement.routines.authors.push(domain.access.owner);
+    let around = std::mem::replace(&mut binder.source.is_in_definition, true);
     let bound = bind(binder);
+    binder.source.is_in_definition = around;
     binder.statement.routines.authors.pop();
     with_owner(binder, bound?, domain)
 }

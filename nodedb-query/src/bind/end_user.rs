@@ -8,7 +8,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
 use nodedb_expr::oid::sequence_of_oid;
 use nodedb_expr::rel::Rel;
-use nodedb_expr::routine::{Caller, Language, Routine};
+use nodedb_expr::routine::{Caller, Routine};
 use nodedb_planner::relational::fail_closed::FailClosed;
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
@@ -55,10 +55,17 @@ pub(super) fn is_barrier(binder: &Binder<'_>, view: &View) -> bool {
         || binder.context.session.end_user.is_restricted && !view.options.is_invoker()
 }
 
-/// Whether the conditions that hide rows from the text that is being bound must not fail. Inside a policy or a view they may,
-/// because the outermost one is rewritten as a whole.
+/// Whether the text that is being bound belongs to something that an owner has written, at any depth.
+pub(super) fn is_in_definition(binder: &Binder<'_>) -> bool {
+    let source = &binder.source;
+    source.is_in_definition || source.is_of_table || !source.guarding.is_empty()
+}
+
+/// Whether the conditions that hide rows from the text that is being bound must not fail. Inside a definition they may,
+/// because missing rows could make it allow too much. The outermost policy or view is rewritten as a whole.
 fn fails_closed(binder: &Binder<'_>) -> bool {
-    is_restricted(binder) && !binder.context.session.end_user.is_in_definition
+    let end_user = &binder.context.session.end_user;
+    end_user.is_restricted && !end_user.is_in_definition && !is_in_definition(binder)
 }
 
 /// Returns a condition that hides rows as the session must test it. In a restricted session it rejects a row instead of
@@ -86,7 +93,7 @@ pub(super) fn behind_barrier(binder: &mut Binder<'_>, mut query: Rel) -> Rel {
 
 /// Returns what makes the calls in the text that is being bound.
 pub(super) fn caller(binder: &Binder<'_>) -> Caller {
-    match binder.context.session.end_user.is_restricted && !is_restricted(binder) {
+    match binder.context.session.end_user.is_restricted && is_in_definition(binder) {
         true => Caller::Definition,
         false => Caller::Statement,
     }
@@ -170,7 +177,7 @@ pub(super) fn check_routine(binder: &mut Binder<'_>, routine: &Routine) -> Resul
         .direct
         .routines
         .push(routine.name.clone());
-    if matches!(routine.language, Language::Internal(own) if !restricted::allows_internal(own)) {
+    if !restricted::allows_routine(routine) {
         return Err(refused(format_args!("{}()", routine.name)));
     }
     check_definer(binder, routine)

@@ -181,6 +181,8 @@ fn lock_template(
         let lockable = binder.statement.effects.lockable.remove(&scan.id);
         let lockable = lockable.ok_or_else(|| refused("this kind of relation"))?;
         if let Some(allowed) = lockable? {
+            // Below a view it was bound as a part of that view.
+            let allowed = super::end_user::hiding_condition(binder, allowed);
             policy::guard(&mut query.rel, &scan, &allowed);
         }
         let name = binder

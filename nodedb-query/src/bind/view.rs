@@ -143,6 +143,8 @@ pub(super) fn in_view<'a, T>(
         .view
         .get_or_insert_with(|| view.name.clone());
     let around = binder.source.view.replace(view.clone());
+    let was_in_definition = binder.source.is_in_definition;
+    binder.source.is_in_definition |= super::end_user::is_barrier(binder, view);
     let authors = binder.source.policy_authors.len();
     if authors > 0 {
         binder.source.policy_authors.push(view.access.owner);
@@ -150,6 +152,7 @@ pub(super) fn in_view<'a, T>(
     let bind = |binder: &mut Binder<'a>| binder.seeing(0, bind);
     let bound = style::existing(binder, |binder| binder.nested(bind));
     binder.source.view = around;
+    binder.source.is_in_definition = was_in_definition;
     binder.source.policy_authors.truncate(authors);
     binder.statement.effects.lending_views -= lends;
     binder.statement.effects.hiding_views -= usize::from(hides);

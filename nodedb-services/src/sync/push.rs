@@ -10,6 +10,7 @@
 //! A push that reaches a limit of its budget keeps the transactions before that point. The replica sends the others again.
 
 use std::borrow::Cow;
+use std::collections::{BTreeMap, btree_map};
 
 use nodedb_bridge::plan::OnConflict;
 use nodedb_control::catalog::sync::Kind;
@@ -385,21 +386,62 @@ async fn replay(
 ) -> Result<()> {
     let transaction = next_command(session).require_command()?.transaction.clone();
     transaction.deferred.replay.is_relaxed.set(is_relaxed);
+    let mut policies = is_relaxed.then(PolicyReads::new);
     for number in 0..held {
         let entry = held_part(session, replica, number, Data::With).await?;
-        merge_part(session, replica, &entry.ok_or_else(expired)?.parse()?).await?;
+        let part = entry.ok_or_else(expired)?.parse()?;
+        merge_part(session, replica, &part, policies.as_mut()).await?;
     }
-    merge_part(session, replica, last).await?;
+    merge_part(session, replica, last, policies.as_mut()).await?;
+    run_checks(session, true).await
+}
+
+/// Ends a relaxed replay, and runs the checks that it has postponed. With `is_commit`, deferred constraints are checked too.
+async fn run_checks(session: &mut Session, is_commit: bool) -> Result<()> {
     let context = next_command(session);
     write::unique::write_postponed(&context, context.require_command()?).await?;
     drop(context);
     let deadline = session.deadline();
-    Box::pin(session.run_deferred(true, &deadline)).await
+    Box::pin(session.run_deferred(is_commit, &deadline)).await
 }
 
-async fn merge_part(session: &mut Session, replica: &str, part: &Part<'_>) -> Result<()> {
+/// For each table of a relaxed replay: the tables that its row policies may read, and how many queued checks were examined.
+type PolicyReads = BTreeMap<CollectionId, (Vec<CollectionId>, usize)>;
+
+/// Runs the postponed checks if the row policies of a table may read unchecked rows. Otherwise a row that violates a
+/// constraint could grant access, and be removed before the end of the replay (S1).
+async fn check_before(session: &mut Session, table: &str, known: &mut PolicyReads) -> Result<()> {
+    // The change itself reports a table that is not synced.
+    let Ok(table) = super::synced_table(session, table) else {
+        return Ok(());
+    };
+    let (read, seen) = match known.entry(table.id) {
+        btree_map::Entry::Occupied(own) => own.into_mut(),
+        btree_map::Entry::Vacant(slot) => {
+            let read = nodedb_types::budget::scope(|| Ok(session.read_by_policies(&table)))?;
+            slot.insert((read, 0))
+        }
+    };
+    let transaction = next_command(session).require_command()?.transaction.clone();
+    if transaction.deferred.has_unchecked(read, seen) {
+        run_checks(session, false).await?;
+        transaction.deferred.replay.is_relaxed.set(true);
+    }
+    Ok(())
+}
+
+/// `policies` is given in a relaxed replay.
+async fn merge_part(
+    session: &mut Session,
+    replica: &str,
+    part: &Part<'_>,
+    mut policies: Option<&mut PolicyReads>,
+) -> Result<()> {
     let replica = &super::stamped_name(session, replica);
     for change in part.changes.iter() {
+        if let Some(known) = &mut policies {
+            check_before(session, &change.table, known).await?;
+        }
         Box::pin(change::merge_change(
             session,
             replica,

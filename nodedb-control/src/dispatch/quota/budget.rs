@@ -1,4 +1,4 @@
-//! Charges the rows of a request to the budget `written_bytes_per_day` of its login (B2).
+//! Charges the rows of a request to the limits `written_bytes_per_day` and `transaction_bytes` of its login (B2).
 //!
 //! A request pays at once, so concurrent transactions cannot exceed the limit together. The rollback of a transaction
 //! refunds its requests. Otherwise a client that repeats a refused transaction would never have enough for it.
@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use nodedb_bridge::write_meter::WriteMeter;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, TxnId};
 
 use super::metered::Payer;
@@ -22,9 +23,15 @@ pub(super) struct Paid {
 
 impl Payer for Paid {
     fn take(&self, bytes: u64) -> Result<()> {
-        self.meter.take(bytes)?;
-        self.bytes.fetch_add(bytes, Relaxed);
-        Ok(())
+        let total = self.bytes.fetch_add(bytes, Relaxed) + bytes;
+        let taken = match self.meter.transaction_bytes_max {
+            Some(most) if total > most => Err(Limit::TransactionBytes.exceeded(most)),
+            _ => self.meter.take(bytes),
+        };
+        if taken.is_err() {
+            self.bytes.fetch_sub(bytes, Relaxed);
+        }
+        taken
     }
 }
 

@@ -59,13 +59,13 @@ pub(super) fn wrap(op: &mut Op, payer: &Arc<dyn Payer>) {
                     ..
                 } = &mut row.action
                 {
-                    *inner = Arc::new(Metered(inner.clone(), payer.clone()));
+                    *inner = Arc::new(Metered::new(inner.clone(), payer));
                 }
             }
         }
         Op::Run(run) => {
             for placed in &mut run.operations {
-                placed.operation = Arc::new(Metered(placed.operation.clone(), payer.clone()));
+                placed.operation = Arc::new(Metered::new(placed.operation.clone(), payer));
             }
         }
         _ => {}
@@ -73,15 +73,37 @@ pub(super) fn wrap(op: &mut Op, payer: &Arc<dyn Payer>) {
 }
 
 #[derive(Debug)]
-struct Metered<T>(T, Arc<dyn Payer>);
+struct Metered<T> {
+    inner: T,
+    payer: Arc<dyn Payer>,
+    /// The bytes that were charged. A core may run a callback several times for one write.
+    charged: AtomicU64,
+}
+
+impl<T> Metered<T> {
+    fn new(inner: T, payer: &Arc<dyn Payer>) -> Metered<T> {
+        Metered {
+            inner,
+            payer: payer.clone(),
+            charged: AtomicU64::new(0),
+        }
+    }
+
+    /// Charges the part of `bytes` that earlier runs have not paid for.
+    fn charge(&self, bytes: u64) -> Result<()> {
+        self.payer
+            .take(bytes.saturating_sub(self.charged.load(Relaxed)))?;
+        self.charged.fetch_max(bytes, Relaxed);
+        Ok(())
+    }
+}
 
 impl RowRewrite for Metered<Arc<dyn RowRewrite>> {
     fn rewrite(&self, current: &[u8], proposed: Option<&[u8]>) -> Result<Rewrite> {
-        let rewrite = self.0.rewrite(current, proposed)?;
+        let rewrite = self.inner.rewrite(current, proposed)?;
         if let Rewrite::Replace(row) = &rewrite {
             // The request was charged for the proposed row.
-            self.1
-                .take(row.len().saturating_sub(proposed.map_or(0, <[u8]>::len)) as u64)?;
+            self.charge(row.len().saturating_sub(proposed.map_or(0, <[u8]>::len)) as u64)?;
         }
         Ok(rewrite)
     }
@@ -97,25 +119,24 @@ impl KeyOperation for Metered<Arc<dyn KeyOperation>> {
             removed: 0,
             has_deleted: false,
         };
-        let answer = self.0.run(&mut rows)?;
+        let answer = self.inner.run(&mut rows)?;
         let free = rows.removed
             + if rows.has_deleted {
                 DELETION_BYTES_MAX
             } else {
                 0
             };
-        self.1
-            .take(rows.added.saturating_sub(free))
+        self.charge(rows.added.saturating_sub(free))
             .map_err(Stop::Failed)?;
         Ok(answer)
     }
 
     fn first_key(&self) -> Option<&[u8]> {
-        self.0.first_key()
+        self.inner.first_key()
     }
 
     fn is_large(&self) -> bool {
-        self.0.is_large()
+        self.inner.is_large()
     }
 }
 

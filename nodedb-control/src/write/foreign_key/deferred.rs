@@ -9,7 +9,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::schema::Reference;
+use nodedb_types::schema::{Reference, ReferenceTiming};
 use nodedb_types::{Collection, CollectionId, Result, SqlState, Value, threshold};
 
 use super::{Check, KEYS_AT_A_TIME, Referring, RemovedKey, newest, present, target, unused};
@@ -90,7 +90,19 @@ impl DeferredCheck for Queued {
                 {
                     return Ok(false);
                 }
+                let is_pushed = command
+                    .transaction
+                    .deferred
+                    .replay
+                    .replica
+                    .borrow()
+                    .is_some();
+                let is_relaxed = is_pushed && reference.timing == ReferenceTiming::Always;
                 match self.removed_from {
+                    // A trigger may have acted on a row that the push has deleted again (S1).
+                    None if is_relaxed && context.info.end_user.is_restricted => {
+                        present(context, command, of, reference, keys).await?;
+                    }
                     // Most new references hold, and the search for their rows may have to read the whole table.
                     None => present_if_used(context, command, of, reference, keys).await?,
                     Some(_) => check_removed(context, command, of, reference, keys).await?,

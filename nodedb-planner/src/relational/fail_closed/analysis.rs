@@ -2,13 +2,18 @@
 //!
 //! This refines [`super::super::raising`], which looks at plans whose constants are folded already.
 
+use std::collections::BTreeSet;
+
+use nodedb_expr::coercion::is_integer;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::mask::MASK;
 use nodedb_expr::rel::search::deferred;
-use nodedb_expr::rel::{JoinKind, Rel, Scan, SetCallKind, SubqueryKind};
+use nodedb_expr::rel::{
+    AggregateCall, AggregateKind, JoinKind, Rel, Scan, SetCallKind, SubqueryKind, WindowKind,
+};
 use nodedb_expr::volatility::Volatility;
-use nodedb_types::Value;
+use nodedb_types::{DataType, Value};
 
 use crate::relational::graph::visible;
 use crate::relational::raising::{node_raises, raises_by_itself};
@@ -42,11 +47,64 @@ pub(super) fn tree_can_fail(rel: &Rel) -> bool {
             SetCallKind::Ordinality => true,
             _ => false,
         }),
+        Rel::Aggregate { aggregates, .. } => {
+            raises_by_itself(rel) || !aggregates.iter().all(|(_, call)| is_total(call))
+        }
+        Rel::Window { calls, .. } => !calls.iter().all(|(_, call)| {
+            use WindowKind::{DenseRank, Rank, RowNumber};
+            matches!(call.kind, RowNumber | Rank | DenseRank)
+        }),
+        // A negative count fails.
+        Rel::Limit { .. } => !rel.expressions().iter().all(|e| e.is_constant()),
+        Rel::Algorithm { .. } => true,
         other => raises_by_itself(other),
     };
     by_itself
         || rel.expressions().into_iter().any(can_fail)
         || rel.inputs().into_iter().any(tree_can_fail)
+}
+
+/// Whether an aggregate has a result for all values.
+fn is_total(call: &AggregateCall) -> bool {
+    use AggregateKind as K;
+    let is_exact =
+        |e: &Expr| is_integer(e.data_type()) || matches!(e.data_type(), DataType::Numeric(_));
+    match call.kind {
+        K::CountStar | K::Count | K::Min | K::Max | K::BoolAnd | K::BoolOr | K::First | K::Last => {
+            true
+        }
+        K::StringAgg | K::ArrayAgg | K::JsonAgg | K::JsonbAgg => true,
+        K::Sum | K::Avg => call.arguments.iter().all(is_exact),
+        _ => false,
+    }
+}
+
+/// Whether an expression of the columns of `rel` may move into it, if `rel` is below a security barrier. It may not if it
+/// reads a column whose computation can fail, because that would then be computed for hidden rows too.
+pub(crate) fn reads_safe_columns(rel: &Rel, e: &Expr) -> bool {
+    !any_can_fail(rel, &e.columns().into_iter().map(|(id, _)| id).collect())
+}
+
+fn any_can_fail(rel: &Rel, ids: &BTreeSet<ColumnId>) -> bool {
+    match rel {
+        _ if ids.is_empty() => false,
+        Rel::Project { input, expressions }
+        | Rel::Aggregate {
+            input,
+            keys: expressions,
+            ..
+        } => {
+            let own = || expressions.iter().filter(|(id, _)| ids.contains(id));
+            let below = own().flat_map(|(_, e)| e.columns()).map(|(id, _)| id);
+            own().any(|(_, e)| can_fail(e)) || any_can_fail(input, &below.collect())
+        }
+        Rel::SetOperation { columns, .. } => rel.inputs().into_iter().any(|input| {
+            let pairs = columns.iter().zip(input.columns());
+            let below = pairs.filter_map(|((id, _), (own, _))| ids.contains(id).then_some(own));
+            any_can_fail(input, &below.collect())
+        }),
+        _ => rel.inputs().into_iter().any(|own| any_can_fail(own, ids)),
+    }
 }
 
 /// Whether an expression has one value for a whole statement.

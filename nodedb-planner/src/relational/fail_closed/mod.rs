@@ -32,7 +32,7 @@ use nodedb_types::{DataType, Value, key};
 use super::graph::{any_scan, one_row};
 use analysis::{can_fail, has_one_row, is_fixed, node_can_fail, tree_can_fail};
 
-pub(crate) use analysis::needs_subplan;
+pub(crate) use analysis::{needs_subplan, reads_safe_columns};
 
 /// Rewrites conditions that hide rows. Its function returns column ids that the statement does not use yet.
 pub struct FailClosed<'a>(pub &'a mut dyn FnMut() -> ColumnId);
@@ -76,7 +76,7 @@ impl FailClosed<'_> {
         match rel {
             // No condition passes a fusion or a facet.
             _ if any_scan(rel, &|scan| scan.hints.is_copied) => true,
-            // These compute only with the rows that the view shows.
+            // These compute only with the rows that the view shows, because of `reads_safe_columns`.
             Rel::Project { .. }
             | Rel::Sort { .. }
             | Rel::Limit { .. }
@@ -358,7 +358,11 @@ fn aggregate(kind: AggregateKind, arguments: Vec<Expr>, returns: DataType) -> Ag
 /// Returns `try(e)`, and marks the calls of routines in it, so that the session undoes one that fails.
 fn tried(e: Expr) -> Expr {
     fn mark(callee: &mut Arc<Callee>) {
-        Arc::make_mut(callee).caller = Caller::HidingCondition;
+        *callee = Arc::new(Callee {
+            caller: Caller::HidingCondition,
+            compiled: callee.compiled.shared(),
+            ..Callee::clone(callee)
+        });
     }
     fn mark_all(rel: &mut Rel) {
         if let Rel::Expand { calls, .. } = rel {

@@ -168,6 +168,7 @@ fn body_expression(
     inner.statement.routines.is_resolved = routine.form != Form::Quoted;
     inner.statement.routines.is_of_row = binder.statement.routines.is_of_row;
     inner.statement.effects.names_set_config = Some(set_config::may_change_settings(binder));
+    inner.source.is_in_definition = crate::bind::end_user::is_in_definition(binder);
     inner.source.has_default_formats = binder.source.has_default_formats;
     inner.statement.routines.is_unchecked =
         binder.statement.routines.is_unchecked || binder.definition.is_view();

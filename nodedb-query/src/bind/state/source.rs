@@ -36,6 +36,9 @@ pub(in crate::bind) struct Source {
     pub has_default_formats: bool,
     /// Whether the expression being bound is a default, a check or a generated column of a table.
     pub is_of_table: bool,
+    /// Whether the text being bound lies inside a security barrier or a rule of a domain, or is the body of a
+    /// function that is inlined into any definition.
+    pub is_in_definition: bool,
     /// Whether all text of this binder must compute without the client's settings, as a mask must.
     pub ignores_client: bool,
 }
@@ -54,6 +57,7 @@ impl Source {
             is_existing: false,
             has_default_formats: false,
             is_of_table: false,
+            is_in_definition: false,
             ignores_client: false,
         }
     }

@@ -46,7 +46,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
                 from: TIME,
                 to: TIMETZ,
                 is_implicit: true,
-                convert: |value| Ok(from_parts(time::micros(value)?, 0)),
+                convert: |value| from_parts(time::micros(value)?, 0),
             },
             Cast {
                 from: TIMETZ,
