@@ -17,6 +17,10 @@ pub const KEY_SET_BYTES_MAX: usize = 256 << 10;
 /// again at once would keep a worker busy with refusals.
 pub const BUDGET_REFUSAL_PAUSE_MS: u64 = 250;
 
+/// How many times a row counts against the limits on written bytes, if its table has an index of words or elements. Such an
+/// index can get an entry for every few bytes, and later commits wait while a core adds them.
+pub const INVERTED_WRITE_FACTOR: u64 = 8;
+
 /// How long a core tests the conditions of a serializable transaction at its commit, if the login has a limit on CPU time,
 /// in milliseconds. Readers of the written tables wait meanwhile. Beyond it the transaction fails with 40001.
 pub const LIMITED_VALIDATION_MS_MAX: u64 = 20;

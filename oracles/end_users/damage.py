@@ -4,6 +4,7 @@ import struct
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+from .budgets import limit
 from .site import DENIED, counted, until
 
 
@@ -15,6 +16,8 @@ def values_that_cannot_be_loaded(site):
         site.same(eve.http(f"INSERT INTO odd VALUES (timetz '10:00+00' AT TIME ZONE {zone})"), "22009", zone)
     for value in ("'10:00'", "now()", "time '10:00'"):
         site.same(eve.postgres(f"SET TIME ZONE 'UTC+167'; INSERT INTO odd VALUES ({value})"), "22009", value)
+    box = "ST_Expand('BOX3D(0 0 0,1 1 1)'::box3d, 1.7976931348623157e308)::text::box3d IS NULL"
+    site.same([eve.http(f"SELECT {own}") for own in (box, "session_timetz(1.5, now(), 'UTC')")], [[[False]], "42804"], box)
     for srid, wanted in ((3857, "0A000"), (4326, [])):
         shape = b"\1" + struct.pack("<Iidd", 0x20000001, srid, 370, 1)
         request = b"\0" + counted("INSERT INTO odd (place) VALUES ($1)") + struct.pack("<IBI", 1, 18, len(shape))
@@ -82,6 +85,42 @@ def unchecked_rows(site):
         site.same(eve.http(f"SELECT * FROM {call}"), DENIED, call)
 
 
+def forged_references(site):
+    """A policy's volatile function does not see a row before its foreign key is checked."""
+    site.sql("""CREATE TABLE diaries (id int PRIMARY KEY, owner text, body text, UNIQUE (id, owner));
+        CREATE TABLE shares (diary int, owner text DEFAULT auth.uid(), FOREIGN KEY (diary, owner) REFERENCES diaries (id, owner));
+        CREATE FUNCTION is_shared(d int) RETURNS bool SECURITY DEFINER LANGUAGE sql AS 'SELECT count(*) > 0 FROM shares WHERE diary = d';
+        ALTER TABLE diaries ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON diaries USING (is_shared(id));
+        INSERT INTO diaries VALUES (1, 'ada', 'secret'), (2, 'eve', '7');
+        GRANT ALL ON diaries, shares TO $role; GRANT RESTRICTED ACCESS ON shares""")
+    eve, read = site.user("eve"), "(SELECT max(body)::int FROM diaries)"
+    for statement in [
+        f"INSERT INTO shares VALUES (1) RETURNING {read}",
+        f"WITH forged AS (INSERT INTO shares VALUES (1) RETURNING 1) SELECT {read} FROM forged",
+        "INSERT INTO shares SELECT g FROM generate_series(1, 2) g RETURNING (SELECT body::int FROM diaries WHERE id = diary)",
+    ]:
+        site.check(eve.http(statement) and "secret" not in eve.heard, f"{statement}: {eve.heard}")
+        site.same(site.sql("TABLE shares"), [], "the forged rows")
+
+
+def hidden_values(site):
+    """A push does not compare a guess with a hidden value, and a trigger does not lift a mask."""
+    site.sql("""INSERT INTO notes VALUES (7, 'ada', repeat('x', 3000));
+        CREATE TABLE shifts (author text, phone text, note text, a date, b date, PERIOD FOR valid (a, b));
+        INSERT INTO shifts VALUES ('ada', 'secret', '', '2020-01-01', '2030-01-01');
+        CREATE FUNCTION stamp() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.author := auth.uid(); RETURN NEW; END';
+        CREATE TRIGGER stamp BEFORE INSERT ON shifts FOR EACH ROW EXECUTE FUNCTION stamp();
+        ALTER TABLE shifts ALTER phone SET MASK (CASE WHEN author = auth.uid() THEN phone END);
+        CREATE TABLE points (time timestamptz NOT NULL, n int) WITH (engine = 'timeseries', time_column = 'time', merge_points = true);
+        GRANT SELECT, UPDATE (note) ON shifts TO $role; GRANT ALL ON points TO $role; GRANT RESTRICTED ACCESS ON shifts, points""")
+    eve, _ = limit(site, "system_bytes_per_day = '2500'")
+    guesses = [eve.push("r", number, "update", 7, time_us=1, body=own * 3000) for number, own in enumerate("xy", 1)]
+    site.same(guesses[0], guesses[1], "a right and a wrong guess")
+    portion = "UPDATE shifts FOR PORTION OF valid FROM '2021-01-01' TO '2021-01-02' SET note = 'x'"
+    for statement in (portion, "INSERT INTO points (time, _point_id) VALUES (now(), NULL)"):
+        site.same(eve.http(statement), DENIED, statement)
+
+
 def waiting_commit(site):
     """A commit whose deferred check waits for a lock does not hold the partitions of its topics."""
     site.sql("CREATE TOPIC news WITH (partitions = 1)")
@@ -99,5 +138,5 @@ def waiting_commit(site):
 
 
 def run(site, _):
-    for check in (values_that_cannot_be_loaded, stamps_of_a_hidden_row, slow_validation, unchecked_rows, waiting_commit):
+    for check in (values_that_cannot_be_loaded, stamps_of_a_hidden_row, slow_validation, unchecked_rows, forged_references, waiting_commit, hidden_values):
         check(site)

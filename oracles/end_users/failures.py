@@ -71,6 +71,7 @@ CONDITIONS = [
     f"({MEMBER.format('total(1 / (4 - m.team))')}) = 0",
     f"1 IN ({MEMBER.format('ntile(4 - $t.team) OVER ()')})",
     "date_trunc(CASE $t.team WHEN 4 THEN 'timezone' ELSE 'day' END, now()) <= now()",
+    f"({MEMBER.format('count(*)')} AND CASE WHEN auth.uid() ~ '^[0-9]+$' THEN auth.uid()::int = 1 ELSE true END) = 1",
     "(SELECT lead FROM teams WHERE teams.id = $t.team) = auth.uid()",
 ]
 OR_OWN = "$t.owner = auth.uid() OR "

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use nodedb_types::{DatabaseId, IndexId};
+use nodedb_bridge::op::{inverted, text};
+use nodedb_types::{CollectionId, DatabaseId, IndexId};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -26,7 +27,7 @@ pub struct Published {
 impl Published {
     fn new(snapshot: Snapshot) -> Arc<Published> {
         let quota = Arc::new(Quota::default());
-        quota.set(limit_of(&snapshot));
+        quota.set(limit_of(&snapshot), inverted_tables(&snapshot));
         Arc::new(Published {
             quota,
             database: snapshot.database_id(),
@@ -54,7 +55,8 @@ impl Published {
     }
 
     fn store(&self, snapshot: Snapshot) {
-        self.quota.set(limit_of(&snapshot));
+        self.quota
+            .set(limit_of(&snapshot), inverted_tables(&snapshot));
         let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
         self.version.store(snapshot.version(), Ordering::Release);
         *newest = Arc::new(snapshot);
@@ -87,6 +89,12 @@ fn limit_of(catalog: &Snapshot) -> Option<Limit> {
             .extend(index.unique.map(|own| own.entries));
     }
     Some(limit)
+}
+
+fn inverted_tables(catalog: &Snapshot) -> BTreeSet<CollectionId> {
+    let indexes = catalog.all_indexes();
+    let found = indexes.filter(|own| inverted::is_its(own) || own.method == text::CONTRACT.method);
+    found.map(|index| index.collection).collect()
 }
 
 /// The current catalogs of all databases on this node, one for each database.

@@ -87,6 +87,8 @@ struct State {
     open: HashMap<TxnId, Arc<AtomicU64>>,
     /// The written collections that the catalog lacks. `CREATE TABLE AS` and rewrites commit their rows before their table.
     unlisted: BTreeSet<CollectionId>,
+    /// The tables with a `fulltext` or `gin` index. Budgets need them, so they are known without a quota too.
+    inverted: BTreeSet<CollectionId>,
     /// Counts the events that can change the size.
     changes: u64,
 }
@@ -109,12 +111,17 @@ impl Quota {
         self.is_set.load(Relaxed)
     }
 
-    /// Follows a new catalog of the database. `limit` is `None` if it has no quota.
-    pub fn set(&self, limit: Option<Limit>) {
+    /// Follows a new catalog of the database. `limit` is `None` if it has no quota. `inverted` has its tables with a
+    /// `fulltext` or `gin` index.
+    pub fn set(&self, limit: Option<Limit>, inverted: BTreeSet<CollectionId>) {
         let mut state = self.lock();
         self.is_set.store(limit.is_some(), Relaxed);
+        if limit.is_none() {
+            *state = State::default();
+        }
+        state.inverted = inverted;
         match limit {
-            None => *state = State::default(),
+            None => {}
             Some(limit) if limit == *state.limit => return,
             Some(limit) => {
                 state.unlisted.retain(|id| !limit.collections.contains(id));
@@ -242,7 +249,12 @@ impl Dispatcher {
             _ => statement.transaction_ref.as_ref().map(|own| own.txn),
         };
         let meter = statement.account.write_meter();
-        let paid = meter.map(|meter| self.0.payments.of(txn, meter));
+        let paid = meter.map(|meter| {
+            Arc::new(budget::Writer {
+                paid: self.0.payments.of(txn, meter),
+                is_inverted: self.quota().lock().inverted.contains(&collection),
+            })
+        });
         if let Some(paid) = &paid {
             paid.take(bytes)?;
             metered::wrap(op, &(paid.clone() as _));

@@ -8,7 +8,7 @@
 //! | 4. foreign key and portion | the same; referential actions and remainders are new writes, which join the queue | [`Pipeline::finish`] |
 //! | 5. model budget, sync and audit | the same | [`Pipeline::finish`] |
 //! | 6. `AFTER` triggers | the same, after the checks that are collected so far | [`Pipeline::finish`] |
-//! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty | [`Pipeline::finish`] |
+//! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty; in a restricted session, new references also before routines see the rows | [`Pipeline::finish`] |
 //!
 //! [`is_needed`] must know about each stage: other writes pass only stage 2, and may run without a transaction.
 //!
@@ -192,6 +192,8 @@ impl Pipeline {
         is_indexed |= completed != Completed::Nothing;
         if !is_indexed && context.routines.is_some() {
             unique::update_all(context, command, (&collection, &watched), &changes).await?;
+            let written = (&collection, &watched[..]);
+            foreign_key::check_before_routines(context, command, written, &changes).await?;
             is_indexed = true;
         }
         if triggers.is_some() {

@@ -4,7 +4,7 @@ use nodedb_types::datatype::table::{time, timetz};
 use nodedb_types::datetime::{
     DAY_US, Interval, TimeZone, date_of_timestamp, is_finite_date, timestamp_of_date,
 };
-use nodedb_types::{DataType, Result, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::compare::order;
 use super::datetime::{
@@ -101,6 +101,16 @@ fn at_zone(time: &Value, zone: &TimeZone, now_us: i64) -> Result<Value> {
     let new = zone.offset_at(now_us.div_euclid(1_000_000));
     let micros = micros + i64::from(new - old) * 1_000_000;
     timetz::from_parts(micros.rem_euclid(DAY_US), new)
+}
+
+/// Reports arguments of other types as the caller's error. The binder passes only times, but SQL can call by name.
+fn of_times(result: Result<Value>) -> Result<Value> {
+    result.map_err(|failure| match failure.code() {
+        SqlState::Internal => {
+            Failure::new(SqlState::DatatypeMismatch, "the arguments must be times")
+        }
+        _ => failure,
+    })
 }
 
 /// The casts to `timetz` that depend on the session's time zone.
@@ -294,7 +304,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "session_timetz",
         &[Argument::Any, TIMESTAMPTZ, TEXT],
         timetz::TIMETZ,
-        |v| arguments!(v, value, Value::TimestampTz(now), Value::Text(zone) => in_session(value, *now, &session(zone)?)),
+        |v| arguments!(v, value, Value::TimestampTz(now), Value::Text(zone) => of_times(in_session(value, *now, &session(zone)?))),
         "the cast to timetz in the session's zone",
     ),
     row(
@@ -307,7 +317,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
             TEXT,
         ],
         DataType::Bool,
-        |v| arguments!(v, _, _, _, _, Value::Text(zone) => overlaps(&v[..4], &session(zone)?)),
+        |v| arguments!(v, _, _, _, _, Value::Text(zone) => of_times(overlaps(&v[..4], &session(zone)?))),
         "whether two periods overlap in the session's zone",
     )
     .sees_null(),

@@ -12,7 +12,7 @@ use nodedb_expr::routine::{Caller, Routine};
 use nodedb_planner::relational::fail_closed::FailClosed;
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
-use nodedb_types::{DataType, RelationName, Result, Value};
+use nodedb_types::{Collection, DataType, RelationName, Result, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
@@ -154,6 +154,19 @@ pub(super) fn check_sequence(binder: &mut Binder<'_>, sequence: &Expr) -> Result
 pub(super) fn check_overriding(binder: &Binder<'_>, table: &RelationName) -> Result<()> {
     match is_restricted(binder) && !binder.who().unrestricted_tables.contains(table) {
         true => Err(refused("OVERRIDING SYSTEM VALUE")),
+        false => Ok(()),
+    }
+}
+
+/// Fails with 42501 if a restricted session writes the id of a point. It could choose that of another subject's series, whose
+/// next point would then be merged into its row.
+pub(super) fn check_written(
+    binder: &Binder<'_>,
+    table: &Collection,
+    columns: &[usize],
+) -> Result<()> {
+    match is_restricted(binder) && table.point_id().is_some_and(|at| columns.contains(&at)) {
+        true => Err(refused("writing the id of a point")),
         false => Ok(()),
     }
 }

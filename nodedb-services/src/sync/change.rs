@@ -272,11 +272,7 @@ pub(super) async fn merge_change(
     let has_row = stored.is_some();
     // A push must reveal no more about a row hidden by row-level security than SQL does.
     let is_guarded = table.policies.hold_for(&table.access, &session.who());
-    if is_guarded
-        && change.op != Op::Update
-        && stored.is_some()
-        && !sees_row(session, &typed).await?
-    {
+    if is_guarded && stored.is_some() && !sees_row(session, &typed).await? {
         stored = None;
     }
     if change.op == Op::Insert && stored.is_some() {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use nodedb_bridge::write_meter::WriteMeter;
+use nodedb_types::limits::INVERTED_WRITE_FACTOR;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, TxnId};
 
@@ -21,7 +22,42 @@ pub(super) struct Paid {
     bytes: AtomicU64,
 }
 
-impl Payer for Paid {
+/// Charges the rows of one request.
+#[derive(Debug)]
+pub(super) struct Writer {
+    pub paid: Arc<Paid>,
+    /// Whether the table has a `fulltext` or `gin` index.
+    pub is_inverted: bool,
+}
+
+impl Writer {
+    fn counted(&self, bytes: u64) -> u64 {
+        bytes
+            * if self.is_inverted {
+                INVERTED_WRITE_FACTOR
+            } else {
+                1
+            }
+    }
+
+    pub(super) fn refund(&self, bytes: u64) {
+        self.paid.refund(self.counted(bytes));
+    }
+}
+
+impl Payer for Writer {
+    fn take(&self, bytes: u64) -> Result<()> {
+        let taken = self.paid.take(self.counted(bytes));
+        taken.map_err(|failure| match self.is_inverted {
+            true => failure.with_detail(format!(
+                "Rows of a table with a fulltext or gin index count {INVERTED_WRITE_FACTOR} times."
+            )),
+            false => failure,
+        })
+    }
+}
+
+impl Paid {
     fn take(&self, bytes: u64) -> Result<()> {
         let total = self.bytes.fetch_add(bytes, Relaxed) + bytes;
         let taken = match self.meter.transaction_bytes_max {
@@ -33,10 +69,8 @@ impl Payer for Paid {
         }
         taken
     }
-}
 
-impl Paid {
-    pub(super) fn refund(&self, bytes: u64) {
+    fn refund(&self, bytes: u64) {
         self.bytes.fetch_sub(bytes, Relaxed);
         self.meter.refund(bytes);
     }

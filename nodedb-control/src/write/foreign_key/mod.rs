@@ -91,6 +91,32 @@ async fn refuse_graph(
     }
 }
 
+/// In a restricted session, checks the new references of written rows before a routine can see these rows. Otherwise a row
+/// with a forged reference could grant access through a policy's function until the end of its statement (S1).
+pub(super) async fn check_before_routines(
+    context: &StatementContext,
+    command: &Command,
+    (table, watched): (&Arc<Collection>, &[usize]),
+    changes: &[Change],
+) -> Result<()> {
+    if !context.info.end_user.is_restricted || are_ignored(context, table) {
+        return Ok(());
+    }
+    let deferred = &command.transaction.deferred;
+    for reference in &table.references {
+        let keys = new_references((table, watched), changes, reference)?;
+        if !keys.is_empty() && !deferred.is_deferred(&reference.name, reference.timing) {
+            let present = Check::Present {
+                of: table.clone(),
+                reference: reference.clone(),
+                keys,
+            };
+            Box::pin(check(context, command, present)).await?;
+        }
+    }
+    Ok(())
+}
+
 /// Enforces the foreign keys for one write. Referential actions run through `writer`. Checks that must wait for the end of
 /// the statement are added to `checks`.
 pub(super) async fn enforce(

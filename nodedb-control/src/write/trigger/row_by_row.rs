@@ -499,6 +499,14 @@ impl Writer<'_> {
             &staged.changes,
         )
         .await?;
+        let written = (table, self.plan.watched);
+        crate::write::foreign_key::check_before_routines(
+            context,
+            command,
+            written,
+            &staged.changes,
+        )
+        .await?;
         Box::pin(crate::write::history::record(
             context,
             command,

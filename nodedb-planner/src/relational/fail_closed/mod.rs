@@ -205,6 +205,14 @@ impl FailClosed<'_> {
             succeeded.push(Expr::IsNull(Box::new(outcome)).negate());
             return self.whole(e);
         }
+        // A part that a guard keeps from being evaluated need not succeed.
+        let has_guard = match &e {
+            Expr::And(terms) | Expr::Or(terms) => terms.iter().any(is_fixed),
+            other => matches!(other, Expr::Case { .. } | Expr::Coalesce(..)),
+        };
+        if has_guard {
+            return e;
+        }
         let Ok(mut e) =
             e.map_children::<Infallible>(&mut |own| Ok(self.without_fixed_parts(own, succeeded)));
         if let Expr::Subquery(subquery) = &mut e {

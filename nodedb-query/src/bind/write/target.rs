@@ -724,6 +724,7 @@ impl Binder<'_> {
             return Err(denied("view", &level.view.name));
         }
         let table = &target.scan.collection;
+        end_user::check_written(self, table, columns)?;
         self.as_writer_of(target, |binder| binder.may_write(table, how, columns))
     }
 

@@ -4,6 +4,7 @@
 //! pipeline then inserts what the old rows had outside of the portion.
 
 use nodedb_expr::function::compare::CompareOp;
+use nodedb_types::trigger::{Event, Timing};
 
 use super::trigger;
 use super::*;
@@ -46,6 +47,14 @@ pub(super) fn portion(
     }
     // The rows that remain outside of the portion keep all other values, whatever the statement assigns.
     crate::bind::mask::guard::check_updated(binder, scan, &period.columns)?;
+    // A trigger could change those rows so that their masks show the plain values (S1).
+    let mut triggers = table.triggers.iter();
+    if triggers
+        .any(|own| own.is_per_row && own.timing == Timing::Before && own.fires_on(Event::Insert))
+    {
+        let action = "FOR PORTION OF a table with a BEFORE INSERT trigger";
+        table.require_unmasked(table.kept(), &binder.who(), action)?;
+    }
     let mut bound = |written: &ast::Expr, at: usize| {
         let value = binder.seeing(0, |binder| {
             history::fixed_value(binder, written, "FOR PORTION OF")

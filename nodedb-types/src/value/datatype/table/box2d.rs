@@ -71,6 +71,9 @@ fn datum(bounds: Bounds) -> Datum {
     Datum::Text(written("BOX", &bounds, DECIMALS))
 }
 
+/// The text of a larger coordinate would be rounded up to infinity, and could not be read again.
+const COORDINATE_MAX: f64 = 1.797_693_134_862_31e308;
+
 /// Formats the coordinates of two corners as `name(a b,c d)`.
 pub(super) fn written(name: &str, corners: &[f64], decimals: usize) -> String {
     let mut text = name.to_owned();
@@ -80,7 +83,11 @@ pub(super) fn written(name: &str, corners: &[f64], decimals: usize) -> String {
             _ if at * 2 == corners.len() => ',',
             _ => ' ',
         });
-        number::push(*c, decimals, &mut text);
+        number::push(
+            c.clamp(-COORDINATE_MAX, COORDINATE_MAX),
+            decimals,
+            &mut text,
+        );
     }
     text + ")"
 }
