@@ -18,14 +18,14 @@ use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, Physica
 use futures::{StreamExt, stream};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::{has_canonical, is_compared_by_key, is_its_key};
-use nodedb_expr::rel::{AggregateCall, AggregateKind};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, OnError};
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Value};
 
 use super::cell::{Cell, Computed, Form, compute, parts_to_copy, schema_of_cells};
 use super::operator::{Input, operator};
 use super::variance::{self, Statistic};
-use super::{aggregate, at_time, centroid, collect, fold, key, sketch};
+use super::{aggregate, at_time, caught, centroid, collect, fold, key, sketch};
 
 /// The columns that are computed as the input of an aggregation, without duplicates.
 #[derive(Default)]
@@ -360,7 +360,7 @@ impl Part {
             arguments.push(lit(1i64));
         }
         Part {
-            function: function(call),
+            function: caught::of(function(call), call.on_error),
             arguments,
             filter: call.filter.as_ref().map(|e| cells.add(e, Form::Plain)),
             distinct: call.distinct && !collects,
@@ -369,6 +369,13 @@ impl Part {
 }
 
 fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
+    if let OnError::Report(returns) = call.on_error {
+        return function(&AggregateCall {
+            returns,
+            on_error: OnError::Fail,
+            ..call.clone()
+        });
+    }
     let argument = call.arguments.first().map(Expr::data_type);
     let exact = matches!(argument, Some(DataType::Numeric(_)));
     match call.kind {

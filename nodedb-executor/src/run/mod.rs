@@ -12,6 +12,7 @@ mod aggregate;
 mod algorithm;
 mod at_time;
 mod call;
+mod caught;
 mod cell;
 mod centroid;
 mod collect;

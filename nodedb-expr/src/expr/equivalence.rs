@@ -236,6 +236,7 @@ impl Pairs {
     fn aggregate(&mut self, a: &AggregateCall, b: &AggregateCall) -> bool {
         a.kind == b.kind
             && a.distinct == b.distinct
+            && a.on_error == b.on_error
             && a.returns == b.returns
             && self.exprs(&a.arguments, &b.arguments)
             && self.optional(a.filter.as_ref(), b.filter.as_ref())

@@ -23,6 +23,7 @@ use super::Expr;
 use super::fold::may_be_long;
 use super::list::ConstantSet;
 use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
+use crate::function::caught::{self, ERROR_OF};
 use crate::function::compare::{CompareOp, with_one_nan};
 use crate::function::mask::MASK;
 use crate::function::user_type::EACH_ELEMENT;
@@ -94,6 +95,11 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             arguments,
             ..
         } if std::ptr::eq(*function, &MASK) => null_on_error(&arguments[1], batch)?,
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if std::ptr::eq(*function, &ERROR_OF) => errors(&arguments[0], batch)?,
         Expr::Call {
             function,
             arguments,
@@ -225,11 +231,8 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
 
 /// Evaluates an expression, with NULL for each row for which it fails. A cancellation or a lack of memory stays an error.
 fn null_on_error(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
-    use nodedb_types::SqlState::{AdminShutdown, OutOfMemory, QueryCanceled};
     let attempt = |rows: &RecordBatch| match eval(expr, rows) {
-        Err(failure) if [AdminShutdown, OutOfMemory, QueryCanceled].contains(&failure.code()) => {
-            Err(failure)
-        }
+        Err(failure) if !caught::is_caught(&failure) => Err(failure),
         outcome => Ok(outcome.ok()),
     };
     if let Some(all) = attempt(batch)? {
@@ -243,6 +246,22 @@ fn null_on_error(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
         });
     }
     Ok(Evaluated::per_row(array_of(&data_type, &values)?))
+}
+
+/// Computes [`ERROR_OF`]. A part of the batch that fails is halved, so a few failing rows take a few evaluations.
+fn errors(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
+    let mut errors = vec![Value::Null; batch.num_rows()];
+    let mut pending = vec![(0, batch.num_rows())];
+    while let Some((first, count)) = pending.pop() {
+        match evaluate(expr, &batch.slice(first, count)) {
+            Ok(_) => {}
+            Err(failure) if !caught::is_caught(&failure) => return Err(failure),
+            Err(failure) if count == 1 => errors[first] = Value::Text(caught::describe(&failure)),
+            Err(_) => pending.extend([(first, count / 2), (first + count / 2, count - count / 2)]),
+        }
+    }
+    let errors = array_of(&DataType::Text(None), &errors)?;
+    Ok(Evaluated::per_row(errors))
 }
 
 /// Splits a batch into single rows if the expressions contain more than one call of a sequence function. Otherwise returns

@@ -210,6 +210,19 @@ pub struct AggregateCall {
     pub filter: Option<Expr>,
     pub order: Vec<SortKey>,
     pub returns: DataType,
+    pub on_error: OnError,
+}
+
+/// What an aggregate call does if the aggregate itself fails for a group, as by an overflow of its sum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum OnError {
+    /// The statement fails.
+    Fail,
+    /// The call returns NULL for that group.
+    Null,
+    /// The call returns the error as text ([`crate::function::caught::describe`]), and NULL for the other groups. The
+    /// aggregate's own result, which has this type, is discarded.
+    Report(DataType),
 }
 
 impl AggregateCall {

@@ -16,6 +16,7 @@ pub mod byte_count;
 mod bytes;
 pub mod cast;
 pub mod catalog;
+pub mod caught;
 mod citext;
 pub mod clause;
 pub mod collation;

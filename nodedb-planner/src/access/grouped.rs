@@ -10,7 +10,7 @@ use nodedb_bridge::plan::{Grouping, Measure, Operand, Output, PartialAggregate, 
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::Compiled;
-use nodedb_expr::rel::{AggregateCall, AggregateKind, Rel};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, OnError, Rel};
 use nodedb_types::datatype::Physical;
 use nodedb_types::limits::CORE_GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Result, threshold};
@@ -136,7 +136,7 @@ fn is_key(data_type: DataType) -> bool {
 
 /// Whether the call over all rows follows from those over parts of them.
 fn is_partial(call: &AggregateCall) -> bool {
-    if call.distinct || !call.order.is_empty() {
+    if call.distinct || !call.order.is_empty() || call.on_error != OnError::Fail {
         return false;
     }
     let argument = call.arguments.first().map(Expr::data_type);

@@ -16,7 +16,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::require_equality;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::name::schema_and_name;
-use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, Rel, Scan, SortKey};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, ColumnId, OnError, Rel, Scan, SortKey};
 use nodedb_types::limits::GROUPING_SETS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast::{self, Spanned};
@@ -511,6 +511,7 @@ impl Binder<'_> {
             filter,
             order,
             returns,
+            on_error: OnError::Fail,
         })
     }
 

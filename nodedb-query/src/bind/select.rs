@@ -18,7 +18,8 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{
-    AggregateCall, AggregateKind, ColumnId, Query, Rel, SetKind, SortKey, Subquery, SubqueryKind,
+    AggregateCall, AggregateKind, ColumnId, OnError, Query, Rel, SetKind, SortKey, Subquery,
+    SubqueryKind,
 };
 use nodedb_expr::user_type::Declared;
 use nodedb_sql::extension::clauses::has_row_keys;

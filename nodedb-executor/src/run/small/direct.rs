@@ -8,7 +8,7 @@ use arrow::compute::{SortOptions, take};
 use arrow::datatypes::Int64Type;
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::Expr;
-use nodedb_expr::rel::{AggregateCall, AggregateKind};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, OnError};
 use nodedb_types::{DataType, Value, budget};
 
 use super::Outcome;
@@ -34,7 +34,7 @@ pub(super) fn aggregate(
     let argument = || scope.evaluate(&call.arguments[0], rows);
     let of = call.arguments.first().map(Expr::data_type);
     Ok(Some(match (call.kind, of, call.returns) {
-        _ if call.filter.is_some() => return Ok(None),
+        _ if call.filter.is_some() || call.on_error != OnError::Fail => return Ok(None),
         (kind, ..) if is_collecting(kind) => collected(call, rows, groups, scope)?,
         (Count, Some(Int2 | Int4 | Int8 | Text(_) | DataType::Uuid), _)
             if call.distinct && call.order.is_empty() && call.arguments.len() == 1 =>

@@ -8,8 +8,8 @@ use arrow::datatypes::SchemaRef;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::is_its_key;
 use nodedb_expr::rel::{
-    AggregateCall, AggregateKind, Exclude, Frame, FrameBound, FrameUnits, SortKey, WindowCall,
-    WindowKind,
+    AggregateCall, AggregateKind, Exclude, Frame, FrameBound, FrameUnits, OnError, SortKey,
+    WindowCall, WindowKind,
 };
 use nodedb_types::{DataType, Value};
 
@@ -232,5 +232,6 @@ fn aggregate_of(call: &WindowCall) -> Option<AggregateCall> {
         filter: None,
         order: Vec::new(),
         returns: call.returns,
+        on_error: OnError::Fail,
     })
 }

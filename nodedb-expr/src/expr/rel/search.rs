@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nodedb_types::DataType;
 use nodedb_types::vector::Metric;
 
-use super::{AggregateCall, AggregateKind, JoinKind, Rel, Scan, SetCallKind, SetKind};
+use super::{AggregateCall, AggregateKind, JoinKind, OnError, Rel, Scan, SetCallKind, SetKind};
 use crate::expr::{ColumnId, Expr};
 use crate::function::search::{DEFERRED_MATCH, DEFERRED_SCORE};
 
@@ -239,6 +239,7 @@ impl Rel {
                 filter: None,
                 order: Vec::new(),
                 returns: data_type,
+                on_error: OnError::Fail,
             };
             aggregates.push((id, best));
         }

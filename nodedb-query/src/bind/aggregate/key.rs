@@ -171,6 +171,7 @@ pub(super) fn with_equality_keys(
                 filter: None,
                 order: Vec::new(),
                 returns: text.data_type(),
+                on_error: OnError::Fail,
             };
             grouping.calls.push((*id, least));
         }

@@ -4,7 +4,7 @@ use nodedb_expr::aggregate::ordered_set::{FINISH, ORDERED_SETS, direction};
 use nodedb_expr::coercion::{casts_implicitly, common_type, in_array, plain};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::resolve::undefined;
-use nodedb_expr::rel::{AggregateCall, AggregateKind, SortKey};
+use nodedb_expr::rel::{AggregateCall, AggregateKind, OnError, SortKey};
 use nodedb_expr::type_name::array_type;
 use nodedb_types::datatype::RowType;
 use nodedb_types::{DataType, Failure, Result, SqlState};
@@ -117,6 +117,7 @@ fn collect_values(
     Ok(AggregateCall {
         kind: AggregateKind::ArrayAgg,
         returns: array_type(element_type(&value))?,
+        on_error: OnError::Fail,
         arguments: vec![value],
         distinct: false,
         filter: call

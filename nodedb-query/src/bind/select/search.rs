@@ -74,6 +74,7 @@ pub(super) fn aggregate_of(
         filter: None,
         order: Vec::new(),
         returns,
+        on_error: OnError::Fail,
     }
 }
 

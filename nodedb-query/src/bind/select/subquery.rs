@@ -43,6 +43,7 @@ impl Binder<'_> {
             filter: None,
             order,
             returns,
+            on_error: OnError::Fail,
         };
         let result = self.column_id();
         collation::inherit(&mut self.statement, result, &call.arguments);
