@@ -4,11 +4,17 @@ Views filter, join and group tables of several engines. Some belong to a role th
 change. Writers run concurrently, and views are paused so that batches have changes of several tables. Some rounds end
 with kill -9; the server then starts with another number of cores, and with one or two tasks for each view. After each
 round every view must have the rows that its query gives its owner.
+
+Some rows make expressions fail: in keys, conditions, joins and aggregates. A key may then be stale if it has a dead letter.
+The others are compared with two twins of the query, which put NULL and a number in place of each failure. In every third
+round these rows are corrected, and no letter may be left.
 """
 
 import argparse
 import collections
+import contextlib
 import random
+import re
 import shutil
 import sys
 import tempfile
@@ -16,6 +22,7 @@ import threading
 import time
 
 import psycopg
+import psycopg.sql
 
 from server import Server
 
@@ -26,9 +33,17 @@ TABLES = {
     "d": ") WITH (engine = 'timeseries', time_column = 'at')",
     "e": ", PRIMARY KEY (id)) WITH (engine = 'columnar')",
 }
-COLUMNS = "id int, k int, g text, n numeric, f float8, m mood, p char(3), at timestamptz NOT NULL"
+COLUMNS = "id int, k int, g text, n numeric, f float8, m mood, p char(3), at timestamptz NOT NULL, x text, y int"
 POLICIES = ["k < 4", "g <> 'x'", "id % 3 > 0", "g = current_user OR k > 1", "true"]
 RETRIED = (psycopg.errors.DeadlockDetected, psycopg.errors.SerializationFailure, psycopg.errors.UniqueViolation)
+# Expressions that fail for x = 'bad' or y = 100000, each with its twin. The twins differ in `?`.
+FAILING = {
+    r"(\w+\.x)::(int2|int8)": r"nullif(\1, 'bad')::\2",
+    r"(\w+\.x)::int4": r"CASE \1 WHEN 'bad' THEN ? ELSE \1::int4 END",
+    r"\((\w+\.y) \* (\w+\.y)\)": r"CASE WHEN \1 + \2 = 200000 THEN ? ELSE \1 * \2 END",
+    r"count\(\*\) / (\(100000 - max\(\w+\.y\)\))": r"count(*) / CASE \1 WHEN 0 THEN ? - 2 ELSE \1 END",
+    r"nullif\((coalesce\(\w+\.x, '-'\)), 'bad'\)": r"replace(\1, 'bad', coalesce(?, 0)::text)",
+}
 
 
 def connect(server):
@@ -47,17 +62,28 @@ def value(rng, column):
             "m": ["NULL", "'sad'", "'glad'"],
             "p": ["NULL", "'a'", "'abc'"],
             "added": ["NULL", "1", "2"],
+            "x": ["NULL", "'1'", "'2'", "'5'", "'bad'"],
+            "y": ["NULL", "0", "1", "2", "100000"],
         }[column]
     )
 
 
 def row(rng):
-    return f"({rng.randrange(40)}, {', '.join(value(rng, column) for column in ('k', 'g', 'n', 'f', 'm', 'p', 'at'))})"
+    columns = ("k", "g", "n", "f", "m", "p", "at", "x", "y")
+    return f"({rng.randrange(40)}, {', '.join(value(rng, column) for column in columns)})"
+
+
+def corrections():
+    return [
+        statement
+        for table in TABLES
+        for statement in (f"UPDATE {table} SET x = '3' WHERE x = 'bad'", f"DELETE FROM {table} WHERE y = 100000")
+    ]
 
 
 def insert(rng, table, count):
     rows = ", ".join(row(rng) for _ in range(count))
-    return f"INSERT INTO {table} (id, k, g, n, f, m, p, at) VALUES {rows} ON CONFLICT DO NOTHING"
+    return f"INSERT INTO {table} (id, k, g, n, f, m, p, at, x, y) VALUES {rows} ON CONFLICT DO NOTHING"
 
 
 def write(rng):
@@ -69,7 +95,7 @@ def write(rng):
         return f"DELETE FROM {table} WHERE {where}"
     if kind < 0.5:
         return f"UPDATE {table} SET id = {rng.randrange(40)} WHERE id = {rng.randrange(40)}"
-    columns = rng.sample(["k", "k", "g", "n", "f", "m", "p", "at", "added"], 2)
+    columns = rng.sample(["k", "k", "g", "n", "f", "m", "p", "at", "added", "x", "x", "y", "y"], 2)
     return f"UPDATE {table} SET {', '.join(f'{c} = {value(rng, c)}' for c in set(columns))} WHERE {where}"
 
 
@@ -91,6 +117,7 @@ def scalar(rng, names):
             f"{t}.k + {u}.id % 2",
             f"coalesce({t}.g, {u}.g, 'none')",
             f"{t}.k IS NULL",
+            f"{t}.x::int2",
             f"10 / nullif({t}.k, 0)",
             f"time_bucket('6 hours', {t}.at)",
             f"time_bucket('1 day', {t}.at, 'Asia/Kolkata')",
@@ -108,6 +135,8 @@ def condition(rng, names):
             f"{t}.k IS NULL OR {u}.id < 25",
             f"{t}.id % 2 = 0",
             f"{t}.k <= {u}.id",
+            f"{t}.x::int4 > 1",
+            f"({t}.y * {u}.y) < 4",
             f"{t}.at < '2024-01-03+00'",
         ]
     )
@@ -118,7 +147,9 @@ def source(rng, sources):
     if table not in TABLES or rng.random() < 0.85:
         return table
     aggregates = "max(g) AS g, sum(n) AS n, min(f) AS f, max(m) AS m, min(p) AS p, min(at) AS at, max(added) AS added"
-    return f"(SELECT count(*)::int AS id, k, {aggregates} FROM {table} GROUP BY k)"
+    aggregates += ", max(x) AS x, max(y) AS y"
+    count = rng.choice(["count(*)", "count(*)", "sum(s.x::int4)"])
+    return f"(SELECT {count}::int AS id, k, {aggregates} FROM {table} s GROUP BY k)"
 
 
 def query(rng, sources):
@@ -130,13 +161,14 @@ def query(rng, sources):
         on = rng.choice(
             [f"{name}.id = {other}.k", f"{name}.k = {other}.id", f"{name}.id = {other}.id", f"{name}.k = {other}.k"]
         )
+        on = rng.choice([on] * 6 + [f"{name}.id = {other}.x::int8", f"{name}.x::int8 = {other}.x::int8"])
         on += f" AND ({condition(rng, names)})" * (rng.random() < 0.3)
         joined += f" {rng.choice(['', '', 'LEFT', 'LEFT', 'RIGHT', 'FULL'])} JOIN {source(rng, sources)} {name} ON {on}"
     where = f" WHERE {condition(rng, names)}" * (rng.random() < 0.5)
     shown, tail = [scalar(rng, names) for _ in range(rng.randint(1, 3))], ""
     if rng.random() < 0.6:
         keys = shown * (rng.random() < 0.9)
-        t = rng.choice(names)
+        t, u = rng.choice(names), rng.choice(names)
         aggregates = [
             "count(*)",
             f"sum({t}.k)",
@@ -144,6 +176,10 @@ def query(rng, sources):
             f"max({t}.at)",
             f"count(DISTINCT {t}.k)",
             f"avg({t}.id)",
+            f"sum(({t}.y * {u}.y))",
+            f"max({t}.x::int4) FILTER (WHERE {u}.k > 2)",
+            f"count(*) / (100000 - max({t}.y))",
+            f"jsonb_object_agg(nullif(coalesce({t}.x, '-'), 'bad'), 1)",
         ]
         shown = [key for key in keys if rng.random() < 0.9] + rng.sample(aggregates, 2)
         tail = f" GROUP BY {', '.join(keys)}" * bool(keys) + " HAVING count(*) > 1" * (rng.random() < 0.2)
@@ -164,6 +200,8 @@ def set_up(connection, rng, count):
         )
         connection.execute(f"CREATE POLICY seen ON {table} USING ({rng.choice(POLICIES)})")
         connection.execute(f"GRANT SELECT, TRIGGER ON {table} TO reader")
+    for statement in corrections():
+        connection.execute(statement)
     views = {}
     for at in range(count):
         name, owner = f"v{at}", rng.choice(["nodedb", "reader"]) if at else "nodedb"
@@ -197,6 +235,9 @@ def writer(server, statements, killed, problems):
                     connection.execute(statement)
                 except RETRIED:
                     connection.execute("ROLLBACK")
+                except psycopg.DataError:
+                    if "REFRESH" not in statement:
+                        raise
     except psycopg.Error as error:
         if not killed.is_set() or error.sqlstate:
             problems.append(f"a writer: {error}")
@@ -207,7 +248,58 @@ def transaction(rng):
     return f"BEGIN; {statements}; {'ROLLBACK' if rng.random() < 0.1 else 'COMMIT'}"
 
 
-def differences(connection, views):
+def texts(connection, statement):
+    """Counts the rows of a query. A row has the name and the text of each column."""
+    result = connection.execute(statement).pgresult
+
+    def text(row, column):
+        own = result.get_value(row, column)
+        return result.fname(column).decode(), None if own is None else own.decode().rstrip()
+
+    return collections.Counter(tuple(text(row, at) for at in range(result.nfields)) for row in range(result.ntuples))
+
+
+def twin(text, substitute):
+    for failing, safe in FAILING.items():
+        text = re.sub(failing, safe.replace("?", substitute), text)
+    return text
+
+
+def difference(connection, name, text, is_corrected, counts):
+    letters = [letter[-1] for letter in connection.execute(f"SHOW DEAD LETTERS FOR {name}")]
+    if letters and is_corrected:
+        return f"has the letters {letters[:3]} without a failing row"
+    if {"more_keys": True} in letters:
+        return None
+    for key in [letter["key"] for letter in letters if "key" in letter]:
+        same = [f"{c} IS NOT DISTINCT FROM {psycopg.sql.quote(own)}" for c, own in key.items()]
+        with contextlib.suppress(psycopg.DataError):
+            connection.execute(f"SELECT * FROM ({text}) q WHERE {' AND '.join(['true', *same])}")
+            return f"has a letter for {key}, whose query succeeds"
+    keys = [set(key.items()) for letter in letters for key in letter.values()]
+
+    def without_stale(statement):
+        rows = texts(connection, statement).items()
+        return collections.Counter({row: count for row, count in rows if not any(key <= set(row) for key in keys)})
+
+    kept = without_stale(f"SELECT * FROM {name}")
+    try:
+        truths = [without_stale(text)]
+    except psycopg.DataError:
+        if not letters:
+            counts["without a letter"] += 1
+        truths = [without_stale(twin(text, substitute)) for substitute in ("NULL::int", "3")]
+        counts.update({"failing views": 1, "stale keys": len(keys), "right rows beside them": kept.total()})
+    # Whether an outer join adds a row of NULLs can depend on a condition that fails.
+    is_open = re.search("LEFT|RIGHT|FULL", text) and letters
+    for truth in [truths[0] | truths[-1]] if is_open else truths:
+        lacking = (truths[0] & truths[-1] if is_open else truth) - kept
+        if kept - truth or lacking:
+            return f"has {list(kept - truth)[:3]}\n  lacks {list(lacking)[:3]}\n  letters {letters[:5]}"
+    return None
+
+
+def differences(connection, views, is_corrected, counts):
     connection.execute("SET statement_timeout = '2min'")
     try:
         connection.execute("WAIT FOR CONSUMERS")
@@ -216,9 +308,8 @@ def differences(connection, views):
     found = []
     for name, (owner, text) in views.items():
         connection.execute(f"SET ROLE {owner}")
-        kept, truth = (collections.Counter(map(repr, connection.execute(q))) for q in (f"SELECT * FROM {name}", text))
-        if kept != truth:
-            found.append(f"{name} of {owner}: {text}\n  has {list(kept - truth)[:3]}\n  lacks {list(truth - kept)[:3]}")
+        if problem := difference(connection, name, text, is_corrected, counts):
+            found.append(f"{name} of {owner}: {text}\n  {problem}")
     connection.execute("RESET ROLE")
     return found
 
@@ -238,6 +329,7 @@ def main():
         return Server(options.ndb, f"{folder}/data", rng.choice([1, 2, 4]), extra)
 
     server, problems, compared, kills = start(1), [], 0, 0
+    counts = collections.Counter()
     try:
         with connect(server) as connection:
             views = set_up(connection, rng, options.views)
@@ -263,16 +355,19 @@ def main():
             if killed.is_set():
                 server = start(1 + kills % 2)
             with connect(server) as connection:
+                is_corrected = number % 3 == 0
+                for statement in corrections() if is_corrected else []:
+                    connection.execute(statement)
                 for name in paused:
                     connection.execute(f"ALTER CONSUMER {name} RESUME")
-                problems += differences(connection, views)
+                problems += differences(connection, views, is_corrected, counts)
             compared += len(views)
             if problems:
                 break
     finally:
         server.kill()
     print(*problems, sep="\n")
-    print(f"seed {options.seed}: {len(views)} views, {number} rounds, {kills} kills")
+    print(f"seed {options.seed}: {len(views)} views, {number} rounds, {kills} kills; {dict(counts)}")
     print(f"consumers: {compared - len(problems)} passed {len(problems)} failed")
     if problems:
         sys.exit(f"the data is in {folder}")

@@ -14,7 +14,8 @@ subjects    two subjects of one role in random requests over every way in, again
 budgets     each limit holds, and only for the subject that reaches it
 state       stored replies, the state of sync, log lines, replica ids, enum labels, the model calls of EMBED columns
 crowds      the subjects of one role take neither the sync positions of each other nor the share of another role
-stalls      locked and failing rows of one subject do not stop EMBED columns, or triggers and views that follow the guide
+stalls      locked and failing rows of one subject do not stop EMBED columns, or triggers that follow the guide
+views       rows for which an incremental view fails are refused, or leave only their keys stale
 floods      one subject floods the server, and the p99 of another at most doubles; needs an idle machine
 lasting     definitions survive kill -9, a dump and a template
 

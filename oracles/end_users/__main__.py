@@ -22,6 +22,7 @@ from . import (
     state,
     subjects,
     tokens,
+    views,
 )
 from .site import ORIGIN, Site
 
@@ -40,6 +41,7 @@ PARTS = {
     "state": state.run,
     "crowds": state.crowds,
     "stalls": stalls.run,
+    "views": views.run,
     "floods": floods.run,
     "lasting": lasting.run,
 }

@@ -56,25 +56,8 @@ def guarded_trigger(site):
     site.sql("DROP TRIGGER doubled ON notes")
 
 
-def guarded_view(site):
-    """A view continues after its failing row is deleted, and a generated column refuses such a row."""
-    site.sql("""CREATE TABLE items (id int PRIMARY KEY, kind int, n int);
-        GRANT ALL ON items TO $role; GRANT RESTRICTED ACCESS ON items""")
-    site.sql("CREATE MATERIALIZED VIEW sums WITH (incremental) AS SELECT kind, sum(n * n) FROM items GROUP BY kind")
-    eve, overflow = site.user("eve"), "INSERT INTO items VALUES (1, 1, 100000)"
-    eve.http(overflow)
-    failed = "SELECT 1 FROM ndb_consumers WHERE name = 'sums' AND failures > 0"
-    site.check(until(lambda: site.sql(failed), 20), "the view reports its failure")
-    site.sql("DELETE FROM items; INSERT INTO items VALUES (2, 1, 3)")
-    site.check(until(lambda: site.sql("TABLE sums") == [[1, 9]], 20), "the view continues")
-    site.sql("DROP MATERIALIZED VIEW sums")
-    site.sql("ALTER TABLE items ADD square int GENERATED ALWAYS AS (n * n) STORED")
-    site.same(eve.http(overflow), "22003", "the write fails instead")
-
-
 def run(site, options):
     guarded_trigger(site)
-    guarded_view(site)
     with Server(options.ndb, cores=options.cores, options=["--outbound-allow", "127.0.0.1"]) as server:
         killed = Site(server, "killed")
         locked_vectors(killed)

@@ -98,6 +98,17 @@ pub async fn set_position(ddl: &DdlContext, id: CollectionId, to: Position) -> R
     ddl.write(system::CONSUMERS, vec![row]).await.map(drop)
 }
 
+/// Deletes the dead letters of a consumer whose row the transaction has locked.
+pub async fn delete_letters(ddl: &DdlContext, id: CollectionId) -> Result<()> {
+    let keys = letters(ddl.worker(), id, 1, None).await?.concat();
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let forget = Edit::Forget(keys.len() as u32).of(id)?;
+    delete_all(ddl, system::DEAD_LETTERS, keys).await?;
+    ddl.write(system::CONSUMERS, vec![forget]).await.map(drop)
+}
+
 /// Cleans up after the event consumers that a statement has dropped. It deletes their stored state, their hidden change
 /// streams and their failed events (dead letters). `before` is the catalog at the start of the statement.
 pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {

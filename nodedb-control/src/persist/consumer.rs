@@ -96,6 +96,19 @@ pub enum Edit {
         offset: usize,
         to: i64,
     },
+    /// Sets element number `offset` of the consumer's `position.offsets` to `to`, unless its value is `unless`.
+    Replace {
+        offset: usize,
+        to: i64,
+        unless: i64,
+    },
+    /// Counts the dead letters that an incremental view has added and deleted. It changes nothing unless `last` is the
+    /// number of the newest letter.
+    Recount {
+        last: u32,
+        added: u32,
+        deleted: u32,
+    },
     Pause(bool),
     /// Subtracts this number from the consumer's count of dead letters (events that it failed to process). Used after that
     /// many dead letters were deleted.
@@ -132,6 +145,18 @@ impl RowRewrite for Edit {
                 if let Some(value) = row.position.offsets.get_mut(*offset) {
                     *value = (*value).max(*to);
                 }
+            }
+            Edit::Replace { offset, to, unless } => {
+                if let Some(value) = row.position.offsets.get_mut(*offset)
+                    && value != unless
+                {
+                    *value = *to;
+                }
+            }
+            Edit::Recount { last, .. } if row.last_letter != *last => return Ok(Rewrite::Keep),
+            Edit::Recount { added, deleted, .. } => {
+                row.last_letter = row.last_letter.wrapping_add(*added);
+                row.letters = (row.letters + added).saturating_sub(*deleted);
             }
             Edit::Pause(is_paused) => row.is_paused = *is_paused,
             Edit::Forget(letters) => row.letters = row.letters.saturating_sub(*letters),

@@ -522,6 +522,8 @@ pub(crate) fn write_bytes(write: &RowWrite) -> usize {
     write.key.len() + row + 64
 }
 
+const TOO_LARGE: &str = "the statement writes more than";
+
 fn check_size(context: &StatementContext, bytes: usize) -> Result<()> {
     let max = context.worker.node.config.statement_bytes_max;
     if bytes <= max {
@@ -529,9 +531,14 @@ fn check_size(context: &StatementContext, bytes: usize) -> Result<()> {
     }
     Err(Failure::new(
         SqlState::ProgramLimitExceeded,
-        format!("the statement writes more than {max} bytes"),
+        format!("{TOO_LARGE} {max} bytes"),
     )
     .with_hint("Split the statement. Each part is atomic."))
+}
+
+/// Whether a statement has failed because all its rows together are too large.
+pub fn is_too_large(failure: &Failure) -> bool {
+    failure.code() == SqlState::ProgramLimitExceeded && failure.message().starts_with(TOO_LARGE)
 }
 
 /// Returns the keyword of a command as its command tag shows it, such as `INSERT`.

@@ -2,9 +2,12 @@
 //!
 //! A view is maintained by *keys*: those of its columns that follow from the joined source rows without aggregation. The
 //! rows of the view with some values of the keys can be computed again without the others. [`affected`] derives the
-//! queries that find these values from changed rows.
+//! queries that find these values from changed rows. [`tolerant`] finds the keys for which the query fails, and
+//! [`write_check`] refuses the rows of end users that would cause that.
 
 mod affected;
+mod tolerant;
+mod write_check;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -28,6 +31,8 @@ use nodedb_types::{
 use super::{Binder, view};
 use crate::context::BindContext;
 use affected::Derivation;
+use tolerant::Tolerant;
+pub(super) use write_check::write_checks;
 
 /// Most scans with changed rows for which keys are looked up. It takes a query for each subset of them.
 const CHANGED_SCANS_MAX: usize = 4;
@@ -54,7 +59,8 @@ pub struct Incremental {
     /// Each scan with its position in `sources`.
     scans: Vec<(Scan, usize)>,
     last_column: u32,
-    _types: Vec<Pin>,
+    /// Keeps the types of the expressions alive.
+    types: Vec<Pin>,
 }
 
 /// A column of an incremental view that groups source values into buckets, such as timestamps by hour. It holds
@@ -75,6 +81,11 @@ fn refused(what: &str) -> Failure {
 }
 
 impl Incremental {
+    /// The name of a private view that is bound in the tolerant form of its query, which does not fail on values. Its
+    /// columns are those of the query, then an error for each of them, and then an error of the whole row. An error is
+    /// NULL, or a SQLSTATE, a space and a message. No name of a user has a NUL.
+    pub const TOLERANT: &str = "\0the tolerant query of the incremental view";
+
     /// Binds the query of an incremental view. Fails with 0A000 if the query cannot be maintained incrementally.
     pub fn of(view: &Arc<View>, context: &BindContext<'_>) -> Result<Incremental> {
         let mut binder = Binder::new(context, &[]);
@@ -112,7 +123,7 @@ impl Incremental {
             query,
             scans,
             last_column: binder.statement.last_column,
-            _types: binder.statement.rows.pins,
+            types: binder.statement.rows.pins,
         };
         incremental.find_keys();
         Ok(incremental)
@@ -150,6 +161,18 @@ impl Incremental {
         self.scans.iter().filter(is_it).count()
     }
 
+    /// Whether the query joins rows that it has grouped. A join condition can then fail on an aggregate, and
+    /// [`Incremental::affected_keys`] does not find the key under which the tolerant query reports that.
+    pub fn joins_groups(&self) -> bool {
+        fn has_groups(rel: &Rel, is_joined: bool) -> bool {
+            let is_joined = is_joined || matches!(rel, Rel::Join { .. });
+            let mut inputs = rel.inputs().into_iter();
+            is_joined && matches!(rel, Rel::Aggregate { .. } | Rel::Distinct { .. })
+                || inputs.any(|input| has_groups(input, is_joined))
+        }
+        has_groups(&self.query.rel, false)
+    }
+
     /// Returns the columns of a batch that passes changes of the table `source` to an incremental view: the table's columns
     /// plus a boolean. Each row is an image: the old or the new version of a changed row. The boolean is true for exactly
     /// one image per change, so that an update counts once.
@@ -165,9 +188,12 @@ impl Incremental {
     ///
     /// `images` has one batch per source table, with the old and new versions of its changed rows. Pass all changes in
     /// one call, unless the view has only one scan.
+    ///
+    /// With `is_tolerant` the queries do not fail on values, and return the keys of failing rows too.
     pub fn affected_keys(
         &self,
         images: &[RecordBatch],
+        is_tolerant: bool,
         environment: &Environment,
     ) -> Result<Option<Vec<Plan>>> {
         let changed = self.scans.iter();
@@ -186,7 +212,12 @@ impl Incremental {
             let keys = keys.map(|(at, _)| derived.column(self.query.columns[*at].0));
             let keys = keys.collect::<Option<Vec<_>>>();
             let keys = keys.ok_or_else(|| Failure::internal("a key that cannot be derived"))?;
-            let mut query = derivation.select(derived.rel, keys);
+            let mut rel = derived.rel;
+            if is_tolerant {
+                let last_column = &mut derivation.last_column;
+                rel = Tolerant { last_column }.rel(rel).0;
+            }
+            let mut query = derivation.select(rel, keys);
             query.rel = Rel::Distinct {
                 input: Box::new(query.rel),
                 on: None,
@@ -218,6 +249,17 @@ impl Incremental {
         let query = derivation.select(seen, vec![bucket.value.clone()]);
         budget::scope(|| access::plan_query(query, &Given::new(&[], environment)))
     }
+}
+
+/// Whether the statement is the internal one that reads a tolerant query. Its rows are stored, not shown.
+pub(super) fn reads_tolerant(binder: &Binder<'_>) -> bool {
+    binder.statement.effects.view.as_deref() == Some(Incremental::TOLERANT)
+}
+
+/// Rewrites the query of a view that has the name [`Incremental::TOLERANT`].
+pub(super) fn tolerant_query(binder: &mut Binder<'_>, query: Query) -> Query {
+    let last_column = &mut binder.statement.last_column;
+    Tolerant { last_column }.query(query)
 }
 
 fn result_column(data_type: DataType) -> ResultColumn {

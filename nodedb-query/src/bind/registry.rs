@@ -304,7 +304,8 @@ pub(super) fn named_arguments(binder: &mut Binder<'_>, arguments: &mut [Expr], r
 
 /// Converts the object identifiers among a query's columns to their named form.
 pub(super) fn show_names(binder: &mut Binder<'_>, mut query: Query) -> Query {
-    if !query.columns.iter().any(|(_, c)| c.data_type.needs_names()) {
+    let has_names = query.columns.iter().any(|(_, c)| c.data_type.needs_names());
+    if !has_names || super::incremental::reads_tolerant(binder) {
         return query;
     }
     let mut expressions = Vec::with_capacity(query.columns.len());

@@ -14,6 +14,7 @@ use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
 
 use super::from::named;
+use super::incremental::{self, Incremental};
 use super::name::{NamedColumn, NamedRelation};
 use super::resolution::{self, view_resolutions};
 use super::resolve::Resolver;
@@ -168,7 +169,10 @@ pub(super) fn bind(
     binder.statement.relation_id()?;
     let width = width_in_view(&mut binder.source, &view.name, view.columns.len());
     let masks = binder.statement.permissions.masked.count();
-    let bound = query_of_view(binder, view)?;
+    let mut bound = query_of_view(binder, view)?;
+    if *view.name == *Incremental::TOLERANT {
+        bound = incremental::tolerant_query(binder, bound);
+    }
     binder
         .statement
         .permissions

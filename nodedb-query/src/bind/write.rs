@@ -383,6 +383,16 @@ impl Binder<'_> {
         if template.portion.is_some() {
             template.watched = (0..target.columns.len()).collect();
         }
+        if template.command != Command::Delete {
+            let keeps_values = match &template.kind {
+                WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
+                    !conflict.assigned().is_empty()
+                }
+                _ => true,
+            };
+            let checks = super::incremental::write_checks(self, target, keeps_values);
+            template.checks.extend(checks);
+        }
         partition::add_partition_constraint(self, &mut template)?;
         template.note_calls(self, false);
         if target.partitions.is_some() {

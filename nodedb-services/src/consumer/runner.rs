@@ -285,6 +285,8 @@ impl<H: Handler> Runner<H> {
             Applied::Until { position, events } => {
                 if self.commit(session, position.clone(), Vec::new()).await? {
                     self.close();
+                    // The handler may have changed the dead letters. Their count must be visible before the position.
+                    stored::load(&self.worker, self.consumer.id).await.ok();
                     self.succeeded(events, position);
                 }
                 Ok(())

@@ -46,6 +46,6 @@ async fn retry(session: &mut Session, consumer: &Definition, payload: &str) -> R
                 .retry(session, payload)
                 .await
         }
-        Kind::View => Err(Failure::internal("a view has no dead letters")),
+        Kind::View => Err(Failure::internal("a view retries all its keys at once")),
     }
 }

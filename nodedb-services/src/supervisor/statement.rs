@@ -7,6 +7,7 @@ use std::sync::Arc;
 use nodedb_control::catalog::consumer::{self, Definition, Kind, LETTER_COLUMNS, Position};
 use nodedb_control::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
 use nodedb_control::ddl::object::webhook::end_of;
+use nodedb_control::ddl::table::incremental::State as ViewState;
 use nodedb_control::node::cancel::Deadline;
 use nodedb_control::node::consumers::{COLUMNS, ConsumerTable, State};
 use nodedb_control::persist::consumer::{self as stored, Edit};
@@ -99,7 +100,17 @@ pub(crate) async fn run_consumer_statement(
             deadline
                 .guard(wait_for_consumers(session, target.as_ref()))
                 .await??;
-            return Ok(Execution::done(Tag::Plain("WAIT")));
+            let waited = match target {
+                Some(target) => vec![consumer(session, target)?],
+                None => consumer::all(&worker.catalog.load()),
+            };
+            let who = session.who();
+            let is_meant = |known: &&Definition| {
+                target.is_some() || who.is_superuser || who.has_role(known.owner)
+            };
+            let stale = waited.iter().filter(is_meant);
+            let warnings = stale.filter_map(|known| stale_keys(session, known));
+            return Ok(Execution::done(Tag::Plain("WAIT")).with_notices(warnings.collect()));
         }
         ConsumerStatement::Alter {
             target,
@@ -227,6 +238,17 @@ async fn wait_for_consumers(session: &Session, target: Option<&Target>) -> Resul
     Ok(())
 }
 
+/// Returns a warning if the consumer is that of an incremental view with keys that could not be computed.
+fn stale_keys(session: &Session, consumer: &Definition) -> Option<Failure> {
+    let consumers = &session.worker().node.sessions.consumers;
+    if consumer.kind != Kind::View || consumers.of(consumer.id).progress().dead_letters == 0 {
+        return None;
+    }
+    let name = &consumer.name;
+    let message = format!("some rows of incremental view \"{name}\" could not be computed");
+    Some(Failure::new(SqlState::Warning, message).with_hint("SHOW DEAD LETTERS lists their keys."))
+}
+
 /// Returns notices.
 async fn alter_consumer(
     session: &Session,
@@ -256,6 +278,12 @@ async fn alter_consumer(
                 consumer.kind.name()
             )));
         }
+        Action::Retry if consumer.kind == Kind::View && letters.is_empty() => ViewState::outdate(),
+        Action::Retry | Action::Discard if consumer.kind == Kind::View => {
+            let what = "discarding or choosing the dead letters of an incremental view";
+            let hint = "Correct the rows, or use RETRY DEAD LETTERS without a list.";
+            return Err(Failure::unsupported(what).with_hint(hint));
+        }
         // It changes nothing, but the audit log gets its row.
         Action::Retry | Action::Discard => Edit::Forget(0),
     };
@@ -267,6 +295,13 @@ async fn alter_consumer(
     by.autocommit(TAG, &object, CONSUMERS, edit.of(consumer.id)?)
         .await?;
     match action {
+        Action::Retry if consumer.kind == Kind::View => {
+            let status = node.sessions.consumers.of(consumer.id);
+            status.altered();
+            let (now, version) = (node.clock.next(), session.worker().catalog.version());
+            deadline.guard(status.wait_for(now, version)).await??;
+            Ok(Vec::from_iter(stale_keys(session, consumer)))
+        }
         Action::Retry | Action::Discard => {
             deadline
                 .guard(remove_letters(

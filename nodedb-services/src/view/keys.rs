@@ -3,7 +3,7 @@
 //! Each key has its own set of values, so the result may cover more rows than have changed. A key with too many values is
 //! left out. Without any key left, all rows are affected.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use arrow::array::RecordBatch;
 use futures::StreamExt;
@@ -20,6 +20,7 @@ use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{ActorId, Collection, DataType, Result, Value, key, threshold};
 
+use super::letters::digest;
 use crate::consumer::feeds::{Changed, TableChange};
 
 /// Bytes of changed rows that are held. Beyond it a view of one table looks up their keys, and a join gives up.
@@ -42,6 +43,8 @@ struct Key {
 pub(super) struct Restriction {
     keys: Vec<Key>,
     is_empty: bool,
+    /// Whether the view's expressions have failed for a changed row.
+    pub has_failing_rows: bool,
 }
 
 pub(super) struct Collector<'a> {
@@ -51,10 +54,12 @@ pub(super) struct Collector<'a> {
     /// The changed rows of each source.
     images: Vec<BatchBuilder>,
     restriction: Restriction,
+    /// Whether keys have failed in earlier batches.
+    has_letters: bool,
 }
 
 /// A value of a time column, in microseconds.
-fn micros(time: &Value) -> Option<i64> {
+pub(super) fn micros(time: &Value) -> Option<i64> {
     match time {
         Value::Timestamp(us) | Value::TimestampTz(us) => Some(*us),
         Value::Date(days) => Some(i64::from(*days).saturating_mul(DAY_US)),
@@ -89,6 +94,35 @@ impl Key {
 }
 
 impl Restriction {
+    pub(super) fn all() -> Restriction {
+        Restriction {
+            keys: Vec::new(),
+            is_empty: false,
+            has_failing_rows: false,
+        }
+    }
+
+    /// Returns a test of whether the rows of a key are among the affected ones. It takes the [`digest`] of each value of the
+    /// key, or `None` to ask for all keys.
+    pub(super) fn covers(&self) -> Result<impl Fn(Option<&[String]>) -> bool + use<>> {
+        let mut sets = Vec::new();
+        for (at, key) in self.keys.iter().enumerate() {
+            if key.is_usable() {
+                let values = key
+                    .values
+                    .values()
+                    .chain(key.has_null.then_some(&Value::Null));
+                sets.push((at, values.map(digest).collect::<Result<BTreeSet<_>>>()?));
+            }
+        }
+        let is_empty = self.is_empty;
+        Ok(move |key: Option<&[String]>| {
+            let value = |at: usize| key.and_then(|values| values.get(at));
+            let mut sets = sets.iter();
+            !is_empty && sets.all(|(at, set)| value(*at).is_some_and(|value| set.contains(value)))
+        })
+    }
+
     fn is_all(&self) -> bool {
         !self.is_empty && !self.keys.iter().any(Key::is_usable)
     }
@@ -139,7 +173,12 @@ impl Restriction {
 }
 
 impl<'a> Collector<'a> {
-    pub(super) fn new(session: &'a Session, analysis: &'a Analysis, state: State) -> Collector<'a> {
+    pub(super) fn new(
+        session: &'a Session,
+        analysis: &'a Analysis,
+        state: State,
+        has_letters: bool,
+    ) -> Collector<'a> {
         let key = |&(column, element): &(usize, Element)| Key {
             column,
             element,
@@ -155,16 +194,15 @@ impl<'a> Collector<'a> {
             restriction: Restriction {
                 keys: analysis.query.keys.iter().map(key).collect(),
                 is_empty: true,
+                has_failing_rows: false,
             },
+            has_letters,
         }
     }
 
     /// Stops collecting keys, and marks all rows of the view as affected.
     pub(super) fn give_up(&mut self) {
-        self.restriction = Restriction {
-            keys: Vec::new(),
-            is_empty: false,
-        };
+        self.restriction = Restriction::all();
     }
 
     /// Whether the collector still needs to see further events to determine the view's affected rows.
@@ -284,9 +322,19 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
+    /// The plain queries use more indexes. But they can fail, and can miss the key under which a row has failed before.
     async fn add_keys(&mut self, images: &[RecordBatch]) -> Result<()> {
+        match self.add_keys_by(images, false).await {
+            Ok(()) if !self.has_letters => return Ok(()),
+            Ok(()) => {}
+            Err(_) => self.restriction.has_failing_rows = true,
+        }
+        self.add_keys_by(images, true).await
+    }
+
+    async fn add_keys_by(&mut self, images: &[RecordBatch], is_tolerant: bool) -> Result<()> {
         let (session, query) = (self.session, &self.analysis.query);
-        let Some(plans) = query.affected_keys(images, &session.environment())? else {
+        let Some(plans) = query.affected_keys(images, is_tolerant, &session.environment())? else {
             self.give_up();
             return Ok(());
         };

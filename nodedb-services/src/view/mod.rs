@@ -3,11 +3,15 @@
 //! 1. It takes a snapshot, and reads all events from the position up to it.
 //! 2. Queries over the changed rows give the values of the view's keys that may be affected ([`keys`]).
 //! 3. It deletes the view's rows with these keys, and inserts those that the query gives for them.
+//! 4. If that fails for some rows, it computes the keys that succeed ([`isolate`]). The others keep their rows, and get
+//!    dead letters ([`letters`]).
 //!
 //! Where the keys are not known, all rows are computed again. A batch that exceeds the limits of a statement is replaced by
 //! a `REFRESH`. Frozen buckets are never written. Everything runs as the view's owner, under the owner's row policies (S2).
 
+mod isolate;
 mod keys;
+mod letters;
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -20,9 +24,11 @@ use nodedb_control::ddl::table::materialized;
 use nodedb_control::execute::nested::RunAs;
 use nodedb_control::node::Worker;
 use nodedb_control::session::Session;
+use nodedb_control::session::transient::is_transient;
 use nodedb_control::transaction::StatementContext;
 use nodedb_control::write;
 use nodedb_event::retry::OnFailure;
+use nodedb_expr::function::caught::is_caught;
 use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -31,10 +37,21 @@ use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState
 
 use crate::consumer::feeds::Feeds;
 use crate::consumer::{Applied, Batch, Handler, Source, dropped, session_of};
-use keys::Collector;
+use isolate::Isolator;
+use keys::{Collector, Restriction};
+use letters::{Failures, Letters};
 
 /// After a batch the consumer pauses for as long as that took, but at most this. So small writes are applied together.
 const PAUSE_NS_MAX: u64 = 1_000_000_000;
+
+/// No savepoint of a user has a NUL in its name.
+const SAVEPOINT: &str = "\0view";
+
+/// Selects rows of the view, and of its query.
+struct Condition {
+    sql: Sql,
+    parameters: Vec<Value>,
+}
 
 /// What the handler and its sources share.
 struct Shared {
@@ -53,8 +70,8 @@ pub(crate) struct IncrementalView {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Method {
     ByKeys,
-    /// After a failure on a value, which the restriction to keys can cause.
-    AllRows,
+    /// After a refresh has failed on some rows.
+    Isolate,
     /// After a batch that was too large. A refresh streams its rows.
     Refresh,
 }
@@ -156,13 +173,16 @@ impl Handler for IncrementalView {
         let begin_ns = runtime.now_ns();
         let applied = match self.method {
             Method::Refresh => self.refresh(session.worker(), &events[0]).await,
-            Method::ByKeys | Method::AllRows => self.maintain(session, &events[0]).await,
+            Method::ByKeys | Method::Isolate => self.maintain(session, &events[0]).await,
         };
         let too_large = [SqlState::OutOfMemory, SqlState::ProgramLimitExceeded];
         self.method = match &applied {
+            Err(failure) if self.method == Method::Refresh && is_of_rows(failure) => {
+                Method::Isolate
+            }
             _ if self.method == Method::Refresh => Method::ByKeys,
             Err(failure) if too_large.contains(&failure.code()) => Method::Refresh,
-            Err(failure) if failure.is_of_values() => Method::AllRows,
+            Err(_) => self.method,
             _ => Method::ByKeys,
         };
         let end_ns = runtime.now_ns();
@@ -207,8 +227,9 @@ impl IncrementalView {
         let snapshot = transaction.snapshot().snapshot();
         let (analysis, state) = (self.shared.analysis(worker)?, State::of(from));
         transaction.check_filled(&analysis.query.schema_versions)?;
-        let mut collector = Collector::new(session, &analysis, state);
-        if state.meaning != analysis.meaning || self.method == Method::AllRows {
+        let mut letters = Letters::load(worker, consumer.id).await?;
+        let mut collector = Collector::new(session, &analysis, state, !letters.is_empty());
+        if state.meaning != analysis.meaning {
             collector.give_up();
         }
         let (mut feeds, mut events) = (Feeds::new(from.clone()), 0);
@@ -231,19 +252,16 @@ impl IncrementalView {
             same if same == analysis.meaning => same,
             _ => State::OUTDATED,
         };
-        if let Some((mut terms, parameters)) = restriction.condition(&view)? {
-            let frozen = analysis.frozen(&view, analysis.frozen_before_us(worker, state)?);
-            terms.push(sql!("NOT ({})", frozen));
-            let catalog = catalog.along(&session.info().path, session.info().role);
-            recompute(
-                session,
-                &catalog,
-                &view,
-                &Sql::join(" AND ", terms),
-                &parameters,
-            )
-            .await?;
-        }
+        let target = Target {
+            catalog: &catalog.along(&session.info().path, session.info().role),
+            view: &view,
+            analysis: &analysis,
+            frozen_before_us: analysis.frozen_before_us(worker, state)?,
+        };
+        let may_fail = self.method == Method::Isolate;
+        let failures = target.update(session, restriction, &mut letters, may_fail);
+        let failures = Box::pin(failures).await?;
+        letters.save(session, failures, snapshot).await?;
         // Update the count before the position, so that it is visible after `WAIT FOR CONSUMER`.
         let status = worker.node.sessions.consumers.of(consumer.id);
         status.update(|progress| progress.dropped = state.dropped as u64);
@@ -255,41 +273,132 @@ impl IncrementalView {
     }
 }
 
-/// Replaces the view's rows that satisfy a condition by those of its query.
+/// The view that a batch writes.
+struct Target<'a> {
+    catalog: &'a Snapshot,
+    view: &'a Collection,
+    analysis: &'a Analysis,
+    frozen_before_us: Option<i64>,
+}
+
+impl Target<'_> {
+    /// Selects the affected rows that are not frozen. `None` if no row is affected.
+    fn condition(&self, restriction: &Restriction) -> Result<Option<Condition>> {
+        let frozen = self.analysis.frozen(self.view, self.frozen_before_us);
+        let terms = restriction.condition(self.view)?;
+        Ok(terms.map(|(mut terms, parameters)| {
+            terms.push(sql!("NOT ({})", frozen));
+            let sql = Sql::join(" AND ", terms);
+            Condition { sql, parameters }
+        }))
+    }
+
+    /// Computes the affected rows again, and returns the keys that have failed. It tries the plain query first, unless a
+    /// failure is likely. The plain query can also skip a failing row, whose letter would then be lost.
+    async fn update(
+        &self,
+        session: &mut Session,
+        mut restriction: Restriction,
+        letters: &mut Letters,
+        may_fail: bool,
+    ) -> Result<Failures> {
+        let joins_groups = self.analysis.query.joins_groups();
+        let may_fail = letters.cover(&mut restriction, self.frozen_before_us)?
+            || may_fail
+            || restriction.has_failing_rows
+            || joins_groups && letters.has_partial_keys();
+        if !may_fail {
+            let Some(condition) = self.condition(&restriction)? else {
+                return Ok(Failures::default());
+            };
+            if recompute(session, self.catalog, self.view, &condition).await? {
+                return Ok(Failures::default());
+            }
+        }
+        if joins_groups {
+            restriction = Restriction::all();
+            letters.cover(&mut restriction, self.frozen_before_us)?;
+        }
+        let Some(condition) = self.condition(&restriction)? else {
+            return Ok(Failures::default());
+        };
+        let isolator = Isolator::new(self.catalog, self.view, self.analysis, &condition)?;
+        isolator.run(session).await
+    }
+}
+
+/// Whether the rows that a statement reads or writes may have caused its failure.
+fn is_of_rows(failure: &Failure) -> bool {
+    is_caught(failure) && !is_transient(failure)
+}
+
+/// Runs `work` under a savepoint. If rows cause it to fail, undoes its writes and returns the failure.
+async fn attempt(
+    session: &mut Session,
+    work: impl AsyncFnOnce(&mut Session) -> Result<()>,
+) -> Result<Option<Failure>> {
+    session.savepoint(SAVEPOINT)?;
+    let failure = match work(session).await {
+        Ok(()) => None,
+        Err(failure) if is_of_rows(&failure) => {
+            session.roll_back_to(SAVEPOINT).await?;
+            Some(failure)
+        }
+        Err(failure) => return Err(failure),
+    };
+    session.release_savepoint(SAVEPOINT)?;
+    Ok(failure)
+}
+
+/// Replaces the view's rows that satisfy a condition by those of its query. Returns false, and changes nothing, if that
+/// fails for some rows.
 async fn recompute(
     session: &mut Session,
     catalog: &Snapshot,
     view: &Collection,
-    condition: &Sql,
-    parameters: &[Value],
-) -> Result<()> {
+    condition: &Condition,
+) -> Result<bool> {
     let (catalog, query) = materialized::with_query(catalog, view)?;
     let (catalog, name) = (Arc::new(catalog), Sql::relation(&view.name));
-    let run_as = RunAs::owner_of(view);
-    let delete = sql!("DELETE FROM {} WHERE {}", name, condition);
+    let delete = sql!("DELETE FROM {} WHERE {}", name, condition.sql);
     let insert = sql!(
         "INSERT INTO {} SELECT * FROM {} WHERE {}",
         name,
         query,
-        condition
+        condition.sql
     );
-    for statement in [delete, insert] {
-        let (tree, deadline) = (statement.tree()?, session.deadline());
-        let write = async |mut context: StatementContext| {
-            let Plan::Write(plan) =
-                run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())?
-            else {
-                return Err(Failure::internal("a write became a read"));
-            };
-            let transaction = &context.require_command()?.transaction;
-            transaction.check_filled(&context.schema_versions)?;
-            // The runner repeats the whole batch.
-            let again = async || Err(nodedb_control::transaction::changed_meanwhile());
-            Box::pin(write::write(&context, *plan, again)).await
-        };
-        session
-            .run_restricted(run_as.role(), &deadline, write)
-            .await?;
+    let replace = async |session: &mut Session| {
+        write_view(session, &catalog, view, &delete, &condition.parameters).await?;
+        write_view(session, &catalog, view, &insert, &condition.parameters).await
+    };
+    match attempt(session, replace).await? {
+        Some(failure) if write::is_too_large(&failure) => Err(failure),
+        failure => Ok(failure.is_none()),
     }
-    Ok(())
+}
+
+/// Runs a statement that writes the view, as its owner.
+async fn write_view(
+    session: &mut Session,
+    catalog: &Arc<Snapshot>,
+    view: &Collection,
+    statement: &Sql,
+    parameters: &[Value],
+) -> Result<()> {
+    let run_as = RunAs::owner_of(view);
+    let (tree, deadline) = (statement.tree()?, session.deadline());
+    let write = async |mut context: StatementContext| {
+        let Plan::Write(plan) =
+            run_as.plan_over(catalog.clone(), &mut context, &tree, parameters.to_vec())?
+        else {
+            return Err(Failure::internal("a write became a read"));
+        };
+        let transaction = &context.require_command()?.transaction;
+        transaction.check_filled(&context.schema_versions)?;
+        // The runner repeats the whole batch.
+        let again = async || Err(nodedb_control::transaction::changed_meanwhile());
+        Box::pin(write::write(&context, *plan, again)).await
+    };
+    let written = session.run_restricted(run_as.role(), &deadline, write);
+    Box::pin(written).await.map(drop)
 }

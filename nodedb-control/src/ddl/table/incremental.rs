@@ -56,6 +56,8 @@ impl State {
     pub const UNPOPULATED: i64 = -1;
     /// A special value for the query fingerprint `State::meaning`: all rows of the incremental view must be recomputed.
     pub const OUTDATED: i64 = -2;
+    /// The place of `meaning` among the offsets of a position.
+    const MEANING_OFFSET: usize = 0;
     /// The place of `deleted_before_us` among the offsets of a position.
     const DELETED_BEFORE_OFFSET: usize = 1;
 
@@ -66,6 +68,15 @@ impl State {
             meaning,
             deleted_before_us,
             dropped,
+        }
+    }
+
+    /// Returns the edit of a consumer's row that makes it compute all rows again, unless the view has no data.
+    pub fn outdate() -> Edit {
+        Edit::Replace {
+            offset: State::MEANING_OFFSET,
+            to: State::OUTDATED,
+            unless: State::UNPOPULATED,
         }
     }
 
@@ -338,6 +349,8 @@ pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bo
         },
         false => State::UNPOPULATED,
     };
+    // The fill computes every key, or fails.
+    consumer::delete_letters(ddl, id).await?;
     let now = Position::at(ddl.worker().node.clock.next());
     consumer::set_position(ddl, id, state.at(now)).await
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::collation::declared_columns;
 use nodedb_planner::plan::Plan;
+use nodedb_query::Incremental;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
 use nodedb_sql::statement::table::CreateTable;
@@ -17,7 +18,7 @@ use nodedb_sql::{name, sql};
 use nodedb_types::access::{Access, ObjectKind};
 use nodedb_types::schema::View;
 use nodedb_types::view::Materialized;
-use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState};
+use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result, SqlState};
 
 use super::rewrite::{self, Rows};
 use super::{create, incremental, property};
@@ -132,6 +133,25 @@ pub fn with_query(catalog: &Snapshot, of: &Collection) -> Result<(Snapshot, Sql)
         catalog.clone().with_object(Object::View(Arc::new(query))),
         name,
     ))
+}
+
+/// Like [`with_query`], for the tolerant form of an incremental view's query ([`Incremental::TOLERANT`]). Also returns the
+/// names of its errors: one for each column, and then that of the row.
+pub fn with_tolerant_query(
+    catalog: &Snapshot,
+    of: &Collection,
+) -> Result<(Snapshot, Sql, Vec<Sql>)> {
+    let query = of.defining_view();
+    let mut query = query.ok_or_else(|| not_materialized(&of.name))?;
+    query.name = of.name.beside(Incremental::TOLERANT);
+    query.access = Access::of(of.access.owner);
+    let errors = Vec::from_iter((0..=query.columns.len()).map(|at| format!("\0error {at}")));
+    let names = errors.iter().map(|name| Sql::name(name)).collect();
+    let errors = errors.into_iter().map(|name| (name, DataType::Text(None)));
+    query.columns.extend(errors);
+    let name = Sql::relation(&query.name);
+    let catalog = catalog.clone().with_object(Object::View(Arc::new(query)));
+    Ok((catalog, name, names))
 }
 
 /// Runs a materialized view's query, writes the rows to `new`, and returns their number. `new` has the view's definition,

@@ -25,7 +25,7 @@ use super::{Incremental, result_column};
 pub(super) struct Derivation {
     /// The chosen scans with their rows; `None` stands for no rows.
     chosen: Vec<(u32, Option<RecordBatch>)>,
-    last_column: u32,
+    pub last_column: u32,
 }
 
 pub(super) struct Derived {
