@@ -25,6 +25,7 @@ from . import (
     state,
     subjects,
     tokens,
+    views,
 )
 from .site import ORIGIN, Site
 
@@ -46,6 +47,7 @@ PARTS = {
     "state": state.run,
     "crowds": state.crowds,
     "stalls": stalls.run,
+    "views": views.run,
     "floods": floods.run,
     "lasting": lasting.run,
 }

@@ -23,7 +23,7 @@ use super::Expr;
 use super::fold::may_be_long;
 use super::list::ConstantSet;
 use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
-use crate::function::attempt::is_caught;
+use crate::function::caught::{self, ERROR_OF};
 use crate::function::compare::{CompareOp, with_one_nan};
 use crate::function::mask::MASK;
 use crate::function::user_type::EACH_ELEMENT;
@@ -94,11 +94,18 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             function,
             arguments,
             ..
-        } if std::ptr::eq(*function, &MASK) => null_on_error(&arguments[1], batch, is_masked)?,
+        } if std::ptr::eq(*function, &MASK) => {
+            null_on_error(&arguments[1], batch, caught::is_caught)?
+        }
         Expr::Call { .. } if let Some(inner) = expr.tried() => {
             inner.refuse_calls("here")?;
-            null_on_error(inner, batch, is_caught)?
+            null_on_error(inner, batch, caught::try_catches)?
         }
+        Expr::Call {
+            function,
+            arguments,
+            ..
+        } if std::ptr::eq(*function, &ERROR_OF) => errors(&arguments[0], batch)?,
         Expr::Call {
             function,
             arguments,
@@ -228,12 +235,6 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
     })
 }
 
-/// Whether a mask turns this error into NULL. A cancellation or a lack of memory stays an error.
-fn is_masked(failure: &Failure) -> bool {
-    use nodedb_types::SqlState::{AdminShutdown, OutOfMemory, QueryCanceled};
-    ![AdminShutdown, OutOfMemory, QueryCanceled].contains(&failure.code())
-}
-
 /// Evaluates an expression, with NULL for each row for which it fails with an error that `is_null` accepts.
 fn null_on_error(
     expr: &Expr,
@@ -255,6 +256,22 @@ fn null_on_error(
         });
     }
     Ok(Evaluated::per_row(array_of(&data_type, &values)?))
+}
+
+/// Computes [`ERROR_OF`]. A part of the batch that fails is halved, so a few failing rows take a few evaluations.
+fn errors(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
+    let mut errors = vec![Value::Null; batch.num_rows()];
+    let mut pending = vec![(0, batch.num_rows())];
+    while let Some((first, count)) = pending.pop() {
+        match evaluate(expr, &batch.slice(first, count)) {
+            Ok(_) => {}
+            Err(failure) if !caught::is_caught(&failure) => return Err(failure),
+            Err(failure) if count == 1 => errors[first] = Value::Text(caught::describe(&failure)),
+            Err(_) => pending.extend([(first, count / 2), (first + count / 2, count - count / 2)]),
+        }
+    }
+    let errors = array_of(&DataType::Text(None), &errors)?;
+    Ok(Evaluated::per_row(errors))
 }
 
 /// Splits a batch into single rows if the expressions contain more than one call of a sequence function. Otherwise returns

@@ -29,7 +29,7 @@ use self::rel::Subquery;
 use crate::catalog::lookup::SharedLookup;
 use crate::catalog::{Sequences, Sessions};
 use crate::function::Function;
-use crate::function::attempt::TRY;
+use crate::function::caught::TRY;
 use crate::function::compare::CompareOp;
 use crate::routine::Callee;
 use list::ConstantSet;

@@ -23,7 +23,8 @@ use std::sync::Arc;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{
-    AggregateCall, AggregateKind, JoinKind, Rel, SetCallKind, SetKind, Subquery, SubqueryKind,
+    AggregateCall, AggregateKind, JoinKind, OnError, Rel, SetCallKind, SetKind, Subquery,
+    SubqueryKind,
 };
 use nodedb_expr::routine::{Callee, Caller};
 use nodedb_types::value::{Array, Element};
@@ -360,6 +361,7 @@ fn aggregate(kind: AggregateKind, arguments: Vec<Expr>, returns: DataType) -> Ag
         filter: None,
         order: Vec::new(),
         returns,
+        on_error: OnError::Fail,
     }
 }
 
