@@ -60,16 +60,41 @@ impl Piece {
 
     /// Renders the changes as stream events, leaving out those that the reader may not see.
     pub async fn events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
-        match self.render.seen.is_some() && !self.changes.is_empty() {
-            true => delegate.clone().run(move || self.rendered()).await,
-            false => self.rendered(),
+        if self.render.seen.is_none() || self.changes.is_empty() {
+            return self.rendered(&self.tested()?);
+        }
+        let piece = Arc::new(self);
+        let own = piece.clone();
+        match delegate
+            .clone()
+            .run(move || own.rendered(&own.tested()?))
+            .await
+        {
+            // The text of one large row must not stop the reader for good. Only the tests need its memory limit.
+            Err(failure) if failure.code() == SqlState::OutOfMemory => {
+                let own = piece.clone();
+                piece.rendered(&delegate.clone().run(move || own.tested()).await?)
+            }
+            events => events,
         }
     }
 
-    fn rendered(self) -> Result<Vec<StreamEvent>> {
-        let mut events = Vec::from_iter(self.table_event);
-        for (batch, at, ordinal) in budget::ticking(self.changes) {
-            if let Some(mut made) = self.render.event(&batch.events[at], ordinal)? {
+    /// For each change, whether the reader sees its old row and its new row.
+    fn tested(&self) -> Result<Vec<[bool; 2]>> {
+        let tested = |(batch, at, _): &(Arc<EventBatch>, usize, u32)| {
+            let event = &batch.events[*at];
+            Ok([
+                self.render.sees(&event.before)?,
+                self.render.sees(&event.after)?,
+            ])
+        };
+        budget::ticking(&self.changes).map(tested).collect()
+    }
+
+    fn rendered(&self, seen: &[[bool; 2]]) -> Result<Vec<StreamEvent>> {
+        let mut events = Vec::from_iter(self.table_event.clone());
+        for ((batch, at, ordinal), seen) in budget::ticking(&self.changes).zip(seen) {
+            if let Some(mut made) = self.render.event(&batch.events[*at], *ordinal, *seen)? {
                 made.memory = batch.memory.clone();
                 events.push(made);
             }
@@ -109,8 +134,20 @@ impl Render {
     }
 
     /// `None` for a change that is not seen. XX001 when the stored bytes are not of the schema.
-    fn event(&self, event: &WriteEvent, ordinal: u32) -> Result<Option<StreamEvent>> {
-        let (before, after) = (self.image(&event.before)?, self.image(&event.after)?);
+    fn event(
+        &self,
+        event: &WriteEvent,
+        ordinal: u32,
+        seen: [bool; 2],
+    ) -> Result<Option<StreamEvent>> {
+        let image = |row: &Option<Arc<[u8]>>, is_seen: bool| {
+            let row = row.as_deref().filter(|_| is_seen);
+            row.map(|row| self.row(row)).transpose()
+        };
+        let (before, after) = (
+            image(&event.before, seen[0])?,
+            image(&event.after, seen[1])?,
+        );
         let op = match (event.op, &before, &after) {
             _ if self.seen.is_none() => event.op,
             (_, None, None) => return Ok(None),
@@ -134,16 +171,15 @@ impl Render {
         }))
     }
 
-    /// A row as it is shown, if it is there and seen.
-    fn image(&self, row: &Option<Arc<[u8]>>) -> Result<Option<String>> {
+    /// Whether a row is there and the reader sees it.
+    fn sees(&self, row: &Option<Arc<[u8]>>) -> Result<bool> {
         let Some(row) = row.as_deref() else {
-            return Ok(None);
+            return Ok(false);
         };
         match self.seen.as_ref().map_or(Ok(true), |seen| seen.holds(row)) {
-            Ok(true) => self.row(row).map(Some),
             // A policy that fails for a row does not allow it, and its message could quote the row's values.
-            Err(failure) if !failure.is_of_values() => Err(failure),
-            Ok(false) | Err(_) => Ok(None),
+            Err(failure) if failure.is_of_values() => Ok(false),
+            is_seen => is_seen,
         }
     }
 
@@ -157,7 +193,7 @@ impl Render {
             }
         }
         let shown = self.shown.iter();
-        Ok(json::object(
+        Ok(json::event_object(
             shown.map(|at| (self.names[*at].as_str(), &values[*at])),
         ))
     }

@@ -30,6 +30,8 @@ use crate::value::{Record, Value};
 pub const DEPTH_MAX: usize = 512;
 /// The maximum bytes that a JSON document may gain from expanding exponents, as when `1e6` becomes `1000000`.
 pub const EXPANSION_MAX: usize = 64 << 10;
+/// The bytes by which a `json` value in an event may exceed twice its own length. Any `float8` fits.
+const EVENT_EXPANSION_MAX: usize = 512;
 
 /// A parsed JSON document. Numbers are kept as canonical decimal text, in the form in which `jsonb` prints them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -121,6 +123,31 @@ pub fn canonical(text: &str) -> Result<String> {
 /// Builds the canonical text of a JSON object from names and values, as PostgreSQL's `to_jsonb` does for a row.
 pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> String {
     object_with(members, write_value)
+}
+
+/// Like [`object`], for the row of an event, which is rendered without a memory limit. A `json` value keeps its own text
+/// if its exponents would make it much longer.
+pub fn event_object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> String {
+    object_with(members, write_unexpanded)
+}
+
+fn write_unexpanded(value: &Value, out: &mut String) {
+    match value {
+        Value::Logical(v) if v.data_type().is_json() => {
+            let mut document = String::new();
+            v.output(&mut document);
+            match canonical(&document) {
+                Ok(text) if text.len() <= 2 * document.len() + EVENT_EXPANSION_MAX => {
+                    out.push_str(&text);
+                }
+                // A streamed event is one line. JSON has line breaks only between tokens.
+                _ => out.push_str(&document.replace(['\n', '\r'], " ")),
+            }
+        }
+        Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_unexpanded),
+        Value::Record(record) => write_record(record, out, write_unexpanded),
+        other => write_value(other, out),
+    }
 }
 
 fn object_with<'a>(
