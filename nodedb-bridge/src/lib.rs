@@ -19,6 +19,7 @@
 //! * [`latency`], [`reloadable`]: histograms for the metrics, and the values of settings that reload.
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
 //! * [`share`], [`threads`], [`descriptors`]: fair shares of what all clients use.
+//! * [`time_budget`]: a bound on the time that background work loses to one cause.
 
 pub mod account;
 pub mod clock;
@@ -49,6 +50,7 @@ pub mod share;
 pub mod space;
 pub mod threads;
 pub mod throttle;
+pub mod time_budget;
 pub mod trace;
 pub mod upcall;
 pub mod wake;

@@ -47,3 +47,15 @@ pub struct Answer {
 pub fn undelivered(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::ExternalRoutineInvocationException, message)
 }
+
+const BROKEN: &str = "the request has failed";
+
+/// Creates the 39000 error for a connection that has ended before the answer.
+pub fn broken<E: std::fmt::Display>(cause: E) -> Failure {
+    undelivered(format!("{BROKEN}: {cause}"))
+}
+
+/// Whether a failure comes from [`broken`].
+pub fn is_broken(failure: &Failure) -> bool {
+    failure.message().starts_with(BROKEN)
+}

@@ -1,20 +1,26 @@
 //! What a consumer does after a batch of events has failed: it halves the batch, pauses, or makes dead letters.
 //!
+//! Retries of events that fail by themselves draw on one [`TimeBudget`]. So a writer of such events takes only a small share
+//! of the consumer's time, however many there are (B2).
+//!
 //! [`Retries`] only counts and decides. It has no clock and no I/O.
 
 use std::time::Duration;
 
-use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN};
+use nodedb_bridge::time_budget::TimeBudget;
+use nodedb_types::limits::{
+    CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN, CONSUMER_RETRYING_MS_MAX,
+    CONSUMER_RETRYING_PERIOD_MS,
+};
 
 /// What an event consumer does with a batch of events that it repeatedly fails to process.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum OnFailure {
     /// The batch is retried until it succeeds.
     Retry,
-    /// The batch is halved until the failing event is isolated. That event becomes a dead letter.
+    /// The batch is halved until the failing event is isolated. That event becomes a dead letter. If halving does not help,
+    /// all events of the batch become dead letters.
     IsolateEvent,
-    /// The consumer gives up on the whole batch, and stores all its events as dead letters.
-    RejectBatch,
 }
 
 /// Describes an event consumer's failed attempt to process a batch of events. `Retries::after` uses it to decide
@@ -29,8 +35,10 @@ pub struct FailedBatch {
     /// consumer retries them instead of storing them as dead letters.
     pub is_transient: bool,
     /// The maximum number of attempts for the error that this batch failed with. After that many, the consumer gives up on
-    /// the events and stores them as dead letters.
+    /// the events and stores them as dead letters. `u32::MAX` means that it never gives up.
     pub attempts_max: u32,
+    /// How long the attempt took, in nanoseconds. The next one is expected to take as long.
+    pub took_ns: u64,
 }
 
 /// The action that an event consumer takes after a batch has failed.
@@ -46,12 +54,15 @@ pub enum NextStep {
 
 /// The retry state of one event consumer. It counts the failures since the last success, which determine the next
 /// pause, and limits the size of the next batch.
+#[derive(Clone)]
 pub struct Retries {
     policy: OnFailure,
     events_max: usize,
     failures: u32,
     /// The failures that count towards making a dead letter.
     attempts: u32,
+    /// Pays for the pauses and the further attempts of isolated events.
+    budget: TimeBudget,
 }
 
 impl Retries {
@@ -61,6 +72,7 @@ impl Retries {
             events_max: usize::MAX,
             failures: 0,
             attempts: 0,
+            budget: TimeBudget::new(CONSUMER_RETRYING_MS_MAX, CONSUMER_RETRYING_PERIOD_MS),
         }
     }
 
@@ -102,10 +114,10 @@ impl Retries {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Records that a batch of events has failed, and returns what the consumer should do next.
-    pub fn after(&mut self, failed: FailedBatch) -> NextStep {
-        if self.policy != OnFailure::RejectBatch && failed.events > 1 && failed.is_helped_by_halving
-        {
+    /// Records that a batch of events has failed, and returns what the consumer should do next. `now_ns` is from the
+    /// monotonic clock.
+    pub fn after(&mut self, failed: FailedBatch, now_ns: u64) -> NextStep {
+        if failed.events > 1 && failed.is_helped_by_halving {
             self.events_max = failed.events / 2;
             if self.policy == OnFailure::IsolateEvent {
                 return NextStep::TrySmaller;
@@ -115,7 +127,12 @@ impl Retries {
             return NextStep::Pause;
         }
         self.attempts = self.attempts.saturating_add(1);
-        if self.attempts < failed.attempts_max {
+        let is_of_event = failed.is_helped_by_halving && failed.attempts_max < u32::MAX;
+        let retry_ns =
+            pause_after(self.failures.saturating_add(1)).as_nanos() as u64 + failed.took_ns;
+        if self.attempts < failed.attempts_max
+            && (!is_of_event || self.budget.spend(retry_ns, now_ns))
+        {
             NextStep::Pause
         } else {
             NextStep::SetAside
@@ -125,35 +142,68 @@ impl Retries {
     /// Returns how long the event consumer should wait before it retries. The delay grows exponentially with the number of
     /// failures.
     pub fn pause(&self) -> Duration {
-        let doubled_ms = CONSUMER_BACKOFF_MS_MIN << self.failures.saturating_sub(1).min(16);
-        Duration::from_millis(doubled_ms.min(CONSUMER_BACKOFF_MS_MAX))
+        pause_after(self.failures)
     }
+}
+
+fn pause_after(failures: u32) -> Duration {
+    let doubled_ms = CONSUMER_BACKOFF_MS_MIN << failures.saturating_sub(1).min(16);
+    Duration::from_millis(doubled_ms.min(CONSUMER_BACKOFF_MS_MAX))
 }
 
 #[cfg(test)]
 mod tests {
     use super::NextStep::{Pause, SetAside, TrySmaller};
+    use super::OnFailure::{IsolateEvent, Retry};
     use super::*;
 
-    /// The steps after five failures, of a consumer that has four events and two attempts.
-    fn steps(policy: OnFailure, is_transient: bool) -> [NextStep; 5] {
+    const FAILED: FailedBatch = FailedBatch {
+        events: 4,
+        is_helped_by_halving: true,
+        is_transient: false,
+        attempts_max: 2,
+        took_ns: 0,
+    };
+
+    /// The steps after four failures.
+    fn steps(policy: OnFailure, failed: FailedBatch) -> [NextStep; 4] {
         let mut retries = Retries::new(policy);
         std::array::from_fn(|_| {
-            retries.after(FailedBatch {
-                events: retries.events_max().min(4),
-                is_helped_by_halving: true,
-                is_transient,
-                attempts_max: 2,
-            })
+            let events = retries.events_max().min(failed.events);
+            retries.after(FailedBatch { events, ..failed }, 0)
         })
     }
 
     #[test]
     fn only_a_lasting_failure_makes_dead_letters() {
-        let isolated = steps(OnFailure::IsolateEvent, false);
-        assert_eq!(isolated[..4], [TrySmaller, TrySmaller, Pause, SetAside]);
-        assert_eq!(steps(OnFailure::RejectBatch, false)[..2], [Pause, SetAside]);
-        assert_eq!(steps(OnFailure::RejectBatch, true), [Pause; 5]);
-        assert_eq!(steps(OnFailure::Retry, false), [Pause; 5]);
+        assert_eq!(
+            steps(IsolateEvent, FAILED),
+            [TrySmaller, TrySmaller, Pause, SetAside]
+        );
+        let transient = FailedBatch {
+            is_transient: true,
+            ..FAILED
+        };
+        assert_eq!(steps(IsolateEvent, transient)[2..], [Pause; 2]);
+        assert_eq!(steps(Retry, FAILED), [Pause; 4]);
+    }
+
+    #[test]
+    fn only_isolated_events_depend_on_the_budget() {
+        let slow = FailedBatch {
+            took_ns: CONSUMER_RETRYING_MS_MAX * 1_000_000,
+            ..FAILED
+        };
+        assert_eq!(steps(IsolateEvent, slow)[2], SetAside);
+        let of_receiver = FailedBatch {
+            is_helped_by_halving: false,
+            ..slow
+        };
+        assert_eq!(steps(IsolateEvent, of_receiver)[..2], [Pause, SetAside]);
+        let unlimited = FailedBatch {
+            attempts_max: u32::MAX,
+            ..slow
+        };
+        assert_eq!(steps(IsolateEvent, unlimited)[2..], [Pause; 2]);
     }
 }

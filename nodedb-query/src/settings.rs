@@ -445,6 +445,7 @@ impl Settings {
             self.lock_timeouts = LockTimeouts {
                 lock_timeout_ns: self.duration_ns("lock_timeout"),
                 deadlock_after_ns: self.duration_ns("deadlock_timeout"),
+                preempts: false,
             };
         }
     }

@@ -488,6 +488,18 @@ pub const CONSUMER_SAVE_BYTES: u64 = 32 << 20;
 pub const CONSUMER_BACKOFF_MS_MIN: u64 = 50;
 /// The longest pause of a consumer before it retries after a failure, in milliseconds.
 pub const CONSUMER_BACKOFF_MS_MAX: u64 = 30_000;
+/// The most time that a consumer spends at once on retries of events that fail by themselves, in milliseconds. Beyond it,
+/// an event becomes a dead letter at its first failure. So many failing events do not delay the others for long.
+pub const CONSUMER_RETRYING_MS_MAX: u64 = 2_000;
+/// The time in which a consumer regains all of [`CONSUMER_RETRYING_MS_MAX`], in milliseconds.
+pub const CONSUMER_RETRYING_PERIOD_MS: u64 = 20_000;
+/// The most time for which the locks of an end user may block background jobs at once, in milliseconds. Beyond it, a
+/// session that blocks a job is terminated.
+pub const BLOCKING_MS_MAX: u64 = 1_000;
+/// The time in which an end user regains all of [`BLOCKING_MS_MAX`], in milliseconds.
+pub const BLOCKING_PERIOD_MS: u64 = 10_000;
+/// How long a background job waits for a lock before it looks for end users that block it, in milliseconds.
+pub const BLOCKING_CHECK_MS: u64 = 5;
 /// The timeout for each statement that a background consumer of write events runs, in milliseconds. It also applies to
 /// each call of an async trigger.
 pub const CONSUMER_CALL_MS_MAX: u64 = 60_000;
@@ -502,9 +514,11 @@ pub const ASYNC_TRIGGER_ATTEMPTS: u32 = 5;
 pub const ASYNC_TRIGGER_BATCH_MS: u64 = 50;
 /// The longest chain of async triggers in which each one is fired by a write of the one before.
 pub const ASYNC_TRIGGER_DEPTH_MAX: u8 = 16;
-/// The maximum number of dead letters (events set aside after repeated failures) of one consumer. At the limit, the
-/// consumer keeps retrying a failing event instead of setting it aside.
-pub const DEAD_LETTERS_MAX: u32 = 10_000;
+/// The maximum number of dead letters of an `EMBED` column. Further refused rows only keep their NULL.
+pub const EMBEDDING_DEAD_LETTERS_MAX: u32 = 10_000;
+/// The size in bytes of the parts in which a large dead letter is stored. It is above [`ROW_BYTES_MAX`], so that the parts
+/// are stored out of line and their transaction need not hold them in memory.
+pub const DEAD_LETTER_PART_BYTES: usize = 1 << 20;
 /// The maximum number of dead letters that one statement lists. A dead letter is an event that a consumer, such as an
 /// async trigger, failed to process and has set aside.
 pub const DEAD_LETTERS_SHOWN_MAX: u64 = 1_000;
@@ -571,6 +585,7 @@ const _: () = assert!(STREAM_READERS_MAX < CONNECTIONS_MAX);
 const _: () = assert!(HTTP_TRANSACTIONS_MAX < CONNECTIONS_MAX);
 const _: () = assert!(PLAN_CACHE_ENTRY_BYTES_MAX * 16 <= PLAN_CACHE_BYTES);
 const _: () = assert!(REPLY_BYTES_MAX + 4096 <= ROW_BYTES_MAX);
+const _: () = assert!(ROW_BYTES_MAX < DEAD_LETTER_PART_BYTES);
 const _: () = assert!(REPLY_KEY_BYTES_MAX <= KEY_BYTES_MAX);
 const _: () = assert!(ROW_BYTES_MAX * 2 + 4096 <= WAL_FRAME_BYTES_MAX);
 const _: () = assert!(LOAD_CHUNKS_MAX * 50 < WAL_FRAME_BYTES_MAX);

@@ -17,7 +17,7 @@ use super::stop::Stop;
 use crate::catalog::consumer::{self, AT_COMMIT, Position};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, stream_history, system};
-use crate::persist::consumer::{Edit, Row, key, letters};
+use crate::persist::consumer::{Edit, Row, key, letter_keys};
 use crate::persist::cores::{emit_step, everywhere};
 use crate::persist::{boot, store};
 use crate::transaction::locks::table;
@@ -131,8 +131,8 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
         }
         // First, so that no batch adds a dead letter afterwards.
         ddl.delete(system::CONSUMERS, key(old.id)).await?;
-        let keys = letters(ddl.worker(), old.id, 1, None).await?;
-        delete_all(ddl, system::DEAD_LETTERS, keys.concat()).await?;
+        let keys = letter_keys(ddl.worker(), old.id).await?;
+        delete_all(ddl, system::DEAD_LETTERS, keys).await?;
     }
     Ok(())
 }

@@ -74,6 +74,8 @@ pub struct Quota {
     written: Arc<AtomicU64>,
     /// Whether a write was refused, and the database has not shrunk since.
     is_full: AtomicBool,
+    /// The size of the database's dead letters. They count, but are never refused: that would stop their consumer.
+    letter_bytes: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -122,6 +124,17 @@ impl Quota {
         self.is_full.store(false, Relaxed);
     }
 
+    pub fn letter_bytes(&self) -> u64 {
+        self.letter_bytes.load(Relaxed)
+    }
+
+    /// Follows the size of the database's dead letters, which no measurement of its tables includes.
+    pub fn set_letter_bytes(&self, bytes: u64) {
+        if self.letter_bytes.swap(bytes, Relaxed) > bytes {
+            self.is_full.store(false, Relaxed);
+        }
+    }
+
     /// Notes that a transaction has ended. Its bytes count until the next measurement, also after a rollback.
     pub fn end(&self, txn: TxnId) {
         if !self.is_set() {
@@ -142,7 +155,8 @@ impl Quota {
         let stored = state.measured.map_or(0, |own| {
             own.bytes + (self.written.load(Relaxed) - own.written)
         });
-        state.limit.bytes_max.saturating_sub(stored + open)
+        let used = stored + open + self.letter_bytes();
+        state.limit.bytes_max.saturating_sub(used)
     }
 
     /// Whether the size must be measured before a request with `bytes` of rows is decided.

@@ -21,6 +21,7 @@ use nodedb_sql::parse::without_secrets;
 use super::Worker;
 use super::listed::Listed;
 use super::monitor::Monitor;
+use super::principal::PrincipalId;
 use super::statistics::DatabaseCounters;
 
 /// Where a session reports its statements: the node's statistics, and the log as the server's settings configure it.
@@ -124,6 +125,8 @@ pub struct Activity {
     pub needs_login: bool,
     /// The budget of the session's client. `None` without a budget or without a client.
     pub allowance: Option<Allowance>,
+    /// The login of a restricted session. `None` for any other session.
+    pub restricted: Option<PrincipalId>,
     /// The time when the session began. Like all times in this type, it is in microseconds since 1970.
     pub begun_us: i64,
     pub listed: Listed,
@@ -217,6 +220,7 @@ impl Activity {
             origin,
             needs_login: true,
             allowance: None,
+            restricted: None,
             begun_us,
             listed: Listed::default(),
             clock,

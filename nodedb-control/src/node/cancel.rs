@@ -29,6 +29,8 @@ pub struct Cancel {
     raised: AtomicBool,
     waker: AtomicWaker,
     terminated: AtomicBool,
+    /// Why the session was terminated, unless an administrator did it.
+    reason: OnceLock<Failure>,
     is_stopping: AtomicBool,
     /// Of the connection, which waits for the end of its session.
     connection: AtomicWaker,
@@ -85,6 +87,18 @@ impl Cancel {
         }
     }
 
+    /// Like [`Cancel::terminate`], with the error that the client gets.
+    pub(crate) fn terminate_for(&self, reason: Failure) {
+        self.reason.get_or_init(|| reason);
+        self.terminate();
+    }
+
+    /// Returns the error for the client of a terminated session.
+    pub fn termination(&self) -> Failure {
+        let reason = self.reason.get().cloned();
+        reason.unwrap_or_else(shutdown::terminated)
+    }
+
     /// Waits until the session is terminated. Only one task may wait at a time.
     pub async fn terminated(&self) {
         poll_fn(|cx| {
@@ -109,7 +123,7 @@ impl Cancel {
     /// What the statement fails with that was stopped.
     fn why(&self) -> Failure {
         match self.terminated.load(Ordering::SeqCst) || self.is_stopping.load(Ordering::SeqCst) {
-            true => shutdown::terminated(),
+            true => self.termination(),
             false => Failure::new(
                 SqlState::QueryCanceled,
                 "canceling statement due to user request",

@@ -55,6 +55,8 @@ pub struct Progress {
     pub events: u64,
     pub failures: u64,
     pub dead_letters: u32,
+    /// The size of the dead letters, uncompressed.
+    pub letter_bytes: u64,
     /// The number of changes in the source table that an incremental view ignored because they came too late. The view
     /// stops updating a time bucket once the bucket is older than the source table's retention period.
     pub dropped: u64,

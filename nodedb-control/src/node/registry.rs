@@ -27,6 +27,7 @@ pub struct Registry {
     shares: Shares,
     /// What roles and subjects have used of their budgets.
     pub meters: nodedb_bridge::meter::Meters,
+    pub blocking: super::locks::blocking::Blocking,
     pub notifications: Queue,
     pub consumers: Consumers,
     /// Measurements of how many of the true nearest rows vector searches have found (their recall). Later searches use them
@@ -137,6 +138,18 @@ impl Registry {
             };
             !has_role || catalog.database_by_id(session.database).is_none()
         });
+    }
+
+    /// Terminates a session, and logs the reason. Its client gets `reason` where the protocol allows.
+    pub(crate) fn terminate(&self, session: SessionId, reason: Failure) {
+        let found = self
+            .entries()
+            .get(&session.0)
+            .map(|entry| (entry.cancel.clone(), entry.activity.clone()));
+        if let Some((cancel, activity)) = found.filter(|(cancel, _)| !cancel.is_terminated()) {
+            activity.failed("", &reason);
+            cancel.terminate_for(reason);
+        }
     }
 
     /// Returns the activity of a session, or `None` if the session has ended.

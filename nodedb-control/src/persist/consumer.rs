@@ -1,4 +1,4 @@
-//! The rows of `sys.consumers` and `sys.dead_letters`.
+//! The rows of `sys.consumers`, and the keys of `sys.dead_letters`.
 //!
 //! A consumer's row moves in the transaction that has its effects, and only if it still has the position from which
 //! these were computed ([`Edit::Advance`]). So effects happen once, also if two tasks run the same consumer.
@@ -10,9 +10,8 @@ use std::sync::Arc;
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::op::ordered;
 use nodedb_bridge::plan::{RowWrite, Source};
-use nodedb_types::limits::DEAD_LETTERS_MAX;
 use nodedb_types::row::{self, RowView};
-use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState, Value};
+use nodedb_types::{CollectionId, CommitTs, Result, Value};
 
 use super::store;
 use crate::catalog::consumer::{COLUMNS, Position};
@@ -25,11 +24,64 @@ use crate::node::Worker;
 pub struct Row {
     pub position: Position,
     pub is_paused: bool,
-    /// The sequence number of the consumer's newest dead letter (an event that it failed to process). Its next dead letter
-    /// gets this number plus 1.
+    /// The last number that a dead letter of the consumer, or a part of one, has taken.
     pub last_letter: u32,
-    /// The number of dead letters currently stored for the consumer. A dead letter is an event that it failed to process.
-    pub letters: u32,
+    /// The dead letters that the consumer has now.
+    pub letters: Tally,
+}
+
+/// The unit of a [`Tally`]'s size. One unit is added to each letter for its small columns.
+const UNIT_BYTES: usize = 256;
+
+/// The number and the size of some dead letters.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Tally {
+    pub count: u32,
+    units: u32,
+}
+
+impl Tally {
+    /// The tally of one letter with this payload and this JSON for display.
+    pub fn of_letter(payload_bytes: usize, shown: &Value) -> Tally {
+        let bytes = match shown {
+            Value::Jsonb(text) => payload_bytes + text.len(),
+            _ => payload_bytes,
+        };
+        let units = (bytes / UNIT_BYTES + 1) as u32;
+        Tally { count: 1, units }
+    }
+
+    pub fn bytes(self) -> u64 {
+        u64::from(self.units) * UNIT_BYTES as u64
+    }
+
+    #[must_use]
+    pub fn plus(self, other: Tally) -> Tally {
+        Tally {
+            count: self.count.saturating_add(other.count),
+            units: self.units.saturating_add(other.units),
+        }
+    }
+
+    #[must_use]
+    pub fn minus(self, other: Tally) -> Tally {
+        Tally {
+            count: self.count.saturating_sub(other.count),
+            units: self.units.saturating_sub(other.units),
+        }
+    }
+
+    /// The stored form has the count in its low 32 bits, and the size in its high 32 bits.
+    fn encode(self) -> i64 {
+        (i64::from(self.units) << 32) | i64::from(self.count)
+    }
+
+    fn decode(stored: i64) -> Tally {
+        Tally {
+            count: stored as u32,
+            units: (stored >> 32) as u32,
+        }
+    }
 }
 
 pub fn key(id: CollectionId) -> Value {
@@ -46,7 +98,7 @@ impl Row {
             Value::Bytea(offsets.flat_map(|offset| offset.to_le_bytes()).collect()),
             Value::Bool(self.is_paused),
             Value::Int8(i64::from(self.last_letter)),
-            Value::Int8(i64::from(self.letters)),
+            Value::Int8(self.letters.encode()),
         ]
     }
 
@@ -72,7 +124,7 @@ impl Row {
             },
             is_paused: *is_paused,
             last_letter: system::integer(last)? as u32,
-            letters: system::integer(letters)? as u32,
+            letters: Tally::decode(system::integer(letters)?),
         })
     }
 }
@@ -80,13 +132,14 @@ impl Row {
 /// An update to the stored state of an event consumer, such as advancing its read position or pausing it.
 #[derive(Debug)]
 pub enum Edit {
-    /// Records that a consumer has processed the events between the positions `from` and `to`. `letters` is how many of
-    /// them failed and were stored as dead letters. It changes nothing if the consumer is paused or its position is not
-    /// `from`.
+    /// Records that a consumer has processed the events between the positions `from` and `to`. `letters` are those that
+    /// became dead letters, and these have taken `numbers` numbers. It changes nothing if the consumer is paused or its
+    /// position is not `from`.
     Advance {
         from: Position,
         to: Position,
-        letters: u32,
+        letters: Tally,
+        numbers: u32,
     },
     MoveTo(Position),
     /// Sets element number `offset` of the consumer's `position.offsets` to `to`, unless it is already higher. An
@@ -97,9 +150,8 @@ pub enum Edit {
         to: i64,
     },
     Pause(bool),
-    /// Subtracts this number from the consumer's count of dead letters (events that it failed to process). Used after that
-    /// many dead letters were deleted.
-    Forget(u32),
+    /// Records that these dead letters were deleted.
+    Forget(Tally),
 }
 
 impl Edit {
@@ -117,15 +169,15 @@ impl RowRewrite for Edit {
             Edit::Advance { from, .. } if row.is_paused || row.position != *from => {
                 return Ok(Rewrite::Keep);
             }
-            Edit::Advance { letters, .. } if row.letters + letters > DEAD_LETTERS_MAX => {
-                let message =
-                    format!("a consumer can have at most {DEAD_LETTERS_MAX} dead letters");
-                return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
-            }
-            Edit::Advance { to, letters, .. } => {
+            Edit::Advance {
+                to,
+                letters,
+                numbers,
+                ..
+            } => {
                 row.position = to.clone();
-                row.last_letter = row.last_letter.wrapping_add(*letters);
-                row.letters += letters;
+                row.last_letter = row.last_letter.wrapping_add(*numbers);
+                row.letters = row.letters.plus(*letters);
             }
             Edit::MoveTo(to) => row.position = to.clone(),
             Edit::Raise { offset, to } => {
@@ -134,7 +186,7 @@ impl RowRewrite for Edit {
                 }
             }
             Edit::Pause(is_paused) => row.is_paused = *is_paused,
-            Edit::Forget(letters) => row.letters = row.letters.saturating_sub(*letters),
+            Edit::Forget(letters) => row.letters = row.letters.minus(*letters),
         }
         let values = row.values(values.swap_remove(0));
         let row = row::encode(&values, &types)?;
@@ -178,7 +230,7 @@ fn show(worker: &Worker, id: CollectionId, row: &Row, read_at: CommitTs) {
         }
         progress.read_at = read_at;
         progress.is_paused = row.is_paused;
-        progress.dead_letters = row.letters;
+        (progress.dead_letters, progress.letter_bytes) = (row.letters.count, row.letters.bytes());
         progress.saved = row.position.commit_ts;
         if progress.position.commit_ts < row.position.commit_ts {
             progress.position = row.position.clone();
@@ -186,23 +238,32 @@ fn show(worker: &Worker, id: CollectionId, row: &Row, read_at: CommitTs) {
     });
 }
 
-/// Returns the primary key under which a dead letter (an event that a consumer failed to process) is stored. The key is
-/// `consumer * 2^32 + number`, where `number` counts the dead letters of that consumer.
-pub fn letter_key(consumer: CollectionId, number: u32) -> Value {
-    Value::Int8((i64::from(consumer.0) << 32) | i64::from(number))
+/// Returns the key of a part of a large dead letter. It is the bitwise complement of the key of the letter with that number,
+/// so no part lies among the letters.
+pub fn letter_part_key(consumer: CollectionId, number: u32) -> Value {
+    Value::Int8(!((i64::from(consumer.0) << 32) | i64::from(number)))
 }
 
-/// Reads a consumer's dead letters (the events that it failed to process), oldest first. Returns at most `limit` rows,
-/// each with only its first `width` columns.
-pub async fn letters(
-    worker: &Worker,
-    consumer: CollectionId,
-    width: usize,
-    limit: Option<u64>,
-) -> Result<Vec<Vec<Value>>> {
-    let range = Source::Keys(ordered::Op::Range {
-        low: Bound::Included(letter_key(consumer, 0)),
-        high: Bound::Included(letter_key(consumer, u32::MAX)),
-    });
-    store::read(worker, DEAD_LETTERS, Some(range), width, limit).await
+/// Reads the keys of all rows that a consumer has in `sys.dead_letters`.
+pub(crate) async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Result<Vec<Value>> {
+    let mut keys = Vec::new();
+    for (low, high) in [
+        (
+            system::part_key(consumer, 0),
+            system::part_key(consumer, u32::MAX),
+        ),
+        (
+            letter_part_key(consumer, u32::MAX),
+            letter_part_key(consumer, 0),
+        ),
+    ] {
+        let (low, high) = (Bound::Included(low), Bound::Included(high));
+        let range = Source::Keys(ordered::Op::Range { low, high });
+        keys.extend(
+            store::read(worker, DEAD_LETTERS, Some(range), 1, None)
+                .await?
+                .concat(),
+        );
+    }
+    Ok(keys)
 }

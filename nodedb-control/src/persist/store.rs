@@ -68,6 +68,13 @@ pub fn row_write(collection: CollectionId, values: &[Value]) -> Result<RowWrite>
     named(&values[0], action)
 }
 
+/// Like [`row_write`], for a row of any size. The write must be part of a transaction.
+pub fn large_row_write(collection: CollectionId, values: &[Value]) -> Result<RowWrite> {
+    let row = row::encode(values, &system::collection(collection).types())?.into();
+    let on_conflict = OnConflict::Fail;
+    named(&values[0], RowAction::Insert { row, on_conflict })
+}
+
 /// Builds a write that inserts a row, or replaces the row with the same key.
 pub fn row_put(collection: CollectionId, values: &[Value]) -> Result<RowWrite> {
     let row = encode(collection, values)?;

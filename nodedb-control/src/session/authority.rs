@@ -73,6 +73,8 @@ pub(super) struct Login {
     pub defaults: Option<Box<nodedb_query::settings::Settings>>,
     /// Whether the node has opened the session for its own maintenance.
     pub is_of_node: bool,
+    /// Whether the session is that of a background job, whatever its privileges.
+    pub is_background: bool,
     /// For the session of a background job: the only tables that its statements may name. The first is the table that the
     /// job works on (see [`Session::of_owner`]).
     pub tables: Vec<Arc<Collection>>,

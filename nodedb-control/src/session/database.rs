@@ -164,6 +164,7 @@ impl Session {
             let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
             activity.needs_login = principal.needs_login();
             activity.allowance = of_client;
+            activity.restricted = principal.is_restricted().then(|| principal.id());
             activity
         })?;
         if origin.client.is_some() {
@@ -200,6 +201,7 @@ impl Session {
                 principal: principal.clone(),
                 defaults: None,
                 is_of_node: false,
+                is_background: false,
                 tables: Vec::new(),
                 is_exclusive: false,
                 is_read_only,

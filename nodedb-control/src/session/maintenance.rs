@@ -56,7 +56,13 @@ impl Session {
         let principal = Principal::unrestricted(role);
         let mut session = Session::start(worker, origin, &principal, None, settings, Vec::new())?;
         session.login.is_of_node = true;
+        session.set_background();
         Ok(session)
+    }
+
+    /// Marks the session as that of a background job. An end user whose locks block it for long loses its session.
+    pub fn set_background(&mut self) {
+        self.login.is_background = true;
     }
 
     /// Allows a session from [`Session::of_owner`] to use `table` in addition to its original table. The session sees all

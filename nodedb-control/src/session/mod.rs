@@ -739,7 +739,8 @@ impl Session {
         schema_versions: SchemaVersions,
         deadline: &Deadline,
     ) -> StatementContext {
-        let lock_timeouts = self.settings.lock_timeouts();
+        let mut lock_timeouts = self.settings.lock_timeouts();
+        lock_timeouts.preempts = self.login.is_background;
         let next = || {
             self.transaction()
                 .map(|transaction| transaction.command(lock_timeouts))

@@ -1,16 +1,18 @@
 //! Deadlock detection.
 //!
 //! A transaction that has waited for a while collects the wait-for graph from the cores and from the lock tables of
-//! control. If it is part of a cycle, it becomes the victim and fails with 40P01.
+//! control. If it is part of a cycle, it becomes the victim and fails with 40P01. A background job also uses the
+//! graph for [`super::preemption`].
 
 use std::collections::BTreeSet;
 
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::plan::LockWait;
 use nodedb_bridge::request::Op;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_types::{Failure, Result, SqlState, TxnId};
 
+use super::preemption::preempt_until;
 use super::{Command, StatementContext};
 use crate::node::activity::RowLockWait;
 
@@ -53,7 +55,13 @@ pub(super) async fn unless_in_cycle<T>(
         let mut shown = None;
         loop {
             let at = context.worker.runtime.now_ns().saturating_add(pause);
-            let alarm = context.worker.runtime.sleep_until(at);
+            let alarm: LocalBoxFuture<'_, ()> = match context.lock_timeouts.preempts {
+                true => {
+                    let graph = async || lock_waits(context).await;
+                    Box::pin(preempt_until(&context.worker, who, at, graph))
+                }
+                false => context.worker.runtime.sleep_until(at),
+            };
             if let Either::Left((done, _)) = select(work.as_mut(), alarm).await {
                 return done;
             }

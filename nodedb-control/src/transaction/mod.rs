@@ -17,6 +17,7 @@ pub(crate) mod moved_rows;
 pub mod notifications;
 pub mod payments;
 pub(crate) mod pinned;
+mod preemption;
 pub mod read_set;
 mod replay;
 pub mod routine_calls;

@@ -112,6 +112,7 @@ pub async fn write(
         || notifies
         || needs_locks
         || context.lock_timeouts.lock_timeout_ns.is_some()
+        || context.lock_timeouts.preempts
         || context.isolation == Isolation::Serializable
     {
         return Box::pin(staged::autocommit(context, first, again)).await;
@@ -514,7 +515,7 @@ pub(crate) fn cut_writes(rows: Vec<RowWrite>) -> Vec<Vec<RowWrite>> {
     parts
 }
 
-pub(crate) fn write_bytes(write: &RowWrite) -> usize {
+pub fn write_bytes(write: &RowWrite) -> usize {
     let row = match &write.action {
         RowAction::Insert { row, .. } | RowAction::Put { row } => row.len(),
         RowAction::Rewrite(_) => 0,

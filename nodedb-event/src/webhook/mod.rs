@@ -9,12 +9,15 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use nodedb_bridge::clock::TimeSource;
-use nodedb_bridge::outbound::{Client, Outbound, Request, undelivered};
+use nodedb_bridge::outbound::{Client, Outbound, Request, is_broken, undelivered};
 use nodedb_bridge::runtime::{self, Runtime};
 use nodedb_bridge::trace::SpanContext;
-use nodedb_types::limits::WEBHOOK_RETRY_AFTER_SECONDS_MAX;
+use nodedb_types::limits::{CONSUMER_BATCH_BYTES, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
 use nodedb_types::{CollectionId, Result};
 use ring::{digest, hmac};
+
+/// The statuses with which a receiver refuses the content of a request, and may accept other events.
+const REFUSALS: [u16; 4] = [400, 413, 415, 422];
 
 /// One webhook delivery: a batch of events and the receiver to send them to.
 pub struct Delivery<'a> {
@@ -35,6 +38,7 @@ pub struct Delivery<'a> {
 pub struct Sender {
     client: Option<Box<dyn Client>>,
     retry_after: Duration,
+    has_refused_content: bool,
 }
 
 impl Sender {
@@ -47,6 +51,7 @@ impl Sender {
         runtime: &dyn Runtime,
         time: &dyn TimeSource,
     ) -> Result<()> {
+        self.has_refused_content = false;
         let body = format!("[{}]", delivery.events.join(","));
         let seconds = time.unix_ms() / 1000;
         let mut headers = signed(delivery.webhook, delivery.secret, &body, seconds).to_vec();
@@ -65,16 +70,28 @@ impl Sender {
             undelivered(format!(
                 "the receiver has not answered within {timeout_ms} ms"
             ))
-        })??;
+        })?;
+        // A receiver that closes the connection before it has read a large request loses its own 413.
+        self.has_refused_content = match &answer {
+            Ok(answer) => REFUSALS.contains(&answer.status),
+            Err(failure) => is_broken(failure) && body.len() > CONSUMER_BATCH_BYTES,
+        };
+        let answer = answer?;
         if (200..300).contains(&answer.status) {
             return Ok(());
         }
         let longest = Duration::from_secs(WEBHOOK_RETRY_AFTER_SECONDS_MAX);
-        self.retry_after = answer.retry_after.unwrap_or_default().min(longest);
+        let wanted = answer.retry_after.filter(|_| !self.has_refused_content);
+        self.retry_after = wanted.unwrap_or_default().min(longest);
         Err(undelivered(format!(
             "the receiver has answered with status {}",
             answer.status
         )))
+    }
+
+    /// Whether the last request has failed because of its events, and not because the receiver is down.
+    pub fn has_refused_content(&self) -> bool {
+        self.has_refused_content
     }
 
     /// Returns and clears the delay that the receiver requested in its last `Retry-After` header.

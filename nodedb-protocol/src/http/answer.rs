@@ -24,11 +24,13 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
     let ended = tokio::select! {
         ended = query.named.watch(&cancel, run(session, query, is_whole, &mut body, &mut statement)) => Some(ended),
         () = closed => None,
+        // A client that does not read must not keep its locks.
+        () = cancel.terminated() => Some(Err(cancel.termination())),
         () = node.shutdown.reached(Stage::Over) => Some(Err(stopping())),
     };
     if !matches!(ended, Some(Ok(()))) {
         session.fail();
-        if is_whole {
+        if is_whole || cancel.is_terminated() {
             session.roll_back_block().await;
         }
     }
@@ -39,7 +41,14 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
                 .in_statement(statement)
                 .after(session.notices())
         };
-        body.end(ended.map_err(refusal)).await;
+        let mut sent = std::pin::pin!(body.end(ended.map_err(refusal)));
+        tokio::select! {
+            () = &mut sent => {}
+            () = cancel.terminated() => {
+                session.roll_back_block().await;
+                sent.await;
+            }
+        }
     }
     // Unsent notices must not reach the session's next request.
     session.notices().take();

@@ -260,7 +260,7 @@ impl Connection {
         match select(both, std::pin::pin!(ended.terminated())).await {
             Either::Left((Either::Left((end, _)) | Either::Right((end, _)), _)) => end,
             // In the midst of an answer nothing else can be said.
-            Either::Right(_) if idle.get() => Err(End::Broken(shutdown::terminated())),
+            Either::Right(_) if idle.get() => Err(End::Broken(ended.termination())),
             Either::Right(_) => Err(End::Gone),
         }
     }

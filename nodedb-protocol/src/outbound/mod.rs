@@ -17,7 +17,7 @@ use hyper::client::conn::http1::{self, SendRequest};
 use hyper::header::{CONTENT_TYPE, HOST, LOCATION, RETRY_AFTER, USER_AGENT};
 use hyper::{Method, Uri};
 use hyper_util::rt::TokioIo;
-use nodedb_bridge::outbound::{Answer, Client, Outbound, Request, undelivered};
+use nodedb_bridge::outbound::{Answer, Client, Outbound, Request, broken, undelivered};
 use nodedb_bridge::reloadable::Reloadable;
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -189,7 +189,7 @@ impl HttpClient {
         target: &Target,
         wanted: &Request<'_>,
     ) -> Result<Answer> {
-        let failed = |error: hyper::Error| undelivered(format!("the request has failed: {error}"));
+        let failed = broken::<hyper::Error>;
         let path = match target.uri.query() {
             Some(query) => format!("{}?{query}", target.uri.path()),
             None => target.uri.path().to_owned(),
@@ -327,8 +327,7 @@ async fn begin(
     url: &str,
 ) -> Result<Connection> {
     let begun = http1::handshake(TokioIo::new(socket)).await;
-    let (sender, driver) =
-        begun.map_err(|error| undelivered(format!("the request has failed: {error}")))?;
+    let (sender, driver) = begun.map_err(broken)?;
     Ok(Connection {
         url: url.to_owned(),
         sender,

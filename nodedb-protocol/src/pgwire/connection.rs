@@ -79,7 +79,7 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
             let end = match select(pin!(sign.terminated()), pin!(run)).await {
                 Either::Right((Some(end), _)) => end,
                 _ => Err(End::Broken(
-                    listener.overflow().unwrap_or_else(shutdown::terminated),
+                    listener.overflow().unwrap_or_else(|| sign.termination()),
                 )),
             };
             socket = connection.socket;

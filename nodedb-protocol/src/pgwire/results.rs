@@ -110,7 +110,7 @@ pub(super) fn check_alive(session: &Session, tag: &Tag) -> Result<(), End> {
             session
                 .listener()
                 .overflow()
-                .unwrap_or_else(nodedb_control::shutdown::terminated),
+                .unwrap_or_else(|| session.cancel().termination()),
         )),
         false => Ok(()),
     }

@@ -10,6 +10,8 @@ pub struct LockTimeouts {
     pub lock_timeout_ns: Option<u64>,
     /// The time after which a lock wait checks for a deadlock, in nanoseconds. `None` disables the check.
     pub deadlock_after_ns: Option<u64>,
+    /// Whether a long wait terminates the restricted sessions that hold the lock. It is set for background jobs.
+    pub preempts: bool,
 }
 
 impl Default for LockTimeouts {
@@ -17,6 +19,7 @@ impl Default for LockTimeouts {
         LockTimeouts {
             lock_timeout_ns: None,
             deadlock_after_ns: Some(DEADLOCK_AFTER_NS),
+            preempts: false,
         }
     }
 }

@@ -6,12 +6,16 @@
 //! | file | holds |
 //! |---|---|
 //! | [`runner`] | one consumer's task: batches, retries and dead letters |
+//! | [`dead_letters`] | the stored form of events that were set aside |
+//! | `failure` | what a failure says about the event that met it |
 //! | `postponed` | events that a handler has left for later |
 //! | `trace` | the spans of a batch |
 //! | [`feeds`] | the events of tables |
 //!
 //! Each kind of consumer has a folder beside this one, and `supervisor` starts the tasks.
 
+pub(crate) mod dead_letters;
+mod failure;
 pub(crate) mod feeds;
 mod postponed;
 pub(crate) mod runner;
@@ -27,7 +31,9 @@ use nodedb_event::retry::OnFailure;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::limits::{CONSUMER_CALL_MS_MAX, CONSUMER_LOCK_WAIT_MS};
 use nodedb_types::name::PUBLIC;
-use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState};
+use nodedb_types::{CollectionId, Failure, Result, SqlState};
+
+use self::dead_letters::Letter;
 
 /// Where a consumer's events come from.
 pub(crate) trait Source {
@@ -75,15 +81,13 @@ pub enum Applied {
     /// The consumer has processed all events up to the stream position `position`, which may lie beyond the batch that it
     /// was given. `events` is how many it processed.
     Until { position: Position, events: usize },
-}
-
-/// An event that a consumer failed to apply and has set aside.
-pub(crate) struct DeadLetter {
-    pub commit_ts: CommitTs,
-    /// The event as JSON, for display to users.
-    pub shown: String,
-    /// The data that is passed to [`Handler::retry`] to apply the event again.
-    pub payload: String,
+    /// The handler applied the first `count` events. The next one has failed after `took_ns`, and its effects are undone.
+    /// The transaction can go on.
+    Failed {
+        count: usize,
+        failure: Failure,
+        took_ns: u64,
+    },
 }
 
 /// The logic with which one kind of consumer applies its events, for example async triggers or webhooks.
@@ -91,9 +95,9 @@ pub(crate) trait Handler {
     type Source: Source;
 
     const ON_FAILURE: OnFailure;
-    /// Whether the consumer stops when it reaches the limit on dead letters. If false, it continues and discards further
-    /// failed events.
-    const NEEDS_DEAD_LETTERS: bool = true;
+    /// With so many dead letters, further failed events are discarded. Only a consumer whose table records these events may
+    /// have a limit (W4).
+    const DEAD_LETTERS_MAX: Option<u32> = None;
 
     /// Creates the source of this consumer's events, starting at the position `from`.
     fn source(&self, from: Position) -> Self::Source;
@@ -126,7 +130,7 @@ pub(crate) trait Handler {
         std::mem::size_of_val(event)
     }
 
-    fn dead_letter(&self, _event: &Event<Self>) -> Result<DeadLetter> {
+    fn dead_letter(&self, _event: &Event<Self>) -> Result<Letter> {
         Err(Failure::internal("this consumer has no dead letters"))
     }
 
@@ -156,6 +160,7 @@ pub(crate) fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<S
         nodedb_control::session::may_connect(&catalog, &owner)?;
     }
     let mut session = Session::without_connect_check(worker, &owner, settings)?;
+    session.set_background();
     session.set_timeout_ns(Some(CONSUMER_CALL_MS_MAX * 1_000_000));
     Ok(session)
 }

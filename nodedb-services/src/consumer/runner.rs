@@ -4,6 +4,7 @@
 //! 2. It applies a batch in one transaction, whose last write moves the position. That write changes nothing if the
 //!    consumer was paused, moved or dropped, or if another task was faster. Then the batch is rolled back.
 //! 3. After a failure it pauses, twice as long each time. Events that keep failing become dead letters ([`Retries`]).
+//!    These are written in the transaction that moves the position past them.
 //! 4. Without events it waits. It writes its position only when much was logged since, so an idle server writes nothing.
 
 use std::pin::pin;
@@ -18,17 +19,24 @@ use nodedb_control::catalog::system::{CONSUMERS, DEAD_LETTERS};
 use nodedb_control::node::Worker;
 use nodedb_control::node::consumers::{State, Status};
 use nodedb_control::node::space::charge_bookkeeping;
-use nodedb_control::persist::consumer::{self as stored, Edit, Row};
-use nodedb_control::persist::store;
+use nodedb_control::persist::consumer::{self as stored, Edit, Row, Tally};
 use nodedb_control::session::Session;
 use nodedb_control::session::transient::is_transient;
+use nodedb_control::write::write_bytes;
 use nodedb_event::retry::{FailedBatch, NextStep, Retries};
-use nodedb_types::limits::{CONSUMER_SAVE_BYTES, DEAD_LETTER_SHOWN_BYTES_MAX, DEAD_LETTERS_MAX};
-use nodedb_types::{CommitTs, Failure, Result, SqlState, Value, json};
+use nodedb_types::limits::{ASYNC_TRIGGER_BATCH_MS, CONSUMER_BATCH_BYTES, CONSUMER_SAVE_BYTES};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use tokio::sync::watch;
 
+use super::dead_letters::{Cause, Letter, short_message};
 use super::postponed::Postponed;
-use super::{Applied, Batch, Event, Handler, Source, session_of, trace};
+use super::{Applied, Batch, Event, Handler, Source, failure, session_of, trace};
+
+/// The shortest time between two lines that a consumer writes to the log.
+const LOG_INTERVAL_NS: u64 = 1_000_000_000;
+
+/// The dead letters of one transaction.
+type Letters = Vec<(Letter, Cause)>;
 
 struct Runner<H: Handler> {
     worker: Rc<Worker>,
@@ -49,6 +57,8 @@ struct Runner<H: Handler> {
     batch: Batch<Event<H>>,
     postponed: Postponed<Event<H>>,
     retries: Retries,
+    /// No failure is logged before this time.
+    quiet_until_ns: u64,
 }
 
 /// Runs a consumer until the consumer is dropped from the catalog or the background job stops.
@@ -69,6 +79,7 @@ pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
         batch: Batch::default(),
         postponed: Postponed::default(),
         retries: Retries::new(H::ON_FAILURE),
+        quiet_until_ns: 0,
     };
     let mut changes = *runner.wakes.borrow();
     while !context.must_stop() && runner.is_defined() {
@@ -79,6 +90,10 @@ pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
         if let Err(failure) = runner.step().await {
             // A consumer that was dropped meanwhile has not failed.
             if runner.is_defined() {
+                // The victim has waited already. Longer pauses would only add to the delay that a client can cause.
+                if failure.code() == SqlState::DeadlockDetected {
+                    runner.retries.forget_failures();
+                }
                 runner.report(State::Retrying, failure);
                 runner.back_off(changes).await;
             }
@@ -230,21 +245,19 @@ impl<H: Handler> Runner<H> {
         let mut session = self.begin()?;
         // The new position is charged first, so that a webhook sends nothing whose delivery it cannot record.
         charge_bookkeeping(&self.worker.node, session.claimant(), 0)?;
+        let began_ns = self.now_ns();
         let failure = match self.try_events(&mut session, count).await {
-            Ok(()) => {
+            Ok(None) => {
                 self.retries.grow();
                 return Ok(());
             }
+            Ok(Some(to_retry)) => return Err(to_retry),
             Err(failure) => failure,
         };
         session.roll_back_block().await;
+        let next = self.next_step(&session, count, &failure, self.now_ns() - began_ns);
         drop(session);
-        match self.retries.after(FailedBatch {
-            events: count,
-            is_helped_by_halving: self.handler.is_helped_by_halving(&failure),
-            is_transient: is_transient(&failure),
-            attempts_max: self.handler.attempts_max(&failure),
-        }) {
+        match next {
             NextStep::TrySmaller => return Ok(()),
             NextStep::Pause => return Err(failure),
             NextStep::SetAside => {}
@@ -260,30 +273,118 @@ impl<H: Handler> Runner<H> {
         })
     }
 
-    async fn try_events(&mut self, session: &mut Session, count: usize) -> Result<()> {
-        let mut spans = trace::begin(session, &self.consumer, &self.batch.positions[..count]);
-        let applied = self
-            .handler
-            .apply(session, &self.batch.events[..count])
-            .await;
-        if let Ok(Applied::Events(count) | Applied::Except { count, .. }) = applied {
-            trace::keep_applied(&mut spans, count);
-        }
-        let committed = match applied {
-            Ok(applied) => self.commit_applied(session, applied).await,
-            Err(failure) => Err(failure),
-        };
-        committed.inspect_err(|failure| spans.iter_mut().for_each(|(_, span)| span.fail(failure)))
+    fn now_ns(&self) -> u64 {
+        self.worker.runtime.now_ns()
     }
 
-    async fn commit_applied(&mut self, session: &mut Session, applied: Applied) -> Result<()> {
+    fn next_step(
+        &mut self,
+        session: &Session,
+        events: usize,
+        failure: &Failure,
+        took_ns: u64,
+    ) -> NextStep {
+        let failed = FailedBatch {
+            events,
+            is_helped_by_halving: self.handler.is_helped_by_halving(failure),
+            is_transient: failure::is_transient(failure, session, took_ns),
+            attempts_max: self.handler.attempts_max(failure),
+            took_ns,
+        };
+        self.retries.after(failed, self.worker.runtime.now_ns())
+    }
+
+    /// Applies up to `count` events, and commits. Returns the failure of the next event, if that is to be retried after a
+    /// pause.
+    async fn try_events(&mut self, session: &mut Session, count: usize) -> Result<Option<Failure>> {
+        let mut spans = trace::begin(session, &self.consumer, &self.batch.positions[..count]);
+        let mut letters = Letters::new();
+        let outcome = async {
+            let (applied, to_retry) = self
+                .apply_past_failures(session, count, &mut letters)
+                .await?;
+            if let Applied::Events(count) | Applied::Except { count, .. } = applied {
+                trace::keep_applied(&mut spans, count);
+            }
+            // The commit resets the counts, but they are those of the next event already.
+            let retries = to_retry.is_some().then(|| self.retries.clone());
+            match applied {
+                Applied::Events(0) => session.roll_back_block().await,
+                applied => self.commit_applied(session, applied, letters).await?,
+            }
+            if let Some(retries) = retries {
+                self.retries = retries;
+            }
+            Ok(to_retry)
+        }
+        .await;
+        if let Ok(Some(failure)) | Err(failure) = &outcome {
+            spans.iter_mut().for_each(|(_, span)| span.fail(failure));
+        }
+        outcome
+    }
+
+    /// Gives the first `count` events to the handler, and goes on in the same transaction after each event that becomes a
+    /// dead letter. Returns how far it got, and the failure of the next event if that is to be retried after a pause.
+    async fn apply_past_failures(
+        &mut self,
+        session: &mut Session,
+        count: usize,
+        letters: &mut Letters,
+    ) -> Result<(Applied, Option<Failure>)> {
+        let (mut done, end_ns) = (0, self.now_ns() + ASYNC_TRIGGER_BATCH_MS * 1_000_000);
+        loop {
+            let (failure, took_ns) = match self
+                .handler
+                .apply(session, &self.batch.events[done..count])
+                .await?
+            {
+                Applied::Events(more) => return Ok((Applied::Events(done + more), None)),
+                Applied::Failed {
+                    count,
+                    failure,
+                    took_ns,
+                } => {
+                    done += count;
+                    (failure, took_ns)
+                }
+                other => return Ok((other, None)),
+            };
+            if done > letters.len() && !failure::is_independent(&failure) {
+                // It is tried again at once, as the first of a transaction.
+                return Ok((Applied::Events(done), None));
+            }
+            if done > 0 {
+                self.retries.forget_failures();
+                self.retries.forget_attempts();
+            }
+            if self.next_step(session, 1, &failure, took_ns) != NextStep::SetAside {
+                return Ok((Applied::Events(done), Some(failure)));
+            }
+            letters.push(self.letter(done, &failure)?);
+            self.report(State::Running, failure);
+            done += 1;
+            if done == count || self.now_ns() >= end_ns {
+                return Ok((Applied::Events(done), None));
+            }
+        }
+    }
+
+    async fn commit_applied(
+        &mut self,
+        session: &mut Session,
+        applied: Applied,
+        letters: Letters,
+    ) -> Result<()> {
         match applied {
-            Applied::Events(count) => self.finish(session, count, &[], Vec::new()).await,
+            Applied::Events(count) | Applied::Failed { count, .. } => {
+                self.finish(session, count, &[], letters).await
+            }
             Applied::Except { count, postponed } => {
-                self.finish(session, count, &postponed, Vec::new()).await
+                self.finish(session, count, &postponed, letters).await
             }
             Applied::Until { position, events } => {
-                if self.commit(session, position.clone(), Vec::new()).await? {
+                if self.commit(session, position.clone(), letters).await? {
                     self.close();
                     self.succeeded(events, position);
                 }
@@ -292,39 +393,22 @@ impl<H: Handler> Runner<H> {
         }
     }
 
-    /// Makes dead letters of the first events.
-    async fn set_aside(&mut self, count: usize, failure: &Failure) -> Result<()> {
-        let row = stored::load(&self.worker, self.consumer.id).await?;
-        let row = row.unwrap_or_default();
-        let is_full = row.letters as usize + count > DEAD_LETTERS_MAX as usize;
-        let kept = if is_full && !H::NEEDS_DEAD_LETTERS {
-            0
-        } else {
-            count
+    /// Makes the dead letter for the event at this index of the batch.
+    fn letter(&self, at: usize, failure: &Failure) -> Result<(Letter, Cause)> {
+        let cause = Cause {
+            failure: failure.clone(),
+            attempts: self.retries.attempts(),
+            failed_us: self.worker.node.clock.time().unix_us(),
         };
-        let (last, now_us) = (row.last_letter, self.worker.node.clock.time().unix_us());
-        let mut letters = Vec::new();
-        for (event, number) in self.batch.events[..kept].iter().zip(1..) {
-            let letter = self.handler.dead_letter(event)?;
-            let is_shown = letter.shown.len() <= DEAD_LETTER_SHOWN_BYTES_MAX;
-            // Like an event that is too large, one that is nested too deeply is not shown.
-            let shown = is_shown
-                .then(|| json::canonical(&letter.shown))
-                .filter(
-                    |shown| !matches!(shown, Err(f) if f.code() == SqlState::StatementTooComplex),
-                )
-                .transpose()?;
-            letters.push(vec![
-                stored::letter_key(self.consumer.id, last.wrapping_add(number)),
-                Value::Int8(letter.commit_ts.0 as i64),
-                Value::TimestampTz(now_us),
-                Value::Int8(i64::from(self.retries.attempts())),
-                failure.sqlstate().into(),
-                short_message(failure).into(),
-                shown.map_or(Value::Null, Value::Jsonb),
-                Value::Text(letter.payload),
-            ]);
-        }
+        Ok((self.handler.dead_letter(&self.batch.events[at])?, cause))
+    }
+
+    /// Makes dead letters of the first events, in a transaction of their own.
+    async fn set_aside(&mut self, count: usize, failure: &Failure) -> Result<()> {
+        let present = self.status.progress().dead_letters;
+        let room = H::DEAD_LETTERS_MAX.map_or(u32::MAX, |most| most.saturating_sub(present));
+        let letters = (0..count.min(room as usize)).map(|at| self.letter(at, failure));
+        let letters = letters.collect::<Result<_>>()?;
         let mut session = self.begin()?;
         self.finish(&mut session, count, &[], letters).await
     }
@@ -336,7 +420,7 @@ impl<H: Handler> Runner<H> {
         session: &mut Session,
         count: usize,
         postponed: &[usize],
-        letters: Vec<Vec<Value>>,
+        letters: Letters,
     ) -> Result<()> {
         let positions = &self.batch.positions;
         let to = match (self.postponed.oldest(), postponed.first()) {
@@ -364,13 +448,15 @@ impl<H: Handler> Runner<H> {
         &mut self,
         session: &mut Session,
         to: Position,
-        letters: Vec<Vec<Value>>,
+        letters: Letters,
     ) -> Result<bool> {
-        let count = letters.len() as u32;
         let advance = Edit::Advance {
             from: self.saved.clone(),
             to: to.clone(),
-            letters: count,
+            letters: letters
+                .iter()
+                .fold(Tally::default(), |all, (own, _)| all.plus(own.tally())),
+            numbers: letters.iter().map(|(own, _)| own.numbers()).sum(),
         };
         if session
             .write_system(CONSUMERS, vec![advance.of(self.consumer.id)?])
@@ -387,19 +473,43 @@ impl<H: Handler> Runner<H> {
             }
             return Ok(false);
         }
-        for letter in letters {
-            let row = store::row_write(DEAD_LETTERS, &letter)?;
-            session.write_system(DEAD_LETTERS, vec![row]).await?;
+        if !letters.is_empty() {
+            self.write_letters(session, &letters).await?;
         }
         session.commit_block().await?;
         let saved: CommitTs = to.commit_ts;
         self.saved = to;
         self.saved_at_bytes = Some(self.worker.node.sessions.consumers.logged_bytes());
         self.status.update(|now| now.saved = saved);
-        if count > 0 {
+        if !letters.is_empty() {
             stored::load(&self.worker, self.consumer.id).await.ok();
         }
         Ok(true)
+    }
+
+    /// The transaction must have locked the consumer's row, so that no other one takes the same numbers.
+    async fn write_letters(&self, session: &Session, letters: &Letters) -> Result<()> {
+        let row = stored::load(&self.worker, self.consumer.id).await?;
+        let mut number = row.unwrap_or_default().last_letter.wrapping_add(1);
+        let (mut rows, mut bytes) = (Vec::new(), 0);
+        for (letter, cause) in letters {
+            for row in letter.writes(self.consumer.id, number, cause) {
+                let row = row?;
+                bytes += write_bytes(&row);
+                rows.push(row);
+                if bytes >= CONSUMER_BATCH_BYTES {
+                    session
+                        .write_system(DEAD_LETTERS, std::mem::take(&mut rows))
+                        .await?;
+                    bytes = 0;
+                }
+            }
+            number = number.wrapping_add(letter.numbers());
+        }
+        if !rows.is_empty() {
+            session.write_system(DEAD_LETTERS, rows).await?;
+        }
+        Ok(())
     }
 
     fn succeeded(&mut self, events: usize, position: Position) {
@@ -413,7 +523,8 @@ impl<H: Handler> Runner<H> {
 
     /// Only the first of a series of failures is logged, and without its message, which can quote rows.
     fn report(&mut self, state: State, failure: Failure) {
-        if !self.retries.is_failing() {
+        if !self.retries.is_failing() && self.now_ns() >= self.quiet_until_ns {
+            self.quiet_until_ns = self.now_ns() + LOG_INTERVAL_NS;
             let (consumer, code) = (&self.consumer.name, failure.sqlstate());
             tracing::warn!(
                 consumer,
@@ -437,10 +548,4 @@ impl<H: Handler> Runner<H> {
         let end_ns = runtime.now_ns() + pause.as_nanos() as u64;
         runtime::until(runtime, Some(end_ns), wakes.wait_for(|now| *now != changes)).await;
     }
-}
-
-/// Returns the failure's message, truncated to 1,024 bytes. A function can raise a message of any length.
-pub(crate) fn short_message(failure: &Failure) -> &str {
-    let message = failure.message();
-    &message[..message.floor_char_boundary(1024)]
 }

@@ -33,13 +33,14 @@ use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::limits::EMBEDDING_REQUEST_BYTES;
+use nodedb_types::limits::{EMBEDDING_DEAD_LETTERS_MAX, EMBEDDING_REQUEST_BYTES};
 use nodedb_types::properties::Embedding;
 use nodedb_types::{
     Collection, CollectionId, CommitTs, Failure, Result, SqlState, Value, budget, json, text,
 };
 
-use crate::consumer::{Applied, DeadLetter, Handler, dropped};
+use crate::consumer::dead_letters::Letter;
+use crate::consumer::{Applied, Handler, dropped};
 use pending::PendingRows;
 
 /// Once a batch holds a row lock, it waits only so long for another. So it yields long before a deadlock is detected,
@@ -327,7 +328,7 @@ impl Handler for Filler {
 
     const ON_FAILURE: OnFailure = OnFailure::IsolateEvent;
     // The NULL in the row says the same.
-    const NEEDS_DEAD_LETTERS: bool = false;
+    const DEAD_LETTERS_MAX: Option<u32> = Some(EMBEDDING_DEAD_LETTERS_MAX);
 
     fn source(&self, from: Position) -> PendingRows {
         PendingRows::new(from)
@@ -401,7 +402,7 @@ impl Handler for Filler {
     }
 
     /// The payload has the position and the text of each column of the key.
-    fn dead_letter(&self, row: &Pending) -> Result<DeadLetter> {
+    fn dead_letter(&self, row: &Pending) -> Result<Letter> {
         let key = || row.table.key.iter().copied().zip(&row.key);
         let as_text = |(at, value)| {
             let mut out = String::new();
@@ -411,11 +412,10 @@ impl Handler for Filler {
         let shown = Value::Jsonb(json::object(
             key().map(|(at, value)| (&*row.table.columns[at].name, value)),
         ));
-        Ok(DeadLetter {
-            commit_ts: row.commit_ts,
-            shown: json::object([("key", &shown)]),
-            payload: serde_json::json!(Vec::from_iter(key().map(as_text))).to_string(),
-        })
+        let payload = serde_json::json!(Vec::from_iter(key().map(as_text))).to_string();
+        Ok(Letter::new(row.commit_ts, payload, |_| {
+            json::object([("key", &shown)])
+        }))
     }
 
     async fn retry(&mut self, session: &mut Session, payload: &str) -> Result<()> {

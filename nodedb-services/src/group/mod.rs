@@ -181,6 +181,7 @@ impl<'a> Member<'a> {
         let mut context = self.session.writing_context(self.deadline)?;
         context.lock_timeouts = LockTimeouts {
             lock_timeout_ns: Some(0),
+            preempts: false,
             deadlock_after_ns: None,
         };
         let command = context

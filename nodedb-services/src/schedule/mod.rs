@@ -209,6 +209,7 @@ fn owner_session(worker: &Rc<Worker>, schedule: &Schedule, due: i64) -> Result<S
         ("schedule.scheduled_at", &*scheduled_at),
     ];
     let mut session = Session::new(worker, Origin::default(), &owner, settings, Vec::new())?;
+    session.set_background();
     session.set_timeout_ns(
         schedule
             .timeout_us

@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use futures::future::{LocalBoxFuture, select};
 use nodedb_control::background::{BackgroundJob, JobContext};
 use nodedb_control::catalog::{Published, consumer};
+use nodedb_control::node::Node;
 use nodedb_control::node::consumers::{LogSamples, State, Status};
 use nodedb_control::shutdown::Stage;
 use nodedb_types::Result;
@@ -74,9 +75,19 @@ impl BackgroundJob for Consumers {
                 (progress.state != State::Stopped).then_some(progress.saved)
             };
             self.samples.hold_log(node, || node.clock.now(), saved);
+            for catalog in node.catalogs.all() {
+                count_letters(node, &catalog);
+            }
             start_missing(context, tasks, false)
         })
     }
+}
+
+/// Tells the quota of a database the size of its dead letters.
+pub(super) fn count_letters(node: &Node, catalog: &Published) {
+    let all = consumer::all(&catalog.load()).into_iter();
+    let sizes = all.map(|own| node.sessions.consumers.of(own.id).progress().letter_bytes);
+    catalog.quota.set_letter_bytes(sizes.sum());
 }
 
 async fn watch(context: JobContext, tasks: u16) {

@@ -2,14 +2,17 @@
 //!
 //! Every role may wait for a consumer. All else is for its owner.
 
+use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_control::catalog::consumer::{self, Definition, Kind, LETTER_COLUMNS, Position};
-use nodedb_control::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
+use nodedb_control::catalog::system::{CONSUMERS, DEAD_LETTERS};
 use nodedb_control::ddl::object::webhook::end_of;
+use nodedb_control::node::Worker;
 use nodedb_control::node::cancel::Deadline;
 use nodedb_control::node::consumers::{COLUMNS, ConsumerTable, State};
-use nodedb_control::persist::consumer::{self as stored, Edit};
+use nodedb_control::persist::consumer::{self as stored, Edit, Tally};
 use nodedb_control::persist::store;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::{Session, utility};
@@ -19,16 +22,14 @@ use nodedb_sql::name;
 use nodedb_sql::statement::consumer::{Action, ConsumerStatement, Target};
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_types::limits::{ASYNC_TRIGGER_DEPTH_MAX, DEAD_LETTERS_SHOWN_MAX};
-use nodedb_types::{CommitTs, Failure, Result, SqlState, Value};
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use crate::consumer::runner::short_message;
+use crate::consumer::dead_letters::{self, Head, SHOWN};
 use crate::consumer::session_of;
 use crate::embedding::models;
 use crate::webhook;
 use crate::webhook::listing::list;
 
-/// The columns of a dead letter without its payload.
-const SHOWN: usize = LETTER_COLUMNS.len() - 1;
 const TAG: &str = "ALTER CONSUMER";
 
 fn letter_columns() -> Arc<[ResultColumn]> {
@@ -79,11 +80,7 @@ pub(crate) async fn run_consumer_statement(
         }
         ConsumerStatement::ShowDeadLetters(target) => {
             let id = own_consumer(session, target)?.id;
-            let mut rows =
-                stored::letters(&worker, id, SHOWN, Some(DEAD_LETTERS_SHOWN_MAX)).await?;
-            for row in &mut rows {
-                row[0] = Value::Int8(i64::from(system::integer(&row[0])? as u32));
-            }
+            let rows = dead_letters::shown(&worker, id, DEAD_LETTERS_SHOWN_MAX).await?;
             (letter_columns(), utility::rows(&letter_columns(), rows)?)
         }
         ConsumerStatement::Wait(target) => {
@@ -111,6 +108,7 @@ pub(crate) async fn run_consumer_statement(
             let altered = alter_consumer(session, &consumer, *action, letters, deadline).await;
             // Also after a failure, since some dead letters may be gone.
             stored::load(&worker, consumer.id).await?;
+            super::job::count_letters(&worker.node, &worker.catalog);
             worker.node.sessions.consumers.of(consumer.id).altered();
             return Ok(Execution::done(Tag::Plain(TAG)).with_notices(altered?));
         }
@@ -257,7 +255,7 @@ async fn alter_consumer(
             )));
         }
         // It changes nothing, but the audit log gets its row.
-        Action::Retry | Action::Discard => Edit::Forget(0),
+        Action::Retry | Action::Discard => Edit::Forget(Tally::default()),
     };
     let by = By::new(
         session.statement_context([].into(), deadline),
@@ -297,72 +295,88 @@ async fn remove_letters(
     chosen: &[u32],
     retries: bool,
 ) -> Result<Vec<Failure>> {
-    let mut keys = stored::letters(session.worker(), consumer.id, 1, None)
-        .await?
-        .concat();
-    if !chosen.is_empty() {
-        let key = |number: &u32| stored::letter_key(consumer.id, *number);
-        if let Some(number) = chosen.iter().find(|number| !keys.contains(&key(number))) {
+    let (worker, id) = (session.worker(), consumer.id);
+    let (mut total, mut failed) = (0, 0);
+    if chosen.is_empty() {
+        // Letters that come meanwhile stay, or the statement might never end.
+        let row = stored::load(worker, id).await?.unwrap_or_default();
+        let (count, mut after) = (row.letters.count as usize, None);
+        loop {
+            let mut heads = dead_letters::page(worker, id, after).await?;
+            heads.truncate(count - total);
+            let Some(last) = heads.last() else { break };
+            (after, total) = (Some(last.number), total + heads.len());
+            failed += remove_page(worker, consumer, &heads, retries).await?;
+        }
+    }
+    let chosen = BTreeSet::from_iter(chosen.iter().copied());
+    for number in &chosen {
+        if dead_letters::get(worker, id, *number).await?.is_none() {
             let message = format!("dead letter {number} does not exist");
             return Err(Failure::new(SqlState::UndefinedObject, message));
         }
-        keys.retain(|known| chosen.iter().any(|number| key(number) == *known));
     }
-    let mut failed = 0;
-    for keys in keys.chunks(if retries { 1 } else { 1024 }) {
-        let mut session = session_of(session.worker(), consumer)?;
-        match remove_letter_rows(&mut session, consumer, keys, retries).await {
-            Err(failure) if retries => {
-                session.roll_back_block().await;
-                note_failure(&mut session, &keys[0], &failure).await?;
-                failed += 1;
-            }
-            removed => removed?,
-        }
+    for number in chosen {
+        let head = dead_letters::get(worker, id, number).await?;
+        failed += remove_page(worker, consumer, head.as_slice(), retries).await?;
+        total += 1;
     }
-    let message = format!("{failed} of {} dead letters have failed again", keys.len());
+    let message = format!("{failed} of {total} dead letters have failed again");
     Ok(Vec::from_iter(
         (failed > 0).then(|| Failure::new(SqlState::Warning, message)),
     ))
 }
 
-async fn remove_letter_rows(
-    session: &mut Session,
+/// Returns the number of letters that have failed again.
+async fn remove_page(
+    worker: &Rc<Worker>,
     consumer: &Definition,
-    keys: &[Value],
+    heads: &[Head],
     retries: bool,
-) -> Result<()> {
-    session.begin_block(Modes::default())?;
-    if retries && let Some(row) = store::get(session.worker(), DEAD_LETTERS, &keys[0]).await? {
-        Box::pin(super::retry(session, consumer, system::text(&row[SHOWN])?)).await?;
+) -> Result<usize> {
+    if !retries && delete(&mut begin(worker, consumer)?, consumer, heads).await? {
+        return Ok(0);
     }
-    let rows = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
-    let removed = session.write_system(DEAD_LETTERS, rows).await?;
-    if removed == 0 {
-        // Another statement was faster.
-        session.roll_back_block().await;
-        return Ok(());
+    let mut failed = 0;
+    for head in heads {
+        let mut session = begin(worker, consumer)?;
+        let removed = async {
+            if retries && let Some(payload) = head.payload(worker).await? {
+                Box::pin(super::retry(&mut session, consumer, &payload)).await?;
+            }
+            delete(&mut session, consumer, std::slice::from_ref(head)).await
+        };
+        match removed.await {
+            Ok(_) => {}
+            Err(failure) if retries => {
+                session.roll_back_block().await;
+                head.note_failure(worker, failure).await?;
+                failed += 1;
+            }
+            Err(failure) => return Err(failure),
+        }
     }
-    let forget = Edit::Forget(removed as u32).of(consumer.id)?;
-    session.write_system(CONSUMERS, vec![forget]).await?;
-    session.commit_block().await
+    Ok(failed)
 }
 
-/// Records another failure of a dead letter.
-async fn note_failure(session: &mut Session, key: &Value, failure: &Failure) -> Result<()> {
-    let Some(mut row) = store::get(session.worker(), DEAD_LETTERS, key).await? else {
-        return Ok(());
-    };
-    let [_, _, failed_at, attempts, sqlstate, error, ..] = &mut row[..] else {
-        return Err(system::corrupt("sys.dead_letters"));
-    };
-    *failed_at = Value::TimestampTz(session.worker().node.clock.time().unix_us());
-    *attempts = Value::Int8(system::integer(attempts)? + 1);
-    (*sqlstate, *error) = (failure.sqlstate().into(), short_message(failure).into());
-    store::write(
-        session.worker(),
-        DEAD_LETTERS,
-        vec![store::row_replace(DEAD_LETTERS, &row)?],
-    )
-    .await
+fn begin(worker: &Rc<Worker>, consumer: &Definition) -> Result<Session> {
+    let mut session = session_of(worker, consumer)?;
+    session.begin_block(Modes::default())?;
+    Ok(session)
+}
+
+/// Deletes letters and commits. Returns false, after a rollback, if another statement has deleted one of them.
+async fn delete(session: &mut Session, consumer: &Definition, heads: &[Head]) -> Result<bool> {
+    let keys = Vec::from_iter(heads.iter().flat_map(Head::keys));
+    let rows = keys.iter().map(store::row_delete).collect::<Result<_>>()?;
+    if session.write_system(DEAD_LETTERS, rows).await? < keys.len() as u64 {
+        session.roll_back_block().await;
+        return Ok(false);
+    }
+    let tally = heads
+        .iter()
+        .fold(Tally::default(), |all, own| all.plus(own.tally));
+    let forget = Edit::Forget(tally).of(consumer.id)?;
+    session.write_system(CONSUMERS, vec![forget]).await?;
+    session.commit_block().await.map(|()| true)
 }

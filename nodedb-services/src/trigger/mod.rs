@@ -2,6 +2,8 @@
 //!
 //! The function runs as the table's owner. It sees rows with the present columns of the table, also if these have changed
 //! since the event. Its writes carry the depth of the event plus one, which ends chains of triggers that feed each other.
+//!
+//! Each call has a savepoint, so a failing event undoes no other event of its batch.
 
 use std::sync::Arc;
 
@@ -21,13 +23,16 @@ use nodedb_types::trigger::Event;
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Result, SqlState, Value, budget, json, text,
 };
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
+use crate::consumer::dead_letters::Letter;
 use crate::consumer::feeds::{Changed, Feeds, TableChange};
-use crate::consumer::{Applied, DeadLetter, Handler, dropped};
+use crate::consumer::{Applied, Handler, dropped};
 
 /// The consumer handler that runs the async trigger with this id.
 pub struct AsyncTrigger(pub CollectionId);
+
+const SAVEPOINT: &str = "event";
 
 type Row = Option<Vec<Value>>;
 
@@ -87,6 +92,41 @@ impl Planned {
         session.invoke(call, &deadline, None, false).await.map(drop)
     }
 
+    /// Calls the function for an event, if the trigger fires. Returns false if the event must wait for the next
+    /// transaction. `is_late`: the present one should end.
+    async fn fire(
+        &self,
+        session: &mut Session,
+        trigger: &PlannedTrigger,
+        then: &Collection,
+        event: &WriteEvent,
+        is_late: bool,
+    ) -> Result<bool> {
+        let (old, new) = (
+            self.row(then, &event.before)?,
+            self.row(then, &event.after)?,
+        );
+        if !session
+            .fires(trigger, old.as_deref(), new.as_deref())
+            .await?
+        {
+            return Ok(true);
+        }
+        // A core records one actor for a transaction, so all its calls must have the same depth.
+        let (depth, of_batch) = (event.actor.depth() + 1, session.event_depth());
+        if of_batch != 0 && (depth != of_batch || is_late) {
+            return Ok(false);
+        }
+        if depth > ASYNC_TRIGGER_DEPTH_MAX {
+            let message = format!(
+                "async triggers have fired each other more than {ASYNC_TRIGGER_DEPTH_MAX} levels deep"
+            );
+            return Err(Failure::new(SqlState::StatementTooComplex, message));
+        }
+        session.set_event_depth(depth);
+        self.call(session, trigger, old, new).await.map(|()| true)
+    }
+
     /// A stored row of `then`, with the present columns. One that was added since is NULL.
     fn row(&self, then: &Collection, image: &Option<Arc<[u8]>>) -> Result<Row> {
         let Some(row) = image.as_deref().map(RowView::new).transpose()? else {
@@ -123,6 +163,36 @@ fn as_text(value: &Value) -> Option<String> {
     })
 }
 
+/// Appends a row as a JSON array of the texts of its values.
+fn write_texts(row: &Row, out: &mut String) {
+    let Some(row) = row else {
+        return out.push_str("null");
+    };
+    out.push('[');
+    for (at, value) in row.iter().enumerate() {
+        if at > 0 {
+            out.push(',');
+        }
+        match as_text(value) {
+            Some(text) => json::quote(&text, out),
+            None => out.push_str("null"),
+        }
+    }
+    out.push(']');
+}
+
+/// The inverse of [`write_texts`], for the present columns of the table.
+fn parse_texts(texts: &Json, table: &Collection) -> Result<Row> {
+    let mut values = vec![Value::Null; table.columns.len()];
+    for (at, text) in table
+        .kept()
+        .filter_map(|at| Some((at, texts[at].as_str()?)))
+    {
+        values[at] = text::parse(text, &table.columns[at].data_type)?;
+    }
+    Ok(texts.is_array().then_some(values))
+}
+
 fn event_of(row: &WriteEvent) -> Event {
     match row.op {
         EventOp::Insert => Event::Insert,
@@ -153,27 +223,31 @@ impl Handler for AsyncTrigger {
                 continue;
             };
             session.pace(&session.deadline()).await?;
-            let old = planned.row(&change.table, &event.before)?;
-            let new = planned.row(&change.table, &event.after)?;
-            if !session
-                .fires(trigger, old.as_deref(), new.as_deref())
-                .await?
+            let began_ns = runtime.now_ns();
+            session.savepoint(SAVEPOINT)?;
+            match planned
+                .fire(session, trigger, &change.table, event, began_ns >= end_ns)
+                .await
             {
-                continue;
+                Ok(is_done) => {
+                    session.release_savepoint(SAVEPOINT)?;
+                    if !is_done {
+                        return Ok(Applied::Events(at));
+                    }
+                }
+                Err(failure) => {
+                    let took_ns = runtime.now_ns() - began_ns;
+                    if session.roll_back_to(SAVEPOINT).await.is_err() {
+                        return Err(failure);
+                    }
+                    session.release_savepoint(SAVEPOINT)?;
+                    return Ok(Applied::Failed {
+                        count: at,
+                        failure,
+                        took_ns,
+                    });
+                }
             }
-            // A core records one actor for a transaction, so all its calls must have the same depth.
-            let (depth, of_batch) = (event.actor.depth() + 1, session.event_depth());
-            if of_batch != 0 && (depth != of_batch || runtime.now_ns() >= end_ns) {
-                return Ok(Applied::Events(at));
-            }
-            if depth > ASYNC_TRIGGER_DEPTH_MAX {
-                let message = format!(
-                    "async triggers have fired each other more than {ASYNC_TRIGGER_DEPTH_MAX} levels deep"
-                );
-                return Err(Failure::new(SqlState::StatementTooComplex, message));
-            }
-            session.set_event_depth(depth);
-            planned.call(session, trigger, old, new).await?;
         }
         Ok(Applied::Events(changes.len()))
     }
@@ -186,14 +260,13 @@ impl Handler for AsyncTrigger {
     }
 
     /// The payload has the text of each column by position, which stays valid over schema changes.
-    fn dead_letter(&self, change: &TableChange) -> Result<DeadLetter> {
+    fn dead_letter(&self, change: &TableChange) -> Result<Letter> {
         let Changed::Row(event) = &change.what else {
-            let (shown, payload) = ("{}".to_owned(), "{}".to_owned());
-            return Ok(DeadLetter {
-                commit_ts: change.commit_ts,
-                shown,
-                payload,
-            });
+            return Ok(Letter::new(
+                change.commit_ts,
+                "{}".to_owned(),
+                str::to_owned,
+            ));
         };
         let (old, new, op) = (
             change.values(&event.before)?,
@@ -201,7 +274,7 @@ impl Handler for AsyncTrigger {
             event_of(event).name(),
         );
         let object = |row: &Row| match row {
-            Some(row) => Value::Jsonb(json::object(
+            Some(row) => Value::Jsonb(json::event_object(
                 change
                     .table
                     .shown()
@@ -209,24 +282,23 @@ impl Handler for AsyncTrigger {
             )),
             None => Value::Null,
         };
-        let texts = |row: &Row| {
-            row.as_ref()
-                .map(|row| row.iter().map(as_text).collect::<Vec<_>>())
-        };
-        let shown = [
-            ("op", Value::Text(op.to_lowercase())),
-            ("before", object(&old)),
-            ("after", object(&new)),
-        ];
-        Ok(DeadLetter {
-            commit_ts: change.commit_ts,
-            shown: json::object(shown.iter().map(|(name, value)| (*name, value))),
-            payload: json!({ "op": op, "old": texts(&old), "new": texts(&new) }).to_string(),
-        })
+        let mut payload = format!("{{\"op\":\"{op}\",\"old\":");
+        write_texts(&old, &mut payload);
+        payload.push_str(",\"new\":");
+        write_texts(&new, &mut payload);
+        payload.push('}');
+        Ok(Letter::new(change.commit_ts, payload, |_| {
+            let op = Value::Text(op.to_lowercase());
+            json::object([
+                ("op", &op),
+                ("before", &object(&old)),
+                ("after", &object(&new)),
+            ])
+        }))
     }
 
     async fn retry(&mut self, session: &mut Session, payload: &str) -> Result<()> {
-        let payload: Json =
+        let mut payload: Json =
             serde_json::from_str(payload).map_err(|_| system::corrupt("sys.dead_letters"))?;
         let planned = Planned::new(session, self.0)?;
         let event = Event::ALL
@@ -235,18 +307,14 @@ impl Handler for AsyncTrigger {
         let Some(trigger) = event.and_then(|event| planned.of(event)) else {
             return Ok(());
         };
-        let table = &planned.table;
-        let row = |texts: &Json| -> Result<Row> {
-            let mut values = vec![Value::Null; table.columns.len()];
-            for (at, text) in table
-                .kept()
-                .filter_map(|at| Some((at, texts[at].as_str()?)))
-            {
-                values[at] = budget::scope(|| text::parse(text, &table.columns[at].data_type))?;
-            }
-            Ok(texts.is_array().then_some(values))
-        };
-        let (old, new) = (row(&payload["old"])?, row(&payload["new"])?);
+        let (table, old, new) = (
+            planned.table.clone(),
+            payload["old"].take(),
+            payload["new"].take(),
+        );
+        // On another thread, because a large value takes longer than a worker may compute.
+        let rows = move || Ok((parse_texts(&old, &table)?, parse_texts(&new, &table)?));
+        let (old, new) = session.delegate().run(rows).await?;
         if session
             .fires(trigger, old.as_deref(), new.as_deref())
             .await?

@@ -17,7 +17,11 @@ use nodedb_event::webhook::{Delivery, Sender};
 use nodedb_types::{CollectionId, Failure, Result};
 
 use self::outgoing::{Outgoing, Reader};
-use crate::consumer::{Applied, DeadLetter, Handler, dropped};
+use crate::consumer::dead_letters::Letter;
+use crate::consumer::{Applied, Handler, dropped};
+
+/// How often an event is sent by itself if the receiver refuses its content.
+const REFUSED_ATTEMPTS: u32 = 3;
 
 /// The consumer that delivers one webhook's events. It hands them to a [`Sender`], which makes the HTTP requests.
 pub struct Forwarder {
@@ -67,7 +71,7 @@ impl Forwarder {
 impl Handler for Forwarder {
     type Source = Reader;
 
-    const ON_FAILURE: OnFailure = OnFailure::RejectBatch;
+    const ON_FAILURE: OnFailure = OnFailure::IsolateEvent;
 
     fn source(&self, from: Position) -> Reader {
         Reader::new(from)
@@ -80,19 +84,26 @@ impl Handler for Forwarder {
     }
 
     fn attempts_max(&self, _failure: &Failure) -> u32 {
-        self.attempts_max
+        match self.sender.has_refused_content() {
+            true => self.attempts_max.min(REFUSED_ATTEMPTS),
+            false => self.attempts_max,
+        }
+    }
+
+    fn is_helped_by_halving(&self, _failure: &Failure) -> bool {
+        self.sender.has_refused_content()
     }
 
     fn retry_after(&mut self) -> Duration {
         self.sender.take_retry_after()
     }
 
-    fn dead_letter(&self, event: &Outgoing) -> Result<DeadLetter> {
-        Ok(DeadLetter {
-            commit_ts: event.commit_ts,
-            shown: event.json.clone(),
-            payload: event.json.clone(),
-        })
+    fn dead_letter(&self, event: &Outgoing) -> Result<Letter> {
+        Ok(Letter::new(
+            event.commit_ts,
+            event.json.clone(),
+            str::to_owned,
+        ))
     }
 
     async fn retry(&mut self, session: &mut Session, payload: &str) -> Result<()> {

@@ -60,6 +60,12 @@ impl Owner {
         TxnId(u64::MAX - self.session.0)
     }
 
+    /// The inverse of [`Owner::name`]. `None` for the id of a real transaction.
+    pub(crate) fn session_named(name: TxnId) -> Option<SessionId> {
+        let session = u64::MAX - name.0;
+        (session < name.0).then_some(SessionId(session))
+    }
+
     pub(crate) fn txn(&self) -> Option<TxnId> {
         let txn = self.txn.load(Ordering::Relaxed);
         (txn != 0).then_some(TxnId(txn))

@@ -2,6 +2,7 @@
 //! for them. Row locks are on the cores.
 
 pub mod advisory;
+pub mod blocking;
 pub mod table;
 pub mod victims;
 pub mod view;

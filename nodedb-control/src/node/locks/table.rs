@@ -157,6 +157,13 @@ impl TableLocks {
             .is_some_and(|lock| lock.taken.is_some())
     }
 
+    /// Returns the session of a transaction that holds or awaits a table lock. Any transaction with row locks holds one.
+    pub(crate) fn session_of(&self, txn: TxnId) -> Option<SessionId> {
+        let all = self.lock();
+        let mut locks = all.by_id.values();
+        locks.find_map(|lock| lock.sessions.get(&txn).copied())
+    }
+
     /// Lists the held and the awaited table locks for `pg_locks`. Each transaction also appears as the holder of a lock on
     /// its own id.
     pub(super) fn requests(&self) -> Vec<Request> {

@@ -238,7 +238,8 @@ pub(super) fn sizes(node: &Node, of: Counted<'_>, catalog: &Snapshot, who: &Auth
             let Some(size) = size else {
                 return Fields::new();
             };
-            (size, none, none)
+            let letters = node.catalogs.get(id).map(|own| own.quota.letter_bytes());
+            (size + Size::on_disk(letters.unwrap_or(0)), none, none)
         }
         // Its rows are in its partitions.
         Counted::Table(table) | Counted::Index(table, _) if table.is_partitioned() => {

@@ -1,0 +1,24 @@
+//! How long each end user may still block background jobs with its locks (B2).
+
+use std::collections::HashMap;
+use std::sync::{Mutex, PoisonError};
+
+use nodedb_bridge::time_budget::TimeBudget;
+use nodedb_types::limits::{BLOCKING_MS_MAX, BLOCKING_PERIOD_MS};
+
+use crate::node::principal::PrincipalId;
+
+/// The budgets of the restricted logins that have blocked a job recently.
+#[derive(Default)]
+pub struct Blocking(Mutex<HashMap<PrincipalId, TimeBudget>>);
+
+impl Blocking {
+    /// Charges a login for a job that has waited `waited_ns`. Returns false if its budget does not cover that.
+    pub(crate) fn spend(&self, login: PrincipalId, waited_ns: u64, now_ns: u64) -> bool {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, budget| !budget.is_full(now_ns));
+        all.entry(login)
+            .or_insert_with(|| TimeBudget::new(BLOCKING_MS_MAX, BLOCKING_PERIOD_MS))
+            .spend(waited_ns, now_ns)
+    }
+}
