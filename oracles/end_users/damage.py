@@ -17,7 +17,9 @@ def values_that_cannot_be_loaded(site):
     for value in ("'10:00'", "now()", "time '10:00'"):
         site.same(eve.postgres(f"SET TIME ZONE 'UTC+167'; INSERT INTO odd VALUES ({value})"), "22009", value)
     box = "ST_Expand('BOX3D(0 0 0,1 1 1)'::box3d, 1.7976931348623157e308)::text::box3d IS NULL"
-    site.same([eve.http(f"SELECT {own}") for own in (box, "session_timetz(1.5, now(), 'UTC')")], [[[False]], "42804"], box)
+    site.same(
+        [eve.http(f"SELECT {own}") for own in (box, "session_timetz(1.5, now(), 'UTC')")], [[[False]], "42804"], box
+    )
     for srid, wanted in ((3857, "0A000"), (4326, [])):
         shape = b"\1" + struct.pack("<Iidd", 0x20000001, srid, 370, 1)
         request = b"\0" + counted("INSERT INTO odd (place) VALUES ($1)") + struct.pack("<IBI", 1, 18, len(shape))
@@ -138,5 +140,13 @@ def waiting_commit(site):
 
 
 def run(site, _):
-    for check in (values_that_cannot_be_loaded, stamps_of_a_hidden_row, slow_validation, unchecked_rows, forged_references, waiting_commit, hidden_values):
+    for check in (
+        values_that_cannot_be_loaded,
+        stamps_of_a_hidden_row,
+        slow_validation,
+        unchecked_rows,
+        forged_references,
+        waiting_commit,
+        hidden_values,
+    ):
         check(site)

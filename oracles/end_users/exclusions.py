@@ -48,7 +48,10 @@ def races(site, table, seed):
             clause = chance.choice(["", "" if table == "late" else " ON CONFLICT DO NOTHING"])
             level = chance.choice(["READ COMMITTED", "REPEATABLE READ"])
             undo = chance.choice(["", "ROLLBACK TO s;"])
-            codes.add(user.postgres(f"BEGIN ISOLATION LEVEL {level}; {first}{clause}; SAVEPOINT s; {second}; {undo} COMMIT") or None)
+            codes.add(
+                user.postgres(f"BEGIN ISOLATION LEVEL {level}; {first}{clause}; SAVEPOINT s; {second}; {undo} COMMIT")
+                or None
+            )
             user.postgres("ROLLBACK")
         user.close()
         return codes

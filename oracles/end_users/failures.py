@@ -172,7 +172,9 @@ def views_fail(site, eve):
         CREATE VIEW lent AS SELECT *, id AS n FROM guarded;
         CREATE ROLE $role_api; GRANT ALL ON guarded TO $role_api; ALTER VIEW lent OWNER TO $role_api;
         GRANT ALL ON joined, grouped, optional, lent TO $role; GRANT RESTRICTED ACCESS ON joined, grouped, optional, lent""")
-    reads = [f"SELECT pin FROM {view} WHERE n > 0 AND pin >= {{}}" for view in ("joined", "grouped", "optional", "lent")]
+    reads = [
+        f"SELECT pin FROM {view} WHERE n > 0 AND pin >= {{}}" for view in ("joined", "grouped", "optional", "lent")
+    ]
     writes = ["UPDATE lent SET pin = 1 WHERE pin >= {}", "DELETE FROM lent WHERE pin >= {}", reads[-1] + " FOR UPDATE"]
     for statement in reads + writes:
         site.same(eve.postgres(statement.format(4711)), eve.postgres(statement.format(4712)), statement)
@@ -185,7 +187,13 @@ def moments_fail(site, eve):
         USING (owner = auth.uid() OR team IN (SELECT team FROM members WHERE who = auth.uid()))""")
     several = "coalesce((SELECT now() WHERE false), (SELECT now() FROM generate_series(1, 2)))"
     for moment, clause in itertools.product(
-        [several, "'2000-01-01'", "(SELECT timestamptz '2000-01-01')", "now() + (1 / 0) * interval '1s'", "asserts(9)::int"],
+        [
+            several,
+            "'2000-01-01'",
+            "(SELECT timestamptz '2000-01-01')",
+            "now() + (1 / 0) * interval '1s'",
+            "asserts(9)::int",
+        ],
         ["AS OF {0}", "BETWEEN {0} AND {0}"],
     ):
         query = f"SELECT id FROM past FOR SYSTEM_TIME {clause.format(moment)} WHERE pin >= "

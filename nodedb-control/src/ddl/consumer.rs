@@ -17,7 +17,7 @@ use super::stop::Stop;
 use crate::catalog::consumer::{self, AT_COMMIT, Position};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, stream_history, system};
-use crate::persist::consumer::{Edit, Row, key, letters};
+use crate::persist::consumer::{Edit, Row, key, letter_keys};
 use crate::persist::cores::{emit_step, everywhere};
 use crate::persist::{boot, store};
 use crate::transaction::locks::table;
@@ -100,11 +100,11 @@ pub async fn set_position(ddl: &DdlContext, id: CollectionId, to: Position) -> R
 
 /// Deletes the dead letters of a consumer whose row the transaction has locked.
 pub async fn delete_letters(ddl: &DdlContext, id: CollectionId) -> Result<()> {
-    let keys = letters(ddl.worker(), id, 1, None).await?.concat();
+    let keys = letter_keys(ddl.worker(), id).await?;
     if keys.is_empty() {
         return Ok(());
     }
-    let forget = Edit::Forget(keys.len() as u32).of(id)?;
+    let forget = Edit::ForgetAll.of(id)?;
     delete_all(ddl, system::DEAD_LETTERS, keys).await?;
     ddl.write(system::CONSUMERS, vec![forget]).await.map(drop)
 }
@@ -142,8 +142,8 @@ pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
         }
         // First, so that no batch adds a dead letter afterwards.
         ddl.delete(system::CONSUMERS, key(old.id)).await?;
-        let keys = letters(ddl.worker(), old.id, 1, None).await?;
-        delete_all(ddl, system::DEAD_LETTERS, keys.concat()).await?;
+        let keys = letter_keys(ddl.worker(), old.id).await?;
+        delete_all(ddl, system::DEAD_LETTERS, keys).await?;
     }
     Ok(())
 }

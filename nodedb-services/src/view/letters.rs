@@ -5,11 +5,14 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
+use std::ops::Bound;
 
+use nodedb_bridge::op::ordered;
+use nodedb_bridge::plan::Source;
 use nodedb_control::catalog::consumer::LETTER_COLUMNS;
 use nodedb_control::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
 use nodedb_control::node::Worker;
-use nodedb_control::persist::consumer::{self as stored, Edit};
+use nodedb_control::persist::consumer::{self as stored, Edit, Tally};
 use nodedb_control::persist::store;
 use nodedb_control::session::Session;
 use nodedb_types::limits::DEAD_LETTERS_SHOWN_MAX;
@@ -46,8 +49,8 @@ pub(super) struct Failures(BTreeMap<FailedKey, Cause>);
 pub(super) struct Letters {
     consumer: CollectionId,
     last_number: u32,
-    /// Each with its row's key and its error.
-    all: BTreeMap<FailedKey, (Value, String)>,
+    /// Each with its row's key, its error and its size.
+    all: BTreeMap<FailedKey, (Value, String, Tally)>,
     /// The letters whose keys the batch computes again.
     covered: Vec<FailedKey>,
 }
@@ -91,9 +94,12 @@ impl Letters {
     pub(super) async fn load(worker: &Worker, consumer: CollectionId) -> Result<Letters> {
         let row = stored::load(worker, consumer).await?.unwrap_or_default();
         let mut all = BTreeMap::new();
-        if row.letters > 0 {
-            for row in stored::letters(worker, consumer, LETTER_COLUMNS.len(), None).await? {
-                let [id, _, _, _, sqlstate, message, _, payload] = &row[..] else {
+        if row.letters.count > 0 {
+            let [low, high] =
+                [0, u32::MAX].map(|at| Bound::Included(system::part_key(consumer, at)));
+            let range = Some(Source::Keys(ordered::Op::Range { low, high }));
+            for row in store::read(worker, DEAD_LETTERS, range, LETTER_COLUMNS.len(), None).await? {
+                let [id, _, _, _, sqlstate, message, shown, payload] = &row[..] else {
                     return Err(system::corrupt("sys.dead_letters"));
                 };
                 let (values, is_partial, bucket_us) = serde_json::from_str(system::text(payload)?)
@@ -104,7 +110,8 @@ impl Letters {
                     bucket_us,
                 };
                 let error = format!("{} {}", system::text(sqlstate)?, system::text(message)?);
-                all.insert(key, (id.clone(), error));
+                let tally = Tally::of_letter(system::text(payload)?.len(), shown);
+                all.insert(key, (id.clone(), error, tally));
             }
         }
         Ok(Letters {
@@ -171,9 +178,13 @@ impl Letters {
             let status = worker.node.sessions.consumers.of(self.consumer);
             status.note(Err(&Failure::new(SqlState::DataException, message)));
         }
+        let (mut gained, mut lost) = (Tally::default(), Tally::default());
         for key in &self.covered {
-            if failures.get(key).map(|cause| &cause.error) != self.all.get(key).map(|own| &own.1) {
-                deleted.extend(self.all.remove(key).map(|(id, _)| store::row_delete(&id)));
+            if failures.get(key).map(|cause| &cause.error) != self.all.get(key).map(|own| &own.1)
+                && let Some((id, _, tally)) = self.all.remove(key)
+            {
+                deleted.push(store::row_delete(&id));
+                lost = lost.plus(tally);
             }
         }
         let now_us = worker.node.clock.time().unix_us();
@@ -187,7 +198,7 @@ impl Letters {
                 continue;
             }
             let number = self.last_number.wrapping_add(added.len() as u32 + 1);
-            let id = stored::letter_key(self.consumer, number);
+            let id = system::part_key(self.consumer, number);
             let (sqlstate, message) = cause.error.split_once(' ').unwrap_or_default();
             let payload = serde_json::json!([key.values, key.is_partial, key.bucket_us]);
             let row = [
@@ -201,15 +212,17 @@ impl Letters {
                 Value::Text(payload.to_string()),
             ];
             added.push(store::row_write(DEAD_LETTERS, &row)?);
-            self.all.insert(key, (id, cause.error));
+            let tally = Tally::of_letter(system::text(&row[7])?.len(), &row[6]);
+            gained = gained.plus(tally);
+            self.all.insert(key, (id, cause.error, tally));
         }
         if added.is_empty() && deleted.is_empty() {
             return Ok(());
         }
         let recount = Edit::Recount {
             last: self.last_number,
-            added: added.len() as u32,
-            deleted: deleted.len() as u32,
+            added: gained,
+            deleted: lost,
         };
         if session
             .write_system(CONSUMERS, vec![recount.of(self.consumer)?])
