@@ -127,6 +127,9 @@ def check(site, user, statement, allowed, what):
     # A view that cannot be rewritten is computed whole, so it always fails.
     fails_always = "opened" in statement and all(own == answers["true"] != "XX000" for own in answers.values())
     wanted = {probe: rows & allowed for probe, rows in PROBES.items()}
+    if statement.startswith("UPDATE"):
+        # The check of a new row reports its error. That row was visible.
+        answers |= {probe: rows for probe, rows in wanted.items() if rows and answers[probe] == "21000"}
     if not (fails_always and isinstance(answers["true"], str)):
         site.same(answers, wanted, f"{what}: {statement}")
 
