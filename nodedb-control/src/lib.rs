@@ -1,6 +1,7 @@
-//! The control plane: sessions, the catalog, transactions, and requests to the cores.
+//! The control plane: sessions, the catalog and transactions.
 //!
-//! `nodedb-protocol` accepts connections, `nodedb-sql` parses, `nodedb-query` binds, and `nodedb-planner` plans. Each worker
+//! `nodedb-protocol` accepts connections, `nodedb-sql` parses, `nodedb-query` binds, `nodedb-planner` plans, and
+//! `nodedb-dispatch` sends requests to the cores. Each worker
 //! is one thread with its own rings. Sessions run on anything that implements [`runtime::Runtime`], so the simulation
 //! can step them.
 //!
@@ -9,7 +10,6 @@
 //! | module | holds |
 //! |---|---|
 //! | [`random`], [`shutdown`] | random bytes, the stages of a shutdown |
-//! | [`dispatch`] | routing, requests to the cores and their replies |
 //! | [`catalog`] | the catalog as data |
 //! | [`node`] | the state of the node and of a worker |
 //! | [`background`] | running background jobs for the scheduler |
@@ -24,7 +24,6 @@
 pub mod background;
 pub mod catalog;
 pub mod ddl;
-pub mod dispatch;
 pub mod execute;
 pub mod node;
 pub mod persist;

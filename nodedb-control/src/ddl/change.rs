@@ -34,7 +34,6 @@ use super::{cascade, namespace, sequence};
 use crate::catalog::dependency::{Address, Part, edges_to};
 use crate::catalog::pending::Change;
 use crate::catalog::{Snapshot, database, key_value, system, type_use};
-use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::node::job::Job;
 use crate::persist::cores::everywhere;
@@ -42,6 +41,7 @@ use crate::persist::{boot, parts, store};
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
 use crate::write::write_system;
+use nodedb_dispatch::collect::{broken_off, unexpected};
 
 /// The result of a schema change, which `IF NOT EXISTS` or `IF EXISTS` may have skipped.
 #[derive(Debug, PartialEq, Eq)]

@@ -13,9 +13,9 @@ use nodedb_expr::statistics::{SAMPLE_ROWS, Sampler};
 use nodedb_types::{Collection, CollectionId, CoreId, Failure, Result, SqlState};
 
 use super::compute::offload;
-use crate::dispatch::collect::{broken_off, unexpected};
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
+use nodedb_dispatch::collect::{broken_off, unexpected};
 
 /// Most bytes of the rows of a sample. A sample that exceeds them is taken again with an eighth of the rows.
 const SAMPLE_BYTES_MAX: usize = 16 << 20;

@@ -22,9 +22,9 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::compute::offload;
 use super::read::{self, Rows};
-use crate::dispatch::collect::{Gathered, unexpected};
-use crate::dispatch::route::into_chunks;
 use crate::transaction::StatementContext;
+use nodedb_dispatch::collect::{Gathered, unexpected};
+use nodedb_dispatch::route::into_chunks;
 
 /// A batch, and a row in it.
 type Position = (usize, usize);

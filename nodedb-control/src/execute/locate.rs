@@ -12,8 +12,8 @@ use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::access::routing::{index_lookups, unique_entries};
 use nodedb_types::{Collection, ShardId, threshold};
 
-use crate::dispatch::route::Pace;
 use crate::transaction::StatementContext;
+use nodedb_dispatch::route::Pace;
 
 /// Returns at least one shard, and among them all that can have rows of `query`. `None` stands for all shards.
 pub(super) async fn shards(

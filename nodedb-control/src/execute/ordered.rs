@@ -5,7 +5,7 @@ use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_planner::plan::Merge;
 use nodedb_types::{Failure, Result};
 
-use crate::dispatch::collect::{broken_off, unexpected};
+use nodedb_dispatch::collect::{broken_off, unexpected};
 
 pub struct Ordered {
     merge: Merge,

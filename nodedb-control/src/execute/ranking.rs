@@ -16,9 +16,9 @@ use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::{CollectionId, IndexId, Result, ShardId};
 
 use super::recall;
-use crate::dispatch::collect::Gathered;
 use crate::node::text_statistics::Search;
 use crate::transaction::StatementContext;
+use nodedb_dispatch::collect::Gathered;
 
 /// Completes a query and passes it to `send`, whose result it returns. It may drop a result and call `send` again.
 pub(super) async fn send_completed<T>(

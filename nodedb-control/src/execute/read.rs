@@ -16,8 +16,8 @@ use nodedb_types::{Failure, Result, ShardId, threshold};
 use super::ordered::Ordered;
 use super::ranking::send_completed;
 use super::{locate, scan};
-use crate::dispatch::collect::{Gathered, broken_off, unexpected};
 use crate::transaction::StatementContext;
+use nodedb_dispatch::collect::{Gathered, broken_off, unexpected};
 
 pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 

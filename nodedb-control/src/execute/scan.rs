@@ -25,8 +25,8 @@ use nodedb_types::{Failure, Result};
 
 use super::analyze;
 use super::read::{self, Rows};
-use crate::dispatch::collect::{broken_off, unexpected};
 use crate::transaction::{Command, StatementContext};
+use nodedb_dispatch::collect::{broken_off, unexpected};
 
 /// Most scan requests of one query that wait for the worker.
 const ASKS: usize = 8;

@@ -10,10 +10,10 @@ use nodedb_bridge::request::Op;
 use nodedb_types::Result;
 
 use super::compute::offload;
-use crate::dispatch::collect::unexpected;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
 use crate::node::space::Measurement;
+use nodedb_dispatch::collect::unexpected;
 
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;

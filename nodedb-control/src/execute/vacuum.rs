@@ -16,11 +16,11 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::catalog::Snapshot;
 use crate::catalog::system::{self, COUNTERS};
-use crate::dispatch::collect::unexpected;
 use crate::node::Worker;
 use crate::node::cluster::Role;
 use crate::node::space::VacuumProgress;
 use crate::persist::store;
+use nodedb_dispatch::collect::unexpected;
 
 /// The file in the data directory with the timestamp of the last request that the node has carried out.
 const DONE: &str = "vacuumed";

@@ -57,7 +57,6 @@ use nodedb_types::{
 use crate::catalog::footprint::Footprints;
 use crate::catalog::policy_changes::PolicyChanges;
 use crate::catalog::{Catalogs, Published, audit, stream_history};
-use crate::dispatch::Dispatcher;
 use crate::shutdown::Shutdown;
 use batches::Batches;
 use cancel::Deadline;
@@ -66,6 +65,7 @@ use locks::advisory::Advisory;
 use locks::range::RangeLocks;
 use locks::table::TableLocks;
 use locks::victims::Victims;
+use nodedb_dispatch::Dispatcher;
 use polls::Polls;
 use registry::Registry;
 

@@ -28,9 +28,9 @@ use nodedb_types::{Failure, Result, ShardId, SqlState, Value, key};
 use super::store;
 use crate::catalog::audit::{COLUMNS, Last, Layout, NUMBER, missing};
 use crate::catalog::system::{self, AUDIT, COUNTERS};
-use crate::dispatch::collect::unexpected;
 use crate::node::Worker;
 use crate::shutdown;
+use nodedb_dispatch::collect::unexpected;
 
 /// Rows that are sealed at a time: they fit one frame of the log.
 const ROWS_AT_A_TIME: usize = 64;

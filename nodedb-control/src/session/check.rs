@@ -19,13 +19,13 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
 use crate::ddl::table::{alter, revalidate};
-use crate::dispatch::collect::{broken_off, unexpected};
 use crate::execute::nested::RunAs;
 use crate::execute::read;
 use crate::node::cancel::Deadline;
 use crate::persist::audit;
 use crate::transaction::{StatementContext, Transaction};
 use crate::write::{Entries, exclusion};
+use nodedb_dispatch::collect::{broken_off, unexpected};
 
 /// Values with the keys of their rows, in any order.
 #[derive(Default, PartialEq, Eq)]

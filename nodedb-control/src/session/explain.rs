@@ -26,12 +26,12 @@ use crate::ddl::attempt;
 use crate::ddl::change::DdlContext;
 use crate::ddl::stop::{self, Stop};
 use crate::ddl::table::preview;
-use crate::dispatch::collect::unexpected;
 use crate::execute::{read, scan};
 use crate::node::cancel::Deadline;
 use crate::node::statistics::has_hidden_data;
 use crate::transaction::{StatementContext, Transaction};
 use crate::write::{self, word};
+use nodedb_dispatch::collect::unexpected;
 
 pub(super) async fn explain(
     session: &mut Session,

@@ -10,6 +10,7 @@ mod context;
 pub(crate) mod counting;
 pub mod deadlock;
 pub mod deferred;
+mod held;
 mod identity;
 pub mod locks;
 pub mod messages;
@@ -44,9 +45,10 @@ use nodedb_types::{
     threshold,
 };
 
+use self::held::HeldLocks;
 use crate::catalog::pending::{Leftover, Pending};
 use crate::catalog::{Snapshot, stream_history};
-use crate::node::locks::{advisory, range};
+use crate::node::locks::advisory;
 use crate::node::notifications::Ticket;
 use crate::node::{Worker, sync};
 use crate::persist::{audit, cores};
@@ -69,21 +71,6 @@ struct Savepoint {
     name: String,
     /// The statement that followed it.
     command: CommandNumber,
-}
-
-/// The table locks, range locks and advisory locks of a transaction, by the statement that has taken them.
-#[derive(Default)]
-struct HeldLocks {
-    relations: RefCell<Vec<(CommandNumber, Held)>>,
-    ranges: RefCell<Vec<(CommandNumber, range::Held)>>,
-    advisory: RefCell<Vec<(CommandNumber, advisory::Held)>>,
-}
-
-impl HeldLocks {
-    /// Removes the locks that protect the transaction's writes. Dropping the result releases them.
-    fn take_of_writes(&self) -> impl Sized + use<> {
-        (self.ranges.take(), self.relations.take())
-    }
 }
 
 /// A transaction that has begun and not ended.
@@ -532,13 +519,7 @@ impl Transaction {
         sweep(&self.worker, leftovers).await;
         if !keeps_locks {
             // Last, so that the next holder finds the table as it was.
-            let mut ranges = self.held.ranges.borrow_mut();
-            let kept = ranges.partition_point(|(taken, _)| *taken < from);
-            ranges.truncate(kept);
-            self.held
-                .relations
-                .borrow_mut()
-                .retain(|(taken, _)| *taken < from);
+            self.held.release_from(from);
         }
         Ok(())
     }

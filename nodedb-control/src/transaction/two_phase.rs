@@ -23,9 +23,9 @@ use nodedb_types::{
 };
 
 use super::{StatementContext, changed_meanwhile};
-use crate::dispatch::Dispatcher;
-use crate::dispatch::collect::Vote;
-use crate::dispatch::route::into_requests;
+use nodedb_dispatch::Dispatcher;
+use nodedb_dispatch::collect::Vote;
+use nodedb_dispatch::route::into_requests;
 
 /// The approximate size of a staged row in a request to a core, in bytes.
 pub(crate) fn staged_bytes(row: &StagedRow) -> usize {

@@ -25,10 +25,10 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::{STACK_BYTES, TokioRuntime, pump};
-use crate::dispatch::Dispatcher;
 use crate::node::{Node, Worker, cancel, upcall};
 use crate::persist::{audit, sequence};
 use crate::shutdown::{self, FAREWELL, GRACE, Stage};
+use nodedb_dispatch::Dispatcher;
 
 thread_local! {
     static IS_WORKER: Cell<bool> = const { Cell::new(false) };

@@ -12,7 +12,7 @@ use nodedb_bridge::wake::Wake;
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-use crate::dispatch::Dispatcher;
+use nodedb_dispatch::Dispatcher;
 
 /// Keeps the eventfd open for as long as Tokio watches it.
 struct Watched(Arc<Wake>);

@@ -10,12 +10,12 @@ use nodedb_types::{CoreId, Failure, Result};
 
 use super::staged::try_again;
 use super::{UNLOCKED_TRIES, autocommit, pause};
-use crate::dispatch::route::Pace;
 use crate::node::Counters;
 use crate::node::batches::OperationTables;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext};
+use nodedb_dispatch::route::Pace;
 
 /// Runs key operations, such as Redis commands, atomically and returns their results. Fails with 40001 (retry) if the
 /// schema has changed since `context` was made.

@@ -61,6 +61,25 @@ fn calling_returning(plan: &WritePlan) -> Option<&Arc<Returning>> {
         .filter(|returning| returning.calls.is_some())
 }
 
+/// Makes the calls of a `RETURNING` clause for the rows of `done`.
+async fn call_returning(
+    context: &StatementContext,
+    returning: &Returning,
+    done: &mut Done,
+) -> Result<()> {
+    let Some(calls) = &returning.calls else {
+        return Ok(());
+    };
+    let routines = context.require_routines()?.port(context.nested_role());
+    for rows in &mut done.returning {
+        *rows = calls.call(rows, &*routines).await?;
+        if let Some(memory) = &mut done.memory {
+            memory.add(rows.get_array_memory_size())?;
+        }
+    }
+    Ok(())
+}
+
 /// Runs a statement that consists of a single write through all stages of the write pipeline. Does not retry.
 pub(super) async fn run(
     context: &StatementContext,
@@ -192,24 +211,17 @@ impl Pipeline {
         is_indexed |= completed != Completed::Nothing;
         if !is_indexed && context.routines.is_some() {
             unique::update_all(context, command, (&collection, &watched), &changes).await?;
+            is_indexed = true;
+        }
+        if context.routines.is_some() && !is_row_by_row && completed != Completed::References {
             let written = (&collection, &watched[..]);
             foreign_key::check_before_routines(context, command, written, &changes).await?;
-            is_indexed = true;
         }
         if triggers.is_some() {
             self.hold(&changes)?;
         }
-        if let Some(calls) = returning
-            .as_ref()
-            .and_then(|returning| returning.calls.as_ref())
-        {
-            let routines = context.require_routines()?.port(context.nested_role());
-            for rows in &mut done.returning {
-                *rows = calls.call(rows, &*routines).await?;
-                if let Some(memory) = &mut done.memory {
-                    memory.add(rows.get_array_memory_size())?;
-                }
-            }
+        if let Some(returning) = &returning {
+            call_returning(context, returning, &mut done).await?;
         }
         self.enqueue(Written {
             collection,

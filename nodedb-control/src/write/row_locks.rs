@@ -17,12 +17,12 @@ use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, Result};
 
 use super::Done;
-use crate::dispatch::route::Pace;
 use crate::execute::read;
 use crate::node::Counters;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhile};
+use nodedb_dispatch::route::Pace;
 
 /// Rows that are locked at a time where all are wanted.
 const CHUNK: u64 = 1024;

@@ -18,13 +18,13 @@ use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};
 
 use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipeline, write_bytes};
 use crate::catalog::system::{DEAD_LETTERS, GROUP_POSITIONS, SCHEDULE_RUNS, SYNC};
-use crate::dispatch::route::{Pace, into_requests};
 use crate::node::Counters;
 use crate::node::space::charge_bookkeeping;
 use crate::persist::sync;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::two_phase::staged_bytes;
 use crate::transaction::{Command, Cursor, StatementContext};
+use nodedb_dispatch::route::{Pace, into_requests};
 
 /// Runs of a statement without a pause between them.
 const QUICK_TRIES: u32 = 3;

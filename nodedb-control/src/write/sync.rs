@@ -24,12 +24,12 @@ use super::tracked::{Written, formatted, is_identical};
 use super::{write_bytes, write_system};
 use crate::catalog::sync::{Kind, shared_columns, stamps_key};
 use crate::catalog::system::SYNC;
-use crate::dispatch::route::into_requests;
 use crate::persist::store;
 use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
 use crate::transaction::payments::pay_for_rows;
 use crate::transaction::routine_calls::TriggerData;
 use crate::transaction::{Command, StatementContext, Transaction};
+use nodedb_dispatch::route::into_requests;
 
 /// Offline sync: a write that was made on this node to a table that it replicates from another server. It waits in the
 /// outbox until it is sent to that server. Its column values are stored as text.

@@ -17,10 +17,10 @@ use nodedb_types::{
 };
 
 use super::write_bytes;
-use crate::dispatch::route::{Pace, into_requests};
 use crate::persist::store;
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::{Command, StatementContext};
+use nodedb_dispatch::route::{Pace, into_requests};
 
 /// Computes the entries of one unique index from the rows of its table.
 pub(crate) struct Entries {

@@ -11,7 +11,7 @@ use nodedb_types::datatype::table::snapshot::{PG_SNAPSHOT, TXID_SNAPSHOT};
 use nodedb_types::{CollectionId, DataType, RelationName};
 
 use super::{
-    Attributes, Callee, Caller, Compiled, Declared, Form, Language, Mode, Parameter, Routine,
+    Attributes, CallOrigin, Callee, Compiled, Declared, Form, Language, Mode, Parameter, Routine,
     RoutineKind,
 };
 use crate::name::PG_CATALOG;
@@ -140,7 +140,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
-            caller: Caller::Statement,
+            origin: CallOrigin::Statement,
             compiled: Compiled::default(),
         }
     }
@@ -158,7 +158,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
-            caller: Caller::Statement,
+            origin: CallOrigin::Statement,
             compiled: Compiled::default(),
         }
     }
@@ -179,7 +179,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
-            caller: Caller::Statement,
+            origin: CallOrigin::Statement,
             compiled: Compiled(OnceLock::from(part)),
         }
     }

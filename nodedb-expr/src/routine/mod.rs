@@ -356,7 +356,7 @@ impl Routine {
 
 /// What makes a call. It matters only in a restricted session.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Caller {
+pub enum CallOrigin {
     /// The text of a statement.
     Statement,
     /// A definition that an owner has written, such as a trigger or a check.
@@ -381,7 +381,7 @@ pub struct Callee {
     pub collation: Option<String>,
     /// The owner of the domain whose constraint or default makes this call, unless that is a superuser.
     pub domain_owner: Option<nodedb_types::RoleId>,
-    pub caller: Caller,
+    pub origin: CallOrigin,
     /// A cache of the routine's body, compiled for the types of this call site.
     pub compiled: Compiled,
 }
@@ -395,7 +395,7 @@ impl Callee {
             columns: Vec::new(),
             collation: None,
             domain_owner: None,
-            caller: Caller::Definition,
+            origin: CallOrigin::Definition,
             compiled: Compiled::default(),
         }
     }

@@ -8,7 +8,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
 use nodedb_expr::oid::sequence_of_oid;
 use nodedb_expr::rel::Rel;
-use nodedb_expr::routine::{Caller, Routine};
+use nodedb_expr::routine::{CallOrigin, Routine};
 use nodedb_planner::relational::fail_closed::FailClosed;
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
@@ -92,10 +92,10 @@ pub(super) fn behind_barrier(binder: &mut Binder<'_>, mut query: Rel) -> Rel {
 }
 
 /// Returns what makes the calls in the text that is being bound.
-pub(super) fn caller(binder: &Binder<'_>) -> Caller {
+pub(super) fn call_origin(binder: &Binder<'_>) -> CallOrigin {
     match binder.context.session.end_user.is_restricted && is_in_definition(binder) {
-        true => Caller::Definition,
-        false => Caller::Statement,
+        true => CallOrigin::Definition,
+        false => CallOrigin::Statement,
     }
 }
 

@@ -175,7 +175,7 @@ impl Binder<'_> {
             target.check_leading(width)?;
             targets.truncate(width);
         }
-        super::end_user::check_written(self, collection, &targets)?;
+        super::end_user::check_written(self, &collection, &targets)?;
         // No privilege can be granted on the id of a point.
         let mut granted = targets.clone();
         granted.retain(|at| Some(*at) != collection.point_id());

@@ -26,7 +26,6 @@ use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::upcall::Upcall;
 use nodedb_bridge::wiring::{Depths, EventEnds, wire};
 use nodedb_control::background::JobTask;
-use nodedb_control::dispatch::Dispatcher;
 use nodedb_control::node::{Node, NodeConfig, Worker, upcall};
 use nodedb_control::persist::boot;
 use nodedb_control::session::Session;
@@ -35,6 +34,7 @@ use nodedb_data::core::{Core, CoreConfig, Faults, LogWatermarks, Progress, ReadO
 use nodedb_data::emit::log::{EventLogConfig, LogReader};
 use nodedb_data::io::sim::{SimDisk, TearVariant};
 use nodedb_data::store::ids::IdSpace;
+use nodedb_dispatch::Dispatcher;
 use nodedb_event::log::LogServer;
 use nodedb_event::scheduler::Scheduler;
 use nodedb_event::{LogClient, Plane};

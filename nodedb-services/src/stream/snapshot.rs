@@ -13,9 +13,9 @@ use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Op;
-use nodedb_control::dispatch::collect::{broken_off, unexpected};
 use nodedb_control::node::Worker;
 use nodedb_control::persist::parts;
+use nodedb_dispatch::collect::{broken_off, unexpected};
 use nodedb_types::{ActorId, CommitTs, DataType, Failure, Result, Value, json, row};
 
 /// The `op` of the events that carry the rows of a stream's initial snapshot.

@@ -35,7 +35,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control",
-        "random shutdown dispatch catalog node background persist transaction execute \
+        "random shutdown catalog node background persist transaction execute \
          write ddl session worker",
     ),
     (
@@ -43,6 +43,7 @@ const ORDERS: &[(&str, &str)] = &[
         "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
          shard backup salvage emit set core",
     ),
+    ("nodedb-dispatch", "collect route quota"),
     (
         "nodedb-event",
         "bus log retry schedule scheduler webhook watch shared feed live stream plane",

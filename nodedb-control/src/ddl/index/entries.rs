@@ -13,11 +13,11 @@ use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
 use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, SqlState};
 
 use crate::ddl::change::DdlContext;
-use crate::dispatch::collect::{broken_off, unexpected};
-use crate::dispatch::route::Pace;
 use crate::execute::read;
 use crate::transaction::{StatementContext, two_phase};
 use crate::write::{Entries, cut_writes, put_hidden};
+use nodedb_dispatch::collect::{broken_off, unexpected};
+use nodedb_dispatch::route::Pace;
 
 /// Fills a new unique index with an entry for each row that the transaction sees. No other transaction writes the
 /// collection meanwhile. Fails with 23505 if two rows have the same values.

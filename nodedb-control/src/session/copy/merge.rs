@@ -24,8 +24,8 @@ use nodedb_types::row::{self, RowView};
 use nodedb_types::{Collection, Failure, Result, Value, key, threshold};
 
 use super::{CopyIn, Held, bind_insert, is_of_row};
-use crate::dispatch::route::Pace;
 use crate::session::Session;
+use nodedb_dispatch::route::Pace;
 
 /// The extra state that a [`CopyIn`] needs to upsert its rows. The `COPY` must be part of a transaction.
 pub struct Merging {

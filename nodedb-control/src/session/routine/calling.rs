@@ -13,7 +13,7 @@ use futures::future::{Either, select};
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::function::caught::try_catches;
-use nodedb_expr::routine::{Caller, ProcedureCall};
+use nodedb_expr::routine::{CallOrigin, ProcedureCall};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
 use nodedb_types::arrow_map::value_at;
@@ -186,12 +186,12 @@ pub(in crate::session) async fn serving<T>(
         let before = session
             .transaction()
             .map(|transaction| transaction.last_command());
-        let caller = calls.first().map(|call| call.callee.caller);
+        let origin = calls.first().map(|call| call.callee.origin);
         let serve = async |session: &mut Session| {
             Box::pin(serve(session, calls, table_owner, &requests, deadline)).await
         };
-        let results = match caller {
-            Some(Caller::HidingCondition) => Box::pin(unnoticed(session, serve)).await,
+        let results = match origin {
+            Some(CallOrigin::HidingCondition) => Box::pin(unnoticed(session, serve)).await,
             _ => serve(session).await,
         };
         let after = session

@@ -24,7 +24,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_expr::name::PG_CATALOG;
-use nodedb_expr::routine::{Caller, Declared, Internal, Language, Routine};
+use nodedb_expr::routine::{CallOrigin, Declared, Internal, Language, Routine};
 use nodedb_query::settings::Settings;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
@@ -97,7 +97,7 @@ impl Session {
             return Box::pin(folded).await.map(Returned::Value);
         }
         let mut scope = Scope::enter(session, &routine, may_commit)?;
-        scope.note_caller(call.callee.caller);
+        scope.note_origin(call.callee.origin);
         let mut memory = Charge::new(scope.session.inner.account()?);
         memory.add(scope.settings.iter().map(|saved| saved.value.len()).sum())?;
         if matches!(routine.language, Language::Sql) {
@@ -198,9 +198,9 @@ impl<'s> Scope<'s> {
         Ok(scope)
     }
 
-    fn note_caller(&mut self, caller: Caller) {
+    fn note_origin(&mut self, origin: CallOrigin) {
         let own = &self.session.info.end_user;
-        if caller != Caller::Statement && own.is_restricted && !own.is_in_definition {
+        if origin != CallOrigin::Statement && own.is_restricted && !own.is_in_definition {
             self.enters_definition = true;
             Arc::make_mut(&mut self.session.info)
                 .end_user

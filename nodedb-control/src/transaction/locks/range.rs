@@ -37,7 +37,8 @@ pub(crate) async fn lock(
         });
         Box::pin(unless_deadlocked(context, command, acquired)).await?;
     }
-    let mut all = transaction.held.ranges.borrow_mut();
-    all.push((transaction.last_command(), held));
+    transaction
+        .held
+        .keep_ranges(transaction.last_command(), held);
     Ok(())
 }

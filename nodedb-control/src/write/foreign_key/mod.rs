@@ -28,11 +28,11 @@ use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, k
 
 use super::tracked::{Written, formatted, is_identical};
 use crate::catalog::Snapshot;
-use crate::dispatch::route::{Pace, into_requests};
 use crate::execute::nested::{RunAs, Writer, as_stored};
 use crate::transaction::deadlock::unless_deadlocked;
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext, locks};
+use nodedb_dispatch::route::{Pace, into_requests};
 
 pub(super) use keys::Keys;
 pub(crate) use keys::compared;

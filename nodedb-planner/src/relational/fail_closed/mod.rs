@@ -26,7 +26,7 @@ use nodedb_expr::rel::{
     AggregateCall, AggregateKind, JoinKind, OnError, Rel, SetCallKind, SetKind, Subquery,
     SubqueryKind,
 };
-use nodedb_expr::routine::{Callee, Caller};
+use nodedb_expr::routine::{CallOrigin, Callee};
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Value, key};
 
@@ -369,7 +369,7 @@ fn aggregate(kind: AggregateKind, arguments: Vec<Expr>, returns: DataType) -> Ag
 fn tried(e: Expr) -> Expr {
     fn mark(callee: &mut Arc<Callee>) {
         *callee = Arc::new(Callee {
-            caller: Caller::HidingCondition,
+            origin: CallOrigin::HidingCondition,
             compiled: callee.compiled.shared(),
             ..Callee::clone(callee)
         });

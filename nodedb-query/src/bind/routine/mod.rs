@@ -739,7 +739,7 @@ impl Binder<'_> {
             parameters,
             columns: fields_of(returns),
             domain_owner: None,
-            caller: super::end_user::caller(self),
+            origin: super::end_user::call_origin(self),
             returns,
             collation: None,
             compiled: Compiled::default(),

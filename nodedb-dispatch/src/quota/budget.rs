@@ -78,7 +78,7 @@ impl Paid {
 
 /// The payments of a worker's open transactions.
 #[derive(Default)]
-pub(in crate::dispatch) struct Payments(RefCell<BTreeMap<TxnId, Arc<Paid>>>);
+pub(crate) struct Payments(RefCell<BTreeMap<TxnId, Arc<Paid>>>);
 
 impl Payments {
     pub(super) fn of(&self, txn: Option<TxnId>, meter: &Arc<WriteMeter>) -> Arc<Paid> {
