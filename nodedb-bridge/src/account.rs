@@ -93,6 +93,11 @@ impl MemoryPool {
         part
     }
 
+    /// Whether the writes of the statements that use this pool are limited.
+    pub fn has_write_meter(&self) -> bool {
+        self.write_meter.is_some()
+    }
+
     /// Returns the sub-pool that limits `claimant`, such as a role, to its fair share ([`allowance`]). All memory accounts
     /// of the claimant borrow from this sub-pool. That of an end user is part of that of its role.
     pub fn share_of(self: &Arc<Self>, claimant: Claimant) -> Arc<MemoryPool> {

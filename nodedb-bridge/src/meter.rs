@@ -300,17 +300,23 @@ impl Allowance {
     }
 
     /// Returns the pool for the statements of the login. `node` is the pool of all statements. A subject gets a fair
-    /// share of what its role has.
+    /// share of what its role has. The limits on written bytes apply only with `has_client`, because a job that is refused
+    /// would give up its work.
     pub fn memory(
         &self,
         node: &Arc<MemoryPool>,
         claimant: Claimant,
         time: &Arc<dyn TimeSource>,
+        has_client: bool,
     ) -> Arc<MemoryPool> {
         let ([own, all], [each, total]) = (&self.meters, self.values(Limit::Memory));
         let of_role = lock(all).pool(&node.share_of(Claimant::of_role(&self.role)), total);
         let pool = lock(own).pool(&of_role.share_of(claimant), each);
         let temporary_bytes = self.limit(Limit::TemporaryBytes);
-        pool.with_limits(temporary_bytes, self.throttle(time), self.write_meter(time))
+        pool.with_limits(
+            temporary_bytes,
+            self.throttle(time),
+            self.write_meter(time).filter(|_| has_client),
+        )
     }
 }

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use nodedb_types::Result;
+use nodedb_types::limits::INVERTED_WRITE_FACTOR;
 use nodedb_types::role_budget::Limit;
 
 use crate::clock::TimeSource;
@@ -69,6 +70,19 @@ impl WriteMeter {
         };
         self.limits[..at].iter().for_each(|own| own.refund(bytes));
         Err(Limit::WrittenBytesPerDay.exceeded(self.limits[at].most))
+    }
+
+    /// Fails with 53N01 if a transaction may not replace or delete `bytes` of rows that have a `fulltext` or `gin` index.
+    pub fn check_replaced(&self, bytes: u64) -> Result<()> {
+        match self.transaction_bytes_max {
+            Some(most) if bytes * INVERTED_WRITE_FACTOR > most => {
+                let detail = format!(
+                    "Old rows of a table with a fulltext or gin index count {INVERTED_WRITE_FACTOR} times."
+                );
+                Err(Limit::TransactionBytes.exceeded(most).with_detail(detail))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Makes `bytes` available again, after the rows that they were taken for have been rolled back.

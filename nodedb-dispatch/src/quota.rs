@@ -16,7 +16,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::plan::RowAction;
+use nodedb_bridge::plan::{CommandNumber, RowAction};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::space::SpaceReport;
@@ -111,6 +111,11 @@ impl Quota {
 
     pub(super) fn is_set(&self) -> bool {
         self.is_set.load(Relaxed)
+    }
+
+    /// Whether a table has a `fulltext` or `gin` index.
+    pub fn is_inverted(&self, table: CollectionId) -> bool {
+        self.lock().inverted.contains(&table)
     }
 
     /// Follows a new catalog of the database. `limit` is `None` if it has no quota. `inverted` has its tables with a
@@ -263,10 +268,12 @@ impl Dispatcher {
             _ => statement.transaction_ref.as_ref().map(|own| own.txn),
         };
         let meter = statement.account.write_meter();
+        let command = statement.transaction_ref.as_ref().map(|own| own.command);
+        let by = txn.map(|txn| (txn, command.unwrap_or(0)));
         let paid = meter.map(|meter| {
             Arc::new(budget::Writer {
-                paid: self.0.payments.of(txn, meter),
-                is_inverted: self.quota().lock().inverted.contains(&collection),
+                paid: self.0.payments.of(by, meter),
+                is_inverted: self.quota().is_inverted(collection),
             })
         });
         if let Some(paid) = &paid {
@@ -288,14 +295,20 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Gives the bytes that a transaction has written back to its budget. Call it when the transaction is rolled back.
-    pub fn refund_writes(&self, txn: TxnId) {
-        self.0.payments.roll_back(txn);
+    /// Gives the bytes that the statements numbered `from` and later have written back to the budget. Call it when they are
+    /// rolled back.
+    pub fn refund_writes(&self, txn: TxnId, from: CommandNumber) {
+        self.0.payments.refund(txn, from);
     }
 
-    /// Notes that a transaction has ended, whatever its outcome.
+    /// Keeps the bytes that a transaction has written from being refunded. Call it when the transaction has committed.
+    pub fn settle_writes(&self, txn: TxnId) {
+        self.0.payments.settle(txn);
+    }
+
+    /// Notes that a transaction has ended, and refunds what was not settled.
     pub fn end_writes(&self, txn: TxnId) {
-        self.0.payments.end(txn);
+        self.refund_writes(txn, 0);
         self.quota().end(txn);
     }
 

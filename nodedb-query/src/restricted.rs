@@ -53,7 +53,7 @@ const FUNCTIONS: &[&str] = &[
     "clock_timestamp", "current_date", "current_time", "current_timestamp", "localtime", "localtimestamp", "now",
     "statement_timestamp", "timeofday", "timezone", "transaction_timestamp", relative_time::ABSOLUTE,
     "current_catalog", "current_database", "current_role", "current_user", "session_user", "user", "version",
-    "pg_trigger_depth", "show_limit", text_search::CURRENT_CONFIGURATION, "currval", "lastval", "nextval",
+    "pg_trigger_depth", "show_limit", text_search::CURRENT_CONFIGURATION, "currval", "nextval",
     "gen_random_bytes", "gen_random_uuid", "gen_salt", "pgp_sym_encrypt", "pgp_sym_encrypt_bytea", "st_generatepoints",
     "uuid_generate_v1", "uuid_generate_v1mc", "uuid_generate_v4",
 ];

@@ -181,6 +181,9 @@ def views_fail(site, eve):
     writes = ["UPDATE lent SET pin = 1 WHERE pin >= {}", "DELETE FROM lent WHERE pin >= {}", reads[-1] + " FOR UPDATE"]
     for statement in reads + writes:
         site.same(eve.postgres(statement.format(4711)), eve.postgres(statement.format(4712)), statement)
+    site.sql("""CREATE VIEW newest AS SELECT DISTINCT ON (body) id FROM plain WHERE tag::int > 0 ORDER BY body, pin DESC;
+        GRANT SELECT ON newest TO $role; GRANT RESTRICTED ACCESS ON newest""")
+    site.check(eve.postgres("TABLE newest") == "22P02" and "secret" not in eve.heard, f"no older row instead: {eve.heard}")
 
 
 def moments_fail(site, eve):

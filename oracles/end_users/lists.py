@@ -63,6 +63,7 @@ SELECT * FROM ndb_stream('changes') | SELECT ndb_publish('news', 'k', '1') | SEL
 SELECT rolname FROM pg_roles | SELECT query FROM pg_stat_activity | SELECT 10::regrole | SELECT 'nodedb'::regrole::oid |
 SELECT to_json(ARRAY[g::regclass]) FROM generate_series(1, 2) g | SELECT pg_get_userbyid(10) | SELECT pg_sleep(0) |
 SELECT pg_advisory_lock(1) | SELECT pg_notify('a', 'b') | SELECT pg_cancel_backend(1) | SELECT pg_terminate_backend(1, 1) |
+SELECT currval('plain_id_seq') | SELECT lastval() |
 SELECT setval('plain_id_seq', 1) | SELECT pg_relation_size('notes') | SELECT * FROM pg_show_all_settings() |
 SELECT current_setting('app.key') | SELECT current_setting(lower('APP.KEY')) /* set_config */ | SELECT txid_current() |
 SELECT 1, set_config('app.shop', '1', true) | SELECT * FROM ts_stat('SELECT to_tsvector(body) FROM plain') |

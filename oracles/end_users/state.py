@@ -53,6 +53,8 @@ def written_rows(site):
     for _ in range(3):
         is_refused(site, eve, eve.http(fill(1, 3)), name)
         site.same(eve.postgres(f"BEGIN; {fill(1, 2)}; ROLLBACK"), [], "a rollback is refunded")
+        eve.postgres(f"BEGIN; {fill(1, 2)}; SELECT 1 / 0")
+        eve.postgres("ROLLBACK")
     site.same(eve.http(fill(1, 2)), [], "rows within the limit")
     for sql in [fill(3, 3), "UPDATE filled SET a = a || 'x' WHERE id = 1", "UPDATE filled SET a = a || 'x'"]:
         is_refused(site, eve, eve.http(sql), name)
@@ -61,13 +63,26 @@ def written_rows(site):
     eve, _ = limit(site, "transaction_bytes = '8kB'")
     is_refused(site, eve, eve.http(fill(1, 3)), "transaction_bytes")
     is_refused(site, eve, eve.postgres(f"BEGIN; {fill(1, 2)}; {fill(3, 3)}"), "transaction_bytes")
+    eve.postgres("ROLLBACK")
     site.same([eve.http(fill(key, key + 1)) for key in (11, 13)], [[], []], "two transactions")
     site.sql("CREATE INDEX words ON filled USING fulltext (a)")
     is_refused(site, eve, eve.http(fill(15, 15)), "count 8 times")
+    is_refused(site, eve, eve.http("DELETE FROM filled"), "Old rows")
     site.sql("DROP INDEX words")
+    site.same(eve.postgres(f"BEGIN; SAVEPOINT s; {fill(1, 2)}; ROLLBACK TO s; {fill(1, 2)}; ROLLBACK"), [], "a savepoint")
     eve, ada = limit(site, f"{name} = '8kB'", "TOTAL")
     site.same(eve.http(fill(1, 2)), [], "rows within the total")
     is_refused(site, ada, ada.http(fill(3, 3)), name)
+
+
+def jobs_write_freely(site):
+    """The limits on written bytes of a view's owner do not stop the view, or cost it rows."""
+    site.sql("""CREATE ROLE $role_owner; ALTER ROLE $role_owner BUDGET (transaction_bytes = '1kB');
+        CREATE TABLE counted (kind int); ALTER TABLE counted OWNER TO $role_owner""")
+    site.sql("CREATE MATERIALIZED VIEW kinds WITH (incremental) AS SELECT kind, count(*) FROM counted GROUP BY kind")
+    site.sql("ALTER MATERIALIZED VIEW kinds OWNER TO $role_owner; INSERT INTO counted SELECT generate_series(1, 200)")
+    site.sql("WAIT FOR CONSUMER kinds")
+    site.same(site.sql("SELECT count(*) FROM kinds"), [[200]], "the rows of the view")
 
 
 def log_lines(site):
@@ -121,7 +136,7 @@ def embeddings(site):
 
 
 def run(site, _):
-    for check in (replies, other_rows, written_rows, log_lines, replica_ids, enum_labels, embeddings):
+    for check in (replies, other_rows, written_rows, jobs_write_freely, log_lines, replica_ids, enum_labels, embeddings):
         check(site)
 
 

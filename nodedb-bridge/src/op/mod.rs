@@ -142,3 +142,8 @@ pub fn contract(method: &str) -> Option<&'static Contract> {
         .chain([&ordered::HASH])
         .find(|c| c.method == method || c.aliases.contains(&method))
 }
+
+/// Whether an index has an entry for each word or element of a value, as `fulltext` and `gin` do.
+pub fn is_inverted(index: &Index) -> bool {
+    inverted::is_its(index) || index.method == text::CONTRACT.method
+}

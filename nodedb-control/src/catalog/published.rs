@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use nodedb_bridge::op::{inverted, text};
+use nodedb_bridge::op::is_inverted;
 use nodedb_types::{CollectionId, DatabaseId, IndexId};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
@@ -93,7 +93,7 @@ fn limit_of(catalog: &Snapshot) -> Option<Limit> {
 
 fn inverted_tables(catalog: &Snapshot) -> BTreeSet<CollectionId> {
     let indexes = catalog.all_indexes();
-    let found = indexes.filter(|own| inverted::is_its(own) || own.method == text::CONTRACT.method);
+    let found = indexes.filter(|own| is_inverted(own));
     found.map(|index| index.collection).collect()
 }
 

@@ -174,6 +174,13 @@ impl Deadline {
         Arc::new(account.counting(self.examined.clone()))
     }
 
+    /// Whether the budget of the statement's login limits its writes.
+    pub fn has_write_meter(&self) -> bool {
+        self.pool
+            .as_ref()
+            .is_some_and(|pool| pool.has_write_meter())
+    }
+
     /// Returns whose fair share of memory and threads the statement uses. Normally that is the role that logged in.
     pub fn claimant(&self) -> Claimant {
         (self.pool.as_ref()).map_or(Claimant::Superuser, |pool| pool.claimant())

@@ -11,7 +11,7 @@ use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::op::ordered;
 use nodedb_bridge::plan::{RowWrite, Source};
 use nodedb_types::row::{self, RowView};
-use nodedb_types::{CollectionId, CommitTs, Result, Value};
+use nodedb_types::{CollectionId, CommitTs, Failure, Result, SqlState, Value};
 
 use super::store;
 use crate::catalog::consumer::{COLUMNS, Position};
@@ -272,7 +272,11 @@ pub fn letter_part_key(consumer: CollectionId, number: u32) -> Value {
     Value::Int8(!((i64::from(consumer.0) << 32) | i64::from(number)))
 }
 
-/// Reads the keys of all rows that a consumer has in `sys.dead_letters`.
+/// The most dead letters that are deleted together with their consumer.
+const DROPPED_LETTERS_MAX: u64 = 100_000;
+
+/// Reads the keys of all rows that a consumer has in `sys.dead_letters`. Fails with 55000 if they are too many to delete in
+/// one transaction.
 pub(crate) async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Result<Vec<Value>> {
     let mut keys = Vec::new();
     for (low, high) in [
@@ -288,9 +292,23 @@ pub(crate) async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Resu
         let (low, high) = (Bound::Included(low), Bound::Included(high));
         let range = Source::Keys(ordered::Op::Range { low, high });
         keys.extend(
-            store::read(worker, DEAD_LETTERS, Some(range), 1, None)
-                .await?
-                .concat(),
+            store::read(
+                worker,
+                DEAD_LETTERS,
+                Some(range),
+                1,
+                Some(DROPPED_LETTERS_MAX + 1),
+            )
+            .await?
+            .concat(),
+        );
+    }
+    if keys.len() as u64 > DROPPED_LETTERS_MAX {
+        let message =
+            format!("consumer {consumer} has more than {DROPPED_LETTERS_MAX} dead letters");
+        return Err(
+            Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                .with_hint("Run ALTER CONSUMER with DISCARD DEAD LETTERS first."),
         );
     }
     Ok(keys)

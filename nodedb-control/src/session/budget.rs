@@ -52,6 +52,11 @@ impl Spending {
         }))
     }
 
+    /// Whether a client uses the session, and not a background job.
+    pub fn has_client(&self) -> bool {
+        self.place.is_some()
+    }
+
     /// Turns a timeout or a lack of memory into 53N01, if the budget limits that.
     fn explain(&self, failure: Failure) -> Failure {
         let limit = match failure.code() {

@@ -110,9 +110,10 @@ impl Kept {
     ) -> Kept {
         let all = node.memory.limit();
         let statements = match &spending {
-            Some(own) => own
-                .allowance
-                .memory(&node.memory, claimant, node.clock.time()),
+            Some(own) => {
+                own.allowance
+                    .memory(&node.memory, claimant, node.clock.time(), own.has_client())
+            }
             None => node.memory.share_of(claimant),
         };
         let cursors = statements.part(all / CURSOR_SHARE_OF_SESSION);

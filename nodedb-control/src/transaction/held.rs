@@ -37,7 +37,7 @@ impl HeldLocks {
     }
 
     /// Removes the locks that protect the transaction's writes. Dropping the result releases them.
-    pub fn take_of_writes(&self) -> impl Sized + use<> {
+    pub fn take_write_locks(&self) -> impl Sized + use<> {
         (self.ranges.take(), self.relations.take())
     }
 }

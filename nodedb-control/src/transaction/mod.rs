@@ -480,6 +480,7 @@ impl Transaction {
     pub(crate) async fn undo_rows(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
         self.take_pinned();
         let dispatcher = &self.worker.dispatcher;
+        dispatcher.refund_writes(self.id, from);
         let statement = self.worker.system_statement(self.worker.node.clock.now());
         let mut readers = Vec::new();
         for core in self.cores() {
@@ -572,7 +573,7 @@ impl Transaction {
         let identity = self.identity.take();
         if shards.is_empty() {
             identity::end(identity, None);
-            self.held.take_of_writes();
+            self.held.take_write_locks();
             return Ok(());
         }
         let (transaction, by) = (self.clone(), context.clone());
@@ -592,8 +593,8 @@ impl Transaction {
             if let Ok(commit_ts) = &committed {
                 identity::note_commit(identity.as_deref(), *commit_ts);
             }
-            if committed.is_err() {
-                transaction.worker.dispatcher.refund_writes(transaction.id);
+            if committed.is_ok() {
+                transaction.worker.dispatcher.settle_writes(transaction.id);
             }
             identity::end(identity, committed.as_ref().err());
             let steps = match &committed {
@@ -611,7 +612,7 @@ impl Transaction {
             sweep(&transaction.worker, steps).await;
             transaction.worker.node.victims.remove(transaction.id);
             // Released after publishing, so that a waiter sees the new catalog.
-            transaction.held.take_of_writes();
+            transaction.held.take_write_locks();
             if committed.is_ok() && transaction.is_audited.get() {
                 audit::seal_soon(&transaction.worker);
             }
@@ -676,7 +677,6 @@ impl Transaction {
     /// Rolls the transaction back.
     pub async fn roll_back(&self) {
         self.deferred.payments.take();
-        self.worker.dispatcher.refund_writes(self.id);
         if let Some(end) = self.abort() {
             Box::pin(end).await;
         }
@@ -686,11 +686,12 @@ impl Transaction {
     fn abort(&self) -> Option<impl Future<Output = ()> + 'static> {
         self.end_cursors();
         self.identity.take();
+        self.worker.dispatcher.refund_writes(self.id, 0);
         let cores = self.cores();
         self.shards.take();
         self.deferred.changes.take();
         let steps = self.schema.undo(0);
-        let locks = self.held.take_of_writes();
+        let locks = self.held.take_write_locks();
         if cores.is_empty() && steps.is_empty() {
             drop(locks);
             self.worker.node.victims.remove(self.id);

@@ -113,8 +113,8 @@ pub(crate) async fn commit(
             transaction.abort(&context, failure).await
         }
     };
-    if outcome.is_err() {
-        context.worker.dispatcher.refund_writes(txn);
+    if outcome.is_ok() {
+        context.worker.dispatcher.settle_writes(txn);
     }
     context.worker.dispatcher.end_writes(txn);
     outcome

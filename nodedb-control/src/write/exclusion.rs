@@ -208,7 +208,7 @@ async fn lock(
     rows: &[Vec<Value>],
 ) -> Result<()> {
     let keys = budget::scope(|| locked_keys(index, exclusion, rows))?;
-    range::lock(context, command, &keys).await
+    range::lock(context, command, keys).await
 }
 
 /// Returns the keys that rows lock, in ascending order. A key has the index, a hash of the values in the columns with `=`,

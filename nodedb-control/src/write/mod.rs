@@ -107,7 +107,15 @@ pub async fn write(
         .sequences
         .as_ref()
         .is_some_and(|s| s.notifications.is_open());
+    // Only an open transaction counts the rows that it replaces.
+    let counts_old_rows = context.deadline.has_write_meter()
+        && context
+            .worker
+            .dispatcher
+            .quota()
+            .is_inverted(first.collection.id);
     if needs_pipeline
+        || counts_old_rows
         || has_set
         || notifies
         || needs_locks

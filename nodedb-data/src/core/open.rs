@@ -20,6 +20,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
+use nodedb_types::row::RowView;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Surrogate, TxnId};
 
 use super::lock_waits::{DEFERRALS_MAX, LockWaitGuard, Ticket};
@@ -249,6 +250,7 @@ impl State {
     pub async fn undo(&self, statement: &Statement, undo: Undo) {
         let transaction = self.know(undo.txn, statement);
         self.until_idle(&transaction).await;
+        transaction.replaced.undo(undo.from);
         for own in transaction.own_tables() {
             let mut at = own.rows.borrow().steps_from(undo.from);
             loop {
@@ -579,6 +581,13 @@ impl Writer<'_> {
         newest: Option<NewestVersion>,
         after: Option<Arc<[u8]>>,
     ) -> Result<Surrogate> {
+        if let (Some(meter), Some(old)) = (self.statement.account.write_meter(), &newest)
+            && table.has_inverted_index()
+        {
+            let bytes = old.row.len() + RowView::new(&old.row)?.out_of_line_bytes();
+            let replaced = &self.transaction().replaced;
+            meter.check_replaced(replaced.add(self.command(), bytes as u64))?;
+        }
         self.lock(table, key, newest, false)?;
         let transaction = self.transaction();
         transaction.charge(after.as_ref().map_or(0, |row| row.len()))?;

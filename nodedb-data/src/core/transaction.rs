@@ -15,6 +15,7 @@ mod load;
 mod log;
 mod recheck;
 mod record;
+mod replaced;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -89,6 +90,7 @@ pub struct Transaction {
     pub is_open: bool,
     own: RefCell<BTreeMap<(ShardId, CollectionId), OwnTable>>,
     indexes_seen: IndexesSeen,
+    pub replaced: replaced::Replaced,
     /// Rows that it has locked and not written, until its outcome has taken effect.
     held: RefCell<Vec<HeldRow>>,
     /// What statements have loaded.
@@ -202,6 +204,7 @@ impl Transaction {
             is_open: false,
             own: RefCell::default(),
             indexes_seen: IndexesSeen::default(),
+            replaced: replaced::Replaced::default(),
             held: RefCell::default(),
             loaded: LoadState::default(),
             tickets: RefCell::default(),

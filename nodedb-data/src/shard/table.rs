@@ -713,6 +713,13 @@ impl Table {
         !self.indexes.borrow().is_empty()
     }
 
+    /// Whether the table has a `fulltext` or `gin` index.
+    pub fn has_inverted_index(&self) -> bool {
+        let all = self.indexes.borrow();
+        all.iter()
+            .any(|own| nodedb_bridge::op::is_inverted(&own.definition))
+    }
+
     /// The bytes of memory that the table's indexes and its set of live row ids use outside the buffer pool. This memory
     /// cannot be evicted.
     pub fn fixed_bytes(&self) -> usize {

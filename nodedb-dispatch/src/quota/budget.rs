@@ -1,13 +1,14 @@
 //! Charges the rows of a request to the limits `written_bytes_per_day` and `transaction_bytes` of its login (B2).
 //!
-//! A request pays at once, so concurrent transactions cannot exceed the limit together. The rollback of a transaction
-//! refunds its requests. Otherwise a client that repeats a refused transaction would never have enough for it.
+//! A request pays at once, so concurrent transactions cannot exceed the limit together. Statements that are rolled back are
+//! refunded. Otherwise a client that repeats a refused transaction would never have enough for it.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use nodedb_bridge::plan::CommandNumber;
 use nodedb_bridge::write_meter::WriteMeter;
 use nodedb_types::limits::INVERTED_WRITE_FACTOR;
 use nodedb_types::role_budget::Limit;
@@ -15,11 +16,13 @@ use nodedb_types::{Result, TxnId};
 
 use super::metered::Payer;
 
-/// What one transaction, or one request outside of a transaction, has paid.
+/// What one statement of a transaction, or one request outside of a transaction, has paid.
 #[derive(Debug)]
 pub(super) struct Paid {
     meter: Arc<WriteMeter>,
     bytes: AtomicU64,
+    /// What the whole transaction has paid.
+    total: Arc<AtomicU64>,
 }
 
 /// Charges the rows of one request.
@@ -59,49 +62,71 @@ impl Payer for Writer {
 
 impl Paid {
     fn take(&self, bytes: u64) -> Result<()> {
-        let total = self.bytes.fetch_add(bytes, Relaxed) + bytes;
+        let total = self.total.fetch_add(bytes, Relaxed) + bytes;
         let taken = match self.meter.transaction_bytes_max {
             Some(most) if total > most => Err(Limit::TransactionBytes.exceeded(most)),
             _ => self.meter.take(bytes),
         };
-        if taken.is_err() {
-            self.bytes.fetch_sub(bytes, Relaxed);
-        }
+        match taken {
+            Ok(()) => self.bytes.fetch_add(bytes, Relaxed),
+            Err(_) => self.total.fetch_sub(bytes, Relaxed),
+        };
         taken
     }
 
+    /// Refunds `bytes`, or all that is still paid if that is less.
     fn refund(&self, bytes: u64) {
-        self.bytes.fetch_sub(bytes, Relaxed);
-        self.meter.refund(bytes);
+        let rest = |paid: u64| Some(paid.saturating_sub(bytes));
+        let (Ok(paid) | Err(paid)) = self.bytes.fetch_update(Relaxed, Relaxed, rest);
+        self.total.fetch_sub(bytes.min(paid), Relaxed);
+        self.meter.refund(bytes.min(paid));
     }
 }
 
-/// The payments of a worker's open transactions.
+/// The payments of a worker's open transactions, by transaction and statement.
 #[derive(Default)]
-pub(crate) struct Payments(RefCell<BTreeMap<TxnId, Arc<Paid>>>);
+pub(crate) struct Payments(RefCell<BTreeMap<TxnId, BTreeMap<CommandNumber, Arc<Paid>>>>);
 
 impl Payments {
-    pub(super) fn of(&self, txn: Option<TxnId>, meter: &Arc<WriteMeter>) -> Arc<Paid> {
-        let new = || {
+    pub(super) fn of(
+        &self,
+        by: Option<(TxnId, CommandNumber)>,
+        meter: &Arc<WriteMeter>,
+    ) -> Arc<Paid> {
+        let new = |total| {
             Arc::new(Paid {
                 meter: meter.clone(),
                 bytes: AtomicU64::new(0),
+                total,
             })
         };
-        match txn {
-            Some(txn) => self.0.borrow_mut().entry(txn).or_insert_with(new).clone(),
-            None => new(),
+        let Some((txn, command)) = by else {
+            return new(Arc::default());
+        };
+        let mut all = self.0.borrow_mut();
+        let statements = all.entry(txn).or_default();
+        let total = statements.values().next().map(|own| own.total.clone());
+        let paid = statements.entry(command);
+        paid.or_insert_with(|| new(total.unwrap_or_default()))
+            .clone()
+    }
+
+    /// Makes the payments of a transaction final.
+    pub(super) fn settle(&self, txn: TxnId) {
+        self.0.borrow_mut().remove(&txn);
+    }
+
+    /// Refunds the statements of a transaction that are numbered `from` and later.
+    pub(super) fn refund(&self, txn: TxnId, from: CommandNumber) {
+        let mut all = self.0.borrow_mut();
+        let Some(statements) = all.get_mut(&txn) else {
+            return;
+        };
+        for paid in statements.split_off(&from).values() {
+            paid.refund(u64::MAX);
         }
-    }
-
-    /// Forgets the payment of a transaction, and returns it.
-    pub(super) fn end(&self, txn: TxnId) -> Option<Arc<Paid>> {
-        self.0.borrow_mut().remove(&txn)
-    }
-
-    pub(super) fn roll_back(&self, txn: TxnId) {
-        if let Some(paid) = self.end(txn) {
-            paid.refund(paid.bytes.load(Relaxed));
+        if statements.is_empty() {
+            all.remove(&txn);
         }
     }
 }

@@ -22,7 +22,7 @@ use super::eval::true_only;
 use super::fold::may_be_long;
 use super::{ColumnId, Expr};
 use crate::batch::{array_of, arrow_failure, batch_of};
-use crate::function::caught::try_catches;
+use crate::function::caught::{REDACTED, redact, try_catches};
 use crate::routine::{Callee, Pieces};
 use crate::size::{check_length, heap_bytes};
 
@@ -151,6 +151,9 @@ pub fn evaluate<'a>(
                 call(callee, arguments, e.is_volatile(), batch, routines).await
             }
             _ if let Some(inner) = e.tried() => null_on_error(inner, batch, routines).await,
+            _ if let Some(inner) = e.argument_of(&REDACTED) => {
+                evaluate(inner, batch, routines).await.map_err(redact)
+            }
             Expr::With(value, body) => {
                 let value = evaluate(value, batch, routines).await?;
                 let wider = unnamed([batch.columns(), &[value]].concat(), rows)?;

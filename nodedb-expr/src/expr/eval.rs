@@ -97,6 +97,9 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
         } if std::ptr::eq(*function, &MASK) => {
             null_on_error(&arguments[1], batch, caught::is_caught)?
         }
+        Expr::Call { .. } if let Some(inner) = expr.argument_of(&caught::REDACTED) => {
+            eval(inner, batch).map_err(caught::redact)?
+        }
         Expr::Call { .. } if let Some(inner) = expr.tried() => {
             inner.refuse_calls("here")?;
             null_on_error(inner, batch, caught::try_catches)?

@@ -258,12 +258,17 @@ impl Expr {
 
     /// If the expression is `try(e)`, returns `e`.
     pub fn tried(&self) -> Option<&Expr> {
+        self.argument_of(&TRY)
+    }
+
+    /// If the expression is a call of `called`, returns its first argument.
+    pub fn argument_of(&self, called: &Function) -> Option<&Expr> {
         match self {
             Expr::Call {
                 function,
                 arguments,
                 ..
-            } if std::ptr::eq(*function, &TRY) => arguments.first(),
+            } if std::ptr::eq(*function, called) => arguments.first(),
             _ => None,
         }
     }

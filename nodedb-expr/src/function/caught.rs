@@ -49,3 +49,23 @@ pub fn try_catches(failure: &Failure) -> bool {
     const NOT_CAUGHT: [&str; 8] = ["08", "40", "53", "55", "57", "58", "72", "XX"];
     !failure.retry() && !NOT_CAUGHT.contains(&&failure.code().code()[..2])
 }
+
+/// The function `redacted(expression)`. Its value and its type are those of the expression, and its errors pass through
+/// [`redact`]. SQL text cannot call it.
+pub static REDACTED: Function = Function::new(
+    "redacted",
+    &[Argument::Any],
+    Returns::Same,
+    Kernel::Row(|values| Ok(values[0].clone())),
+    "the value of an expression, whose errors quote no values",
+)
+.sees_null();
+
+/// Replaces the message of an error that a row may have caused, because it could quote a hidden value (S1).
+pub fn redact(failure: Failure) -> Failure {
+    match try_catches(&failure) {
+        true => Failure::new(failure.code(), "the query of a view has failed for a row")
+            .with_hint("The owner of the view gets the whole error."),
+        false => failure,
+    }
+}

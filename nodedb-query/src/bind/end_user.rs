@@ -121,7 +121,7 @@ pub(super) fn check_virtual(binder: &Binder<'_>, name: &str) -> Result<()> {
     }
 }
 
-/// Fails with 42501 if the session may not advance a sequence. That of a closed table is closed too, because a client could
+/// Fails with 42501 if the session may not advance or read a sequence. That of a closed table is closed too, because a client could
 /// count the table's rows and use up its keys.
 pub(super) fn check_sequence(binder: &mut Binder<'_>, sequence: &Expr) -> Result<()> {
     if !is_restricted(binder) {
@@ -129,7 +129,7 @@ pub(super) fn check_sequence(binder: &mut Binder<'_>, sequence: &Expr) -> Result
     }
     binder.statement.permissions.direct.has_relations = true;
     let Expr::Constant(Value::Int8(oid), _) = sequence else {
-        return Err(refused("nextval() of a computed name"));
+        return Err(refused("using a sequence by a computed name"));
     };
     let (catalog, id) = (&binder.context.catalog, sequence_of_oid(*oid));
     let found = catalog
@@ -145,7 +145,7 @@ pub(super) fn check_sequence(binder: &mut Binder<'_>, sequence: &Expr) -> Result
         .find(|own| own.id == owner.collection);
     match table.is_some_and(|own| restricted::is_table_open(&own, &binder.who())) {
         true => Ok(()),
-        false => Err(refused("nextval() for a closed table")),
+        false => Err(refused("using the sequence of a closed table")),
     }
 }
 

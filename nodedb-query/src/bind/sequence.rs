@@ -223,7 +223,7 @@ pub(super) fn call(
         let message = format!("\"{}\" is not a sequence", other.name);
         return Err(Failure::new(SqlState::WrongObjectType, message));
     }
-    if name == "nextval" {
+    if name != "setval" {
         super::end_user::check_sequence(binder, &sequence)?;
     }
     let mut bound = vec![sequence];

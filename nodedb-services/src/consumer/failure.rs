@@ -1,4 +1,4 @@
-//! What a failure says about the event that met it.
+//! Classifies the failure of a consumer as transient, or as caused by the event.
 //!
 //! A transient failure is retried without a limit. So no failure that one event can cause again and again may count as
 //! transient, or the writer of that event could stop the consumer (B2).

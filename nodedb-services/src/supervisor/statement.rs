@@ -277,8 +277,8 @@ async fn alter_consumer(
             )));
         }
         Action::Retry if consumer.kind == Kind::View && letters.is_empty() => ViewState::outdate(),
-        Action::Retry | Action::Discard if consumer.kind == Kind::View => {
-            let what = "discarding or choosing the dead letters of an incremental view";
+        Action::Retry if consumer.kind == Kind::View => {
+            let what = "retrying some of the dead letters of an incremental view";
             let hint = "Correct the rows, or use RETRY DEAD LETTERS without a list.";
             return Err(Failure::unsupported(what).with_hint(hint));
         }

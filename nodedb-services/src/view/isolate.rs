@@ -287,8 +287,13 @@ impl<'a> Isolator<'a> {
             }
         }
         for group in failed {
-            self.try_insert(session, &Vec::from_iter(&group.old))
-                .await?;
+            let old = Vec::from_iter(&group.old);
+            // Another key may have taken a unique value of the old rows. Nothing else may cost a key its rows.
+            if let Some(failure) = self.try_insert(session, &old).await?
+                && !failure.sqlstate().starts_with("23")
+            {
+                return Err(failure);
+            }
         }
         Ok(())
     }

@@ -177,7 +177,7 @@ impl Handler for IncrementalView {
         };
         let too_large = [SqlState::OutOfMemory, SqlState::ProgramLimitExceeded];
         self.method = match &applied {
-            Err(failure) if self.method == Method::Refresh && is_of_rows(failure) => {
+            Err(failure) if self.method == Method::Refresh && is_caused_by_rows(failure) => {
                 Method::Isolate
             }
             _ if self.method == Method::Refresh => Method::ByKeys,
@@ -328,8 +328,9 @@ impl Target<'_> {
 }
 
 /// Whether the rows that a statement reads or writes may have caused its failure.
-fn is_of_rows(failure: &Failure) -> bool {
-    is_caught(failure) && !is_transient(failure)
+fn is_caused_by_rows(failure: &Failure) -> bool {
+    let is_of_server = matches!(&failure.code().code()[..2], "53" | "58" | "XX");
+    is_caught(failure) && !is_transient(failure) && !is_of_server
 }
 
 /// Runs `work` under a savepoint. If rows cause it to fail, undoes its writes and returns the failure.
@@ -340,7 +341,7 @@ async fn attempt(
     session.savepoint(SAVEPOINT)?;
     let failure = match work(session).await {
         Ok(()) => None,
-        Err(failure) if is_of_rows(&failure) => {
+        Err(failure) if is_caused_by_rows(&failure) => {
             session.roll_back_to(SAVEPOINT).await?;
             Some(failure)
         }

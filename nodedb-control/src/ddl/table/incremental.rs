@@ -349,8 +349,14 @@ pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bo
         },
         false => State::UNPOPULATED,
     };
-    // The fill computes every key, or fails.
-    consumer::delete_letters(ddl, id).await?;
+    // The fill computes every key or fails, but it copies frozen buckets, which may be stale.
+    let has_frozen = materialized.is_populated
+        && Analysis::of(ddl.worker(), &ddl.catalog(), view)
+            .and_then(|analysis| analysis.frozen_before_us(ddl.worker(), state))
+            .is_ok_and(|before_us| before_us.is_some());
+    if !has_frozen {
+        consumer::delete_letters(ddl, id).await?;
+    }
     let now = Position::at(ddl.worker().node.clock.next());
     consumer::set_position(ddl, id, state.at(now)).await
 }

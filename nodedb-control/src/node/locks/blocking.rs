@@ -10,15 +10,23 @@ use crate::node::principal::PrincipalId;
 
 /// The budgets of the restricted logins that have blocked a job recently.
 #[derive(Default)]
-pub struct Blocking(Mutex<HashMap<PrincipalId, TimeBudget>>);
+pub struct Blocking(Mutex<HashMap<PrincipalId, (TimeBudget, u64)>>);
 
 impl Blocking {
     /// Charges a login for a job that has waited `waited_ns`. Returns false if its budget does not cover that.
     pub(crate) fn spend(&self, login: PrincipalId, waited_ns: u64, now_ns: u64) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        all.retain(|_, budget| !budget.is_full(now_ns));
-        all.entry(login)
-            .or_insert_with(|| TimeBudget::new(BLOCKING_MS_MAX, BLOCKING_PERIOD_MS))
-            .spend(waited_ns, now_ns)
+        all.retain(|_, (budget, _)| !budget.is_full(now_ns));
+        let new = || (TimeBudget::new(BLOCKING_MS_MAX, BLOCKING_PERIOD_MS), 0);
+        let (budget, charged_until_ns) = all.entry(login).or_insert_with(new);
+        // Time in which several jobs wait counts once.
+        let fits = budget.spend(
+            waited_ns.min(now_ns.saturating_sub(*charged_until_ns)),
+            now_ns,
+        );
+        if fits {
+            *charged_until_ns = now_ns.max(*charged_until_ns);
+        }
+        fits
     }
 }

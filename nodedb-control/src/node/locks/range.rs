@@ -17,8 +17,8 @@ pub(crate) type Keys = Range<Vec<u8>>;
 
 /// The memory of one locked range, beside three copies of its keys.
 const LOCK_BYTES: usize = 160;
-/// The most ranges that are released before other threads get the lock table.
-const RELEASED_AT_A_TIME: usize = 256;
+/// The most ranges that are examined or released before other threads get the lock table.
+const RANGES_AT_A_TIME: usize = 256;
 
 struct Waiter {
     wait: LockWait,
@@ -34,8 +34,9 @@ struct Table {
 }
 
 impl Table {
-    /// Returns the parts of `keys` that `txn` does not hold yet, or else another transaction that holds some of them.
-    fn missing(&self, txn: TxnId, keys: &Keys) -> Result<Vec<Keys>, TxnId> {
+    /// Returns the parts of `keys` that `txn` does not hold yet, or else another transaction that holds some of them. It
+    /// looks at [`RANGES_AT_A_TIME`] held ranges at most, so it also returns the key up to which the answer holds.
+    fn missing(&self, txn: TxnId, keys: &Keys) -> Result<(Vec<Keys>, Vec<u8>), TxnId> {
         let (start, end) = (&keys.start[..], &keys.end[..]);
         let earlier = (Bound::Unbounded, Bound::Excluded(start));
         let before = self.held.range::<[u8], _>(earlier).next_back();
@@ -43,7 +44,10 @@ impl Table {
         let inside = (Bound::Included(start), Bound::Excluded(end));
         let overlapping = before.into_iter().chain(self.held.range::<[u8], _>(inside));
         let (mut parts, mut from) = (Vec::new(), start);
-        for (own_start, (own_end, holder)) in overlapping {
+        for (count, (own_start, (own_end, holder))) in overlapping.enumerate() {
+            if count == RANGES_AT_A_TIME {
+                return Ok((parts, from.to_vec()));
+            }
             if *holder != txn {
                 return Err(*holder);
             }
@@ -51,7 +55,7 @@ impl Table {
             from = own_end;
         }
         parts.extend((from < end).then(|| from.to_vec()..end.to_vec()));
-        Ok(parts)
+        Ok((parts, end.to_vec()))
     }
 }
 
@@ -91,12 +95,14 @@ impl Held {
         }
     }
 
-    /// Locks `keys`, which must not be empty. If another transaction holds some of them, locks nothing and returns a future
-    /// that ends when the caller should try again. Fails with 53200 if the memory is not available.
-    pub(crate) fn try_add(&mut self, keys: &Keys) -> Result<Option<oneshot::Receiver<()>>> {
+    /// Locks a first part of `keys`, which must not be empty, and removes that part from `keys`. If another transaction holds
+    /// some of it, locks nothing and returns a future that ends when the caller should try again. Fails with 53200 if the
+    /// memory is not available.
+    pub(crate) fn try_add(&mut self, keys: &mut Keys) -> Result<Option<oneshot::Receiver<()>>> {
         let mut table = self.locks.table();
         let holder = match table.missing(self.txn, keys) {
-            Ok(parts) => {
+            Ok((parts, reached)) => {
+                keys.start = reached;
                 for Range { start, end } in parts {
                     self.memory.add(LOCK_BYTES + 2 * start.len() + end.len())?;
                     self.starts.push(start.clone());
@@ -121,7 +127,7 @@ impl Held {
 
 impl Drop for Held {
     fn drop(&mut self) {
-        for starts in self.starts.chunks(RELEASED_AT_A_TIME) {
+        for starts in self.starts.chunks(RANGES_AT_A_TIME) {
             let mut table = self.locks.table();
             for start in starts {
                 table.held.remove(start);
@@ -147,8 +153,8 @@ mod tests {
         let account = Arc::new(MemoryAccount::new(1 << 20));
         let held = |txn| Held::new(&locks, TxnId(txn), Charge::new(account.clone()));
         let is_free = |own: &mut Held, keys: Range<u8>| {
-            let keys = vec![keys.start]..vec![keys.end];
-            own.try_add(&keys).unwrap().is_none()
+            let mut keys = vec![keys.start]..vec![keys.end];
+            own.try_add(&mut keys).unwrap().is_none()
         };
         let (mut first, mut second) = (held(1), held(1));
         assert!(is_free(&mut first, 3..5) && is_free(&mut second, 2..7));
@@ -167,7 +173,7 @@ mod tests {
         drop(second);
         check(3..5);
 
-        let mut woken = held(2).try_add(&(vec![4]..vec![5])).unwrap().unwrap();
+        let mut woken = held(2).try_add(&mut (vec![4]..vec![5])).unwrap().unwrap();
         assert_eq!((locks.waits().len(), woken.try_recv()), (1, Ok(None)));
         drop(first);
         assert!(woken.try_recv().is_err() && locks.table().held.is_empty());

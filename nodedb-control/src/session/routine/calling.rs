@@ -191,7 +191,7 @@ pub(in crate::session) async fn serving<T>(
             Box::pin(serve(session, calls, table_owner, &requests, deadline)).await
         };
         let results = match origin {
-            Some(CallOrigin::HidingCondition) => Box::pin(unnoticed(session, serve)).await,
+            Some(CallOrigin::HidingCondition) => Box::pin(run_muted(session, serve)).await,
             _ => serve(session).await,
         };
         let after = session
@@ -207,7 +207,7 @@ pub(in crate::session) async fn serving<T>(
 
 /// Runs calls that may be for hidden rows (S1). The client gets none of their notices. If they fail, the statement goes
 /// on, so they are rolled back and the error is logged.
-async fn unnoticed<T>(
+async fn run_muted<T>(
     session: &mut Session,
     calls: impl AsyncFnOnce(&mut Session) -> Result<T>,
 ) -> Result<T> {

@@ -16,22 +16,25 @@ const RANGES_PER_TURN: usize = 512;
 pub(crate) async fn lock(
     context: &StatementContext,
     command: &Command,
-    ranges: &[Keys],
+    ranges: Vec<Keys>,
 ) -> Result<()> {
     let (worker, transaction) = (&context.worker, &command.transaction);
     let memory = Charge::new(context.account());
     let mut held = Held::new(&worker.node.ranges, transaction.id, memory);
-    for (at, keys) in ranges.iter().enumerate() {
+    for (at, mut keys) in ranges.into_iter().enumerate() {
         if at % RANGES_PER_TURN == RANGES_PER_TURN - 1 {
             context.deadline.guard(worker.runtime.yield_now()).await?;
         }
-        if held.try_add(keys)?.is_none() {
+        if held.try_add(&mut keys)?.is_none() && keys.is_empty() {
             continue;
         }
         let acquired = with_lock_timeout(context, async {
-            while let Some(released) = held.try_add(keys)? {
-                // The holder ends the wait by dropping the sender.
-                let _ = released.await;
+            while !keys.is_empty() {
+                match held.try_add(&mut keys)? {
+                    // The holder ends the wait by dropping the sender.
+                    Some(released) => released.await.unwrap_or(()),
+                    None => worker.runtime.yield_now().await,
+                }
             }
             Ok(())
         });

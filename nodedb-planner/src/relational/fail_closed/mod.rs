@@ -21,6 +21,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::function::caught::REDACTED;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, JoinKind, OnError, Rel, SetCallKind, SetKind, Subquery,
@@ -30,7 +31,7 @@ use nodedb_expr::routine::{CallOrigin, Callee};
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Value, key};
 
-use super::graph::{any_scan, one_row};
+use super::graph::{any_scan, for_subqueries, one_row};
 use analysis::{can_fail, has_one_row, is_fixed, node_can_fail, tree_can_fail};
 
 pub(crate) use analysis::{needs_subplan, reads_safe_columns};
@@ -72,29 +73,33 @@ impl FailClosed<'_> {
     }
 
     /// Rewrites the conditions of a view's query. Returns false if the query can still fail for a row that it leaves out.
-    /// The caller must then keep the statement's conditions out of it.
+    /// Its errors then quote no values, and the caller must keep the statement's conditions out of it.
     pub fn view(&mut self, rel: &mut Rel) -> bool {
+        let is_safe = self.shown_rows(rel);
+        if !is_safe {
+            redact(rel);
+        }
+        is_safe
+    }
+
+    fn shown_rows(&mut self, rel: &mut Rel) -> bool {
         match rel {
             // No condition passes a fusion or a facet.
             _ if any_scan(rel, &|scan| scan.hints.is_copied) => true,
             // These compute only with the rows that the view shows, because of `reads_safe_columns`.
-            Rel::Project { .. }
-            | Rel::Sort { .. }
-            | Rel::Limit { .. }
-            | Rel::Distinct { .. }
-            | Rel::Aggregate { .. }
-            | Rel::Window { .. }
-            | Rel::SetOperation {
+            Rel::Project { input, .. }
+            | Rel::Sort { input, .. }
+            | Rel::Distinct {
+                input, on: None, ..
+            } => self.shown_rows(input),
+            Rel::SetOperation {
                 kind: SetKind::Union,
+                left,
+                right,
                 ..
-            } => {
-                let inputs = rel.inputs_mut().into_iter();
-                inputs
-                    .map(|input| self.view(input))
-                    .filter(|is| !is)
-                    .count()
-                    == 0
-            }
+            } => self.shown_rows(left) & self.shown_rows(right),
+            // So do these. But without a row that fails they would return other rows, and not just fewer.
+            Rel::Aggregate { input, .. } | Rel::Window { input, .. } => !tree_can_fail(input),
             _ => {
                 self.rows(rel);
                 !tree_can_fail(rel)
@@ -189,7 +194,8 @@ impl FailClosed<'_> {
         }
         let mut succeeded = Vec::new();
         let rest = self.without_fixed_parts(e, &mut succeeded);
-        match can_fail(&rest) {
+        let rest = self.value(rest);
+        match rest.any(needs_subplan) {
             true => plain,
             false => Expr::all([succeeded, vec![rest]].concat()),
         }
@@ -269,6 +275,10 @@ impl FailClosed<'_> {
         if has_one_row(&rel) {
             return Some(scalar(rel, id, data_type));
         }
+        // A row that fails could have been a second one.
+        if tree_can_fail(&subquery.rel) {
+            return None;
+        }
         let any_time = Expr::Constant(Value::TimestampTz(0), DataType::TimestampTz);
         let arguments = vec![Expr::column(id, data_type), any_time];
         let (count, first) = ((self.0)(), (self.0)());
@@ -342,6 +352,27 @@ impl FailClosed<'_> {
         };
         scalar(rel, id, data_type)
     }
+}
+
+/// Keeps the errors of a query from quoting the values of its rows.
+fn redact(rel: &mut Rel) {
+    let redacted = |part: &Expr| match part {
+        _ if !can_fail(part) || is_fixed(part) => Some(part.clone()),
+        _ if part.has_subquery() || !node_can_fail(part) => None,
+        _ => Some(Expr::Call {
+            function: &REDACTED,
+            arguments: vec![part.clone()],
+            returns: part.data_type(),
+        }),
+    };
+    for slot in rel.expressions_mut() {
+        *slot = take(slot).replace(&redacted);
+    }
+    if let Rel::Scan(scan) = rel {
+        scan.allowed = scan.allowed.take().map(|e| e.replace(&redacted));
+    }
+    for_subqueries(rel, &mut |own| redact(&mut own.rel));
+    rel.inputs_mut().into_iter().for_each(redact);
 }
 
 fn scalar(rel: Rel, id: ColumnId, data_type: DataType) -> Expr {
