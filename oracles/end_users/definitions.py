@@ -143,7 +143,8 @@ def uuid_subjects(site):
     ada = site.user(SUBJECT)
     site.same(ada.http("INSERT INTO cards VALUES (1) RETURNING user_id"), [[SUBJECT]], "a default")
     site.same(ada.http("SELECT uid, j ->> 'sub' FROM auth.uid(), auth.jwt() j"), [[SUBJECT] * 2], "calls in FROM")
-    site.same(site.user("eve").http("TABLE cards"), "22P02", "a subject that is not a UUID")
+    site.same(site.user("eve").http("TABLE cards"), [], "a subject that is not a UUID")
+    site.same(site.user("eve").http("INSERT INTO cards VALUES (2)"), "22P02", "its write")
     for condition in "user_id = auth.uid()", "(SELECT auth.uid()) = user_id", "auth.uid() = ANY (ARRAY[user_id])":
         site.sql(f"ALTER POLICY own ON cards USING ({condition})")
         site.same(ada.http("SELECT id FROM cards"), [[1]], condition)

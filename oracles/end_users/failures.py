@@ -183,7 +183,9 @@ def views_fail(site, eve):
         site.same(eve.postgres(statement.format(4711)), eve.postgres(statement.format(4712)), statement)
     site.sql("""CREATE VIEW newest AS SELECT DISTINCT ON (body) id FROM plain WHERE tag::int > 0 ORDER BY body, pin DESC;
         GRANT SELECT ON newest TO $role; GRANT RESTRICTED ACCESS ON newest""")
-    site.check(eve.postgres("TABLE newest") == "22P02" and "secret" not in eve.heard, f"no older row instead: {eve.heard}")
+    site.check(
+        eve.postgres("TABLE newest") == "22P02" and "secret" not in eve.heard, f"no older row instead: {eve.heard}"
+    )
 
 
 def moments_fail(site, eve):

@@ -67,6 +67,11 @@ def serialization_failures(site):
             for verb in ("SELECT id", "DELETE"):
                 got = [outcome(user, f"{verb} FROM {name} WHERE body = '{own}'", changed) for own in ("secret", "sec")]
                 site.same(got, [wanted] * 2, f"{verb} of {name} by {who}, with a write to {changed}")
+        if who == "an end user":
+            site.same(outcome(user, "SELECT FROM plain WHERE id = 1", "plain"), [], "a read of a hidden key")
+            site.same(
+                outcome(user, "SELECT FROM other WHERE id = 1 AND n >= 0", "other"), "40001", "one of a visible key"
+            )
         user.postgres("SET default_transaction_isolation = serializable")
         site.same(user.postgres("UPDATE written SET n = (SELECT count(*) FROM listed)"), [], f"autocommit by {who}")
         user.close()

@@ -69,7 +69,9 @@ def written_rows(site):
     is_refused(site, eve, eve.http(fill(15, 15)), "count 8 times")
     is_refused(site, eve, eve.http("DELETE FROM filled"), "Old rows")
     site.sql("DROP INDEX words")
-    site.same(eve.postgres(f"BEGIN; SAVEPOINT s; {fill(1, 2)}; ROLLBACK TO s; {fill(1, 2)}; ROLLBACK"), [], "a savepoint")
+    site.same(
+        eve.postgres(f"BEGIN; SAVEPOINT s; {fill(1, 2)}; ROLLBACK TO s; {fill(1, 2)}; ROLLBACK"), [], "a savepoint"
+    )
     eve, ada = limit(site, f"{name} = '8kB'", "TOTAL")
     site.same(eve.http(fill(1, 2)), [], "rows within the total")
     is_refused(site, ada, ada.http(fill(3, 3)), name)
@@ -136,7 +138,16 @@ def embeddings(site):
 
 
 def run(site, _):
-    for check in (replies, other_rows, written_rows, jobs_write_freely, log_lines, replica_ids, enum_labels, embeddings):
+    for check in (
+        replies,
+        other_rows,
+        written_rows,
+        jobs_write_freely,
+        log_lines,
+        replica_ids,
+        enum_labels,
+        embeddings,
+    ):
         check(site)
 
 

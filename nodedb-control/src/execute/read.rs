@@ -7,7 +7,7 @@ use arrow::array::RecordBatch;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 
-use nodedb_bridge::plan::{Get, GetRow, Output, SetExpr, SetQuery};
+use nodedb_bridge::plan::{Get, GetRow, KeyList, Output, SetExpr, SetQuery, Source};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{Cost, GetPlan, Plan, Projection, SetPlan};
@@ -117,7 +117,24 @@ pub async fn ask_keys(
     }
     if let Some(reads) = context.reads() {
         let keys = get.keys.iter().map(|(shard, key)| (*shard, &**key));
-        reads.note_keys(get.collection, keys);
+        match get
+            .filter
+            .as_ref()
+            .filter(|_| context.info.end_user.is_restricted)
+        {
+            // The filter has the row policies. Without it, a conflict would show that a hidden row has the key (S1).
+            Some(filter) => {
+                let keys = keys.map(|(shard, key)| (shard, key.into()));
+                let list = KeyList::of_bytes(keys, context.worker.node.config.shards);
+                let sources = vec![
+                    Source::KeyList(Arc::new(list)),
+                    Source::Expression(filter.clone()),
+                ];
+                let both = SetExpr::And(vec![SetExpr::Source(0), SetExpr::Source(1)]);
+                reads.note_set(&Arc::new(SetQuery::count(get.collection, sources, both)));
+            }
+            None => reads.note_keys(get.collection, keys),
+        }
     }
     if let Some(core) = dispatcher.single_core(&get.keys) {
         return vec![dispatcher.send(core, statement, Op::Get(get)).await];

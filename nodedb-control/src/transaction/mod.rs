@@ -10,8 +10,8 @@ mod context;
 pub(crate) mod counting;
 pub mod deadlock;
 pub mod deferred;
-mod held;
 mod identity;
+mod lock_set;
 pub mod locks;
 pub mod messages;
 pub(crate) mod moved_rows;
@@ -45,7 +45,7 @@ use nodedb_types::{
     threshold,
 };
 
-use self::held::HeldLocks;
+use self::lock_set::HeldLocks;
 use crate::catalog::pending::{Leftover, Pending};
 use crate::catalog::{Snapshot, stream_history};
 use crate::node::locks::advisory;

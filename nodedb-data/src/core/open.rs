@@ -250,7 +250,7 @@ impl State {
     pub async fn undo(&self, statement: &Statement, undo: Undo) {
         let transaction = self.know(undo.txn, statement);
         self.until_idle(&transaction).await;
-        transaction.replaced.undo(undo.from);
+        transaction.indexes.replaced.undo(undo.from);
         for own in transaction.own_tables() {
             let mut at = own.rows.borrow().steps_from(undo.from);
             loop {
@@ -585,7 +585,7 @@ impl Writer<'_> {
             && table.has_inverted_index()
         {
             let bytes = old.row.len() + RowView::new(&old.row)?.out_of_line_bytes();
-            let replaced = &self.transaction().replaced;
+            let replaced = &self.transaction().indexes.replaced;
             meter.check_replaced(replaced.add(self.command(), bytes as u64))?;
         }
         self.lock(table, key, newest, false)?;

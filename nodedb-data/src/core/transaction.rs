@@ -56,7 +56,7 @@ use crate::store::row_log::pieces::Reservation;
 use crate::wal::reserve::Allowance;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
-use recheck::IndexesSeen;
+use recheck::IndexChecks;
 use record::{fits_a_frame, put_participants};
 
 /// Units for checking a staged row.
@@ -89,8 +89,7 @@ pub struct Transaction {
     /// locked and written. False, for example, for a transaction recovered from the WAL.
     pub is_open: bool,
     own: RefCell<BTreeMap<(ShardId, CollectionId), OwnTable>>,
-    indexes_seen: IndexesSeen,
-    pub replaced: replaced::Replaced,
+    pub indexes: IndexChecks,
     /// Rows that it has locked and not written, until its outcome has taken effect.
     held: RefCell<Vec<HeldRow>>,
     /// What statements have loaded.
@@ -203,8 +202,7 @@ impl Transaction {
             memory: Default::default(),
             is_open: false,
             own: RefCell::default(),
-            indexes_seen: IndexesSeen::default(),
-            replaced: replaced::Replaced::default(),
+            indexes: IndexChecks::default(),
             held: RefCell::default(),
             loaded: LoadState::default(),
             tickets: RefCell::default(),

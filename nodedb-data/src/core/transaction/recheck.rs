@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use nodedb_bridge::event::EventOp;
 use nodedb_types::{CollectionId, Result, ShardId};
 
+use super::replaced::Replaced;
 use super::{CHECK_UNITS, Transaction};
 use crate::core::commit::Part;
 use crate::core::state::{State, stale_schema};
@@ -17,16 +18,19 @@ use crate::core::write::check_row;
 use crate::shard::insert::Inserts;
 use crate::shard::table::Table;
 
-/// Tracks which indexes a transaction has checked its rows against. For each table, it stores the counter
-/// [`Table::indexes_added`] as of the first row check.
+/// What a transaction must remember to check its rows against the indexes of their tables.
 #[derive(Default)]
-pub(super) struct IndexesSeen(RefCell<BTreeMap<(ShardId, CollectionId), u64>>);
+pub struct IndexChecks {
+    /// For each table, the counter [`Table::indexes_added`] as of the first row check.
+    seen: RefCell<BTreeMap<(ShardId, CollectionId), u64>>,
+    pub replaced: Replaced,
+}
 
 impl Transaction {
     /// Fails if the row is too large or one of the table's indexes rejects it. Also remembers which indexes the table had,
     /// so that the commit can check the rows again if an index is added meanwhile.
     pub fn check_row(&self, table: &Table, row: &[u8]) -> Result<()> {
-        let mut seen = self.indexes_seen.0.borrow_mut();
+        let mut seen = self.indexes.seen.borrow_mut();
         seen.entry((table.shard, table.id))
             .or_insert_with(|| table.indexes_added());
         check_row(table, row)
@@ -34,7 +38,7 @@ impl Transaction {
 
     /// Whether all the transaction's rows in the table were checked against the table's current indexes.
     pub(super) fn has_seen_indexes(&self, table: &Table) -> bool {
-        let seen = self.indexes_seen.0.borrow();
+        let seen = self.indexes.seen.borrow();
         !table.is_indexed() || seen.get(&(table.shard, table.id)) == Some(&table.indexes_added())
     }
 }
