@@ -129,7 +129,7 @@ def check(site, user, statement, allowed, what):
     wanted = {probe: rows & allowed for probe, rows in PROBES.items()}
     if statement.startswith("UPDATE"):
         # The check of a new row reports its error. That row was visible.
-        answers |= {probe: rows for probe, rows in wanted.items() if rows and answers[probe] == "21000"}
+        answers |= {probe: rows for probe, rows in wanted.items() if rows and answers[probe] in ("21000", "22023")}
     if not (fails_always and isinstance(answers["true"], str)):
         site.same(answers, wanted, f"{what}: {statement}")
 

@@ -63,11 +63,7 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     if outer.is_empty() {
         return Ok(rel);
     }
-    if rel
-        .inputs()
-        .last()
-        .is_some_and(|right| right.is_volatile() || right.calls_routine())
-    {
+    if rel.inputs().last().is_some_and(|r| runs_for_each_row(r)) {
         return by_row(graph, rel, outer);
     }
     // A condition that is pulled up could no longer choose the start of a walk.
@@ -113,6 +109,23 @@ fn pull_guarded(graph: &mut Graph, rel: &Rel, outer: &Columns) -> Option<Rel> {
     graph.parts.truncate(part);
     graph.guard_domains.remove(&domain);
     None
+}
+
+/// Whether outer rows with equal values cannot share the result of a subquery. They can share the calls of a stable routine
+/// in a `try`, which shows neither its notices nor its errors.
+fn runs_for_each_row(subquery: &Rel) -> bool {
+    fn calls_routine(rel: &Rel) -> bool {
+        match rel {
+            Rel::Project { input, expressions } => {
+                expressions.iter().any(|(_, e)| e.calls_routine()) || calls_routine(input)
+            }
+            Rel::Expand { input, .. } if rel.subplan().is_some_and(|plan| plan.is_tried) => {
+                input.calls_routine()
+            }
+            _ => rel.calls_routine(),
+        }
+    }
+    subquery.is_volatile() || calls_routine(subquery)
 }
 
 /// Whether equal values of a type can be told apart, as 1.0 and 1.00 can.
