@@ -462,7 +462,7 @@ class Run:
 
     def ask_past(self, sql, moment):
         """Asks in one of the ways to name a moment. `{past}` stands for the clause."""
-        # Scores and graphs refuse a moment with a subquery.
+        # Graphs refuse a moment with a subquery.
         takes_subquery = "GRAPH_TABLE" not in sql
         way = self.rng.choice(["literal", "parameter", "setting"] + ["subquery"] * takes_subquery)
         if way == "setting":

@@ -194,18 +194,25 @@ def moments_fail(site, eve):
         ALTER TABLE past ENABLE ROW LEVEL SECURITY; GRANT SELECT ON past TO $role; CREATE POLICY own ON past
         USING (owner = auth.uid() OR team IN (SELECT team FROM members WHERE who = auth.uid()))""")
     several = "coalesce((SELECT now() WHERE false), (SELECT now() FROM generate_series(1, 2)))"
-    for moment, clause in itertools.product(
+    for moment, clause, by_key in itertools.product(
         [
             several,
             "'2000-01-01'",
             "(SELECT timestamptz '2000-01-01')",
             "now() + (1 / 0) * interval '1s'",
             "asserts(9)::int",
+            "(SELECT asserts(9)::int)",
+            f"CASE WHEN EXISTS (TABLE members) THEN {several} ELSE {several} END",
+            f"(SELECT {several} WHERE g = 1)",
+            "g / (g - 1)",
         ],
         ["AS OF {0}", "BETWEEN {0} AND {0}"],
+        ["", "id = 3 AND"],
     ):
-        query = f"SELECT id FROM past FOR SYSTEM_TIME {clause.format(moment)} WHERE pin >= "
-        site.same(eve.postgres(query + "4711"), eve.postgres(query + "4712"), query)
+        query = f"SELECT id FROM past FOR SYSTEM_TIME {clause.format(moment)} WHERE {by_key} pin >= $pin"
+        if "g " in moment:
+            query = f"SELECT ({query}) FROM generate_series(1, 1) g"
+        site.same(*(eve.postgres(query.replace("$pin", pin)) for pin in ("4711", "4712")), query)
     for moment in ("now()", "(SELECT now())"):
         site.same(eve.postgres(f"SELECT id FROM past FOR SYSTEM_TIME AS OF {moment}"), [[2]], moment)
 

@@ -19,6 +19,7 @@ use nodedb_expr::expr::call::is_light;
 use nodedb_expr::expr::fold::{cast_constant, fold_try};
 use nodedb_expr::expr::list::ConstantSet;
 use nodedb_expr::expr::{Expr, eval};
+use nodedb_expr::function::history::SUBQUERY_BEFORE_ROWS;
 use nodedb_expr::function::search::{ERROR_OF, FUSED_KEYS, KEYS};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns};
 use nodedb_expr::rel::recursion::is_in_recursion;
@@ -208,6 +209,16 @@ fn replaced(
         cast @ Expr::Cast { .. } => cast.map_children(&mut |child| replaced(child, beside, value)),
         other => {
             let e = other.map_children(&mut |child| replaced(child, None, value))?;
+            if let Some([known]) = arguments_of(&e, &SUBQUERY_BEFORE_ROWS) {
+                if let Some(parts) = arguments_of(known, &FAILED) {
+                    fail(&Vec::from_iter(
+                        parts.iter().filter_map(Expr::constant).cloned(),
+                    ))?;
+                }
+                if known.constant().is_some() {
+                    return Ok(known.clone());
+                }
+            }
             Ok(settled(&e).unwrap_or(e))
         }
     }

@@ -74,6 +74,17 @@ pub static BEFORE_ROWS: Function = Function::new(
 )
 .sees_null();
 
+/// Like [`BEFORE_ROWS`], for an uncorrelated scalar subquery. If the subquery fails, the executor fails the statement at once
+/// and not at the first row that needs the value. SQL cannot call it: it is in no table.
+pub static SUBQUERY_BEFORE_ROWS: Function = Function::new(
+    "before_rows",
+    &[Argument::Any],
+    Returns::Same,
+    Kernel::Row(|values| Ok(values[0].clone())),
+    "a subquery that is evaluated before the statement reads rows",
+)
+.sees_null();
+
 pub(super) static FUNCTIONS: &[Function] = &[
     row(
         CHANGED_FIELDS,

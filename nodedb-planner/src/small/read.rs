@@ -1,6 +1,7 @@
 //! The read of one table: which conditions go to the cores, and whether a subquery supplies its keys.
 
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::history::SUBQUERY_BEFORE_ROWS;
 use nodedb_expr::rel::{Scan, SortKey};
 
 use super::estimate::{Paths, WEAK_ROWS};
@@ -57,6 +58,11 @@ fn depends_on_values(scan: &Scan, conditions: &[Expr]) -> bool {
 
 impl Planner<'_> {
     pub(super) fn table(&mut self, scan: &Scan, demand: Demand) -> Option<Planned> {
+        // This executor evaluates a subquery only when a row needs it.
+        let is_early = |e: &Expr| matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &SUBQUERY_BEFORE_ROWS));
+        if demand.terms.iter().any(|term| term.expr.any(is_early)) {
+            return None;
+        }
         let own: Ids = scan.columns.iter().chain(&scan.identity).copied().collect();
         // Only leakproof conditions have passed a barrier, so these are its own.
         let hides = |term: &&Term| self.fenced.contains(&scan.id) && !term.expr.runs_on_cores();

@@ -8,8 +8,9 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::history::{BEFORE_ROWS, KEPT_MOMENT};
+use nodedb_expr::function::history::{BEFORE_ROWS, KEPT_MOMENT, SUBQUERY_BEFORE_ROWS};
 use nodedb_expr::name::{denied, schema_and_name};
+use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Rel, Scan, Subquery, SubqueryKind};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -260,10 +261,11 @@ pub(super) fn history_of(
     // evaluated late, because its error would show that a hidden row has reached it (S1).
     let (ordinary, mut allowed): (Vec<_>, Vec<_>) = in_time.into_iter().partition(|e| {
         e.any(|e| matches!(e, Expr::Column { outer: true, .. }))
-            || is_guarded && (e.has_subquery() || e.calls_routine())
+            || is_guarded && e.any(is_dependent_subquery)
     });
     if is_guarded {
-        allowed = Vec::from_iter(allowed.into_iter().map(|e| e.replace(&before_rows)));
+        let early = allowed.into_iter().map(|e| before_rows(binder, e));
+        allowed = early.collect::<Result<_>>()?;
         allowed.extend(
             policy::using_condition(binder, table, &scan.columns, PolicyCommand::Select)?
                 .conjuncts(),
@@ -276,7 +278,7 @@ pub(super) fn history_of(
         // Scores would count the versions of all moments.
         binder.statement.searches.refuse_scores(
             scan.id,
-            "with a FOR SYSTEM_TIME that refers to an outer query, or has a subquery or a routine under a row policy",
+            "with a FOR SYSTEM_TIME that refers to an outer query",
         );
         rel.scans_mut(&mut |own| own.is_fenced |= own.id == scan.id);
         rel = Rel::Filter {
@@ -287,12 +289,41 @@ pub(super) fn history_of(
     Ok((super::mask::read(binder, rel, &mut relation)?, relation))
 }
 
-/// Makes a part of a condition that reads no column fail before any row is read, if it fails at all.
-fn before_rows(part: &Expr) -> Option<Expr> {
-    part.columns().is_empty().then(|| Expr::Call {
-        function: &BEFORE_ROWS,
-        arguments: vec![part.clone()],
-        returns: part.data_type(),
+/// Whether `e` is a subquery that reads an outer row or the working table of an outer recursion.
+fn is_dependent_subquery(e: &Expr) -> bool {
+    matches!(e, Expr::Subquery(own)
+        if !own.rel.outer_columns().is_empty() || is_in_recursion(&mut own.rel.clone(), &mut Vec::new()))
+}
+
+/// Makes the parts of a condition that read no column fail before any row is read, if they fail at all.
+fn before_rows(binder: &mut Binder<'_>, e: Expr) -> Result<Expr> {
+    if !e.columns().is_empty() {
+        return e.map_children(&mut |part| before_rows(binder, part));
+    }
+    let returns = e.data_type();
+    let (function, argument) = if e.has_subquery() || e.calls_routine() {
+        let id = binder.column_id();
+        let one_row = Rel::Values {
+            columns: Vec::new(),
+            rows: vec![Vec::new()],
+        };
+        let subquery = Subquery {
+            kind: SubqueryKind::Scalar,
+            rel: Rel::Project {
+                input: Box::new(one_row),
+                expressions: vec![(id, e)],
+            },
+            columns: vec![(id, returns)],
+            operand: None,
+        };
+        (&SUBQUERY_BEFORE_ROWS, Expr::Subquery(Box::new(subquery)))
+    } else {
+        (&BEFORE_ROWS, e)
+    };
+    Ok(Expr::Call {
+        function,
+        arguments: vec![argument],
+        returns,
     })
 }
 
