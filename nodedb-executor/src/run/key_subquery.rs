@@ -15,23 +15,19 @@ use futures::StreamExt;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::list::ConstantSet;
-use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::rel::recursion::is_in_recursion;
-use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind};
+use nodedb_expr::rel::{Query, Rel, Subquery};
 use nodedb_expr::size::heap_bytes;
 use nodedb_planner::plan::relational::RelationalPlan;
-use nodedb_planner::relational::visible;
+use nodedb_planner::relational::membership::{KEY, membership};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{DataType, Result, Value, budget, key};
+use nodedb_types::{DataType, Result, Value, budget};
 
 use super::probe::{identity, known};
 use super::temporary::TemporaryFiles;
 use super::{RunContext, session};
 
-/// The only column of a subquery that is evaluated. Neither the binder nor the planner gives this id.
-const KEY: ColumnId = ColumnId(u32::MAX - 1);
 /// Memory for a key as a value, in the set and as key bytes, beside three copies of its content.
 const BYTES_PER_KEY: usize = 160;
 /// The keys of a subquery may take this part of the statement's memory.
@@ -80,84 +76,6 @@ fn replace_in_chain(rel: &mut Rel, value: &mut Replacement<'_>) {
     for input in rel.inputs_mut() {
         replace_in_chain(input, value);
     }
-}
-
-/// The operand and the query of the distinct keys, if a condition over `input` says that the one is among the other.
-pub(super) fn membership(term: &Expr, input: &Rel) -> Option<(Expr, Subquery)> {
-    let Expr::Subquery(subquery) = term else {
-        return None;
-    };
-    let (operand, key, rel) = match subquery.kind {
-        SubqueryKind::In | SubqueryKind::Any(CompareOp::Eq) => {
-            let (id, data_type) = *subquery.columns.first()?;
-            let key = Expr::column(id, data_type);
-            (subquery.operand.clone()?, key, subquery.rel.clone())
-        }
-        SubqueryKind::Exists => decorrelated(&subquery.rel, input)?,
-        _ => return None,
-    };
-    let data_type = key.data_type();
-    let mut keys = distinct_values(rel, key);
-    // Without its equality, an `EXISTS` would call routines for more rows.
-    let called = if subquery.kind == SubqueryKind::Exists {
-        term
-    } else {
-        &operand
-    };
-    let is_apart = key::is_key_type(&data_type)
-        && !operand.has_subquery()
-        && !term.is_volatile()
-        && !called.calls_routine()
-        && keys.rel.outer_columns().is_empty()
-        && !is_in_recursion(&mut keys.rel, &mut Vec::new());
-    is_apart.then_some((operand, keys))
-}
-
-/// Builds the subquery `SELECT DISTINCT value FROM rows`.
-pub(super) fn distinct_values(rows: Rel, value: Expr) -> Subquery {
-    let columns = vec![(KEY, value.data_type())];
-    let input = Box::new(Rel::Project {
-        input: Box::new(rows),
-        expressions: vec![(KEY, value)],
-    });
-    Subquery {
-        kind: SubqueryKind::In,
-        rel: Rel::Distinct {
-            input,
-            on: None,
-            order: Vec::new(),
-        },
-        columns,
-        operand: None,
-    }
-}
-
-/// The query of an `EXISTS` without its equality with the columns of `outer`: the two sides of that, and the rest.
-fn decorrelated(rel: &Rel, outer: &Rel) -> Option<(Expr, Expr, Rel)> {
-    let (input, predicate) = match rel {
-        Rel::Project { input, .. } => return decorrelated(input, outer),
-        Rel::Filter { input, predicate } => (input.clone(), predicate),
-        _ => return None,
-    };
-    let around = visible(outer);
-    let is_outer = |e: &Expr| {
-        let used = e.columns();
-        let is_around = |id: &ColumnId| around.iter().any(|(known, _)| known == id);
-        !used.is_empty() && used.iter().all(|(id, _)| is_around(id))
-    };
-    let mut terms = predicate.clone().conjuncts();
-    let (at, operand, key) = terms.iter().enumerate().find_map(|(at, term)| match term {
-        Expr::Compare(CompareOp::Eq, l, r) if is_outer(l) => Some((at, l.clone(), r.clone())),
-        Expr::Compare(CompareOp::Eq, l, r) if is_outer(r) => Some((at, r.clone(), l.clone())),
-        _ => None,
-    })?;
-    terms.remove(at);
-    let operand = operand.replace(&|e| match e {
-        Expr::Column { id, data_type, .. } => Some(Expr::column(*id, *data_type)),
-        _ => None,
-    });
-    let predicate = Expr::all(terms);
-    Some((operand, *key, Rel::Filter { input, predicate }))
 }
 
 /// Evaluates the `key IN (subquery)` conditions below a ranking (`ORDER BY distance LIMIT k`), and replaces each subquery

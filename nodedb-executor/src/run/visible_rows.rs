@@ -8,6 +8,8 @@
 //! 3. Other terms are evaluated for each row, and become the set of the keys that pass.
 //!
 //! The scan then is like one under a plain policy. Its copies for fusion and facets share one evaluation.
+//!
+//! A scan without a search gets only step 1, and only if [`is_policy_of_sets`] says so.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -19,10 +21,11 @@ use nodedb_expr::function::registry::PARTITION_KEY;
 use nodedb_expr::rel::{Extra, JoinKind, Rel, Scan, Subquery, SubqueryKind};
 use nodedb_expr::size::heap_bytes;
 use nodedb_planner::relational::for_subqueries;
+use nodedb_planner::relational::membership::{distinct_values, is_policy_of_sets, membership};
 use nodedb_planner::relational::search::columns_used;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
-use super::key_subquery::{distinct_values, is_among, membership};
+use super::key_subquery::is_among;
 use super::probe::{self, Apart};
 use super::temporary::TemporaryFiles;
 use super::{RunContext, key_subquery};
@@ -30,15 +33,16 @@ use super::{RunContext, key_subquery};
 /// The column of a subquery for a part of a policy. Neither the binder nor the planner gives this id.
 const VALUE: ColumnId = ColumnId(u32::MAX - 3);
 
-/// A searched scan whose visible rows the cores cannot tell.
+/// A scan whose visible rows the cores cannot tell.
 struct Guarded {
     scan: Scan,
     policy: Option<Expr>,
     /// Leakproof conditions of the statement. The policy does not matter for rows that fail them.
     narrowing: Vec<Expr>,
+    is_searched: bool,
 }
 
-/// Evaluates the row policies of a query's searches.
+/// Evaluates the row policies of a query's scans.
 pub(super) struct Evaluator<'a> {
     environment: &'a Environment,
     context: &'a RunContext,
@@ -122,17 +126,18 @@ fn guarded(rel: &Rel, ranked: Option<&[Expr]>) -> Option<Guarded> {
         _ => return None,
     };
     let needs_all = scan.has_score() || scan.hints.is_copied && rel.is_volatile();
-    let mut narrowing = if needs_all {
-        Vec::new()
-    } else {
-        ranked?.to_vec()
-    };
+    let is_searched = needs_all || ranked.is_some();
+    if !is_searched && !is_policy_of_sets(scan, &policy?.clone().conjuncts()) {
+        return None;
+    }
+    let mut narrowing = ranked.filter(|_| !needs_all).unwrap_or_default().to_vec();
     let own = scan.visible();
     narrowing.retain(|e| e.columns().iter().all(|column| own.contains(column)));
     Some(Guarded {
         scan: scan.clone(),
         policy: policy.cloned(),
         narrowing,
+        is_searched,
     })
 }
 
@@ -151,13 +156,19 @@ impl<'a> Evaluator<'a> {
         }
     }
 
-    /// Evaluates the policies of the searches in a query and its subqueries.
+    /// Evaluates the policies of the scans in a query and its subqueries.
     pub(super) async fn evaluate_all(&mut self, rel: &mut Rel) -> Result<()> {
         let (mut distinct, mut places) = (Vec::<(String, Guarded)>::new(), Vec::new());
-        if rel.has_search() {
+        let is_fenced = |own: &Rel| matches!(own, Rel::Scan(scan) if scan.is_fenced);
+        if rel.has_search() || rel.any_operator(&is_fenced) {
             budget::scope(|| {
                 visit(rel, None, &mut |_, own| {
-                    let shown = probe::identity(&(own.scan.visible(), &own.policy, &own.narrowing));
+                    let shown = probe::identity(&(
+                        own.scan.visible(),
+                        &own.policy,
+                        &own.narrowing,
+                        own.is_searched,
+                    ));
                     let known = distinct.iter().position(|(known, _)| *known == shown);
                     places.push(known.unwrap_or(distinct.len()));
                     distinct.extend(known.is_none().then_some((shown, own)));
@@ -190,9 +201,18 @@ impl<'a> Evaluator<'a> {
             mut scan,
             policy,
             narrowing,
+            is_searched,
         } = guarded;
         let earlier = Vec::from_iter(scan.allowed.clone());
-        let policy = policy.unwrap_or(Expr::bool(true));
+        let mut policy = policy.unwrap_or(Expr::bool(true));
+        if !is_searched {
+            policy = self
+                .simplified(policy, &Rel::Scan(scan.clone()), true)
+                .await?;
+            if !is_plain(&scan, &policy) {
+                return Ok(None);
+            }
+        }
         let Some(terms) = self
             .condition(&scan, [earlier.clone(), narrowing].concat(), policy, false)
             .await?

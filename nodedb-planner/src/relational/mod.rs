@@ -29,6 +29,7 @@ mod graph;
 mod guards;
 mod late;
 mod limits;
+pub mod membership;
 mod operands;
 mod order;
 mod pull;
