@@ -36,7 +36,7 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use nodedb_bridge::op::{Argument, Call, IndexRank, contract};
-use nodedb_bridge::plan::{Direction, Get, Order, OutputColumn, RankSpec, SetQuery, Ties};
+use nodedb_bridge::plan::{Direction, Get, Hints, Order, OutputColumn, RankSpec, SetQuery, Ties};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::{Compiled, positioned};
@@ -224,7 +224,10 @@ impl Chain {
         let mut sources = Sources::new(&self.scan);
         let set = sources.set_of_all(terms.collect())?;
         Ok(SetQuery {
-            hints: routing::hints(&self.scan, &self.conjuncts),
+            hints: Hints {
+                policy: routing::policy_hint(&self.scan),
+                ..routing::hints(&self.scan, &self.conjuncts)
+            },
             ..SetQuery::count(self.scan.collection.id, sources.list, set)
         })
     }

@@ -6,6 +6,8 @@ use std::sync::{Arc, OnceLock};
 
 use nodedb_types::{IndexId, ShardId};
 
+use crate::expression::BatchExpression;
+
 #[derive(Debug, Clone, Default)]
 pub struct Hints {
     /// A cache for the ids of the rows that pass the query's filter. It is set if several queries of one statement have the
@@ -19,6 +21,9 @@ pub struct Hints {
     pub shards: Option<Vec<ShardId>>,
     /// The partial unique indexes whose `WHERE` conditions all matching rows satisfy.
     pub partial_indexes: Vec<IndexId>,
+    /// The row policies, as a condition that all matching rows satisfy. A core tests it before it reads an out-of-line value
+    /// for another condition, so hidden values cost the query neither time nor memory.
+    pub policy: Option<Arc<dyn BatchExpression>>,
 }
 
 /// The set of rows that passed a query's filter on one shard. It is `dyn Any` because only the data plane knows the

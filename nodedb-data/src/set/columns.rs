@@ -11,8 +11,9 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Result};
 
 use super::context::Context;
-use super::part::Part;
+use super::part::{Expression, Part};
 use crate::large::Purpose;
+use crate::pace::EXPRESSION_CALL;
 use crate::rows::Version;
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::ScanColumn;
@@ -32,6 +33,13 @@ pub(super) struct Columns {
     wanted: Vec<ScanColumn>,
     batch: BatchBuilder,
     purpose: Purpose,
+}
+
+/// The first of some rows.
+enum Leading {
+    Rows(RecordBatch),
+    /// The first row has a wanted value out of line, which was not read yet.
+    Stub(Vec<u8>),
 }
 
 /// Returns the name and type of the table column that each input reads.
@@ -133,8 +141,50 @@ impl Part {
         ids: &[u32],
         columns: &mut Columns,
     ) -> Result<RecordBatch> {
+        match self.leading(cx, ids, columns).await? {
+            Leading::Rows(batch) => Ok(batch),
+            Leading::Stub(stub) => self.columns_of_stub(cx, &stub, columns).await,
+        }
+    }
+
+    /// Like [`Part::columns`], for rows that may not have passed the row policies yet. Returns `None` instead of reading an
+    /// out-of-line value of a hidden row. The caller then skips the first row.
+    pub(super) async fn columns_to_test(
+        &self,
+        cx: &Context,
+        ids: &[u32],
+        columns: &mut Columns,
+    ) -> Result<Option<RecordBatch>> {
+        match self.leading(cx, ids, columns).await? {
+            Leading::Rows(batch) => Ok(Some(batch)),
+            Leading::Stub(stub) if Box::pin(self.is_hidden(cx, &stub)).await? => Ok(None),
+            Leading::Stub(stub) => self.columns_of_stub(cx, &stub, columns).await.map(Some),
+        }
+    }
+
+    /// Whether the inline values of `stub` show that the row policies hide its row.
+    pub(super) async fn is_hidden(&self, cx: &Context, stub: &[u8]) -> Result<bool> {
+        let Some(policy) = &self.hints.policy else {
+            return Ok(false);
+        };
+        let (policy, row) = (
+            Expression::new(policy, &self.collection)?,
+            RowView::new(stub)?,
+        );
+        if row.has_out_of_line(policy.columns()) {
+            return Ok(false);
+        }
+        let mut batch = policy.batch();
+        policy.push(&mut batch, &row)?;
+        cx.spend(EXPRESSION_CALL).await?;
+        // A policy that fails is left to the query's own conditions, which may never test this row.
+        let allowed = policy.evaluate(cx, &mut batch).await;
+        Ok(allowed.is_ok_and(|values| values.true_count() == 0))
+    }
+
+    async fn leading(&self, cx: &Context, ids: &[u32], columns: &mut Columns) -> Result<Leading> {
         if columns.wanted.is_empty() {
-            return columns.batch_of(Vec::new(), ids.len());
+            return columns.batch_of(Vec::new(), ids.len()).map(Leading::Rows);
         }
         if columns.has_fields {
             return self.columns_of_log(cx, ids, columns).await;
@@ -150,12 +200,14 @@ impl Part {
         };
         cx.examine(stretch.rows.saturating_sub(stretch.others.len()) as u64);
         if stretch.others.is_empty() {
-            return columns.batch_of(stretch.arrays, stretch.rows);
+            return columns
+                .batch_of(stretch.arrays, stretch.rows)
+                .map(Leading::Rows);
         }
         let others: Vec<u32> = stretch.others.iter().map(|at| ids[*at]).collect();
         let (apart, stub) = self.columns_by_row(cx, &others, columns).await?;
         if let Some(stub) = stub.filter(|_| stretch.others[0] == 0) {
-            return self.columns_of_stub(cx, &stub, columns).await;
+            return Ok(Leading::Stub(stub));
         }
         // Those that did not fit the batch end the stretch.
         let end = stretch.others.get(apart.num_rows()).copied();
@@ -173,7 +225,7 @@ impl Part {
             interleave(&[&*here, &**there], &places).map_err(failure)
         });
         let merged = merged.collect::<Result<Vec<_>>>()?;
-        columns.batch_of(merged, end)
+        columns.batch_of(merged, end).map(Leading::Rows)
     }
 
     async fn columns_of_log(
@@ -181,11 +233,9 @@ impl Part {
         cx: &Context,
         ids: &[u32],
         columns: &mut Columns,
-    ) -> Result<RecordBatch> {
-        match self.columns_by_row(cx, ids, columns).await? {
-            (batch, None) => Ok(batch),
-            (_, Some(stub)) => self.columns_of_stub(cx, &stub, columns).await,
-        }
+    ) -> Result<Leading> {
+        let (batch, stub) = self.columns_by_row(cx, ids, columns).await?;
+        Ok(stub.map_or(Leading::Rows(batch), Leading::Stub))
     }
 
     async fn columns_of_stub(

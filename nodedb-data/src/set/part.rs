@@ -514,7 +514,10 @@ impl Part {
                 continue;
             }
             let piece = &left[..left.len().min(rows_max)];
-            let batch = self.columns(cx, piece, &mut columns).await?;
+            let Some(batch) = self.columns_to_test(cx, piece, &mut columns).await? else {
+                left = &left[1..];
+                continue;
+            };
             let values = cx.evaluate(&expression.expression, &batch).await?;
             let values = Expression::truths(&values, &batch)?;
             found.add_all(piece, &values);

@@ -43,7 +43,8 @@ impl Part {
         self.with_shape(cx, row, column, work).await
     }
 
-    async fn with_shape<T: Send + 'static>(
+    /// Returns the default for a row that the row policies hide.
+    async fn with_shape<T: Default + Send + 'static>(
         &self,
         cx: &Context,
         row: u32,
@@ -56,6 +57,9 @@ impl Part {
             Ok(())
         })
         .await?;
+        if self.is_hidden(cx, &stub).await? {
+            return Ok(T::default());
+        }
         let (stub, columns) = (RowView::new(&stub)?, [column]);
         let shape = cx.task().project(&*self.rows, &stub, &columns).await?;
         let data_type = self.collection.columns[column].data_type;

@@ -18,7 +18,7 @@ use nodedb_types::Result;
 use super::expression_index::IndexedExpressions;
 use super::order::TOP_ROWS_MAX;
 use super::path::{Conditions, Tree};
-use super::scan::hints_of;
+use super::scan::hints_of_kept;
 use super::{Chain, Sources};
 use crate::plan::kept::{Allowed, KeptQuery};
 
@@ -141,7 +141,7 @@ impl KeptQuery {
             count => SetExpr::And((0..count).map(SetExpr::Source).collect()),
         };
         (query.sources, query.limit) = (sources.list, limit);
-        query.hints = hints_of(scan, conjuncts);
+        query.hints = hints_of_kept(scan, conjuncts);
         Ok(Some(query))
     }
 }

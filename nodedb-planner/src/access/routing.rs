@@ -6,10 +6,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use nodedb_bridge::expression::BatchExpression;
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::op::ordered::{self, List, Op};
 use nodedb_bridge::plan::{Hints, Order, SetExpr, SetQuery, Source};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::compiled::Compiled;
 use nodedb_expr::rel::Scan;
 use nodedb_types::{Index, IndexId, Result, ShardId, Value, key};
 
@@ -26,6 +28,12 @@ pub(crate) fn hints(scan: &Scan, conjuncts: &[Expr]) -> Hints {
         partial_indexes: partial_indexes(scan, conjuncts),
         ..Hints::default()
     }
+}
+
+/// Returns the hint [`Hints::policy`]. The policies of `scan` must have the values of the current execution.
+pub(crate) fn policy_hint(scan: &Scan) -> Option<Arc<dyn BatchExpression>> {
+    let compiled = Compiled::condition(scan.allowed.as_ref()?, scan).ok()?;
+    Some(Arc::new(compiled))
 }
 
 fn shards(scan: &Scan, conjuncts: &[Expr]) -> Option<Vec<ShardId>> {

@@ -294,6 +294,14 @@ impl ScanRequest<'_> {
 /// the same conditions share one evaluated row set, and tell which shards have the rows.
 pub(super) fn hints_of(scan: &Scan, conjuncts: &[Expr]) -> Hints {
     Hints {
+        policy: super::routing::policy_hint(scan),
+        ..hints_of_kept(scan, conjuncts)
+    }
+}
+
+/// Like [`hints_of`], for the scan of a kept plan, whose row policies have the values of an earlier execution.
+pub(super) fn hints_of_kept(scan: &Scan, conjuncts: &[Expr]) -> Hints {
+    Hints {
         shared: shared_set(scan, conjuncts),
         breaks_ties_by_id: scan.hints.is_key_hidden,
         ..super::routing::hints(scan, conjuncts)

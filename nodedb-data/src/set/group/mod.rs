@@ -271,7 +271,13 @@ impl<'a> Groups<'a> {
                 continue;
             }
             let piece = &left[..left.len().min(self.batch_rows)];
-            let batch = part.columns(self.cx, piece, &mut self.columns).await?;
+            let Some(batch) = part
+                .columns_to_test(self.cx, piece, &mut self.columns)
+                .await?
+            else {
+                left = &left[1..];
+                continue;
+            };
             left = &left[batch.num_rows()..];
             self.fetched += batch.num_rows() as u64;
             self.add_batch(part, batch).await?;
