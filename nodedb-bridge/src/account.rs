@@ -93,9 +93,14 @@ impl MemoryPool {
         part
     }
 
-    /// Whether the writes of the statements that use this pool are limited.
-    pub fn has_write_meter(&self) -> bool {
-        self.write_meter.is_some()
+    /// The limits on the CPU time of the statements that use this pool, if there are any.
+    pub fn throttle(&self) -> Option<&Arc<Throttle>> {
+        self.throttle.as_ref()
+    }
+
+    /// The limits on the writes of the statements that use this pool, if there are any.
+    pub fn write_meter(&self) -> Option<&Arc<WriteMeter>> {
+        self.write_meter.as_ref()
     }
 
     /// Returns the sub-pool that limits `claimant`, such as a role, to its fair share ([`allowance`]). All memory accounts

@@ -25,6 +25,8 @@ const MINUTE_NS: u64 = 60 * SECOND_NS;
 /// The time between two refusals of a subject that has many clients, as far as [`REFUSAL_PAUSE_NS_MAX`] allows.
 const REFUSAL_INTERVAL_NS: u64 = SECOND_NS / 20;
 const REFUSAL_PAUSE_NS_MAX: u64 = 2 * SECOND_NS;
+/// A subject whose CPU time is used up for longer than this gets no further requests.
+const CPU_BACKLOG_NS_MAX: u64 = 10 * SECOND_NS;
 
 /// Returns the time in which the whole amount of a rate becomes available again.
 fn period_ns(limit: Limit) -> u64 {
@@ -60,6 +62,8 @@ pub struct Use {
     cpu_reserved_ns: Arc<AtomicU64>,
     /// See [`DailyBytes::full_ns`].
     written_full_ns: Arc<AtomicU64>,
+    /// Whether a [`CommitPermit`] of the subject exists.
+    is_committing: bool,
     /// When the last refusal is due.
     refused_ns: u64,
     used_ns: u64,
@@ -189,7 +193,72 @@ impl Drop for Payment {
     }
 }
 
+/// The permission for one large commit. The time for which it exists counts against [`Limit::CommitTimePerSecond`].
+pub struct CommitPermit {
+    allowance: Allowance,
+    time: Arc<dyn TimeSource>,
+    from_ns: u64,
+}
+
+impl Drop for CommitPermit {
+    fn drop(&mut self) {
+        let now_ns = self.time.monotonic_ns();
+        let mut used_ns = now_ns.saturating_sub(self.from_ns);
+        let limit = Limit::CommitTimePerSecond;
+        for (meter, most) in self
+            .allowance
+            .meters
+            .iter()
+            .zip(self.allowance.values(limit))
+        {
+            let mut own = lock(meter);
+            (own.is_committing, own.used_ns) = (false, now_ns);
+            if let Some(ms_per_second) = most {
+                let cost_ns = (used_ns.saturating_mul(1000) / ms_per_second).min(MINUTE_NS);
+                let full_ns = own.held(limit).max(self.from_ns) + cost_ns;
+                own.counts.insert(limit, full_ns.min(now_ns + MINUTE_NS));
+                // The role pays for no more than the subject does.
+                used_ns = cost_ns.saturating_mul(ms_per_second) / 1000;
+            }
+        }
+    }
+}
+
 impl Allowance {
+    /// Permits a large commit. Fails with 53N01 while the subject has another one, or has used up its time for them.
+    pub fn permit_commit(&self, time: &Arc<dyn TimeSource>) -> Result<CommitPermit> {
+        let (limit, now_ns) = (Limit::CommitTimePerSecond, time.monotonic_ns());
+        let mut uses = self.meters.each_ref().map(|meter| lock(meter));
+        for (own, most) in uses.iter().zip(self.values(limit)) {
+            if let Some(most) = most
+                && (uses[0].is_committing || own.held(limit) > now_ns + SECOND_NS)
+            {
+                return Err(limit.exceeded(most));
+            }
+        }
+        uses[0].is_committing = true;
+        Ok(CommitPermit {
+            allowance: self.clone(),
+            time: time.clone(),
+            from_ns: now_ns,
+        })
+    }
+
+    /// Fails with 53N01 if the subject is so far beyond its CPU time that a request would only add to that.
+    fn check_cpu_backlog(&self, now_ns: u64) -> Result<()> {
+        let reserved_ns = || {
+            lock(&self.meters[0])
+                .cpu_reserved_ns
+                .load(Ordering::Relaxed)
+        };
+        match self.values(Limit::CpuPerSecond) {
+            [Some(most), _] if reserved_ns() > now_ns + CPU_BACKLOG_NS_MAX => {
+                Err(Limit::CpuPerSecond.exceeded(most))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the lower of the subject's and the role's value of a limit, or `None` if it is unlimited.
     pub fn limit(&self, limit: Limit) -> Option<u64> {
         self.values(limit).into_iter().flatten().min()
@@ -242,6 +311,9 @@ impl Allowance {
 
     fn spend_units(&self, limit: Limit, units: u64, now_ns: u64) -> Result<()> {
         let is_request = limit == Limit::RequestsPerSecond;
+        if is_request {
+            self.check_cpu_backlog(now_ns)?;
+        }
         self.advance(limit, |full_ns, most| {
             let next_ns = full_ns.max(now_ns).checked_add(cost_ns(limit, units, most));
             next_ns.filter(|ns| *ns <= now_ns + period_ns(limit))
@@ -292,8 +364,10 @@ impl Allowance {
             })
         }));
         let transaction_bytes_max = self.limit(Limit::TransactionBytes);
-        (!limits.is_empty() || transaction_bytes_max.is_some()).then(|| WriteMeter {
+        let others = transaction_bytes_max.or(self.limit(Limit::CommitTimePerSecond));
+        (!limits.is_empty() || others.is_some()).then(|| WriteMeter {
             transaction_bytes_max,
+            replaced_bytes: AtomicU64::new(0),
             limits,
             time: time.clone(),
         })

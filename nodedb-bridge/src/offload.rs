@@ -38,7 +38,7 @@ const STEP_BYTES: usize = 1 << 20;
 const TRIMMED_BYTES_MIN: usize = 16 << 20;
 /// Threads that stay when there is nothing to do.
 const IDLE_THREADS_MAX: usize = 2;
-/// The CPU time of an end user's attempt on a worker, in nanoseconds. It is short, because no [`Throttle`] counts it.
+/// The CPU time of an end user's attempt on a worker, in nanoseconds. It is short, because an attempt cannot pause.
 const END_USER_ATTEMPT_NS_MAX: u64 = ATTEMPT_NS_MAX / 8;
 /// How often a computation that pauses checks whether it is still wanted, in nanoseconds.
 const PAUSE_STEP_NS: u64 = 20_000_000;

@@ -5,10 +5,12 @@
 
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::Arc;
 
 use futures::future::{Either, LocalBoxFuture, select};
 
 use crate::share::Claimant;
+use crate::throttle::Throttle;
 
 /// Spawns tasks and provides timers. Each worker has its own, which is never shared between threads.
 pub trait Runtime {
@@ -18,6 +20,10 @@ pub trait Runtime {
     /// Counts the calling task's running time against this claimant's fair share (B2). Tasks that it spawns later inherit
     /// the claimant.
     fn work_for(&self, _claimant: Claimant) {}
+
+    /// Charges the calling task's CPU time to `throttle` from now on, for as long as that throttle exists. Tasks that it
+    /// spawns later inherit the throttle.
+    fn charge_to(&self, _throttle: Option<&Arc<Throttle>>) {}
 
     /// Returns a future that completes when the monotonic clock (`TimeSource::monotonic_ns`) reaches `ns`.
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()>;

@@ -1,20 +1,26 @@
 //! Limits the CPU time of a subject or a role, by making its long computations pause (B2).
 //!
-//! A low priority does not protect the other clients, because their queries have the same one. So query threads and cores
-//! charge the time that they use to a [`Throttle`], and pause for as long as it says. Each charge reserves the next free
-//! interval (the generic cell rate algorithm, ITU-T I.371), so the computations of one subject run in turn.
+//! A low priority does not protect the other clients, because their queries have the same one. So every thread
+//! charges the time that it uses to a [`Throttle`]. Each charge reserves the next free interval (the generic cell rate
+//! algorithm, ITU-T I.371), so the computations of one subject run in turn.
+//!
+//! Queries pause for as long as the throttle says. Work that others may wait for, such as a commit, does not pause. It
+//! leaves a backlog, which delays the next statements of its login.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::clock::TimeSource;
 
-/// The CPU time that a computation uses between two charges, in nanoseconds. A shorter computation never pauses.
+/// The CPU time that a computation uses between two charges, in nanoseconds.
 pub const QUANTUM_NS: u64 = 500_000;
 /// How far the reserved time may be ahead of the clock without a pause, in nanoseconds.
 const BURST_NS: u64 = 50_000_000;
 /// How far the reserved time can be ahead of the clock at all, in nanoseconds (B1).
-const BACKLOG_NS_MAX: u64 = 1_000_000_000;
+const BACKLOG_NS_MAX: u64 = 60_000_000_000;
+/// The part of a subject's backlog that also counts against the total of its role, in nanoseconds. Without this bound, one
+/// subject could use up the total with work that does not pause.
+const SHARED_BACKLOG_NS_MAX: u64 = 1_000_000_000;
 
 /// One limit on CPU time.
 #[derive(Debug)]
@@ -26,6 +32,13 @@ pub struct Rate {
 }
 
 impl Rate {
+    /// Returns the CPU time that fits into the shared part of the backlog, in nanoseconds.
+    fn shared_room_ns(&self, now_ns: u64) -> u64 {
+        let from_ns = self.reserved_ns.load(Ordering::Relaxed).max(now_ns);
+        let room_ns = (now_ns + SHARED_BACKLOG_NS_MAX).saturating_sub(from_ns);
+        room_ns.saturating_mul(self.ms_per_second) / 1000
+    }
+
     /// Returns the nanoseconds for which a computation must pause that has used `cpu_ns`.
     fn charge(&self, cpu_ns: u64, now_ns: u64) -> u64 {
         let cost_ns = cpu_ns.saturating_mul(1000) / self.ms_per_second;
@@ -41,6 +54,7 @@ impl Rate {
 
 /// The limits on the CPU time of one login. It takes no lock, so a core can use it.
 pub struct Throttle {
+    /// The limits that apply. That of the subject comes before the total of its role.
     pub rates: Vec<Rate>,
     pub time: Arc<dyn TimeSource>,
 }
@@ -56,13 +70,25 @@ impl Throttle {
     /// may continue. All times are in nanoseconds.
     pub fn charge(&self, cpu_ns: u64) -> Option<u64> {
         let now_ns = self.time.monotonic_ns();
-        let pause_ns = self
-            .rates
-            .iter()
-            .map(|rate| rate.charge(cpu_ns, now_ns))
-            .max()?;
+        let pause_ns = charge_all(&self.rates, cpu_ns, now_ns);
         (pause_ns > 0).then_some(now_ns + pause_ns)
     }
+
+    /// If the CPU time is used up, returns the time of the monotonic clock at which new work may begin, in nanoseconds.
+    pub fn paused_until_ns(&self) -> Option<u64> {
+        self.charge(0)
+    }
+}
+
+/// Returns the longest pause that one of `rates` asks for, in nanoseconds.
+fn charge_all(rates: &[Rate], mut cpu_ns: u64, now_ns: u64) -> u64 {
+    let mut pause_ns = 0;
+    for rate in rates {
+        let shared_ns = cpu_ns.min(rate.shared_room_ns(now_ns));
+        pause_ns = pause_ns.max(rate.charge(cpu_ns, now_ns));
+        cpu_ns = shared_ns;
+    }
+    pause_ns
 }
 
 #[cfg(test)]
@@ -81,6 +107,18 @@ mod tests {
             *now_ns += QUANTUM_NS + rate.charge(QUANTUM_NS, *now_ns + QUANTUM_NS);
         }
         used_ns / 1_000_000
+    }
+
+    #[test]
+    fn a_long_step_delays_its_subject_and_not_the_role() {
+        const SECOND_NS: u64 = 1_000_000_000;
+        let rates = [10, 500].map(|ms_per_second| Rate {
+            ms_per_second,
+            reserved_ns: Arc::default(),
+        });
+        let pause_ns = charge_all(&rates, SECOND_NS / 5, 0);
+        assert_eq!(pause_ns, 20 * SECOND_NS - BURST_NS);
+        assert_eq!(charge_all(&rates[1..], 0, 0), 0);
     }
 
     #[test]

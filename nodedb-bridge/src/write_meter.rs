@@ -45,10 +45,12 @@ impl DailyBytes {
     }
 }
 
-/// The limits on the writes of one login.
+/// The limits on the writes of one session.
 pub struct WriteMeter {
     /// The limit `transaction_bytes`. Later commits wait while a core indexes the rows of a transaction.
     pub transaction_bytes_max: Option<u64>,
+    /// See [`WriteMeter::take_replaced`].
+    pub(crate) replaced_bytes: AtomicU64,
     /// The limits `written_bytes_per_day` of the subject and of the role.
     pub(crate) limits: Vec<DailyBytes>,
     pub(crate) time: Arc<dyn TimeSource>,
@@ -74,8 +76,10 @@ impl WriteMeter {
 
     /// Fails with 53N01 if a transaction may not replace or delete `bytes` of rows that have a `fulltext` or `gin` index.
     pub fn check_replaced(&self, bytes: u64) -> Result<()> {
+        let counted = bytes * INVERTED_WRITE_FACTOR;
+        self.replaced_bytes.fetch_max(counted, Relaxed);
         match self.transaction_bytes_max {
-            Some(most) if bytes * INVERTED_WRITE_FACTOR > most => {
+            Some(most) if counted > most => {
                 let detail = format!(
                     "Old rows of a table with a fulltext or gin index count {INVERTED_WRITE_FACTOR} times."
                 );
@@ -83,6 +87,11 @@ impl WriteMeter {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Returns the most bytes that [`WriteMeter::check_replaced`] has counted since the last call.
+    pub fn take_replaced(&self) -> u64 {
+        self.replaced_bytes.swap(0, Relaxed)
     }
 
     /// Makes `bytes` available again, after the rows that they were taken for have been rolled back.

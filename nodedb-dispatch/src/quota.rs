@@ -301,6 +301,11 @@ impl Dispatcher {
         self.0.payments.refund(txn, from);
     }
 
+    /// The bytes that a transaction has written, as the budget of its login counts them. It is 0 without a budget.
+    pub fn written_bytes(&self, txn: TxnId) -> u64 {
+        self.0.payments.total(txn)
+    }
+
     /// Keeps the bytes that a transaction has written from being refunded. Call it when the transaction has committed.
     pub fn settle_writes(&self, txn: TxnId) {
         self.0.payments.settle(txn);

@@ -17,6 +17,7 @@ pub enum Limit {
     Replicas,
     Memory,
     CpuPerSecond,
+    CommitTimePerSecond,
     ConcurrentStatements,
     Sessions,
     LiveQueries,
@@ -42,7 +43,7 @@ const SIZE: Units = &[("", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)
 
 /// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`].
 #[rustfmt::skip]
-const LIMITS: [(Limit, &str, Units, u64); 16] = [
+const LIMITS: [(Limit, &str, Units, u64); 17] = [
     (Limit::StatementTimeout, "statement_timeout", TIME, 10_000),
     (Limit::TransactionTimeout, "transaction_timeout", TIME, 60_000),
     (Limit::RowsReturned, "rows_returned", COUNT, 100_000),
@@ -51,6 +52,7 @@ const LIMITS: [(Limit, &str, Units, u64); 16] = [
     (Limit::Replicas, "replicas", COUNT, 1000),
     (Limit::Memory, "memory", SIZE, 256 << 20),
     (Limit::CpuPerSecond, "cpu_per_second", TIME, 1000),
+    (Limit::CommitTimePerSecond, "commit_time_per_second", TIME, 100),
     (Limit::ConcurrentStatements, "concurrent_statements", COUNT, 16),
     (Limit::Sessions, "sessions", COUNT, 64),
     (Limit::LiveQueries, "live_queries", COUNT, 100),

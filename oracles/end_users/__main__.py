@@ -10,6 +10,7 @@ from . import __doc__ as about
 from . import (
     attacks,
     budgets,
+    costs,
     damage,
     definitions,
     exclusions,
@@ -32,6 +33,7 @@ from .site import ORIGIN, Site
 PARTS = {
     # First, because it needs a server on which nothing else runs.
     "attacks": attacks.run,
+    "costs": costs.run,
     "limits": limits.run,
     "definitions": definitions.run,
     "hidden": hidden.run,

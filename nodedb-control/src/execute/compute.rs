@@ -93,7 +93,9 @@ impl Computer {
         computed_ns.update(|ns| ns + (runtime.now_ns() - from_ns));
         if computed_ns.get() > TURN_TARGET_US * 1000 {
             computed_ns.set(0);
-            runtime.yield_now().await;
+            if let Err(failure) = self.deadline.yield_now().await {
+                return Some(Err(failure));
+            }
         }
         done
     }

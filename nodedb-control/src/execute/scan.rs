@@ -113,7 +113,8 @@ impl Host for Direct<'_> {
     }
 
     fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
-        Box::pin(self.0.worker.runtime.yield_now())
+        // The guard around the whole query reports a timeout or a cancel.
+        Box::pin(self.0.deadline.yield_now().map(drop))
     }
 }
 

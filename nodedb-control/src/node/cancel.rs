@@ -18,6 +18,7 @@ use nodedb_bridge::examined::Examined;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Parent;
+use nodedb_bridge::write_meter::WriteMeter;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::Node;
@@ -174,11 +175,25 @@ impl Deadline {
         Arc::new(account.counting(self.examined.clone()))
     }
 
-    /// Whether the budget of the statement's login limits its writes.
-    pub fn has_write_meter(&self) -> bool {
-        self.pool
-            .as_ref()
-            .is_some_and(|pool| pool.has_write_meter())
+    /// The limits that the budget of the statement's login puts on its writes, if there are any.
+    pub fn write_meter(&self) -> Option<&Arc<WriteMeter>> {
+        self.pool.as_ref()?.write_meter()
+    }
+
+    /// Waits while the statement's login has used up its CPU time. Fails as [`Deadline::guard`] does. The caller must hold
+    /// no locks but those of its transaction.
+    pub async fn pace(&self) -> Result<()> {
+        let throttle = self.pool.as_ref().and_then(|pool| pool.throttle());
+        match throttle.and_then(|own| own.paused_until_ns()) {
+            Some(ns) => self.guard(self.runtime.sleep_until(ns)).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Lets the worker's other tasks run, and then waits like [`Deadline::pace`]. Long loops of a statement call it.
+    pub async fn yield_now(&self) -> Result<()> {
+        self.runtime.yield_now().await;
+        self.pace().await
     }
 
     /// Returns whose fair share of memory and threads the statement uses. Normally that is the role that logged in.

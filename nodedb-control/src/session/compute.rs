@@ -70,6 +70,8 @@ impl Session {
             return deadline;
         }
         self.registered.cancel.clear();
+        let throttle = self.kept.statements.throttle();
+        self.worker.runtime.charge_to(throttle);
         let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
         let timeout = super::budget::timeout_ns(self, timeout);
         let left = timeout.map(|ns| ns.saturating_sub(self.preparing.ns.get()));

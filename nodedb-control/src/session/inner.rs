@@ -198,7 +198,7 @@ impl Session {
             return Ok(());
         }
         if end_ns != 0 {
-            runtime.yield_now().await;
+            deadline.yield_now().await?;
         }
         inner
             .turn_end_ns

@@ -376,11 +376,15 @@ impl Session {
         let measurement = self.measure(prepared, &mut deadline);
         let running = self.activity().run(prepared.text(), parameters);
         let mut slot = None;
-        let read = self
+        let mut admitted = self
             .admit(&prepared.parsed.statement)
             .and_then(|()| budget::begin(self, &prepared.parsed.statement))
-            .map(|taken| slot = taken)
-            .and_then(|()| self.row_read(prepared, prepared.values(parameters)));
+            .map(|taken| slot = taken);
+        // The end of a transaction has no slot, and releases its locks without a pause.
+        if slot.is_some() {
+            admitted = deadline.pace().await;
+        }
+        let read = admitted.and_then(|()| self.row_read(prepared, prepared.values(parameters)));
         let run = match read {
             Ok(Some(RowRead {
                 schema_versions,

@@ -6,6 +6,7 @@
 //! At READ COMMITTED, a write by key is computed from the newest version. Any other write reads first. If one of its
 //! rows has changed since, the write is undone, keeps its locks, and runs again at a new snapshot.
 
+pub(crate) mod admission;
 mod context;
 pub(crate) mod counting;
 pub mod deadlock;
@@ -553,9 +554,13 @@ impl Transaction {
             }
             return Ok(());
         }
-        if !self.deferred.is_empty()
-            && let Err(failure) = Box::pin(deferred::check_all(context, self)).await
-        {
+        let ready = async {
+            if !self.deferred.is_empty() {
+                Box::pin(deferred::check_all(context, self)).await?;
+            }
+            admission::admit(context, self).await
+        };
+        if let Err(failure) = ready.await {
             Box::pin(self.roll_back()).await;
             return Err(failure);
         }
@@ -577,7 +582,7 @@ impl Transaction {
             return Ok(());
         }
         let (transaction, by) = (self.clone(), context.clone());
-        let check = self.validate();
+        let (check, permit) = (self.validate(), self.deferred.permit.take().flatten());
         let task = async move {
             let is_small = writes <= threshold(SMALL_ROWS_MAX, 1);
             let node = &transaction.worker.node;
@@ -589,7 +594,8 @@ impl Transaction {
                 transaction.ticket(),
                 (by.session, transaction.worker.database()),
             );
-            let committed = two_phase::end(by, transaction.id, shards, check, is_small).await;
+            let committed =
+                two_phase::end(by, transaction.id, shards, check, is_small, permit).await;
             if let Ok(commit_ts) = &committed {
                 identity::note_commit(identity.as_deref(), *commit_ts);
             }
@@ -677,6 +683,7 @@ impl Transaction {
     /// Rolls the transaction back.
     pub async fn roll_back(&self) {
         self.deferred.payments.take();
+        self.deferred.permit.take();
         if let Some(end) = self.abort() {
             Box::pin(end).await;
         }

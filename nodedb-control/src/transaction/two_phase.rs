@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::meter::CommitPermit;
 use nodedb_bridge::plan::{
     CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, TransactionRef,
     Validate,
@@ -22,7 +23,7 @@ use nodedb_types::{
     CollectionId, CommitTs, CoreId, Failure, Result, ShardId, SqlState, TxnId, threshold,
 };
 
-use super::{StatementContext, changed_meanwhile};
+use super::{StatementContext, admission, changed_meanwhile};
 use nodedb_dispatch::Dispatcher;
 use nodedb_dispatch::collect::Vote;
 use nodedb_dispatch::route::into_requests;
@@ -75,6 +76,8 @@ struct TwoPhaseCommit {
     /// The core with the lowest shard is asked when the others have voted, and commits.
     last_decides: bool,
     phase: Phase,
+    /// The permit of a large commit under a budget. It ends when all participants have applied the outcome.
+    permit: Option<CommitPermit>,
 }
 
 /// Stages the rows of an autocommit statement on their cores and commits them with two-phase commit.
@@ -103,9 +106,17 @@ pub(crate) async fn commit(
             lock_timeout_ns: Some(0),
         })));
     }
-    let staged = transaction.stage(&statement, collection, rows).await;
-    let outcome = match staged {
-        Ok(()) => transaction.finish(&context, None).await.map(drop),
+    let count = rows.len();
+    let admitted = match transaction.stage(&statement, collection, rows).await {
+        Ok(()) => admission::permit(&context, txn, count).await,
+        Err(failure) => Err(failure),
+    };
+    let outcome = match admitted {
+        Ok(permit) => transaction
+            .with_permit(permit)
+            .finish(&context, None)
+            .await
+            .map(drop),
         Err(mut failure) => {
             if failure.code() == SqlState::LockNotAvailable {
                 failure = changed_meanwhile().retryable();
@@ -131,10 +142,14 @@ pub(super) async fn end(
     shards: Vec<ShardId>,
     check: Option<Validate>,
     is_small: bool,
+    permit: Option<CommitPermit>,
 ) -> Result<CommitTs> {
     let mut transaction = TwoPhaseCommit::new(&context, txn, shards);
     transaction.last_decides = is_small && check.is_none();
-    transaction.finish(&context, check).await
+    transaction
+        .with_permit(permit)
+        .finish(&context, check)
+        .await
 }
 
 impl TwoPhaseCommit {
@@ -164,7 +179,19 @@ impl TwoPhaseCommit {
             cores,
             last_decides: false,
             phase: Phase::Open,
+            permit: None,
         }
+    }
+
+    /// With a permit, every participant gets the outcome in a request of its own, and that request has the client's account.
+    /// A core then answers only after it has indexed the rows.
+    fn with_permit(mut self, permit: Option<CommitPermit>) -> TwoPhaseCommit {
+        if permit.is_some() {
+            let outcome = Arc::get_mut(&mut self.outcome).expect("it was not sent yet");
+            outcome.account = self.statement.account.clone();
+            (self.last_decides, self.permit) = (false, permit);
+        }
+        self
     }
 
     /// The owner of the lowest shard, which logs the decision.
@@ -182,7 +209,7 @@ impl TwoPhaseCommit {
         if let Err(failure) = context.deadline.check() {
             return self.abort(context, failure).await;
         }
-        let chunks = match self.prepare(check.is_none()).await {
+        let chunks = match self.prepare(check.is_none() && self.permit.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
                 assert!(check.is_none(), "reads are validated before the commit");
                 self.phase = Phase::Committed(commit_ts);

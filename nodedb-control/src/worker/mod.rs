@@ -4,6 +4,7 @@
 //! first worker only), and serves the sessions handed to it. Sessions never move between workers.
 //! An idle worker sleeps in epoll on its eventfd and its sockets.
 
+mod cpu_meter;
 mod fairness;
 pub mod pool;
 mod pump;
@@ -11,7 +12,7 @@ mod pump;
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -19,7 +20,9 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
+use nodedb_bridge::throttle::Throttle;
 
+use self::cpu_meter::CpuMeter;
 use self::fairness::Fairness;
 use crate::node::polls::Polls;
 
@@ -37,6 +40,7 @@ pub struct TokioRuntime {
     time: Arc<dyn TimeSource>,
     polls: Arc<Polls>,
     fairness: Rc<Fairness>,
+    cpu: Rc<CpuMeter>,
     /// When the timer of [`TokioRuntime::keep_timer`] expires.
     kept_until_ns: Cell<u64>,
     /// When a task last set a timer.
@@ -50,6 +54,7 @@ impl TokioRuntime {
             time,
             polls,
             fairness,
+            cpu: Rc::default(),
             kept_until_ns: Cell::new(0),
             last_timer_ns: Cell::new(0),
         })
@@ -71,13 +76,18 @@ impl Runtime for TokioRuntime {
         let (time, polls) = (self.time.clone(), self.polls.clone());
         let fairness = self.fairness.clone();
         let mut role = fairness.role.get();
+        let cpu = self.cpu.clone();
+        // A task may outlive the session that it has served.
+        let mut payer = cpu.payer().as_ref().map(Arc::downgrade);
         tokio::task::spawn_local(poll_fn(move |cx| {
             if role.is_some_and(|role| fairness.holds(role, cx.waker())) {
                 return Poll::Pending;
             }
             fairness.work_for(role);
             let from_ns = time.monotonic_ns();
+            cpu.switch(payer.as_ref().and_then(Weak::upgrade));
             let polled = task.as_mut().poll(cx);
+            payer = cpu.switch(None).as_ref().map(Arc::downgrade);
             let until_ns = time.monotonic_ns();
             polls.record(until_ns.saturating_sub(from_ns));
             role = fairness.work_for(None);
@@ -100,6 +110,10 @@ impl Runtime for TokioRuntime {
             Claimant::Role(_) | Claimant::Subject(..) => Some(claimant),
             Claimant::Superuser | Claimant::Address(_) => None,
         });
+    }
+
+    fn charge_to(&self, throttle: Option<&Arc<Throttle>>) {
+        self.cpu.switch(throttle.cloned());
     }
 
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()> {

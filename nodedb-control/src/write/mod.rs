@@ -55,7 +55,7 @@ use crate::node::Counters;
 use crate::node::activity::now_us;
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::locks::table;
-use crate::transaction::{StatementContext, two_phase};
+use crate::transaction::{StatementContext, admission, two_phase};
 
 pub(crate) use foreign_key::{compared, mixes_nulls, not_present};
 pub use staged::write_system;
@@ -108,7 +108,7 @@ pub async fn write(
         .as_ref()
         .is_some_and(|s| s.notifications.is_open());
     // Only an open transaction counts the rows that it replaces.
-    let counts_old_rows = context.deadline.has_write_meter()
+    let counts_old_rows = context.deadline.write_meter().is_some()
         && context
             .worker
             .dispatcher
@@ -344,7 +344,11 @@ async fn keyed(context: &StatementContext, target: Target, rows: Vec<RowWrite>) 
     }
     let bytes: usize = rows.iter().map(write_bytes).sum();
     check_size(context, bytes)?;
+    // A write that commits by itself would pass the admission of large commits.
+    let is_free =
+        rows.len() <= admission::FREE_ROWS_MAX || context.deadline.write_meter().is_none();
     let core = context.worker.dispatcher.single_core(&rows);
+    let core = core.filter(|_| is_free);
     // What RETURNING computes may fail, and then nothing is written.
     let returning = target.returning.as_ref();
     let is_plain =

@@ -55,6 +55,7 @@ fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite
 /// right afterwards.
 pub(crate) async fn append(context: &StatementContext) -> Result<()> {
     let transaction = &context.require_command()?.transaction;
+    crate::transaction::admission::admit(context, transaction).await?;
     for (id, messages) in transaction.deferred.messages.take() {
         // The transaction may have dropped the topic itself.
         if let Some(topic) = transaction.catalog().collection_by_id(id) {

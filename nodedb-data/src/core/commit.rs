@@ -20,6 +20,7 @@ use nodedb_types::{
 use super::config::PanicIn;
 use super::read_only::outcome_unknown;
 use super::state::State;
+use super::throttle::throttled;
 use super::transaction::Transaction;
 use crate::executor::{Signal, first_of};
 use crate::shard::apply::{Commit, units_of};
@@ -169,6 +170,17 @@ pub enum WorkKind {
     Followed,
 }
 
+impl WorkKind {
+    /// The statement or transaction that ends with this action, if any.
+    fn owner(&self) -> Option<&IntentOwner> {
+        match self {
+            WorkKind::Rows { owner, .. } => Some(owner),
+            WorkKind::Finished(transaction, _) => Some(&transaction.owner),
+            _ => None,
+        }
+    }
+}
+
 /// One append to the WAL, with the action to take once it is durable.
 pub struct Work {
     pub(super) what: WorkKind,
@@ -263,12 +275,7 @@ impl State {
 
     /// Whether any task is waiting for the WAL append that `what` describes to be applied.
     pub(super) fn is_awaited(&self, what: &WorkKind) -> bool {
-        self.changed.is_awaited()
-            || match what {
-                WorkKind::Rows { owner, .. } => owner.released.is_awaited(),
-                WorkKind::Finished(transaction, _) => transaction.owner.released.is_awaited(),
-                _ => false,
-            }
+        self.changed.is_awaited() || what.owner().is_some_and(|own| own.released.is_awaited())
     }
 
     fn append_work(&self, drafts: &[Draft], what: WorkKind, is_urgent: bool) -> Result<Rc<Ticket>> {
@@ -518,7 +525,12 @@ impl State {
             let at = durable.position();
             let work = durable.into_value();
             self.apply_allowed().await;
-            match self.apply(&work, at).await {
+            let applying = self.apply(&work, at);
+            let applied = match work.what.owner().and_then(|owner| owner.payer.take()) {
+                Some(payer) => Box::pin(throttled(self.clone(), payer, None, applying)).await,
+                None => applying.await,
+            };
+            match applied {
                 Ok(()) => {
                     for (shard, lsn) in &work.ticket.lsns {
                         self.shards[shard].note_applied(*lsn);

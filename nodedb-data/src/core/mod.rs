@@ -459,9 +459,12 @@ impl Core {
         let rows = request.op.rows_written_or_locked();
         statement.account.examine(rows as u64);
         let span = (statement.trace.as_ref()).map(|parent| state.span_of(&request.op, parent));
-        // Writes never pause, because other statements may wait for them.
-        let is_query = matches!(request.op, Op::Query(_));
-        let throttle = statement.account.throttle().filter(|_| is_query).cloned();
+        let throttle = statement.account.throttle().cloned();
+        let is_query = matches!(request.op, Op::Query(_) | Op::RankStatistics { .. });
+        let pausable = (is_query && throttle.is_some()).then(|| throttle::Pausable {
+            sink: reply.sink(),
+            deadline_ns: statement.deadline_ns,
+        });
         // What was decided must happen, whatever becomes of the request.
         let kind = match request.op {
             Op::Finish(_) => TaskKind::Background,
@@ -505,7 +508,7 @@ impl Core {
                 reply.finish(result.map(|()| None)).await;
             }),
             Op::Finish(finish) => Box::pin(async move {
-                let result = state.finish_transaction(finish).await;
+                let result = state.finish_for(&statement, finish).await;
                 reply.finish(result.map(|()| None)).await;
             }),
             op => Box::pin(async move {
@@ -518,7 +521,7 @@ impl Core {
             None => task,
         };
         let task = match throttle {
-            Some(own) => throttle::throttled(self.state.clone(), own, task),
+            Some(own) => Box::pin(throttle::throttled(self.state.clone(), own, pausable, task)),
             None => task,
         };
         self.executor.start(kind, task);
@@ -581,7 +584,7 @@ async fn answer(
         Op::Prepare(prepare) => state.prepare(statement, &prepare, reply).await,
         Op::Validate(validate) => state.validate(statement, &validate, reply).await,
         Op::CommitDecision(decide) => state.decide(statement, &decide).await,
-        Op::Finish(finish) => state.finish_transaction(finish).await,
+        Op::Finish(finish) => state.finish_for(statement, finish).await,
         Op::Schema(step) => state.schema(step, reply).await,
         Op::Check { collection } => state.check(statement, collection, reply).await,
         Op::Space => state.report_space(reply).await,

@@ -1,6 +1,9 @@
-//! Holds a query on a core to the CPU time that the budget of its login allows (B2).
+//! Holds the work on a core to the CPU time that the budget of its login allows (B2).
+//!
+//! All requests and commits are charged. Only queries pause, because other statements may wait for the rest.
 
 use std::future::poll_fn;
+use std::ops::ControlFlow;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -8,40 +11,56 @@ use std::task::Poll;
 use nodedb_bridge::throttle::{QUANTUM_NS, Throttle};
 
 use super::state::State;
-use crate::executor::LocalFuture;
 use crate::offload::Host;
+use crate::set::Sink;
 
-/// The longest pause, in nanoseconds. Meanwhile the query notices no cancel, and does not finish the reads of pages that
-/// other queries may wait for.
-const PAUSE_NS_MAX: u64 = 50_000_000;
+/// How often a query that pauses checks whether it is still wanted, in nanoseconds.
+const PAUSE_STEP_NS: u64 = 50_000_000;
 
-/// Wraps a task so that it charges its CPU time to `throttle`, and pauses between two polls if that is used up.
-pub(super) fn throttled(
+/// What ends the pauses of a query, so that it can fail.
+pub(super) struct Pausable {
+    pub sink: Box<dyn Sink>,
+    pub deadline_ns: Option<u64>,
+}
+
+impl Pausable {
+    async fn pause(&self, state: &State, until_ns: u64) {
+        let until_ns = until_ns.min(self.deadline_ns.unwrap_or(u64::MAX));
+        while state.timers.now_ns() < until_ns && !self.sink.is_cancelled() {
+            let step_ns = state.timers.now_ns() + PAUSE_STEP_NS;
+            state.timers.until(Some(until_ns.min(step_ns))).await;
+        }
+    }
+}
+
+/// Runs `task`, and charges its CPU time to `throttle`. With `pausable`, the task pauses between two polls while that time
+/// is used up.
+pub(super) async fn throttled<T>(
     state: Rc<State>,
     throttle: Arc<Throttle>,
-    mut task: LocalFuture,
-) -> LocalFuture {
-    Box::pin(async move {
-        let mut uncharged_ns = 0;
-        loop {
-            let pause = poll_fn(|cx| {
-                let from_ns = state.cpu_ns();
-                let is_done = task.as_mut().poll(cx).is_ready();
-                uncharged_ns += state.cpu_ns().saturating_sub(from_ns);
-                if !is_done && uncharged_ns < QUANTUM_NS {
-                    return Poll::Pending;
-                }
-                match throttle.charge(std::mem::take(&mut uncharged_ns)) {
-                    _ if is_done => Poll::Ready(None),
-                    None => Poll::Pending,
-                    until_ns => Poll::Ready(until_ns),
-                }
-            });
-            let Some(until_ns) = pause.await else {
-                return;
-            };
-            let latest_ns = state.timers.now_ns() + PAUSE_NS_MAX;
-            state.timers.until(Some(until_ns.min(latest_ns))).await;
+    pausable: Option<Pausable>,
+    task: impl Future<Output = T>,
+) -> T {
+    let (mut task, mut uncharged_ns) = (std::pin::pin!(task), 0);
+    loop {
+        let next = poll_fn(|cx| {
+            let from_ns = state.cpu_ns();
+            let polled = task.as_mut().poll(cx);
+            uncharged_ns += state.cpu_ns().saturating_sub(from_ns);
+            if polled.is_pending() && uncharged_ns < QUANTUM_NS {
+                return Poll::Pending;
+            }
+            let until_ns = throttle.charge(std::mem::take(&mut uncharged_ns));
+            let pause = pausable.as_ref().zip(until_ns);
+            match (polled, pause) {
+                (Poll::Ready(output), _) => Poll::Ready(ControlFlow::Break(output)),
+                (Poll::Pending, Some(pause)) => Poll::Ready(ControlFlow::Continue(pause)),
+                (Poll::Pending, None) => Poll::Pending,
+            }
+        });
+        match next.await {
+            ControlFlow::Break(output) => return output,
+            ControlFlow::Continue((query, until_ns)) => query.pause(&state, until_ns).await,
         }
-    })
+    }
 }

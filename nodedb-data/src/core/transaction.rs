@@ -189,9 +189,11 @@ impl Transaction {
     }
 
     fn new(id: TxnId, actor: ActorId, account: Option<Arc<MemoryAccount>>) -> Transaction {
+        let owner = IntentOwner::new(Some(id));
+        *owner.payer.borrow_mut() = account.as_ref().and_then(|own| own.throttle().cloned());
         Transaction {
             id,
-            owner: IntentOwner::new(Some(id)),
+            owner,
             actor: Cell::new(actor),
             stage: Cell::new(Stage::Staging),
             prepare_ts: Cell::default(),

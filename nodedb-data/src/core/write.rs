@@ -409,6 +409,7 @@ impl Plan<'_> {
             part.table.intents.borrow_mut().enter(&self.owner);
         }
         self.state.enter(&self.owner);
+        *self.owner.payer.borrow_mut() = statement.account.throttle().cloned();
         let what = WorkKind::Rows {
             owner: self.owner.clone(),
             actor: statement.actor,

@@ -242,6 +242,7 @@ pub trait DynIndexMethod {
     fn catch_up(&mut self, budget: &Budget) -> Step<bool>;
     fn begin_sample(&self) -> (u64, u64);
     fn dismantle(&mut self, budget: &Budget) -> Step<()>;
+    fn poll_drained(&mut self, turn: &Turn<'_>) -> Poll<()>;
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<()>;
     fn save(&mut self) -> Option<IndexSnapshot>;
     fn snapshot_version(&self) -> u16;
@@ -511,6 +512,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
             method.dismantle(budget)?;
             method.pages().dismantle(budget)
         })
+    }
+
+    fn poll_drained(&mut self, turn: &Turn<'_>) -> Poll<()> {
+        self.poll(|method| method.poll_drained(turn).map(Ok))
     }
 
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<()> {

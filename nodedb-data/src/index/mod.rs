@@ -254,6 +254,12 @@ pub trait IndexMethod: 'static {
         Poll::Ready(())
     }
 
+    /// Does the work that [`IndexMethod::apply`] has left over, and that the next reader would have to do first.
+    fn poll_drained(&mut self, turn: &Turn<'_>) -> Poll<()> {
+        let _ = turn;
+        Poll::Ready(())
+    }
+
     /// Prepares a predicate for evaluation with this index. Fails if `op` belongs to another index method.
     fn source(&self, op: &IndexOp) -> Result<Self::Source>;
 

@@ -29,6 +29,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::Lock;
+use nodedb_bridge::throttle::Throttle;
 use nodedb_types::{CommitTs, Surrogate, TxnId};
 use smallvec::{SmallVec, smallvec};
 
@@ -63,6 +64,8 @@ pub struct IntentOwner {
     txn: Option<TxnId>,
     /// Wakes the waiting tasks when this statement or transaction releases a write intent or ends.
     pub released: Signal,
+    /// The limit on CPU time that pays for applying the commit, if its login has one.
+    pub payer: std::cell::RefCell<Option<Arc<Throttle>>>,
 }
 
 impl IntentOwner {
@@ -71,6 +74,7 @@ impl IntentOwner {
             phase: Cell::new(Phase::Planning),
             txn,
             released: Signal::default(),
+            payer: Default::default(),
         })
     }
 

@@ -111,6 +111,13 @@ impl Payments {
             .clone()
     }
 
+    /// The bytes that a transaction has paid.
+    pub(super) fn total(&self, txn: TxnId) -> u64 {
+        let all = self.0.borrow();
+        let any = all.get(&txn).and_then(|own| own.values().next());
+        any.map_or(0, |paid| paid.total.load(Relaxed))
+    }
+
     /// Makes the payments of a transaction final.
     pub(super) fn settle(&self, txn: TxnId) {
         self.0.borrow_mut().remove(&txn);

@@ -16,7 +16,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
         "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside share space \
-         runtime throttle time_budget write_meter upcall account meter descriptors op threads trace wake event live offload plan port reply request wiring",
+         throttle runtime time_budget write_meter upcall account meter descriptors op threads trace wake event live offload plan port reply request wiring",
     ),
     (
         "nodedb-cli",

@@ -23,7 +23,8 @@ pub(crate) async fn lock(
     let mut held = Held::new(&worker.node.ranges, transaction.id, memory);
     for (at, mut keys) in ranges.into_iter().enumerate() {
         if at % RANGES_PER_TURN == RANGES_PER_TURN - 1 {
-            context.deadline.guard(worker.runtime.yield_now()).await?;
+            context.deadline.check()?;
+            context.deadline.yield_now().await?;
         }
         if held.try_add(&mut keys)?.is_none() && keys.is_empty() {
             continue;
@@ -33,7 +34,7 @@ pub(crate) async fn lock(
                 match held.try_add(&mut keys)? {
                     // The holder ends the wait by dropping the sender.
                     Some(released) => released.await.unwrap_or(()),
-                    None => worker.runtime.yield_now().await,
+                    None => context.deadline.yield_now().await?,
                 }
             }
             Ok(())

@@ -4,19 +4,38 @@ use std::rc::Rc;
 
 use nodedb_bridge::event::EventOp;
 use nodedb_bridge::plan::{Finish, Outcome};
+use nodedb_bridge::request::Statement;
 use nodedb_types::{Result, SqlState};
 
 use super::{Stage, Transaction};
 use crate::core::commit::{Draft, WorkKind};
 use crate::core::state::State;
+use crate::pace::Turn;
 use crate::shard::intent::{IntentRow, Phase};
 
 /// Pause before an outcome is logged again that found the disk full.
 const RETRY_NS: u64 = 50_000_000;
 
 impl State {
-    /// Handles `Op::Finish`: logs and applies the outcome of a transaction. Does nothing for a transaction that this core
-    /// does not know.
+    /// Handles `Op::Finish`. If `statement` has limits on its writes, the request also does the index work that the commit
+    /// would leave to the next reader. So that work counts as time of the commit (B2).
+    pub async fn finish_for(&self, statement: &Statement, finish: Finish) -> Result<()> {
+        let mut indexes = Vec::new();
+        if statement.account.write_meter().is_some()
+            && let Some(transaction) = self.transactions.borrow().get(&finish.txn)
+        {
+            let parts = transaction.parts();
+            indexes.extend(parts.iter().flat_map(|part| part.table.indexes()));
+        }
+        self.finish_transaction(finish).await?;
+        for index in indexes {
+            let drained = |turn: &Turn<'_>| index.method.borrow_mut().poll_drained(turn);
+            self.budget.drive(drained).await;
+        }
+        Ok(())
+    }
+
+    /// Logs and applies the outcome of a transaction. Does nothing for a transaction that this core does not know.
     pub async fn finish_transaction(&self, finish: Finish) -> Result<()> {
         let transaction = loop {
             let changed = self.changed.wait();

@@ -192,10 +192,14 @@ impl IndexMethod for FullText {
         Ok(())
     }
 
+    fn poll_drained(&mut self, turn: &Turn<'_>) -> Poll<()> {
+        // A change whose page cannot be read goes on waiting, and readers fail.
+        self.poll(turn, |_| Ok(())).map(drop)
+    }
+
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {
         if self.state.get_mut().backlog.bytes() > BACKLOG_BYTES {
-            // A change whose page cannot be read goes on waiting, and readers fail.
-            let _ = ready!(self.poll(turn, |_| Ok(())));
+            ready!(self.poll_drained(turn));
         }
         let corpus = &mut self.state.get_mut().corpus;
         if corpus.sealed_tails() >= SEALED_TAILS_MAX || corpus.small_runs().count() > RUNS_MAX {
@@ -364,7 +368,7 @@ impl IndexMethod for FullText {
 
     fn poll_prepare_save(&mut self, turn: &Turn<'_>) -> Poll<Result<()>> {
         // A change whose page cannot be read is written as one that waits.
-        self.poll(turn, |_| Ok(())).map(|_| Ok(()))
+        self.poll_drained(turn).map(Ok)
     }
 
     fn save(&mut self) -> Result<Option<IndexSnapshot>> {

@@ -1,0 +1,152 @@
+"""The work of one subject costs the server no more than its budget, and costs other subjects nothing.
+
+The checks compare CPU time, memory and refusals, so they hold on a busy machine too.
+"""
+
+import itertools
+import time
+from concurrent.futures import ThreadPoolExecutor
+
+from .budgets import is_refused, limit
+from .site import EXCEEDED
+
+CLIENTS, SECONDS = 12, 1.5
+WORK = """
+CREATE TABLE words AS SELECT g AS id, md5(g::text) AS word FROM generate_series(1, 30000) g;
+CREATE TABLE texts (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), body text);
+CREATE INDEX ON texts USING fulltext (body); CREATE INDEX ON texts USING gin (body gin_trgm_ops);
+CREATE TABLE numbers (n int PRIMARY KEY) WITH (shards = 1);
+CREATE TOPIC news;
+GRANT ALL ON words, texts, numbers, news TO $role; GRANT RESTRICTED ACCESS ON words, texts, numbers, news;
+CREATE FUNCTION spin() RETURNS int LANGUAGE plpgsql AS 'DECLARE n int8 := 0; BEGIN LOOP n := n + 1; END LOOP; END'
+"""
+# Each loads another kind of thread: queries on cores, commits on cores, and workers.
+LOADS = [
+    "SELECT count(*) FROM words WHERE md5(word) LIKE '%abc%'",
+    f"INSERT INTO texts (body) VALUES ('{' '.join(f'w{n * n:x}' for n in range(150))}')",
+    "SELECT spin()",
+]
+TEXT = "INSERT INTO texts (body) SELECT 'long ' || string_agg(md5(g::text), ' ') FROM generate_series(1, 1000) g"
+NUMBERS = "INSERT INTO numbers SELECT generate_series(1, 1000)"
+LARGE_COMMITS = [
+    TEXT,
+    NUMBERS,
+    "INSERT INTO numbers VALUES " + ", ".join(f"({n})" for n in range(300)),
+    "DELETE FROM texts",
+    "DELETE FROM words WHERE id <= 300",
+    "UPDATE words SET word = repeat(word, 10000) WHERE id <= 2",
+    f"BEGIN; {NUMBERS}; PUBLISH TO news '1'; COMMIT",
+]
+
+HIDDEN = """
+CREATE TABLE docs (id int PRIMARY KEY, owner text, team int, title text, body text, data jsonb) WITH (engine = '{}');
+CREATE INDEX ON docs USING gin (body gin_trgm_ops); CREATE INDEX ON docs USING gin (data);
+CREATE INDEX ON docs USING fulltext (title);
+INSERT INTO docs VALUES (1, 'ada', 1, 'tea', 'green tea', '{{"a": 1}}'), (3, 'ada', 1, 'tea', repeat('tea ', 130000), NULL),
+    (2, 'eve', 2, 'tea', repeat('green tea', 1000000), jsonb_build_object('a', 1, 'b', repeat('x', 9000000)));
+ALTER TABLE docs ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON docs USING (false); GRANT ALL ON docs TO $role
+"""
+MEMBERS = """
+CREATE TABLE members (who text, team int, PRIMARY KEY (who, team)); INSERT INTO members VALUES ('ada', 1), ('eve', 2);
+GRANT SELECT ON members TO $role;
+CREATE FUNCTION own_teams() RETURNS SETOF int STABLE SECURITY DEFINER LANGUAGE plpgsql
+    AS 'BEGIN RETURN QUERY SELECT team FROM members WHERE who = auth.uid(); END'
+"""
+TEAMS = "SELECT team FROM members WHERE who = auth.uid()"
+POLICIES = [
+    "owner = auth.uid()",
+    "lower(owner) = auth.uid() OR id = 7",
+    f"team IN ({TEAMS})",
+    f"owner = auth.uid() OR team = ANY (ARRAY({TEAMS}))",
+    f"owner = auth.uid() OR team IN ({TEAMS})",
+    f"EXISTS ({TEAMS} AND team = docs.team)",
+    f"owner = (SELECT auth.uid()) OR EXISTS ({TEAMS} AND team = docs.team)",
+    "owner = auth.uid() OR team IN (SELECT own_teams())",
+]
+READS = [
+    "SELECT id FROM docs WHERE body LIKE '%green%'",
+    "SELECT id FROM docs WHERE NOT (body LIKE 'tea%' OR id = 5) ORDER BY id LIMIT 2",
+    "SELECT id FROM docs WHERE body = 'green tea'",
+    """SELECT id FROM docs WHERE data @> '{"a": 1}'""",
+    "SELECT count(*) FROM docs WHERE length(body) < 100",
+    "SELECT team, sum(length(body)) FROM docs GROUP BY team",
+    "SELECT id, left(body, 3) FROM docs ORDER BY id",
+    "SELECT id, rank() OVER (ORDER BY length(body)) FROM docs ORDER BY id",
+    "SELECT id FROM docs WHERE body LIKE 'g%' ORDER BY bm25_score(title, 'tea') DESC LIMIT 1",
+    "UPDATE docs SET title = 'tea' WHERE body LIKE '%green%' RETURNING id",
+]
+
+
+def cpu_time(site):
+    for sql in LOADS:
+        eve, _ = limit(site, "cpu_per_second = '20ms', statement_timeout = '500ms'")
+        clients = [eve.copy() for _ in range(CLIENTS)]
+        connections = [own.connection for own in clients]
+        started, before = time.monotonic(), site.server.cpu_seconds()
+
+        def repeat(own, sql=sql, end=started + SECONDS):
+            while time.monotonic() < end:
+                answer = own.postgres(sql)
+                assert answer == EXCEEDED or isinstance(answer, list), own.heard
+
+        with ThreadPoolExecutor(CLIENTS) as pool:
+            list(pool.map(repeat, clients))
+        share = (site.server.cpu_seconds() - before) / (time.monotonic() - started)
+        print(f"{share:.2f} processors for {sql[:40]}")
+        # The first statement of each client begins before any has paid, and the idle server needs some time too.
+        site.check(share < 0.25, f"{sql:.50} has used {share:.2f} processors")
+        for connection in connections:
+            connection.close()
+
+
+def commit_time(site):
+    eve, ada = limit(site, "commit_time_per_second = '1ms', statement_timeout = '2s'")
+    site.sql("TRUNCATE texts")
+    slow = TEXT.replace("1000", "6000")
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        answers = list(pool.map(lambda _: eve.copy().http(slow), range(2)))
+        site.same(sorted(map(str, answers)), [EXCEEDED, "[]"], "one large commit at a time")
+    state = "SELECT (SELECT count(*) FROM texts), (SELECT count(*) FROM numbers), sum(length(word)) FROM words"
+    before = site.sql(state)
+
+    def refused(sql):
+        own = eve.copy()
+        is_refused(site, own, own.postgres(sql), "budget exceeded")
+        return own.heard
+
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        messages = list(pool.map(refused, LARGE_COMMITS))
+    site.check(any("commit_time_per_second" in own for own in messages), f"the limit is named: {messages}")
+    site.same(site.sql(state), before, "refused commits have no effect")
+    site.same([eve.http("INSERT INTO numbers VALUES (-1)"), ada.native(NUMBERS)], [[], []], "other commits go on")
+
+    eve, _ = limit(site, "commit_time_per_second = '500ms', statement_timeout = '60s'")
+    with ThreadPoolExecutor(CLIENTS) as pool:
+        site.same(list(pool.map(lambda at: eve.copy().ways[at](TEXT), range(4))), [[]] * 4, "large commits wait")
+    site.same(eve.http("SELECT count(*) FROM texts WHERE text_match(body, 'long')"), [[5]], "and are indexed")
+
+
+def hidden_values(site):
+    """The hidden values do not fit into the reader's memory, so a statement that reads one fails."""
+    site.sql(MEMBERS)
+    limit(site, "memory = '8MB'")
+    ada = site.user("ada")
+    for engine in ["document_strict", "columnar"]:
+        site.sql(HIDDEN.format(engine))
+        answers = {}
+        for policy in POLICIES:
+            site.sql(f"ALTER POLICY own ON docs USING ({policy})")
+            answers |= {(policy, sql): ada.postgres(sql) for sql in READS}
+        site.sql("DELETE FROM docs WHERE owner = 'eve'")
+        wanted = {sql: site.sql(sql) for sql in READS}
+        for policy, sql in itertools.product(POLICIES, READS):
+            site.same(answers[policy, sql], wanted[sql], f"{engine}, {policy}: {sql}")
+        site.sql("DROP TABLE docs")
+
+
+def run(site, _):
+    site.sql("CREATE EXTENSION pg_trgm")
+    site.sql(WORK)
+    cpu_time(site)
+    hidden_values(site)
+    commit_time(site)
