@@ -33,8 +33,9 @@ def encoded_results(site):
         answer = eve.postgres(f"SELECT {value}")
         site.check(answer in (TOO_LARGE, *NO_MEMORY), f"the text of {value[:40]}")
     site.sql("""CREATE TABLE wide (id int PRIMARY KEY, a char(1000000)[]); GRANT ALL ON wide TO $role;
-        GRANT RESTRICTED ACCESS ON wide; INSERT INTO wide VALUES (1, array_fill('a'::text, ARRAY[70]))""")
-    site.check(eve.postgres("SELECT a FROM wide WHERE id = 1") in (TOO_LARGE, *NO_MEMORY), "a point select")
+        GRANT RESTRICTED ACCESS ON wide; INSERT INTO wide VALUES (1, array_fill('a'::text, ARRAY[14]))""")
+    answer = eve.postgres("SELECT a, a, a, a, a FROM wide WHERE id = 1")
+    site.check(answer in (TOO_LARGE, *NO_MEMORY), "a point select")
     site.check(eve.postgres("SELECT 'a'::char(10000000)") == EXCEEDED, "a row that is larger than the budget")
     rows = site.sql("SELECT g, ARRAY['a']::char(100000)[] FROM generate_series(1, 50) g")
     site.check(rows == [[g, ["a".ljust(100_000)]] for g in range(1, 51)], "a batch that is sent in parts")

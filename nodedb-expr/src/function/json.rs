@@ -213,7 +213,7 @@ fn to_jsonb(values: &[Value]) -> Result<Value> {
     };
     let mut out = String::new();
     write_jsonb(value, &mut out);
-    nodedb_types::json::canonical(&out).map(Value::Jsonb)
+    nodedb_types::json::canonical_event(&out).map(Value::Jsonb)
 }
 
 /// Converts a non-NULL value to a key for a JSON object. Text is used as it is, and other values are formatted as JSON by

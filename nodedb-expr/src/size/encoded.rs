@@ -56,7 +56,8 @@ pub fn parts(batch: &RecordBatch, rows_max: usize) -> impl Iterator<Item = Recor
     })
 }
 
-fn row_bytes(batch: &RecordBatch, row: usize) -> usize {
+/// The bytes of the values in one row of a batch.
+pub fn row_bytes(batch: &RecordBatch, row: usize) -> usize {
     let columns = batch.columns().iter();
     columns.map(|array| cell_bytes(array, row)).sum()
 }
@@ -80,6 +81,17 @@ pub fn may_expand(of: DataType) -> bool {
         of,
         DataType::Record(_) | DataType::Array(Element::Char(_) | Element::Record(_))
     )
+}
+
+/// Fails with 54000 if the values of a row, each with its type, expand too much to be dumped and loaded.
+pub fn check_row<'a>(row: impl Iterator<Item = (&'a Value, DataType)>) -> Result<()> {
+    let expanding = row.filter(|(_, of)| may_expand(*of));
+    let sizes = expanding.map(|(value, of)| expansion(value, of, 0));
+    if sizes.fold(0, usize::saturating_add) > VALUE_BYTES_MAX / 4 {
+        let message = "the text of the row's arrays and row values is too large";
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
+    Ok(())
 }
 
 /// The columns of a result whose values can expand when they are encoded, each with its position and type.

@@ -32,6 +32,16 @@ fn check_readable(value: &Value) -> Result<()> {
         {
             jsonb_from_written(text.clone()).map(drop)
         }
+        Value::Array(array)
+            if array.bytes().len() > 2 * DEPTH_MAX
+                && matches!(
+                    DataType::from(array.element()),
+                    DataType::Jsonb | DataType::Record(_)
+                ) =>
+        {
+            array.items()?.iter().try_for_each(check_readable)
+        }
+        Value::Record(record) => record.values()?.iter().try_for_each(check_readable),
         Value::Interval(interval) if interval.micros.checked_mul(1000).is_none() => Err(
             Failure::new(SqlState::DatetimeOverflow, "interval out of range").with_hint(
                 "The time part of an interval is at most 2,562,047 hours. Write the rest as days.",
@@ -369,6 +379,9 @@ impl Checks {
         self.check_policies(values)?;
         check_not_null(&self.collection, values)?;
         values.iter().try_for_each(check_readable)?;
+        // No dump could read such a row.
+        let types = self.collection.columns.iter().map(|own| own.data_type);
+        nodedb_expr::size::encoded::check_row(values.iter().zip(types))?;
         for (at, enums) in &self.enums {
             values
                 .get(*at)

@@ -110,7 +110,7 @@ impl Change {
 
     /// Converts the event to a row of three values: the commit timestamp, the key, and [`Change::json`].
     pub(crate) fn into_json_row(self) -> Result<Vec<Value>> {
-        let whole = Value::Jsonb(json::canonical(&self.json())?);
+        let whole = Value::Jsonb(json::canonical_event(&self.json())?);
         let [commit_ts, _, key, ..] = self.into_row();
         Ok(vec![commit_ts, key, whole])
     }

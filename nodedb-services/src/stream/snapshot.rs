@@ -16,6 +16,7 @@ use nodedb_bridge::request::Op;
 use nodedb_control::node::Worker;
 use nodedb_control::persist::parts;
 use nodedb_dispatch::collect::{broken_off, unexpected};
+use nodedb_expr::size::encoded::Expanding;
 use nodedb_types::{ActorId, CommitTs, DataType, Failure, Result, Value, json, row};
 
 /// The `op` of the events that carry the rows of a stream's initial snapshot.
@@ -113,7 +114,9 @@ impl TableScan {
         let Some(batch) = self.rest.take() else {
             return Ok(None);
         };
-        let count = batch.num_rows().min(ROWS_AT_A_TIME);
+        let expanding = Expanding::new(self.version.collection.types().into_iter());
+        let count =
+            expanding.leading_rows(&batch.slice(0, batch.num_rows().min(ROWS_AT_A_TIME)))?;
         self.rest =
             Some(batch.slice(count, batch.num_rows() - count)).filter(|rest| rest.num_rows() > 0);
         let renderer = Renderer {
@@ -159,7 +162,7 @@ impl Renderer {
             }
         }
         let object = |columns: &[usize]| {
-            json::object(
+            json::event_object(
                 columns
                     .iter()
                     .map(|at| (&*table.columns[*at].name, &values[*at])),

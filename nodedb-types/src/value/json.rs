@@ -30,8 +30,31 @@ use crate::value::{Record, Value};
 pub const DEPTH_MAX: usize = 512;
 /// The maximum bytes that a JSON document may gain from expanding exponents, as when `1e6` becomes `1000000`.
 pub const EXPANSION_MAX: usize = 64 << 10;
-/// The bytes by which a `json` value in an event may exceed twice its own length. Any `float8` fits.
-const EVENT_EXPANSION_MAX: usize = 512;
+/// The zeros of each number that do not count towards [`EXPANSION_MAX`]. Any `float8` fits.
+const FLOAT_ZEROS_MAX: usize = 330;
+/// The levels that an event can put around a stored document: its own object, the row, and arrays and row values.
+const EVENT_DEPTH_MAX: usize = 128;
+
+/// What the reader accepts.
+#[derive(Clone, Copy)]
+struct Limits {
+    depth: usize,
+    /// The zeros that exponents may add to a document, beyond `free_zeros` for each number.
+    expansion: usize,
+    free_zeros: usize,
+}
+
+/// The limits for a document that a client sends or a column stores.
+const STORED: Limits = Limits {
+    depth: DEPTH_MAX,
+    expansion: EXPANSION_MAX,
+    free_zeros: FLOAT_ZEROS_MAX,
+};
+/// The limits for any value of a query, which may be an event.
+const COMPUTED: Limits = Limits {
+    depth: DEPTH_MAX + EVENT_DEPTH_MAX,
+    ..STORED
+};
 
 /// A parsed JSON document. Numbers are kept as canonical decimal text, in the form in which `jsonb` prints them.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -50,7 +73,7 @@ impl Json {
     /// Parses a JSON document. Fails with 22P02 for invalid JSON, 22P05 for `\u0000`, 54001 for too deep nesting, and 22003
     /// for a number whose exponent expands to too many digits.
     pub fn parse(text: &str) -> Result<Json> {
-        reader::read(text)
+        reader::read(text, COMPUTED)
     }
 
     /// Returns the value of `key` in a JSON object. `None` if the key is missing or this is not an object.
@@ -114,10 +137,17 @@ pub fn negated(number: &str) -> String {
 
 /// Validates JSON text and returns its canonical `jsonb` form. Fails like [`Json::parse`].
 pub fn canonical(text: &str) -> Result<String> {
-    let document = Json::parse(text)?;
-    let mut out = String::with_capacity(text.len());
-    document.write(&mut out);
-    Ok(out)
+    reader::canonical(text, STORED)
+}
+
+/// Like [`canonical`], for an event, whose stored documents can make it deeper than [`DEPTH_MAX`].
+pub fn canonical_event(text: &str) -> Result<String> {
+    reader::canonical(text, COMPUTED)
+}
+
+/// Fails if [`canonical`] would.
+pub fn validate(text: &str) -> Result<()> {
+    reader::validate(text, STORED)
 }
 
 /// Builds the canonical text of a JSON object from names and values, as PostgreSQL's `to_jsonb` does for a row.
@@ -125,8 +155,8 @@ pub fn object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> St
     object_with(members, write_value)
 }
 
-/// Like [`object`], for the row of an event, which is rendered without a memory limit. A `json` value keeps its own text
-/// if its exponents would make it much longer.
+/// Like [`object`], for the row of an event, which is rendered without a memory limit. A `json` value becomes a string
+/// with its own text if its exponents would make it much longer.
 pub fn event_object<'a>(members: impl IntoIterator<Item = (&'a str, &'a Value)>) -> String {
     object_with(members, write_unexpanded)
 }
@@ -136,12 +166,14 @@ fn write_unexpanded(value: &Value, out: &mut String) {
         Value::Logical(v) if v.data_type().is_json() => {
             let mut document = String::new();
             v.output(&mut document);
-            match canonical(&document) {
-                Ok(text) if text.len() <= 2 * document.len() + EVENT_EXPANSION_MAX => {
-                    out.push_str(&text);
-                }
-                // A streamed event is one line. JSON has line breaks only between tokens.
-                _ => out.push_str(&document.replace(['\n', '\r'], " ")),
+            let limits = Limits {
+                expansion: 4 * document.len() + FLOAT_ZEROS_MAX,
+                free_zeros: 0,
+                ..STORED
+            };
+            match reader::canonical(&document, limits) {
+                Ok(text) => out.push_str(&text),
+                Err(_) => quote(&document, out),
             }
         }
         Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_unexpanded),
@@ -366,6 +398,10 @@ mod tests {
             (r#"{"b":[1,2],"a":1}"#, r#"{"a": 1, "b": [1, 2]}"#),
             (r#"{"aa":1,"b":2,"a":3}"#, r#"{"a": 3, "b": 2, "aa": 1}"#),
             (r#"{"a":1,"a":2}"#, r#"{"a": 2}"#),
+            (
+                r#"[{"b":{"d":1,"c":[]},"a":{},"b":{"é":1,"f":2}}]"#,
+                r#"[{"a": {}, "b": {"f": 2, "é": 1}}]"#,
+            ),
             ("1.10", "1.10"),
             ("-0", "0"),
             ("-0.0", "0.0"),
@@ -381,6 +417,9 @@ mod tests {
         ] {
             assert_eq!(canonical(input).unwrap(), output, "{input}");
             assert_eq!(canonical(output).unwrap(), output);
+            let mut of_tree = String::new();
+            Json::parse(input).unwrap().write(&mut of_tree);
+            assert_eq!(of_tree, output);
         }
     }
 
@@ -432,6 +471,8 @@ mod tests {
             canonical(&"[".repeat(1_000_000)).unwrap_err().code().code(),
             "54001"
         );
+        assert!(Json::parse(&deep(DEPTH_MAX + 2)).is_ok());
+        assert!(validate(&format!("[{}0]", "1e308,".repeat(1000))).is_ok());
         assert_eq!(canonical("1e999999999").unwrap_err().code().code(), "22003");
         assert_eq!(
             canonical("1e99999999999999999999")

@@ -104,7 +104,7 @@ pub fn encode(text: &str, out: &mut Vec<u8>) -> Result<()> {
         b"-" => out.extend([NUMBER, 0]),
         [b'-' | b'0'..=b'9', ..] => number(text, out),
         b"[]" => out.push(NOTHING),
-        _ => write(&reader::read(text)?, out),
+        _ => write(&reader::read(text, super::COMPUTED)?, out),
     }
     Ok(())
 }
@@ -185,7 +185,7 @@ pub fn decode(bytes: &[u8]) -> Option<(Json, usize)> {
 }
 
 fn read(rest: &mut &[u8], depth: usize) -> Option<Json> {
-    if depth > super::DEPTH_MAX {
+    if depth > super::COMPUTED.depth {
         return None;
     }
     let (kind, tail) = rest.split_first()?;

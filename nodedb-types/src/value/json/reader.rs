@@ -1,6 +1,6 @@
 //! Reads JSON (RFC 8259) by recursive descent.
 
-use super::{DEPTH_MAX, EXPANSION_MAX, Json, key_order};
+use super::{DEPTH_MAX, Json, Limits, key_order, quote};
 use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
@@ -9,18 +9,38 @@ struct Reader<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
-    /// What exponents may still expand to, bytes.
-    expansion: usize,
+    /// Its `expansion` is what is left.
+    limits: Limits,
 }
 
-pub(super) fn read(text: &str) -> Result<Json> {
+/// Returns the tree of a document, which can take 70 times the memory of its text.
+pub(super) fn read(text: &str, limits: Limits) -> Result<Json> {
+    whole(text, limits, Reader::value)
+}
+
+/// Returns the canonical text of a document, without building its tree.
+pub(super) fn canonical(text: &str, limits: Limits) -> Result<String> {
+    let mut out = String::with_capacity(text.len());
+    whole(text, limits, |reader| reader.copy_value(&mut out))?;
+    Ok(out)
+}
+
+pub(super) fn validate(text: &str, limits: Limits) -> Result<()> {
+    whole(text, limits, Reader::skip_value)
+}
+
+fn whole<'a, T>(
+    text: &'a str,
+    limits: Limits,
+    read: impl FnOnce(&mut Reader<'a>) -> Result<T>,
+) -> Result<T> {
     let mut reader = Reader {
         text,
         at: 0,
         depth: 0,
-        expansion: EXPANSION_MAX,
+        limits,
     };
-    let document = reader.value()?;
+    let document = read(&mut reader)?;
     reader.blanks();
     if reader.at < text.len() {
         return Err(reader.unexpected("end of input"));
@@ -36,7 +56,7 @@ fn invalid(detail: String) -> Failure {
     .with_detail(detail)
 }
 
-impl<'a> Reader<'a> {
+impl Reader<'_> {
     fn peek(&self) -> Option<u8> {
         self.text.as_bytes().get(self.at).copied()
     }
@@ -79,8 +99,63 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn nested(&mut self, read: fn(&mut Reader<'a>) -> Result<Json>) -> Result<Json> {
-        if self.depth == DEPTH_MAX {
+    /// Appends the canonical text of the next value to `out`.
+    fn copy_value(&mut self, out: &mut String) -> Result<()> {
+        self.blanks();
+        match self.peek() {
+            Some(b'{') => self.nested(|own| own.copy_object(out)),
+            Some(b'[') => self.nested(|own| own.copy_array(out)),
+            _ => self.value().map(|scalar| scalar.write(out)),
+        }
+    }
+
+    fn copy_array(&mut self, out: &mut String) -> Result<()> {
+        out.push('[');
+        let mut separator = "";
+        self.elements(|own| {
+            out.push_str(std::mem::replace(&mut separator, ", "));
+            own.copy_value(out)
+        })?;
+        out.push(']');
+        Ok(())
+    }
+
+    fn copy_object(&mut self, out: &mut String) -> Result<()> {
+        out.push('{');
+        let (start, mut members) = (out.len(), Vec::new());
+        self.members(|own, key| {
+            out.push_str(if members.is_empty() { "" } else { ", " });
+            let from = out.len() - start;
+            quote(&key, out);
+            out.push_str(": ");
+            own.copy_value(out)?;
+            members.push((key, from..out.len() - start));
+            Ok(())
+        })?;
+        if !members.is_sorted_by(|(a, _), (b, _)| key_order(a, b).is_lt()) {
+            budget::scan(out.len() - start);
+            let unsorted = out.split_off(start);
+            for (at, (_, member)) in sorted(members).into_iter().enumerate() {
+                out.push_str(if at == 0 { "" } else { ", " });
+                out.push_str(&unsorted[member]);
+            }
+        }
+        out.push('}');
+        Ok(())
+    }
+
+    fn skip_value(&mut self) -> Result<()> {
+        self.blanks();
+        match self.peek() {
+            Some(b'{') => self.nested(|own| own.members(|own, _| own.skip_value())),
+            Some(b'[') => self.nested(|own| own.elements(Reader::skip_value)),
+            _ => self.value().map(drop),
+        }
+    }
+
+    fn nested<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<T> {
+        budget::tick();
+        if self.depth == self.limits.depth {
             return Err(Failure::new(
                 SqlState::StatementTooComplex,
                 format!("JSON is nested more than {DEPTH_MAX} levels deep"),
@@ -95,15 +170,21 @@ impl<'a> Reader<'a> {
 
     fn array(&mut self) -> Result<Json> {
         let mut elements = Vec::new();
+        self.elements(|own| own.value().map(|value| elements.push(value)))?;
+        Ok(Json::Array(elements))
+    }
+
+    /// Calls `read` at each element of an array, and takes the closing bracket.
+    fn elements(&mut self, mut read: impl FnMut(&mut Self) -> Result<()>) -> Result<()> {
         self.blanks();
         if self.take(b']') {
-            return Ok(Json::Array(elements));
+            return Ok(());
         }
         loop {
-            elements.push(self.value()?);
+            read(self)?;
             self.blanks();
             if self.take(b']') {
-                return Ok(Json::Array(elements));
+                return Ok(());
             }
             if !self.take(b',') {
                 return Err(self.unexpected("\",\" or \"]\""));
@@ -113,9 +194,15 @@ impl<'a> Reader<'a> {
 
     fn object(&mut self) -> Result<Json> {
         let mut members = Vec::new();
+        self.members(|own, key| own.value().map(|value| members.push((key, value))))?;
+        Ok(Json::Object(sorted(members)))
+    }
+
+    /// Calls `read` with the key of each member of an object, at its value, and takes the closing brace.
+    fn members(&mut self, mut read: impl FnMut(&mut Self, String) -> Result<()>) -> Result<()> {
         self.blanks();
         if self.take(b'}') {
-            return Ok(Json::Object(members));
+            return Ok(());
         }
         loop {
             self.blanks();
@@ -127,10 +214,10 @@ impl<'a> Reader<'a> {
             if !self.take(b':') {
                 return Err(self.unexpected("\":\""));
             }
-            members.push((key, self.value()?));
+            read(self, key)?;
             self.blanks();
             if self.take(b'}') {
-                return Ok(Json::Object(sorted(members)));
+                return Ok(());
             }
             if !self.take(b',') {
                 return Err(self.unexpected("\",\" or \"}\""));
@@ -161,13 +248,15 @@ impl<'a> Reader<'a> {
         if !is_number(token.as_bytes()) {
             return Err(self.unexpected("JSON value"));
         }
-        let number = decimal(token, &mut self.expansion).ok_or_else(|| {
+        let mut left = self.limits.expansion + self.limits.free_zeros;
+        let number = decimal(token, &mut left).ok_or_else(|| {
             Failure::new(
                 SqlState::NumericOutOfRange,
                 "value overflows numeric format",
             )
             .with_detail("A number of the JSON text has too large an exponent.")
         })?;
+        self.limits.expansion = self.limits.expansion.min(left);
         self.at += end;
         Ok(number)
     }
@@ -266,7 +355,7 @@ impl<'a> Reader<'a> {
 }
 
 /// Canonical order, the last of equal keys kept.
-fn sorted(mut members: Vec<(String, Json)>) -> Vec<(String, Json)> {
+fn sorted<T>(mut members: Vec<(String, T)>) -> Vec<(String, T)> {
     // A stable sort of the reversed list puts the last of equal keys first, which dedup keeps.
     members.reverse();
     members.sort_by(|(a, _), (b, _)| key_order(a, b));

@@ -7,7 +7,7 @@ use super::{Comparison, TypeDefinition, array};
 use crate::budget;
 use crate::datatype::{Cast, DataType, Datum, LogicalType, Methods, Storage};
 use crate::failure::{Failure, Result};
-use crate::json::{DEPTH_MAX, Json, canonical};
+use crate::json::{DEPTH_MAX, Json, canonical, validate};
 use crate::sqlstate::SqlState;
 use crate::value::Value;
 
@@ -40,7 +40,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
                 to: JSON,
                 is_implicit: false,
                 convert: |value| match value {
-                    Value::Jsonb(text) => Ok(Fragment(text).to_json()),
+                    Value::Jsonb(text) => check_depth(text).map(|()| Fragment(text).to_json()),
                     other => Err(Cast::wrong_value(other)),
                 },
             },
@@ -57,12 +57,16 @@ fn text_of<'a>(datum: Datum<&'a str, &[u8]>) -> &'a str {
 }
 
 fn input(text: &str) -> Result<Datum> {
-    Json::parse(text).map_err(|failure| match failure.code() {
+    check(text)?;
+    Ok(Datum::Text(text.to_owned()))
+}
+
+fn check(text: &str) -> Result<()> {
+    validate(text).map_err(|failure| match failure.code() {
         SqlState::UntranslatableCharacter => Failure::unsupported("\\u0000 in a json value"),
         SqlState::NumericOutOfRange => Failure::unsupported("an exponent of this size in json"),
         _ => failure,
-    })?;
-    Ok(Datum::Text(text.to_owned()))
+    })
 }
 
 fn receive(bytes: &[u8]) -> Result<Datum> {
@@ -72,9 +76,13 @@ fn receive(bytes: &[u8]) -> Result<Datum> {
     })?)
 }
 
-/// Creates a `json` value from JSON text that a function has generated. Fails with 54001 if it is nested too deeply.
+/// Creates a `json` value from JSON text that a function has generated. Fails with 54001 if it is nested too deeply, and
+/// with 0A000 if its exponents together are too large for the input function.
 pub fn from_written(text: String) -> Result<Value> {
     check_depth(&text)?;
+    if has_long_exponent(&text) {
+        check(&text)?;
+    }
     Ok(LOGICAL.value(Datum::Text(text)))
 }
 
@@ -83,6 +91,22 @@ pub fn from_written(text: String) -> Result<Value> {
 pub fn jsonb_from_written(text: String) -> Result<Value> {
     check_depth(&text)?;
     Ok(Value::Jsonb(text))
+}
+
+/// Whether a number may have an exponent of three or more digits. The check also looks into strings.
+fn has_long_exponent(text: &str) -> bool {
+    text.as_bytes().windows(5).any(|bytes| {
+        matches!(
+            bytes,
+            [
+                b'0'..=b'9',
+                b'e' | b'E',
+                b'0'..=b'9' | b'+' | b'-',
+                b'0'..=b'9',
+                b'0'..=b'9'
+            ]
+        )
+    })
 }
 
 fn check_depth(text: &str) -> Result<()> {
