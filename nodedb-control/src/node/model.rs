@@ -53,6 +53,8 @@ pub struct Embedder {
     pub retry_after: Duration,
     /// Whether the last request to the embedding model failed in a way that is worth a retry, such as HTTP 429 or 5xx.
     pub is_unavailable: bool,
+    /// Whether the model has refused the last request because of its load or a rate limit.
+    pub is_busy: bool,
 }
 
 /// Whether a failure means that the embedding model rejected one of the input texts. The other texts may still succeed.
@@ -75,7 +77,7 @@ impl Embedder {
         texts: &[&str],
     ) -> Result<Vec<Vec<f32>>> {
         let options = &model.options;
-        (self.retry_after, self.is_unavailable) = (Duration::ZERO, false);
+        (self.retry_after, self.is_unavailable, self.is_busy) = (Duration::ZERO, false, false);
         let vectors = match options.provider {
             _ if texts
                 .iter()
@@ -154,6 +156,7 @@ impl Embedder {
             Err(failure) => failure.code() != SqlState::InsufficientPrivilege,
         };
         let answer = answer?;
+        self.is_busy = matches!(answer.status, 429 | 503) || answer.retry_after.is_some();
         let longest = Duration::from_secs(WEBHOOK_RETRY_AFTER_SECONDS_MAX);
         self.retry_after = answer.retry_after.unwrap_or_default().min(longest);
         let status = format!("the endpoint has answered with status {}", answer.status);

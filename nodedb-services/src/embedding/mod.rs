@@ -22,6 +22,7 @@ use std::time::Duration;
 use arrow::array::ArrayRef;
 use nodedb_bridge::account::Charge;
 use nodedb_control::catalog::consumer::Position;
+use nodedb_control::catalog::model::Model;
 use nodedb_control::catalog::{Snapshot, system};
 use nodedb_control::execute::nested::RunAs;
 use nodedb_control::node::model::{Embedder, is_refusal};
@@ -48,6 +49,10 @@ use pending::PendingRows;
 const FURTHER_LOCK_WAIT: &str = "10ms";
 /// Failures because of its own values after which a row becomes a dead letter.
 const ATTEMPTS: u32 = 2;
+/// A text that every model accepts. It shows whether the model is down, or fails only for some texts.
+const PROBE: &str = "probe";
+/// How often in a row the model must accept [`PROBE`] and fail for other texts, before those count as refused.
+const PROBE_ROUNDS: u32 = 3;
 
 /// Identifies a row whose text is waiting for an embedding vector.
 pub struct Pending {
@@ -275,6 +280,8 @@ pub struct Filler {
     hasher: RandomState,
     /// The last failure was the model's, and had nothing to do with the texts.
     is_model_down: bool,
+    /// Whether the last call of the model has failed.
+    has_failed: bool,
 }
 
 impl Filler {
@@ -285,6 +292,7 @@ impl Filler {
             vectors: BTreeMap::new(),
             hasher: RandomState::new(),
             is_model_down: false,
+            has_failed: false,
         }
     }
 
@@ -294,6 +302,43 @@ impl Filler {
             && *hash == self.hasher.hash_one(text)
         {
             self.vectors.insert(text.to_owned(), vector.clone());
+        }
+    }
+
+    /// Calls the model. Some models answer a text that is too long with a server error, or not at all. From the second
+    /// failure on, that is told from an outage, and reported as a refusal (22023).
+    async fn embed(
+        &mut self,
+        session: &Session,
+        model: &Model,
+        texts: &[&str],
+    ) -> Result<Vec<Vec<f32>>> {
+        let (worker, claimant, embedder) =
+            (session.worker(), session.claimant(), &mut self.embedder);
+        let mut rounds = 0;
+        loop {
+            let failure = match embedder.embed(worker, claimant, model, texts).await {
+                Err(failure)
+                    if self.has_failed
+                        && !embedder.is_busy
+                        && failure.sqlstate().starts_with("39") =>
+                {
+                    failure
+                }
+                other => return other,
+            };
+            if rounds == PROBE_ROUNDS {
+                let message = format!("{}, although it accepts another text", failure.message());
+                return Err(Failure::new(SqlState::InvalidParameterValue, message));
+            }
+            if embedder
+                .embed(worker, claimant, model, &[PROBE])
+                .await
+                .is_err()
+            {
+                return Err(failure);
+            }
+            rounds += 1;
         }
     }
 
@@ -312,10 +357,9 @@ impl Filler {
         }
         let model = session.catalog().model_of(&target.embedding)?.clone();
         model.check_usage(&session.who())?;
-        let vectors = self
-            .embedder
-            .embed(session.worker(), session.claimant(), &model, &missing)
-            .await?;
+        let vectors = self.embed(session, &model, &missing).await;
+        self.has_failed = vectors.is_err();
+        let vectors = vectors?;
         self.vectors.retain(|text, _| texts.contains(&&**text));
         self.vectors
             .extend(missing.into_iter().map(str::to_owned).zip(vectors));
@@ -389,7 +433,8 @@ impl Handler for Filler {
 
     /// A row is given up only if the model refuses its text, or if a constraint refuses its vector.
     fn attempts_max(&self, failure: &Failure) -> u32 {
-        let is_of_row = is_refusal(failure) || ["22", "23"].contains(&&failure.sqlstate()[..2]);
+        let is_of_row =
+            is_refusal(failure) || ["22", "23", "P0"].contains(&&failure.sqlstate()[..2]);
         if is_of_row && !self.is_model_down {
             ATTEMPTS
         } else {

@@ -176,13 +176,15 @@ async fn collect(
         let is_last = rows.len() < limit;
         rows.retain(|(_, key)| !locked.contains(key));
         for (core, own) in worker.dispatcher.scatter(rows) {
-            // A part with a locked row is halved until that row is alone.
+            // A part with a locked row is halved until that row is alone. So is a part that is too large for one commit.
             let mut parts: Vec<_> = own.chunks(ROWS_MAX).collect();
             while let Some(part) = parts.pop() {
                 let operations = part.iter().map(&operation).collect::<Result<_>>()?;
                 let mut answers = Vec::new();
                 match (run_on(worker, core, &collections, operations).await, part) {
-                    (Err(failure), [row]) if asks_for_transaction(&failure) => {
+                    (Err(failure), [row])
+                        if asks_for_transaction(&failure) || super::is_of_size(&failure) =>
+                    {
                         answers =
                             run_in_transaction(context, catalog, &collections, operation(row)?)
                                 .await?;
@@ -193,7 +195,7 @@ async fn collect(
                     (Err(failure), [(_, key)]) if failure.retry() => {
                         locked.insert(key.clone());
                     }
-                    (Err(failure), _) if failure.retry() => {
+                    (Err(failure), _) if failure.retry() || super::is_of_size(&failure) => {
                         parts.extend(part.chunks(part.len().div_ceil(2)));
                     }
                     (done, _) => answers = done?,

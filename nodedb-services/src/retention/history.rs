@@ -11,7 +11,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::{Collection, CollectionId, Result, Value};
 
-use super::{LEAST_US, ROWS_AT_A_TIME, ask, run_deletion};
+use super::{LEAST_US, ROWS_AT_A_TIME, ask, is_of_size, run_deletion};
 
 /// A pass scans the history, so one begins after a hundredth of the retention, and at least so often.
 const MOST_US: i64 = 3_600_000_000;
@@ -70,6 +70,7 @@ async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -
         ctid,
         name
     );
+    let mut rows_max = ROWS_AT_A_TIME;
     while !context.must_stop()
         && !ask(&mut session, sql!("{} 1", old), &horizon)
             .await?
@@ -80,9 +81,13 @@ async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -
             name,
             ctid,
             old,
-            Sql::integer(ROWS_AT_A_TIME)
+            Sql::integer(rows_max)
         );
-        run_deletion(&mut session, table, deletion, &horizon).await?;
+        rows_max = match run_deletion(&mut session, table, deletion, &horizon).await {
+            Ok(()) => ROWS_AT_A_TIME.min(rows_max + rows_max / 4 + 1),
+            Err(failure) if is_of_size(&failure) && rows_max > 1 => (rows_max / 8).max(1),
+            Err(failure) => return Err(failure),
+        };
     }
     Ok(())
 }

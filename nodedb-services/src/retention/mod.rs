@@ -212,11 +212,15 @@ impl Pass {
         )
         .await
         {
-            Ok(()) if guards.is_empty() => return Ok(true),
+            Ok(()) if guards.is_empty() && span.rows_max.is_none() => return Ok(true),
             Ok(()) => {
                 let left = ask(session, span.summary(), &span.values()).await?;
-                if let Some(Value::Int8(left)) = left.first() {
-                    self.kept += left;
+                match left.first() {
+                    Some(Value::Int8(left)) if span.rows_max.is_some() && left < count => {
+                        self.spans.push(span)
+                    }
+                    Some(Value::Int8(left)) => self.kept += left,
+                    _ => {}
                 }
                 return Ok(true);
             }
@@ -224,6 +228,8 @@ impl Pass {
             Err(failure) => return Err(failure),
         };
         let is_referenced = failure.code() == SqlState::ForeignKeyViolation;
+        let fewer = Some(span.rows_max.unwrap_or(*count) / 2);
+        let fewer = fewer.filter(|rows| *rows > 0 && is_of_size(&failure));
         self.failure = Some(failure);
         if is_referenced && has_own && !span.heeds_own_references {
             span.heeds_own_references = true;
@@ -233,6 +239,10 @@ impl Pass {
         } else {
             match halves_by_key(session, &span, &keys).await? {
                 Some(halves) => self.spans.extend(halves),
+                None if fewer.is_some() => {
+                    span.rows_max = fewer;
+                    self.spans.push(span);
+                }
                 None => self.kept += count,
             }
         }
@@ -277,12 +287,18 @@ async fn run_deletion(
     }
 }
 
+/// Whether a deletion has failed because its rows are too large together.
+fn is_of_size(failure: &Failure) -> bool {
+    [SqlState::OutOfMemory, SqlState::ProgramLimitExceeded].contains(&failure.code())
+}
+
 /// Whether a deletion of fewer rows may succeed.
 fn is_of_rows(failure: &Failure) -> bool {
     use SqlState::{DeadlockDetected, InsufficientPrivilege, LockNotAvailable};
     let code = failure.code();
     failure.is_of_values()
-        || code.code().starts_with("23")
+        || is_of_size(failure)
+        || ["23", "P0"].contains(&&code.code()[..2])
         || [DeadlockDetected, InsufficientPrivilege, LockNotAvailable].contains(&code)
 }
 

@@ -28,6 +28,8 @@ pub struct Span {
     /// Whether the `DELETE` skips expired rows that a foreign key of the same table still references. It is false at first,
     /// so that rows that reference each other can be deleted together. It is set after a foreign key violation.
     pub heeds_own_references: bool,
+    /// The most rows for one `DELETE`. It is set if the rows are too large together, and no bound can divide them.
+    pub rows_max: Option<i64>,
 }
 
 impl Span {
@@ -38,6 +40,7 @@ impl Span {
             time,
             bounds: vec![(time, Side::Below, end)],
             heeds_own_references: false,
+            rows_max: None,
         }
     }
 
@@ -87,6 +90,16 @@ impl Span {
     /// Each guard is a referencing table and its foreign key.
     pub fn deletion(&self, guards: &[(&Arc<Collection>, &Reference)]) -> Sql {
         let mut deletion = sql!("DELETE {}", self.rows());
+        if let Some(most) = self.rows_max {
+            let (ctid, most) = (Sql::name(nodedb_query::INTERNAL_CTID), Sql::integer(most));
+            deletion.push(sql!(
+                " AND {} IN (SELECT {} {} LIMIT {})",
+                ctid,
+                ctid,
+                self.rows(),
+                most
+            ));
+        }
         for (of, reference) in guards {
             let referring = |at: usize| sql!("referring.{}", Sql::name(&of.columns[at].name));
             let pairs = reference.columns.iter().zip(&reference.to_columns);
