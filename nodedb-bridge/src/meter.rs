@@ -225,6 +225,14 @@ impl Drop for CommitPermit {
 }
 
 impl Allowance {
+    /// Returns the time of the monotonic clock before which no large commit is permitted, in nanoseconds.
+    pub fn commit_due_ns(&self) -> u64 {
+        let limit = Limit::CommitTimePerSecond;
+        let limited = self.meters.iter().zip(self.values(limit));
+        let full_ns = limited.filter_map(|(meter, most)| most.map(|_| lock(meter).held(limit)));
+        full_ns.max().unwrap_or(0).saturating_sub(SECOND_NS)
+    }
+
     /// Permits a large commit. Fails with 53N01 while the subject has another one, or has used up its time for them.
     pub fn permit_commit(&self, time: &Arc<dyn TimeSource>) -> Result<CommitPermit> {
         let (limit, now_ns) = (Limit::CommitTimePerSecond, time.monotonic_ns());
@@ -338,7 +346,8 @@ impl Allowance {
         backlog_ns.max(BUDGET_REFUSAL_PAUSE_MS * 1_000_000)
     }
 
-    fn throttle(&self, time: &Arc<dyn TimeSource>) -> Option<Throttle> {
+    /// Returns the limits on the CPU time of the login, or `None` if it has none.
+    pub fn throttle(&self, time: &Arc<dyn TimeSource>) -> Option<Throttle> {
         let limits = self.meters.iter().zip(self.values(Limit::CpuPerSecond));
         let rates = Vec::from_iter(limits.filter_map(|(meter, most)| {
             Some(Rate {

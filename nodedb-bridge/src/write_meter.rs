@@ -76,10 +76,8 @@ impl WriteMeter {
 
     /// Fails with 53N01 if a transaction may not replace or delete `bytes` of rows that have a `fulltext` or `gin` index.
     pub fn check_replaced(&self, bytes: u64) -> Result<()> {
-        let counted = bytes * INVERTED_WRITE_FACTOR;
-        self.replaced_bytes.fetch_max(counted, Relaxed);
         match self.transaction_bytes_max {
-            Some(most) if counted > most => {
+            Some(most) if bytes * INVERTED_WRITE_FACTOR > most => {
                 let detail = format!(
                     "Old rows of a table with a fulltext or gin index count {INVERTED_WRITE_FACTOR} times."
                 );
@@ -89,7 +87,19 @@ impl WriteMeter {
         }
     }
 
-    /// Returns the most bytes that [`WriteMeter::check_replaced`] has counted since the last call.
+    /// Counts an old row of `bytes` that the session's transaction replaces or deletes. `is_inverted` says that it has a
+    /// `fulltext` or `gin` index.
+    pub fn add_replaced(&self, bytes: u64, is_inverted: bool) {
+        let factor = if is_inverted {
+            INVERTED_WRITE_FACTOR
+        } else {
+            1
+        };
+        self.replaced_bytes.fetch_add(bytes * factor, Relaxed);
+    }
+
+    /// Returns the bytes that [`WriteMeter::add_replaced`] has counted since the last call, also for writes that were
+    /// rolled back.
     pub fn take_replaced(&self) -> u64 {
         self.replaced_bytes.swap(0, Relaxed)
     }

@@ -306,7 +306,7 @@ impl Dispatcher {
         self.0.payments.total(txn)
     }
 
-    /// Keeps the bytes that a transaction has written from being refunded. Call it when the transaction has committed.
+    /// Keeps the bytes that a transaction has written from being refunded. Call it before its rows are logged.
     pub fn settle_writes(&self, txn: TxnId) {
         self.0.payments.settle(txn);
     }

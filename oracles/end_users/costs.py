@@ -33,9 +33,11 @@ LARGE_COMMITS = [
     NUMBERS,
     "INSERT INTO numbers VALUES " + ", ".join(f"({n})" for n in range(300)),
     "DELETE FROM texts",
-    "DELETE FROM words WHERE id <= 300",
-    "UPDATE words SET word = repeat(word, 10000) WHERE id <= 2",
-    f"BEGIN; {NUMBERS}; PUBLISH TO news '1'; COMMIT",
+    "DELETE FROM words WHERE id < 0",
+    "DELETE FROM words WHERE id BETWEEN 1 AND 300",
+    "UPDATE words SET word = repeat(word, 10000) WHERE id IN (1, 2)",
+    "PUBLISH TO news SELECT to_jsonb(repeat('x', 200000))",
+    f"BEGIN; {NUMBERS}; PUBLISH TO news VALUE '1'; COMMIT",
 ]
 
 HIDDEN = """
@@ -92,7 +94,6 @@ def cpu_time(site):
         with ThreadPoolExecutor(CLIENTS) as pool:
             list(pool.map(repeat, clients))
         share = (site.server.cpu_seconds() - before) / (time.monotonic() - started)
-        print(f"{share:.2f} processors for {sql[:40]}")
         # The first statement of each client begins before any has paid, and the idle server needs some time too.
         site.check(share < 0.25, f"{sql:.50} has used {share:.2f} processors")
         for connection in connections:
@@ -100,23 +101,16 @@ def cpu_time(site):
 
 
 def commit_time(site):
-    eve, ada = limit(site, "commit_time_per_second = '1ms', statement_timeout = '2s'")
-    site.sql("TRUNCATE texts")
+    eve, ada = limit(site, "commit_time_per_second = '1ms', statement_timeout = '20s'")
+    site.sql("TRUNCATE texts; INSERT INTO words VALUES (-1, repeat('x', 400000))")
     slow = TEXT.replace("1000", "6000")
     with ThreadPoolExecutor(CLIENTS) as pool:
         answers = list(pool.map(lambda _: eve.copy().http(slow), range(2)))
         site.same(sorted(map(str, answers)), [EXCEEDED, "[]"], "one large commit at a time")
     state = "SELECT (SELECT count(*) FROM texts), (SELECT count(*) FROM numbers), sum(length(word)) FROM words"
     before = site.sql(state)
-
-    def refused(sql):
-        own = eve.copy()
-        is_refused(site, own, own.postgres(sql), "budget exceeded")
-        return own.heard
-
-    with ThreadPoolExecutor(CLIENTS) as pool:
-        messages = list(pool.map(refused, LARGE_COMMITS))
-    site.check(any("commit_time_per_second" in own for own in messages), f"the limit is named: {messages}")
+    for sql in LARGE_COMMITS:
+        is_refused(site, eve, eve.postgres(sql), "commit_time_per_second")
     site.same(site.sql(state), before, "refused commits have no effect")
     site.same([eve.http("INSERT INTO numbers VALUES (-1)"), ada.native(NUMBERS)], [[], []], "other commits go on")
 
@@ -124,6 +118,31 @@ def commit_time(site):
     with ThreadPoolExecutor(CLIENTS) as pool:
         site.same(list(pool.map(lambda at: eve.copy().ways[at](TEXT), range(4))), [[]] * 4, "large commits wait")
     site.same(eve.http("SELECT count(*) FROM texts WHERE text_match(body, 'long')"), [[5]], "and are indexed")
+
+
+def failed_writes(site):
+    """What a failed write has put on the disk is not refunded."""
+    conflicting = "BEGIN ISOLATION LEVEL SERIALIZABLE; TABLE notes; "
+    for begin, end in [
+        ("BEGIN; INSERT INTO words VALUES (0, repeat('x', 500000))", "ROLLBACK"),
+        (conflicting + "INSERT INTO words VALUES (0, repeat('x', 400000))", "COMMIT"),
+        (conflicting + "DELETE FROM words WHERE id = -1", "COMMIT"),
+    ]:
+        eve, _ = limit(site, "written_bytes_per_day = '700kB'")
+        answers = []
+        for _ in range(2):
+            answers.append(eve.postgres(begin))
+            eve.http("INSERT INTO notes (id) VALUES (random() * 1e9)")
+            answers.append(eve.postgres(end))
+        site.check(EXCEEDED in answers[2:] and EXCEEDED not in answers[:2], f"{begin}: {answers}")
+
+
+def request_bodies(site):
+    eve, _ = limit(site, "cpu_per_second = '1ms'")
+    for _ in range(20):
+        if (answer := eve.tool("missing", values=[[1]] * 20000).get("code")) == EXCEEDED:
+            break
+    is_refused(site, eve, answer, "cpu_per_second")
 
 
 def hidden_values(site):
@@ -150,3 +169,5 @@ def run(site, _):
     cpu_time(site)
     hidden_values(site)
     commit_time(site)
+    failed_writes(site)
+    request_bodies(site)

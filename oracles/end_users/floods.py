@@ -20,6 +20,7 @@ CLIENTS, ROUNDS = 16, 3
 TABLES = """
 CREATE TABLE words AS SELECT g AS id, md5(g::text) AS word FROM generate_series(1, 300000) g;
 GRANT SELECT ON words TO $role; GRANT RESTRICTED ACCESS ON words;
+CREATE INDEX ON notes USING fulltext (body);
 INSERT INTO notes SELECT g, 'ada', md5(g::text) FROM generate_series(1, 50) g
 """
 FLOODS = {
@@ -41,10 +42,20 @@ FLOODS = {
     "transaction_bytes": lambda user: user.http(
         "INSERT INTO notes (id, body) SELECT -g, repeat(md5(g::text), 1000) FROM generate_series(1, 40) g"
     ),
+    "cpu_per_second": lambda user: user.http("SELECT count(*) FROM words WHERE md5(word) LIKE '%abc%'"),
+    "commit_time_per_second": lambda user: user.http(
+        """INSERT INTO notes (id, body)
+        SELECT -1 - (random() * 2e9)::int, string_agg(left(md5(random()::text), 8), ' ') FROM generate_series(1, 6000)"""
+    ),
     "replicas": lambda user: user.push(f"r{time.time_ns()}", 1, "delete", 0),
     # These load the data plane and the planner, and reach only the limit on concurrent statements.
     "scans": lambda user: user.http("SELECT count(*) FROM words WHERE md5(word) LIKE '%abc%'"),
     "plans": lambda user: user.postgres(" UNION ".join(f"SELECT id + {time.time_ns()} FROM notes" for _ in range(30))),
+}
+# These floods would reach another limit first.
+OWN_BUDGETS = {
+    "cpu_per_second": "concurrent_statements = 16, cpu_per_second = '100ms'",
+    "commit_time_per_second": "written_bytes_per_day = '1GB'",
 }
 # What the other subject runs. The second needs the general executor.
 PROBES = {
@@ -88,9 +99,11 @@ def run(site, options):
         return
     create_model(site)
     site.sql(TABLES)
-    limit(site, BUDGET)
     processes, seconds, ada = multiprocessing.get_context("fork"), options.flood_seconds / ROUNDS, site.user("ada")
     for name in options.floods:
+        limit(site, BUDGET)
+        if name in OWN_BUDGETS:
+            site.sql(f"ALTER ROLE $role BUDGET ({OWN_BUDGETS[name]})")
         refusals, calm, flooded = processes.RawValue("i"), defaultdict(list), defaultdict(list)
         # In turns, so that other load on the machine counts for both.
         for _ in range(ROUNDS):

@@ -8,28 +8,46 @@ use nodedb_bridge::meter::CommitPermit;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, TxnId};
 
-use super::{StatementContext, Transaction};
+use super::{Isolation, StatementContext, Transaction};
 
 /// A commit with more rows is large.
-pub(crate) const FREE_ROWS_MAX: usize = 256;
+const FREE_ROWS_MAX: usize = 256;
 /// A commit with more bytes, as `transaction_bytes` counts them, is large.
 const FREE_BYTES_MAX: u64 = 128 << 10;
 /// How often a waiting commit asks for its permit, in nanoseconds.
 const RETRY_NS: u64 = 10_000_000;
 
-/// Waits until a transaction that has written `rows` rows may commit. Returns `None` if it needs no permit. Fails with
-/// 53N01 if the statement times out first, and with 57014 if it is cancelled.
+/// Whether the statement's login may commit so much without a permit.
+pub(crate) fn is_free(context: &StatementContext, rows: usize, bytes: u64) -> bool {
+    rows <= FREE_ROWS_MAX && bytes <= FREE_BYTES_MAX || context.deadline.write_meter().is_none()
+}
+
+/// Before the first write of a transaction, forgets the old rows of those that were rolled back.
+pub(crate) fn begin_write(context: &StatementContext) {
+    let mut open = context.command.iter();
+    if let Some(meter) = context.deadline.write_meter()
+        && open.all(|own| own.transaction.shards.borrow().writes == 0)
+    {
+        meter.take_replaced();
+    }
+}
+
+/// Waits until a transaction that has written `rows` rows may commit. `other_bytes` counts its old rows and messages.
+/// Returns `None` if it needs no permit.
+///
+/// Fails with 53N01 if the statement would time out first, and with 57014 if it is cancelled.
 pub(super) async fn permit(
     context: &StatementContext,
     txn: TxnId,
     rows: usize,
+    other_bytes: u64,
 ) -> Result<Option<CommitPermit>> {
     let (worker, deadline) = (&context.worker, &context.deadline);
-    let Some(meter) = deadline.write_meter() else {
-        return Ok(None);
-    };
-    let bytes = worker.dispatcher.written_bytes(txn) + meter.take_replaced();
-    if rows <= FREE_ROWS_MAX && bytes <= FREE_BYTES_MAX {
+    if is_free(
+        context,
+        rows,
+        worker.dispatcher.written_bytes(txn) + other_bytes,
+    ) {
         return Ok(None);
     }
     let activity = worker.node.sessions.activity(context.session);
@@ -39,7 +57,9 @@ pub(super) async fn permit(
         return Ok(None);
     };
     loop {
-        let next_ns = worker.runtime.now_ns() + RETRY_NS;
+        let next_ns = allowance
+            .commit_due_ns()
+            .max(worker.runtime.now_ns() + RETRY_NS);
         let is_last = deadline.deadline_ns.is_some_and(|ns| ns <= next_ns);
         match allowance.permit_commit(worker.node.clock.time()) {
             Err(_) if !is_last => deadline.guard(worker.runtime.sleep_until(next_ns)).await?,
@@ -51,10 +71,20 @@ pub(super) async fn permit(
 /// Gets the [`permit`] of an open transaction. Only the first call can wait, so a commit calls it before it locks
 /// something that all clients need.
 pub(crate) async fn admit(context: &StatementContext, transaction: &Transaction) -> Result<()> {
-    if context.deadline.write_meter().is_some() && transaction.deferred.permit.borrow().is_none() {
-        let rows = transaction.shards.borrow().writes as usize;
-        let permit = Box::pin(permit(context, transaction.id, rows)).await?;
-        transaction.deferred.permit.replace(Some(permit));
+    let (meter, deferred) = (context.deadline.write_meter(), &transaction.deferred);
+    let Some(meter) = meter.filter(|_| deferred.permit.borrow().is_none()) else {
+        return Ok(());
+    };
+    let (rows, old_bytes) = (
+        transaction.shards.borrow().writes as usize,
+        meter.take_replaced(),
+    );
+    let other_bytes = old_bytes + deferred.messages.bytes() as u64;
+    let permit = Box::pin(permit(context, transaction.id, rows, other_bytes)).await?;
+    // A client can make such a commit fail after its old rows were logged, and then repeat it.
+    if transaction.isolation() == Isolation::Serializable {
+        meter.take(old_bytes)?;
     }
+    deferred.permit.replace(Some(permit));
     Ok(())
 }

@@ -40,6 +40,11 @@ impl Messages {
         self.queued.borrow().is_empty()
     }
 
+    /// The memory of the queued messages, in bytes.
+    pub(super) fn bytes(&self) -> usize {
+        self.used_bytes.get()
+    }
+
     /// Queues a message for a topic. Fails with 53200 if the queued messages together exceed the memory limit of a
     /// statement.
     pub fn push(

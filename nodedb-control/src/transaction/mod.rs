@@ -599,9 +599,6 @@ impl Transaction {
             if let Ok(commit_ts) = &committed {
                 identity::note_commit(identity.as_deref(), *commit_ts);
             }
-            if committed.is_ok() {
-                transaction.worker.dispatcher.settle_writes(transaction.id);
-            }
             identity::end(identity, committed.as_ref().err());
             let steps = match &committed {
                 Ok(commit_ts) => transaction.publish(*commit_ts),

@@ -108,7 +108,7 @@ pub(crate) async fn commit(
     }
     let count = rows.len();
     let admitted = match transaction.stage(&statement, collection, rows).await {
-        Ok(()) => admission::permit(&context, txn, count).await,
+        Ok(()) => admission::permit(&context, txn, count, 0).await,
         Err(failure) => Err(failure),
     };
     let outcome = match admitted {
@@ -124,9 +124,6 @@ pub(crate) async fn commit(
             transaction.abort(&context, failure).await
         }
     };
-    if outcome.is_ok() {
-        context.worker.dispatcher.settle_writes(txn);
-    }
     context.worker.dispatcher.end_writes(txn);
     outcome
 }
@@ -209,6 +206,7 @@ impl TwoPhaseCommit {
         if let Err(failure) = context.deadline.check() {
             return self.abort(context, failure).await;
         }
+        self.dispatcher.settle_writes(self.txn);
         let chunks = match self.prepare(check.is_none() && self.permit.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
                 assert!(check.is_none(), "reads are validated before the commit");
@@ -286,7 +284,7 @@ impl TwoPhaseCommit {
     async fn prepare(&self, may_commit: bool) -> Result<Vote> {
         assert!(
             may_commit || !self.last_decides,
-            "a transaction with reads to validate has a separate decision"
+            "a transaction with reads to validate or a permit has a separate decision"
         );
         let last = self.coordinator();
         if !self.last_decides || self.cores.len() == 1 {

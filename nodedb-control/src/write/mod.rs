@@ -92,6 +92,7 @@ pub async fn write(
     first: WritePlan,
     again: impl AsyncFn() -> Result<WritePlan>,
 ) -> Result<Done> {
+    admission::begin_write(context);
     if let Some(command) = &context.command {
         enter(context, &first).await?;
         return Box::pin(staged::write(context, command, first, again)).await;
@@ -108,12 +109,12 @@ pub async fn write(
         .as_ref()
         .is_some_and(|s| s.notifications.is_open());
     // Only an open transaction counts the rows that it replaces.
-    let counts_old_rows = context.deadline.write_meter().is_some()
-        && context
-            .worker
-            .dispatcher
-            .quota()
-            .is_inverted(first.collection.id);
+    let counts_old_rows = context.deadline.write_meter().is_some() && {
+        let only_inserts =
+            first.command == nodedb_planner::plan::Command::Insert && !first.takes_conflicts();
+        let quota = context.worker.dispatcher.quota();
+        !(is_one_row || only_inserts) || quota.is_inverted(first.collection.id)
+    };
     if needs_pipeline
         || counts_old_rows
         || has_set
@@ -344,11 +345,9 @@ async fn keyed(context: &StatementContext, target: Target, rows: Vec<RowWrite>) 
     }
     let bytes: usize = rows.iter().map(write_bytes).sum();
     check_size(context, bytes)?;
-    // A write that commits by itself would pass the admission of large commits.
-    let is_free =
-        rows.len() <= admission::FREE_ROWS_MAX || context.deadline.write_meter().is_none();
     let core = context.worker.dispatcher.single_core(&rows);
-    let core = core.filter(|_| is_free);
+    // A write that one core commits by itself cannot wait for a permit.
+    let core = core.filter(|_| admission::is_free(context, rows.len(), bytes as u64));
     // What RETURNING computes may fail, and then nothing is written.
     let returning = target.returning.as_ref();
     let is_plain =

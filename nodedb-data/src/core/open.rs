@@ -582,11 +582,15 @@ impl Writer<'_> {
         after: Option<Arc<[u8]>>,
     ) -> Result<Surrogate> {
         if let (Some(meter), Some(old)) = (self.statement.account.write_meter(), &newest)
-            && table.has_inverted_index()
+            && !table.id.is_system()
         {
             let bytes = old.row.len() + RowView::new(&old.row)?.out_of_line_bytes();
-            let replaced = &self.transaction().indexes.replaced;
-            meter.check_replaced(replaced.add(self.command(), bytes as u64))?;
+            let is_inverted = table.has_inverted_index();
+            meter.add_replaced(bytes as u64, is_inverted);
+            if is_inverted {
+                let replaced = &self.transaction().indexes.replaced;
+                meter.check_replaced(replaced.add(self.command(), bytes as u64))?;
+            }
         }
         self.lock(table, key, newest, false)?;
         let transaction = self.transaction();

@@ -2,6 +2,9 @@
 //!
 //! A request pays at once, so concurrent transactions cannot exceed the limit together. Statements that are rolled back are
 //! refunded. Otherwise a client that repeats a refused transaction would never have enough for it.
+//!
+//! What may have reached the disk stays paid: a large statement, whose values or load chunks are written before the commit,
+//! and a transaction whose commit has begun.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -10,7 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_bridge::write_meter::WriteMeter;
-use nodedb_types::limits::INVERTED_WRITE_FACTOR;
+use nodedb_types::limits::{INVERTED_WRITE_FACTOR, ROW_BYTES_MAX};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, TxnId};
 
@@ -21,6 +24,8 @@ use super::metered::Payer;
 pub(super) struct Paid {
     meter: Arc<WriteMeter>,
     bytes: AtomicU64,
+    /// The size of the rows that were paid for, without the factor for indexes.
+    row_bytes: AtomicU64,
     /// What the whole transaction has paid.
     total: Arc<AtomicU64>,
 }
@@ -44,13 +49,17 @@ impl Writer {
     }
 
     pub(super) fn refund(&self, bytes: u64) {
-        self.paid.refund(self.counted(bytes));
+        let released = self.paid.release(self.counted(bytes));
+        self.paid.meter.refund(released);
     }
 }
 
 impl Payer for Writer {
     fn take(&self, bytes: u64) -> Result<()> {
         let taken = self.paid.take(self.counted(bytes));
+        if taken.is_ok() {
+            self.paid.row_bytes.fetch_add(bytes, Relaxed);
+        }
         taken.map_err(|failure| match self.is_inverted {
             true => failure.with_detail(format!(
                 "Rows of a table with a fulltext or gin index count {INVERTED_WRITE_FACTOR} times."
@@ -74,12 +83,12 @@ impl Paid {
         taken
     }
 
-    /// Refunds `bytes`, or all that is still paid if that is less.
-    fn refund(&self, bytes: u64) {
+    /// Takes `bytes` out of the transaction, or all that is still paid if that is less. Returns that amount.
+    fn release(&self, bytes: u64) -> u64 {
         let rest = |paid: u64| Some(paid.saturating_sub(bytes));
         let (Ok(paid) | Err(paid)) = self.bytes.fetch_update(Relaxed, Relaxed, rest);
         self.total.fetch_sub(bytes.min(paid), Relaxed);
-        self.meter.refund(bytes.min(paid));
+        bytes.min(paid)
     }
 }
 
@@ -97,6 +106,7 @@ impl Payments {
             Arc::new(Paid {
                 meter: meter.clone(),
                 bytes: AtomicU64::new(0),
+                row_bytes: AtomicU64::new(0),
                 total,
             })
         };
@@ -130,7 +140,10 @@ impl Payments {
             return;
         };
         for paid in statements.split_off(&from).values() {
-            paid.refund(u64::MAX);
+            let bytes = paid.release(u64::MAX);
+            if paid.row_bytes.load(Relaxed) < ROW_BYTES_MAX as u64 {
+                paid.meter.refund(bytes);
+            }
         }
         if statements.is_empty() {
             all.remove(&txn);

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::account::SharedCharge;
+use nodedb_bridge::account::{Charge, SharedCharge};
 use nodedb_bridge::event::{EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::port::{StreamEvent, TableVersion};
+use nodedb_bridge::share::Claimant;
 use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
@@ -58,8 +59,23 @@ impl Piece {
         event.key.len() + bytes.sum::<usize>()
     }
 
-    /// Renders the changes as stream events, leaving out those that the reader may not see.
+    /// Renders the changes as stream events, leaving out those that the reader may not see. The events of an end user
+    /// count as that user's memory until they are dropped (B2), so the call can fail with 53200.
     pub async fn events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
+        let mut events = self.visible_events(delegate).await?;
+        if matches!(delegate.account.claimant(), Claimant::Subject(..)) {
+            let texts = events.iter().flat_map(|own| [&own.before, &own.after]);
+            let mut charge = Charge::new(delegate.account.clone());
+            charge.add(texts.flatten().map(String::len).sum())?;
+            let charge = SharedCharge::from(charge);
+            events
+                .iter_mut()
+                .for_each(|own| own.memory = charge.clone());
+        }
+        Ok(events)
+    }
+
+    async fn visible_events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
         if self.render.seen.is_none() || self.changes.is_empty() {
             return self.rendered(&self.tested()?);
         }

@@ -8,6 +8,8 @@ use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::Response;
+use nodedb_bridge::schedule::thread_cpu_ns;
+use nodedb_bridge::throttle::Throttle;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Node, cluster};
@@ -136,7 +138,7 @@ pub(super) async fn within_budget(
     };
     let spent = allowance.spend(Limit::RequestsPerSecond, node.clock.time().monotonic_ns());
     let response = match spent {
-        Ok(()) => answer.await,
+        Ok(()) => charged(allowance.throttle(node.clock.time()), answer).await,
         Err(failure) => failed(&failure),
     };
     if response.status() == StatusCode::TOO_MANY_REQUESTS {
@@ -145,6 +147,21 @@ pub(super) async fn within_budget(
         tokio::time::sleep(std::time::Duration::from_nanos(pause_ns)).await;
     }
     response
+}
+
+/// Runs `work`, and charges the CPU time that it takes on this thread, as for decoding a body, to `throttle`.
+async fn charged<T>(throttle: Option<Throttle>, work: impl Future<Output = T>) -> T {
+    let Some(throttle) = throttle else {
+        return work.await;
+    };
+    let mut work = std::pin::pin!(work);
+    std::future::poll_fn(|cx| {
+        let from_ns = thread_cpu_ns();
+        let polled = work.as_mut().poll(cx);
+        throttle.charge(thread_cpu_ns() - from_ns);
+        polled
+    })
+    .await
 }
 
 /// Authenticates a client by a token, for the database that its request names.

@@ -9,6 +9,7 @@
 //! fails, the response ends with an `error` event.
 
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Extension;
@@ -17,6 +18,7 @@ use axum::extract::{RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_control::catalog::stream;
 use nodedb_control::node::Worker;
 use nodedb_control::session::Session;
@@ -97,15 +99,19 @@ pub(super) async fn events(
     let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
             let session = Session::open(&worker, login.origin, &login.principal, [], Vec::new());
-            let opened = async { Subscription::open(session?, &name, since).await };
+            let opened = async {
+                let session = session?;
+                let account = login.principal.is_restricted().then(|| session.account());
+                Ok((Subscription::open(session, &name, since).await?, account))
+            };
             match opened.await {
                 Err(failure) => {
                     // The client may be gone.
                     let _ = begun_tx.send(Err(failure));
                 }
-                Ok(follower) => {
+                Ok((follower, account)) => {
                     if begun_tx.send(Ok(())).is_ok() {
-                        send(follower, &login, &pieces_tx, &worker).await;
+                        send(follower, account, &login, &pieces_tx, &worker).await;
                     }
                 }
             }
@@ -159,9 +165,35 @@ fn since(query: &str, headers: &HeaderMap) -> Result<Option<CommitTs>> {
     }
 }
 
-/// Sends events until the client disconnects or something fails.
+/// The text of some events, which counts as memory of its reader until the socket has taken it.
+struct Piece {
+    text: String,
+    _memory: Option<Charge>,
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        self.text.as_bytes()
+    }
+}
+
+/// Renders events. Fails with 53200 if `account` has no room for their text.
+fn piece(events: Vec<Change>, account: Option<&Arc<MemoryAccount>>) -> Result<Bytes> {
+    let text = String::from_iter(events.into_iter().map(|own| event(&own)));
+    let mut memory = account.cloned().map(Charge::new);
+    if let Some(charge) = &mut memory {
+        charge.add(text.len())?;
+    }
+    Ok(Bytes::from_owner(Piece {
+        text,
+        _memory: memory,
+    }))
+}
+
+/// Sends events until the client disconnects or something fails. Those that wait for the client are charged to `account`.
 async fn send(
     mut follower: Subscription,
+    account: Option<Arc<MemoryAccount>>,
     login: &Admitted,
     pieces: &mpsc::Sender<Bytes>,
     worker: &Worker,
@@ -184,9 +216,9 @@ async fn send(
             () = pieces.closed() => return,
         };
         let text = match login.check(node).and(next) {
-            Ok(events) if !events.is_empty() => Ok(events.iter().map(event).collect()),
+            Ok(events) if !events.is_empty() => piece(events, account.as_ref()),
             Ok(_) if last_sent.elapsed() < HEARTBEAT => continue,
-            Ok(_) => Ok(":\n\n".to_owned()),
+            Ok(_) => Ok(Bytes::from_static(b":\n\n")),
             Err(failure) => Err(failure),
         };
         let text = match text {
@@ -202,7 +234,7 @@ async fn send(
         };
         // A client that has stalled does not keep the node from stopping.
         let sent = tokio::select! {
-            sent = pieces.send(text.into()) => sent.is_ok(),
+            sent = pieces.send(text) => sent.is_ok(),
             () = shutdown.reached(Stage::Stopping) => false,
         };
         if !sent {
