@@ -26,6 +26,12 @@ pub trait BatchExpression: Send + Sync + Debug {
         false
     }
 
+    /// Whether errors could show a restricted session for which rows the expression is evaluated. Those rows must then not
+    /// depend on estimates or on the borders of batches, which hidden rows affect (S1).
+    fn is_observable(&self) -> bool {
+        false
+    }
+
     /// Returns the column ranges that this predicate requires, such as 1 to 5 for `a BETWEEN 1 AND 5`. A matching row has
     /// a non-NULL value in each range. Only integer, date and timestamp columns are covered.
     fn bounds(&self) -> &[Bounds] {

@@ -11,6 +11,7 @@
 //! A module imports only those above it in this table. Nothing here reads a row.
 
 pub mod access;
+mod failing;
 pub mod live;
 pub mod plan;
 pub mod relational;

@@ -3,12 +3,15 @@
     python -m end_users --ndb PATH [--only PART …] [--cores 2] [--requests 5000] [--flood-seconds 0]
 
 attacks     planted plans, what routines leave behind, and ways around a budget
+costs       the limits on CPU time and large commits hold, and hidden large values cost a reader nothing
 limits      short requests whose parameters, work or results are huge
 definitions what policies, defaults and routines can do, and what a client cannot make them do
 hidden      serialization failures and the runs of live queries do not depend on the values of hidden rows
 failures    a policy or a view that fails shows nothing about hidden rows, and grants nothing
 exclusions  an exclusion constraint blocks only conflicting rows, and holds among racing writers
 damage      awkward values, pushes and commits of one subject leave dumps and the others' rows and reads intact
+twins       hidden rows and masked values decide no order of rows and no error
+sizes       large and awkward values stop no background job, no reader of a stream and no dump
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 jobs        schedules and async triggers have their owner's budget
 pushes      a push whose token ends loses no change

@@ -22,10 +22,12 @@ from . import (
     limits,
     lists,
     pushes,
+    sizes,
     stalls,
     state,
     subjects,
     tokens,
+    twins,
     views,
 )
 from .site import ORIGIN, Site
@@ -40,6 +42,8 @@ PARTS = {
     "failures": failures.run,
     "exclusions": exclusions.run,
     "damage": damage.run,
+    "twins": twins.run,
+    "sizes": sizes.run,
     "tokens": tokens.run,
     "jobs": jobs.run,
     "pushes": pushes.run,

@@ -24,6 +24,8 @@ pub struct Hints {
     /// The row policies, as a condition that all matching rows satisfy. A core tests it before it reads an out-of-line value
     /// for another condition, so hidden values cost the query neither time nor memory.
     pub policy: Option<Arc<dyn BatchExpression>>,
+    /// Whether estimates must not decide which rows the query returns, or in which order. They count hidden rows too (S1).
+    pub is_oblivious: bool,
 }
 
 /// The set of rows that passed a query's filter on one shard. It is `dyn Any` because only the data plane knows the

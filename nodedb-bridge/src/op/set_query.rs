@@ -52,6 +52,14 @@ impl SetQuery {
         }
     }
 
+    /// Whether a condition or an aggregated value [is observable](BatchExpression::is_observable).
+    pub fn is_observable(&self) -> bool {
+        let tests = |own: &Source| matches!(own, Source::Expression(e) if e.is_observable());
+        let computes = |own: &Operand| matches!(own, Operand::Expression(e) if e.is_observable());
+        self.sources.iter().any(tests)
+            || matches!(&self.output, Output::Groups(own) if own.values.iter().any(computes))
+    }
+
     /// If the query's filter is a plain `a AND b AND …`, returns the positions of those predicates in `sources`. Returns
     /// `None` for any other filter, such as one with OR or NOT.
     pub fn conjuncts(&self) -> Option<impl Iterator<Item = usize> + Clone> {

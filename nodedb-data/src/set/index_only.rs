@@ -28,6 +28,11 @@ use crate::rows::{Mark, Rows};
 ///
 /// The returned parts evaluate only the index predicate. The caller must test the query's other predicates row by row.
 pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Option<Vec<Part>>> {
+    // Entries come in the order of all their columns, also of hidden ones, and in batches with hidden rows (S1).
+    let is_count = matches!(query.output, nodedb_bridge::plan::Output::Count);
+    if query.hints.is_oblivious && (!is_count || query.is_observable()) {
+        return Ok(None);
+    }
     let Some(at) = query.sole_lookup() else {
         return Ok(None);
     };

@@ -33,6 +33,9 @@ const SET_ROWS_PER_UNIT: u64 = 16;
 const ROWS_UNMEASURED_MAX: u64 = 4;
 /// The most predicates on the primary key that a query measures.
 const RANGES_MEASURED_MAX: usize = 16;
+/// The price of each operand with an [observable](BatchExpression::is_observable) expression. These come last, in the
+/// order of the plan.
+const OBSERVABLE_PRICE: u64 = u64::MAX;
 /// Cells of an expression's batch, bytes: what one call may work on.
 const EXPRESSION_BYTES_MAX: usize = 64 << 10;
 
@@ -52,6 +55,8 @@ pub(super) struct Part {
     /// Whether the query must compute the complete set of matching rows, because the set is reported or is shared with
     /// other queries.
     pub(super) needs_whole_set: bool,
+    /// See [`SetQuery::is_observable`]. Such a query tests whole blocks, and never scans an index in order.
+    pub(super) is_observable: bool,
     /// The result of [`Part::own_mismatches`], once it is known.
     pub(super) mismatches: OnceCell<RowSet>,
 }
@@ -251,6 +256,7 @@ impl Part {
             within: query.within_source(),
             is_set_reused: Cell::new(false),
             mismatches: OnceCell::new(),
+            is_observable: query.is_observable(),
             needs_whole_set: query.explain || query.hints.shared.is_some(),
         };
         if is_deeper(&query.set, STATEMENT_DEPTH_MAX) {
@@ -342,8 +348,9 @@ impl Part {
             }
             SetExpr::And(terms) => {
                 let terms = operands(terms)?;
-                let price = terms
-                    .first()
+                let observable = terms.last().filter(|(_, price)| *price == OBSERVABLE_PRICE);
+                let price = observable
+                    .or(terms.first())
                     .map_or(all / SET_ROWS_PER_UNIT, |(_, price)| *price);
                 let terms = terms.into_iter().map(|(term, _)| term).collect();
                 (SetExpr::And(terms), price)
@@ -623,6 +630,7 @@ impl Leaf {
                 } = self.estimate(all);
                 (rows / SET_ROWS_PER_UNIT).saturating_add(setup + whole)
             }
+            Form::Expression(own) if own.expression.is_observable() => OBSERVABLE_PRICE,
             Form::Expression(_) => u64::from(UNITS_PER_TURN) + all * u64::from(EXPRESSION_ROW),
         }
     }

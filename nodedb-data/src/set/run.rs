@@ -150,8 +150,8 @@ async fn count(query: &SetQuery, parts: &[Part], cx: &Context) -> Result<Totals>
 /// Splits off the row-wise conditions that all rows must meet. Returns the rest of the query's
 /// expression and the sources of these conditions, which are tested while the columns are read.
 fn without_expressions(query: &SetQuery) -> (SetExpr, Vec<usize>) {
-    // Other queries need the whole set.
-    if query.hints.shared.is_some() {
+    // Other queries need the whole set, and hidden rows must not share a batch with rows that can fail.
+    if query.hints.shared.is_some() || query.is_observable() {
         return (query.set.clone(), Vec::new());
     }
     let mut terms = match &query.set {

@@ -59,8 +59,10 @@ impl ScanChunk {
 impl<'a> Scan<'a> {
     /// Starts a scan for the query's matching rows on one shard. `limited` is true if the caller may stop before the end.
     pub(super) fn new(part: &'a Part, cx: &'a Context, limited: bool) -> Scan<'a> {
-        let small =
-            limited && part.is_row_wise(&part.set) && !part.is_narrowed_to(UNDIVIDED_ROWS_MAX);
+        let small = limited
+            && !part.is_observable
+            && part.is_row_wise(&part.set)
+            && !part.is_narrowed_to(UNDIVIDED_ROWS_MAX);
         let stored = part.stored_set(cx);
         part.is_set_reused.set(stored.is_some());
         let is_first = part.hints.shared.is_some() && stored.is_none() && !limited;
@@ -181,9 +183,11 @@ impl<'a> Scan<'a> {
 }
 
 impl Part {
-    /// Whether an index is estimated to leave at most `rows` rows for the other predicates.
+    /// Whether an index is estimated to leave at most `rows` rows for the other predicates. It is false for an oblivious
+    /// query, because the answer decides where batches end.
     pub(super) fn is_narrowed_to(&self, rows: u64) -> bool {
-        let Some(SetExpr::Source(at)) = self.set.terms().first() else {
+        let first = self.set.terms().first();
+        let Some(SetExpr::Source(at)) = first.filter(|_| !self.hints.is_oblivious) else {
             return false;
         };
         self.leaf(*at).is_ok_and(|leaf| {

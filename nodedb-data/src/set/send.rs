@@ -72,6 +72,10 @@ impl<'a> Sender<'a> {
         {
             self.columns = Some(Columns::to_send(&part.collection, &inputs)?);
         }
+        // The order of the rows must not depend on their number, which may include hidden ones (S1).
+        if is_batch && self.columns.is_some() {
+            self.flush().await?;
+        }
         let Some(columns) = self.columns.as_mut().filter(|_| is_batch) else {
             for some in left.chunks(PREFETCHED_ROWS) {
                 part.rows.prefetch(some);

@@ -51,6 +51,9 @@ pub(super) async fn best<'a>(
     let Some(limit) = limit.filter(|limit| *limit <= threshold(LIMIT_MAX, 2)) else {
         return Ok(None);
     };
+    if parts.iter().any(|part| part.is_observable) {
+        return Ok(None);
+    }
     let mut gather = Gather::new(cx, by, direction, Some(limit));
     let ways = parts.iter().map(|part| WalkPlan::new(part, by, direction));
     let ways = ways.collect::<Result<Vec<_>>>()?;
@@ -118,7 +121,7 @@ pub(super) async fn any<'a>(
     parts: &[Part],
 ) -> Result<Option<Gather<'a>>> {
     let largest = parts.iter().max_by_key(|part| part.rows.rows_alive());
-    let (Some(part), Some(limit)) = (largest, query.limit) else {
+    let (Some(part), Some(limit), false) = (largest, query.limit, query.hints.is_oblivious) else {
         return Ok(None);
     };
     let Some(SetExpr::Source(at)) = part.set.terms().first() else {

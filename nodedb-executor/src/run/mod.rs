@@ -11,6 +11,7 @@
 mod aggregate;
 mod algorithm;
 mod at_time;
+mod barrier;
 mod call;
 mod caught;
 mod cell;

@@ -182,6 +182,10 @@ impl Physical {
     /// The input of expressions. Under a limit, calls with effects get one row at a time, so that they
     /// do not run for rows that the limit never reads. So do routines whose order matters.
     fn input_of<'e>(&self, mut input: Built, list: impl IntoIterator<Item = &'e Expr>) -> Built {
+        let list = Vec::from_iter(list);
+        if list.iter().copied().any(super::barrier::can_fail_in_view) {
+            input.rows = super::barrier::with_new_batches(input.rows);
+        }
         let is_observed = |e: &Expr| e.has_effects() || e.calls_routine();
         if (self.is_limited || self.is_ordered) && list.into_iter().any(is_observed) {
             input.rows = single_rows(input.rows);
@@ -277,13 +281,14 @@ impl Physical {
                     return values(&columns, &[]);
                 }
                 let inner = &of_inputs(rel, wanted)[0];
-                let input = match &**input {
+                let mut input = match &**input {
                     Rel::Sort { input: below, keys } => {
                         let below = self.rel(below, &of_inputs(input, inner)[0])?;
                         ordered(below, keys, limit.map(|n| n.saturating_add(offset)))?
                     }
                     _ => self.input(rel, wanted, filters)?,
                 };
+                input.rows = super::barrier::leaving(rel, input.rows);
                 Ok(Built {
                     rows: Arc::new(GlobalLimitExec::new(input.rows, offset, limit)),
                     columns: input.columns,

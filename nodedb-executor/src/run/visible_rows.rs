@@ -9,7 +9,7 @@
 //!
 //! The scan then is like one under a plain policy. Its copies for fusion and facets share one evaluation.
 //!
-//! A scan without a search gets only step 1, and only if [`is_policy_of_sets`] says so.
+//! A scan without a search gets only step 1, and only if its hint `has_policy_of_sets` is set.
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -21,7 +21,7 @@ use nodedb_expr::function::registry::PARTITION_KEY;
 use nodedb_expr::rel::{Extra, JoinKind, Rel, Scan, Subquery, SubqueryKind};
 use nodedb_expr::size::heap_bytes;
 use nodedb_planner::relational::for_subqueries;
-use nodedb_planner::relational::membership::{distinct_values, is_policy_of_sets, membership};
+use nodedb_planner::relational::membership::{distinct_values, membership};
 use nodedb_planner::relational::search::columns_used;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
@@ -127,7 +127,7 @@ fn guarded(rel: &Rel, ranked: Option<&[Expr]>) -> Option<Guarded> {
     };
     let needs_all = scan.has_score() || scan.hints.is_copied && rel.is_volatile();
     let is_searched = needs_all || ranked.is_some();
-    if !is_searched && !is_policy_of_sets(scan, &policy?.clone().conjuncts()) {
+    if !is_searched && !(scan.hints.has_policy_of_sets && policy.is_some()) {
         return None;
     }
     let mut narrowing = ranked.filter(|_| !needs_all).unwrap_or_default().to_vec();
@@ -159,8 +159,8 @@ impl<'a> Evaluator<'a> {
     /// Evaluates the policies of the scans in a query and its subqueries.
     pub(super) async fn evaluate_all(&mut self, rel: &mut Rel) -> Result<()> {
         let (mut distinct, mut places) = (Vec::<(String, Guarded)>::new(), Vec::new());
-        let is_fenced = |own: &Rel| matches!(own, Rel::Scan(scan) if scan.is_fenced);
-        if rel.has_search() || rel.any_operator(&is_fenced) {
+        let has_sets = |own: &Rel| matches!(own, Rel::Scan(scan) if scan.hints.has_policy_of_sets);
+        if rel.has_search() || rel.any_operator(&has_sets) {
             budget::scope(|| {
                 visit(rel, None, &mut |_, own| {
                     let shown = probe::identity(&(

@@ -14,6 +14,7 @@ use super::rel::Scan;
 use super::{ColumnId, Expr, eval};
 use crate::coercion::is_lossless;
 use crate::function::Kernel;
+use crate::function::caught::is_caught;
 use crate::function::compare::CompareOp;
 use crate::function::document::FIELD;
 
@@ -28,6 +29,7 @@ pub struct Compiled {
     /// Only where it is true matters.
     is_condition: bool,
     is_light: bool,
+    is_observable: bool,
     bounds: Vec<Bounds>,
 }
 
@@ -65,6 +67,7 @@ impl Compiled {
             inputs: inputs.into_inner(),
             shown,
             is_condition: false,
+            is_observable: false,
             bounds: Vec::new(),
         })
     }
@@ -84,6 +87,26 @@ impl Compiled {
             is_condition: true,
             ..compiled
         })
+    }
+
+    /// Marks the expression as [observable](BatchExpression::is_observable) if `can_fail` says that it can fail. Zone maps
+    /// then skip only rows that would not reach a failing term.
+    pub fn observed(mut self, can_fail: fn(&Expr) -> bool) -> Compiled {
+        self.is_observable = can_fail(&self.expr);
+        if self.is_observable && self.is_condition {
+            let terms = self.expr.clone().conjuncts().into_iter();
+            let (safe, others): (Vec<_>, Vec<_>) = terms.partition(|term| !term.may_fail());
+            self.bounds = Vec::from_iter(safe.iter().filter_map(|term| bounds(term, &self.inputs)));
+            self.expr = Expr::all([safe, others].concat());
+        }
+        self
+    }
+
+    fn evaluate_all(&self, batch: &RecordBatch) -> Result<ArrayRef> {
+        match self.is_condition {
+            true => Ok(Arc::new(eval::holds(&self.expr, batch)?)),
+            false => eval::evaluate(&self.expr, batch),
+        }
     }
 }
 
@@ -233,11 +256,19 @@ impl BatchExpression for Compiled {
         &self.bounds
     }
 
+    fn is_observable(&self) -> bool {
+        self.is_observable
+    }
+
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
-        match self.is_condition {
-            true => Ok(Arc::new(eval::holds(&self.expr, batch)?)),
-            false => eval::evaluate(&self.expr, batch),
+        let values = self.evaluate_all(batch);
+        // The error of the first row does not depend on where the batch ends.
+        if self.is_observable && values.as_ref().is_err_and(is_caught) {
+            for row in 0..batch.num_rows() {
+                self.evaluate_all(&batch.slice(row, 1))?;
+            }
         }
+        values
     }
 }
 

@@ -363,6 +363,8 @@ pub enum CallOrigin {
     Definition,
     /// A condition that hides rows, inside `try`. The call may be for a hidden row, so the client must not notice it.
     HidingCondition,
+    /// The query of a view that hides rows or columns. The client gets no notices of the call, and no text of its errors.
+    View,
 }
 
 /// A routine (function or procedure), with the concrete parameter and return types that it has at one call site.

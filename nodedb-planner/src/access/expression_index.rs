@@ -93,6 +93,9 @@ impl<'a> IndexedExpressions<'a> {
             if let Some(inner) = part.tried() {
                 return Some(fold_try(self.replaced(inner.clone(), partial).into_try()));
             }
+            let part = part
+                .argument_of(&nodedb_expr::function::caught::REDACTED)
+                .unwrap_or(part);
             let whole = scan
                 .computed
                 .iter()

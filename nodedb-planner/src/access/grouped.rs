@@ -205,7 +205,10 @@ impl List<'_> {
         }
         self.operands.push(match &e {
             Expr::Column { id, .. } => Operand::Column(scan.position(*id).unwrap_or_default()),
-            e => Operand::Expression(Arc::new(Compiled::new(e, scan)?)),
+            e => Operand::Expression(Arc::new(super::source::observed(
+                Compiled::new(e, scan)?,
+                scan,
+            ))),
         });
         self.values.push(e);
         Ok(Some(self.values.len() - 1))

@@ -405,6 +405,8 @@ impl Ids {
         );
         scan.hints.is_scored_only = root.hints.is_scored_only;
         scan.hints.is_key_hidden = root.hints.is_key_hidden;
+        scan.hints.is_oblivious = root.hints.is_oblivious;
+        scan.hints.has_policy_of_sets = root.hints.has_policy_of_sets;
         for extra in &mut scan.extras {
             extra.counted = extra.counted.take().map(|counted| counted.replace(&own));
         }

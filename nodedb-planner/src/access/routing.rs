@@ -26,6 +26,7 @@ pub(crate) fn hints(scan: &Scan, conjuncts: &[Expr]) -> Hints {
     Hints {
         shards: shards(scan, conjuncts),
         partial_indexes: partial_indexes(scan, conjuncts),
+        is_oblivious: scan.hints.is_oblivious,
         ..Hints::default()
     }
 }

@@ -480,7 +480,7 @@ impl<'a> Sources<'a> {
             // Where unknown matters it is another source.
             asked.push(Expr::bool(true));
         }
-        let source = Source::Expression(Arc::new(compiled));
+        let source = Source::Expression(Arc::new(observed(compiled, self.scan)));
         Ok(SetExpr::Source(self.add(source, asked)))
     }
 
@@ -611,6 +611,14 @@ impl<'a> Sources<'a> {
         }
         let source = self.extra_source(extra)?;
         Ok(source.map(|source| self.add(source, vec![asked])))
+    }
+}
+
+/// Marks an expression whose errors could tell a restricted session about the hidden rows of `scan` (S1).
+pub(super) fn observed(compiled: Compiled, scan: &Scan) -> Compiled {
+    match scan.hints.is_oblivious {
+        true => compiled.observed(crate::failing::can_fail),
+        false => compiled,
     }
 }
 

@@ -4,7 +4,7 @@ use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Rel, Scan, Subquery, SubqueryKind};
-use nodedb_types::{DataType, key};
+use nodedb_types::key;
 
 use super::search::columns_used;
 use super::visible;
@@ -90,13 +90,14 @@ fn decorrelated(rel: &Rel, outer: &Rel) -> Option<(Expr, Expr, Rel)> {
     Some((operand, *key, Rel::Filter { input, predicate }))
 }
 
-/// Whether the subqueries of a row policy should run before its table is read. `terms` are the conjuncts of the policy.
+/// Whether the subqueries of a row policy should run before its table is read. Its constants must not be folded yet.
 ///
 /// A join cannot drive a policy such as `owner = auth.uid() OR id IN (SELECT …)`, so all hidden rows would leave the cores.
 /// With the values of its subqueries, indexes can answer it. The choice does not depend on any rows (S1).
-pub fn is_policy_of_sets(scan: &Scan, terms: &[Expr]) -> bool {
+pub fn is_policy_of_sets(scan: &Scan, policy: &Expr) -> bool {
+    let terms = policy.clone().conjuncts();
     let has_choice = |e: &Expr| matches!(e, Expr::Or(_)) && e.has_subquery();
-    if !scan.is_fenced || !terms.iter().any(has_choice) {
+    if !terms.iter().any(has_choice) {
         return false;
     }
     let table = Rel::Scan(scan.clone());
@@ -124,12 +125,19 @@ fn has_only_sets(e: &Expr, table: &Rel, is_term: bool) -> bool {
     }
 }
 
-/// Whether a query probably has few rows: it reads no table, or it compares a column with one value, such as the subject.
+/// Whether a query probably has few rows: it reads no table, or it compares a column with a computed value, such as the
+/// subject. A literal, as in `state = 'published'`, often selects most rows.
 fn is_selective(rel: &Rel) -> bool {
-    let fixes_column = |e: &Expr| {
-        matches!(e, Expr::Compare(CompareOp::Eq, l, r)
-            if l.data_type() != DataType::Bool && l.columns().is_empty() != r.columns().is_empty())
+    let is_computed = |e: &Expr| {
+        e.columns().is_empty()
+            && e.any(|part| {
+                !matches!(
+                    part,
+                    Expr::Constant(..) | Expr::Cast { .. } | Expr::Unknown(_)
+                )
+            })
     };
+    let fixes_column = |e: &Expr| matches!(e, Expr::Compare(CompareOp::Eq, l, r) if is_computed(l) != is_computed(r));
     !rel.any_operator(&|own| matches!(own, Rel::Scan(_)))
         || rel.any_operator(&|own| own.expressions().into_iter().any(|e| e.any(fixes_column)))
 }

@@ -1,27 +1,17 @@
 //! Which expressions and operators can raise a data error, such as a failed cast or a division by zero.
 //!
 //! The planner does not evaluate these for rows that the query excludes ([`super::guards`], [`super::late`]). Everything
-//! counts as raising unless it is listed here, so a missing entry only costs time. Limits of size and of the calendar are
+//! counts as raising unless [`crate::failing`] lists it, so a missing entry only costs time. Limits of size and of the calendar are
 //! ignored: this is not the test for security barriers, which is [`Expr::is_leakproof`].
 
 use std::collections::BTreeSet;
 
-use nodedb_expr::coercion::is_integer;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{AggregateKind, JoinKind, Rel, Scan, SubqueryKind};
-use nodedb_types::{DataType, Value};
+use nodedb_types::DataType;
 
 use super::graph::{Graph, any_scan};
-
-/// Functions and operators that have a result for all arguments.
-const TOTAL: &str = "-> ->> #> #>> ? ?| ?& @> <@ && @@ ^@ InitPlan ROW btrim char_length collate collated_text \
-    collation_key concat concat_ws equality_key greatest json_build_array jsonb_build_array jsonb_typeof least left length lower \
-    ltrim md5 replace right row_field row_is_null row_to_json rtrim starts_with strpos to_json to_jsonb upper \
-    col_description format_type obj_description pg_get_constraintdef pg_get_expr pg_get_indexdef pg_get_userbyid \
-    pg_table_is_visible session_local session_moment";
-
-/// Operators that fail only for a malformed pattern, which is their second operand.
-const MATCHING: [&str; 4] = ["~~", "~~*", "~", "~*"];
+use crate::failing::operation_raises;
 
 /// Whether evaluating an expression, including its subqueries, can raise a data error.
 pub(super) fn raises(e: &Expr) -> bool {
@@ -40,52 +30,12 @@ pub(super) fn raises_on(rel: &Rel, e: &Expr) -> bool {
 
 /// Whether the top node of an expression can raise a data error. Its operands are not considered.
 pub(super) fn node_raises(e: &Expr) -> bool {
-    let is_constant = |e: &Expr| e.constant().is_some();
     match e {
-        Expr::Call {
-            function,
-            arguments,
-            returns,
-        }
-        | Expr::Access {
-            function,
-            arguments,
-            returns,
-            ..
-        } => match function.name {
-            "||" => !matches!(returns, DataType::Text(_)),
-            "/" | "%" => !matches!(
-                arguments.last().and_then(Expr::constant),
-                Some(Value::Int2(1..) | Value::Int4(1..) | Value::Int8(1..))
-            ),
-            "json_build_object" | "jsonb_build_object" => {
-                !arguments.iter().step_by(2).all(is_constant)
-            }
-            name if MATCHING.contains(&name) => !arguments.iter().skip(1).all(is_constant),
-            name => !TOTAL.split(' ').any(|total| total == name),
-        },
-        Expr::Cast { operand, to, .. } => {
-            let is_lossless = !std::ptr::eq(e.without_widening(), e);
-            !is_lossless && !is_total_cast(operand.data_type(), *to)
-        }
-        Expr::Volatile { .. } | Expr::Routine { .. } => true,
         Expr::Subquery(subquery) => {
             subquery.kind == SubqueryKind::Scalar && !is_single_row(&subquery.rel)
                 || tree_raises(&subquery.rel)
         }
-        _ => false,
-    }
-}
-
-fn is_total_cast(from: DataType, to: DataType) -> bool {
-    match (from, to) {
-        (_, DataType::Text(None))
-        | (DataType::Numeric(_), DataType::Numeric(None))
-        | (DataType::Date, DataType::Timestamp)
-        | (DataType::Timestamp, DataType::Date)
-        | (DataType::Float4, DataType::Float8) => true,
-        (_, DataType::Numeric(None) | DataType::Float8) => is_integer(from),
-        _ => false,
+        _ => operation_raises(e),
     }
 }
 

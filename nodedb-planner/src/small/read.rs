@@ -9,7 +9,6 @@ use super::term::{self, Ids, Term, add_uses};
 use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
 use crate::access::expression_index::partial;
 use crate::plan::small::{Node, Read, Subplan};
-use crate::relational::membership::is_policy_of_sets;
 
 /// Reading this many rows costs less than one more request.
 const FEW_ROWS_MAX: f64 = 8.0;
@@ -106,8 +105,7 @@ impl Planner<'_> {
         planned.total += planned.rows * test.total;
         planned.depth += test.depth + 1;
         // The general executor gives such a policy to the cores.
-        let terms = Vec::from_iter(policy.iter().map(|term| term.expr.clone()));
-        if planned.rows >= WEAK_ROWS && is_policy_of_sets(scan, &terms) {
+        if planned.rows >= WEAK_ROWS && scan.hints.has_policy_of_sets {
             (planned.startup, planned.total) = (UNBOUNDED, UNBOUNDED);
         }
         Some((planned, above))

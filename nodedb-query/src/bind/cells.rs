@@ -180,6 +180,9 @@ fn fill_attributes(
                         _ => None,
                     })
             }
+            (Some(_), false) if binder.statement.permissions.masked.hides(scan, at) => {
+                return Err(array.masked(at, "Showing its default in the missing cells"));
+            }
             _ => define::default_of(binder, array, at)?,
         };
         if missing.is_volatile() || missing.calls_routine() {

@@ -438,6 +438,15 @@ pub(super) fn system_time_column(
     }
     // It needs the privilege to read the whole table.
     binder.statement.permissions.names_all(&relation.columns);
+    // A masked column may hold the author too.
+    if name.ends_with("_role") {
+        let table = &scan.collection;
+        table.require_unmasked(
+            0..table.columns.len(),
+            &binder.who(),
+            "The author of a version",
+        )?;
+    }
     match scan.collection.history() {
         None => version_column(scan, at, depth > 0).map(Some),
         Some(history) => of_current_version(binder, scan, history, at).map(Some),

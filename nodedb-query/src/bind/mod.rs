@@ -147,7 +147,7 @@ pub use domain::check_domain;
 pub use fixed::with_fixed_literals;
 pub use incremental::{Bucket, Incremental};
 pub use mask::check_mask;
-pub use mask::guard::check_masked_update;
+pub use mask::guard::{check_masked_update, has_before_insert};
 pub use partition::{PartitionCheck, is_same_condition};
 pub use policy::{rows_seen, stream_filter};
 pub use property_graph::graph_of;

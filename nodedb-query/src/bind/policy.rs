@@ -18,6 +18,7 @@ use nodedb_expr::name::denied;
 use nodedb_expr::rel::{ColumnId, Rel, Scan, SubqueryKind};
 use nodedb_planner::plan::rewrite::Change;
 use nodedb_planner::plan::row_checks::{Checks, RowCheck};
+use nodedb_planner::relational::membership::is_policy_of_sets;
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
 use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState};
 use sqlparser::ast;
@@ -494,6 +495,7 @@ pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
             scan.allowed = Some(Expr::all([other, own].concat()));
         }
         scan.is_fenced |= !is_plain;
+        scan.hints.has_policy_of_sets |= !is_plain && is_policy_of_sets(scan, &allowed);
     }
     let seen = Rel::Filter {
         input: Box::new(scan),

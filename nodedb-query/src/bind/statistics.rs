@@ -24,8 +24,15 @@ pub(super) fn hints(binder: &Binder<'_>, table: &Collection) -> ScanHints {
         all if may_read(table) || ancestors(catalog, table).any(|own| may_read(&own)) => all,
         all => all.map(|all| all.without_values()),
     };
+    let has_policies = |own: &Collection| own.policies.is_enabled;
+    let may_hide = || {
+        binder.statement.effects.hiding_views > 0
+            || has_policies(table)
+            || ancestors(catalog, table).any(|own| has_policies(&own))
+    };
     ScanHints {
         statistics,
+        is_oblivious: binder.context.session.end_user.is_restricted && may_hide(),
         ..ScanHints::default()
     }
 }

@@ -206,7 +206,7 @@ impl Binder<'_> {
         let policies = self.as_writer_of(&target, |binder| {
             policy::row_checks(binder, &collection, &scan.columns, command, is_read)
         })?;
-        queried.add_check_options(Checked::Inserted, &target);
+        queried.add_check_options(check_query::inserted_rows(self), &target);
         let template = WriteTemplate {
             source: access::SourceQuery::default(),
             portion: None,

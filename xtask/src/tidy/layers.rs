@@ -59,7 +59,10 @@ const ORDERS: &[(&str, &str)] = &[
         "nodedb-ffi",
         "answer process search connection reader handles ffi",
     ),
-    ("nodedb-planner", "plan access relational small live"),
+    (
+        "nodedb-planner",
+        "failing plan access relational small live",
+    ),
     (
         "nodedb-protocol",
         "buffers client_certificate client_schema network text_file tls listener outbound line otlp \

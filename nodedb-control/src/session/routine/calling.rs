@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::future::{Either, select};
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::function::caught::try_catches;
+use nodedb_expr::function::caught::{redact, try_catches};
 use nodedb_expr::routine::{CallOrigin, ProcedureCall};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
@@ -192,6 +192,10 @@ pub(in crate::session) async fn serving<T>(
         };
         let results = match origin {
             Some(CallOrigin::HidingCondition) => Box::pin(run_muted(session, serve)).await,
+            Some(CallOrigin::View) => {
+                let _muted = session.notices().mute();
+                serve(session).await.map_err(redact)
+            }
             _ => serve(session).await,
         };
         let after = session

@@ -5,6 +5,21 @@
 
 use super::*;
 
+/// Whether an update of the columns `assigned` of `root` may move a row to another partition of `table`.
+fn may_move(table: &Collection, root: &Collection, assigned: &[usize]) -> bool {
+    let key = table
+        .properties
+        .partitioning
+        .iter()
+        .flat_map(|own| &own.key);
+    key.map(|at| &table.columns[*at]).any(|column| {
+        column.is_generated
+            || assigned
+                .iter()
+                .any(|at| root.columns[*at].name == column.name)
+    })
+}
+
 /// Fails with 42501 if `action` would update a column that a mask, a check or a generated column combines with a column
 /// that is masked for the statement's role. The keys were all deleted, or all changed.
 pub(super) async fn check_action(
@@ -28,6 +43,15 @@ pub(super) async fn check_action(
         false => &reference.columns,
     };
     let checked = RunAs::owner_of(of).with_bind_context(&catalog, context, |binding| {
+        let tables = Vec::from_iter(catalog.descendants(of).into_iter().chain([of]));
+        if tables.iter().any(|own| may_move(own, of, assigned))
+            && tables
+                .iter()
+                .any(|own| nodedb_query::has_before_insert(own))
+        {
+            let action = "Updating the partition key of a table with a BEFORE INSERT trigger";
+            of.require_unmasked(of.kept(), &who, action)?;
+        }
         let is_hidden = |at| of.masks_column(at, &who);
         nodedb_query::check_masked_update(of, catalog.descendants(of), assigned, is_hidden, binding)
     });

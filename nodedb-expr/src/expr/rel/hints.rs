@@ -64,6 +64,11 @@ pub struct ScanHints {
     /// Whether a view or a column privilege hides a part of the primary key from the statement's role. Ties are then
     /// broken by row id, because the order of the key would tell about its values.
     pub is_key_hidden: bool,
+    /// Whether the scan may have rows or columns that are hidden from a restricted session. See
+    /// [`nodedb_bridge::plan::Hints::is_oblivious`].
+    pub is_oblivious: bool,
+    /// Whether the subqueries of the scan's row policy should run first, so that the cores can test the policy.
+    pub has_policy_of_sets: bool,
     /// A cache of the rows that match the scan's conditions. The binder duplicates scans for `rrf` and facets, and the
     /// copies share this cache. It is created for each execution, and is `None` for a scan without copies.
     pub sets: Option<SharedSets>,

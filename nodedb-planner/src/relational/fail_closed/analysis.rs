@@ -7,7 +7,6 @@ use std::collections::BTreeSet;
 use nodedb_expr::coercion::is_integer;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::mask::MASK;
 use nodedb_expr::rel::search::deferred;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, JoinKind, Rel, Scan, SetCallKind, SubqueryKind, WindowKind,
@@ -15,22 +14,20 @@ use nodedb_expr::rel::{
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::{DataType, Value};
 
+use crate::failing::{catches, fails_at_limits};
 use crate::relational::graph::visible;
 use crate::relational::raising::{node_raises, raises_by_itself};
 use crate::relational::search::columns_used;
 
 /// Whether evaluating an expression can fail, other than inside `try`.
 pub(super) fn can_fail(e: &Expr) -> bool {
-    match e {
-        _ if e.tried().is_some() => false,
-        Expr::Call { function, .. } if std::ptr::eq(*function, &MASK) => false,
-        _ => node_can_fail(e) || e.children().any(can_fail),
-    }
+    !catches(e) && (node_can_fail(e) || e.children().any(can_fail))
 }
 
 /// Whether the top node of an expression can fail. Its operands are not considered.
 pub(super) fn node_can_fail(e: &Expr) -> bool {
     match e {
+        _ if fails_at_limits(e) => true,
         // Such a call is evaluated before any row is read.
         Expr::Call { function, .. } if function.volatility == Volatility::Stable => false,
         Expr::Subquery(own) => {
@@ -68,7 +65,7 @@ pub(super) fn tree_can_fail(rel: &Rel) -> bool {
 fn is_total(call: &AggregateCall) -> bool {
     use AggregateKind as K;
     let is_exact =
-        |e: &Expr| is_integer(e.data_type()) || matches!(e.data_type(), DataType::Numeric(_));
+        |e: &Expr| is_integer(e.data_type()) || matches!(e.data_type(), DataType::Numeric(Some(_)));
     match call.kind {
         K::CountStar | K::Count | K::Min | K::Max | K::BoolAnd | K::BoolOr | K::First | K::Last => {
             true

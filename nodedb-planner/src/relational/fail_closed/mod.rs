@@ -23,6 +23,7 @@ use std::sync::Arc;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::caught::REDACTED;
 use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::search::is_distance;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, JoinKind, OnError, Rel, SetCallKind, SetKind, Subquery,
     SubqueryKind,
@@ -73,12 +74,11 @@ impl FailClosed<'_> {
     }
 
     /// Rewrites the conditions of a view's query. Returns false if the query can still fail for a row that it leaves out.
-    /// Its errors then quote no values, and the caller must keep the statement's conditions out of it.
+    /// The caller must then keep the statement's conditions out of it. In any case its errors quote no values.
     pub fn view(&mut self, rel: &mut Rel) -> bool {
         let is_safe = self.shown_rows(rel);
-        if !is_safe {
-            redact(rel);
-        }
+        redact(rel);
+        mark_calls(rel, CallOrigin::View);
         is_safe
     }
 
@@ -357,8 +357,11 @@ impl FailClosed<'_> {
 /// Keeps the errors of a query from quoting the values of its rows.
 fn redact(rel: &mut Rel) {
     let redacted = |part: &Expr| match part {
-        _ if !can_fail(part) || is_fixed(part) => Some(part.clone()),
-        _ if part.has_subquery() || !node_can_fail(part) => None,
+        _ if !can_fail(part) || is_fixed(part) && !part.has_subquery() => Some(part.clone()),
+        // A subquery is redacted in its place, and a routine by the session.
+        Expr::Subquery(_) | Expr::Routine { .. } => None,
+        // An index can rank by a distance, whose errors quote no values.
+        _ if !node_can_fail(part) || is_distance(part) => None,
         _ => Some(Expr::Call {
             function: &REDACTED,
             arguments: vec![part.clone()],
@@ -398,36 +401,44 @@ fn aggregate(kind: AggregateKind, arguments: Vec<Expr>, returns: DataType) -> Ag
 
 /// Returns `try(e)`, and marks the calls of routines in it, so that the session undoes one that fails.
 fn tried(e: Expr) -> Expr {
-    fn mark(callee: &mut Arc<Callee>) {
+    marked(e, CallOrigin::HidingCondition).into_try()
+}
+
+fn mark(callee: &mut Arc<Callee>, origin: CallOrigin) {
+    if ![origin, CallOrigin::HidingCondition].contains(&callee.origin) {
         *callee = Arc::new(Callee {
-            origin: CallOrigin::HidingCondition,
+            origin,
             compiled: callee.compiled.shared(),
             ..Callee::clone(callee)
         });
     }
-    fn mark_all(rel: &mut Rel) {
-        if let Rel::Expand { calls, .. } = rel {
-            for (_, call) in calls {
-                if let SetCallKind::Routine(callee) = &mut call.kind {
-                    mark(callee);
-                }
+}
+
+/// Gives `origin` to the calls of routines in a query and its subqueries.
+fn mark_calls(rel: &mut Rel, origin: CallOrigin) {
+    if let Rel::Expand { calls, .. } = rel {
+        for (_, call) in calls {
+            if let SetCallKind::Routine(callee) = &mut call.kind {
+                mark(callee, origin);
             }
         }
-        for slot in rel.expressions_mut() {
-            *slot = marked(take(slot));
+    }
+    for slot in rel.expressions_mut() {
+        *slot = marked(take(slot), origin);
+    }
+    for input in rel.inputs_mut() {
+        mark_calls(input, origin);
+    }
+}
+
+fn marked(e: Expr, origin: CallOrigin) -> Expr {
+    let Ok(e) = e.transform::<Infallible>(&mut |mut part| {
+        match &mut part {
+            Expr::Routine { callee, .. } => mark(callee, origin),
+            Expr::Subquery(own) => mark_calls(&mut own.rel, origin),
+            _ => {}
         }
-        rel.inputs_mut().into_iter().for_each(mark_all);
-    }
-    fn marked(e: Expr) -> Expr {
-        let Ok(e) = e.transform::<Infallible>(&mut |mut part| {
-            match &mut part {
-                Expr::Routine { callee, .. } => mark(callee),
-                Expr::Subquery(own) => mark_all(&mut own.rel),
-                _ => {}
-            }
-            Ok(part)
-        });
-        e
-    }
-    marked(e).into_try()
+        Ok(part)
+    });
+    e
 }

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::search::is_distance;
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
+use nodedb_planner::plan::upsert::ConflictUpdate;
 use nodedb_types::schema::View;
+use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, DataType, Failure, Index, Result};
 
 use super::{Hidden, Masked, column_name};
@@ -208,6 +210,93 @@ pub(in crate::bind) fn check_assignments(
     )
 }
 
+/// Whether a trigger can change the rows that are inserted into the table of `scan`, or into one of its partitions.
+fn changes_new_rows(scan: &Scan) -> bool {
+    let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
+    let mut tables = leaves
+        .map(|leaf| &leaf.scan.collection)
+        .chain([&scan.collection]);
+    tables.any(|table| has_before_insert(table))
+}
+
+/// Whether a table has a `BEFORE INSERT` row trigger. It could change an existing row that is inserted again, so that its
+/// masks show the plain values.
+pub fn has_before_insert(table: &Collection) -> bool {
+    table
+        .triggers
+        .iter()
+        .any(|own| own.timing == Timing::Before && own.is_per_row && own.fires_on(Event::Insert))
+}
+
+/// For a write that inserts existing rows again. Fails with 42501 if a trigger could change them so that their masks show
+/// the plain values. `action` names the write, and is followed by "a table".
+pub(in crate::bind) fn check_reinserted(
+    binder: &Binder<'_>,
+    scan: &Scan,
+    action: &str,
+) -> Result<()> {
+    let masked = &binder.statement.permissions.masked;
+    match scan.collection.kept().find(|at| masked.hides(scan, *at)) {
+        Some(at) if changes_new_rows(scan) => Err(scan.collection.masked(
+            at,
+            &format!("{action} a table with a BEFORE INSERT trigger"),
+        )),
+        _ => Ok(()),
+    }
+}
+
+/// Fails with 42501 if `ON CONFLICT DO UPDATE` reads a hidden column of `excluded` that a trigger or a default may have filled.
+/// `proposed` has the ids of that row.
+pub(in crate::bind) fn check_excluded(
+    binder: &Binder<'_>,
+    scan: &Scan,
+    proposed: &[ColumnId],
+    update: &ConflictUpdate,
+) -> Result<()> {
+    let others = update
+        .row_values
+        .iter()
+        .map(|(_, e)| e)
+        .chain(&update.condition);
+    let uses = update.assignments.iter().map(|(at, e)| (Some(*at), e));
+    let uses = uses.chain(others.map(|e| (None, e)));
+    let (masked, table) = (&binder.statement.permissions.masked, &scan.collection);
+    let is_filled = |at: usize| table.columns[at].default.is_some() || changes_new_rows(scan);
+    let filled = Vec::from_iter(
+        table
+            .kept()
+            .filter(|at| masked.hides(scan, *at) && is_filled(*at)),
+    );
+    for (target, mut e) in uses.filter(|_| !filled.is_empty()) {
+        let is_own_type =
+            |of: &DataType| target.is_some_and(|at| table.columns[at].data_type == *of);
+        while let Expr::Cast { operand, to, .. } = e
+            && is_own_type(to)
+        {
+            e = operand;
+        }
+        // A trigger can fill the column for another row than the existing one, whose mask may show the value.
+        let is_copy =
+            match target.filter(|at| filled.contains(at) && e.as_column() == Some(proposed[*at])) {
+                Some(at) if changes_new_rows(scan) => super::check_mask(table, at, binder.context)?
+                    .iter()
+                    .all(|read| *read == at),
+                other => other.is_some(),
+            };
+        let used = nodedb_planner::relational::search::columns_used(e);
+        let read = filled
+            .iter()
+            .find(|at| used.iter().any(|(id, _)| *id == proposed[**at]));
+        if let Some(at) = read.filter(|_| !is_copy) {
+            return Err(table.masked(
+                *at,
+                "Reading a value of EXCLUDED that a trigger or a default may have given",
+            ));
+        }
+    }
+    Ok(())
+}
+
 /// Applies [`check_masked_update`] to the target of a write.
 pub(in crate::bind) fn check_updated(
     binder: &Binder<'_>,
@@ -328,12 +417,16 @@ fn revealing_rules(
                 reads.push(super::check_mask(table, at, context)?);
             }
         }
+        let hides = |at: &usize| is_hidden(&table.columns[*at].name);
+        let sources_of = |at: &usize| sources.get(at).cloned().unwrap_or_else(|| [*at].into());
         for read in reads {
-            let read = read.into_iter();
-            rules.push(
-                read.flat_map(|at| sources.get(&at).cloned().unwrap_or_else(|| [at].into()))
-                    .collect(),
-            );
+            rules.push(read.iter().flat_map(sources_of).collect());
+            // The sources of a hidden generated column need not be hidden. Then the column itself is at stake.
+            let at_stake = |at: &usize| match sources_of(at) {
+                own if hides(at) && !own.iter().any(hides) => BTreeSet::from([*at]),
+                own => own,
+            };
+            rules.push(read.iter().flat_map(at_stake).collect());
         }
         Ok(rules)
     })

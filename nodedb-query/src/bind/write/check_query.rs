@@ -92,6 +92,15 @@ impl Conditions {
     }
 }
 
+/// Returns the rows of an `INSERT` that check options apply to. A row that an end user may not write must not meet the keys
+/// and the locks of hidden rows (S1).
+pub(super) fn inserted_rows(binder: &crate::bind::Binder<'_>) -> Checked {
+    match binder.context.session.end_user.is_restricted {
+        true => Checked::Proposed,
+        false => Checked::Inserted,
+    }
+}
+
 /// Builds one check query for each kind of written row that has conditions.
 pub(super) fn check_queries(
     statement: &mut Statement,

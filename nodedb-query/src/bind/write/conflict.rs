@@ -244,6 +244,7 @@ impl Binder<'_> {
             row_values,
             columns,
         };
+        crate::bind::mask::guard::check_excluded(self, scan, &proposed, &update)?;
         let values = update.assignments.iter_mut().map(|(_, e)| e);
         let values = values.chain(update.row_values.iter_mut().map(|(_, e)| e));
         for e in values

@@ -283,6 +283,9 @@ pub(super) fn leaf_writes(
         .map(|at| root.columns[at])
         .collect();
     let may_move = of.command == Command::Update && depends_on(&tree.root, &assigned);
+    if may_move {
+        crate::bind::mask::guard::check_reinserted(binder, root, "Updating the partition key of")?;
+    }
     let (mut writes, mut moves) = (Vec::new(), Vec::new());
     for leaf in &tree.leaves {
         let columns = shared_ids(&mut binder.statement, leaf, &root.columns);

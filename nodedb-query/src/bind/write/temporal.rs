@@ -4,24 +4,10 @@
 //! pipeline then inserts what the old rows had outside of the portion.
 
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_types::trigger::{Event, Timing};
 
 use super::trigger;
 use super::*;
 use crate::bind::{define, history};
-
-/// Fails with 42501 if a trigger could change the remaining rows so that their masks show the plain values (S1).
-fn check_triggers(binder: &Binder<'_>, table: &Collection) -> Result<()> {
-    let mut before = table
-        .triggers
-        .iter()
-        .filter(|own| own.timing == Timing::Before);
-    if !before.any(|own| own.is_per_row && own.fires_on(Event::Insert)) {
-        return Ok(());
-    }
-    let action = "FOR PORTION OF a table with a BEFORE INSERT trigger";
-    table.require_unmasked(table.kept(), &binder.who(), action)
-}
 
 /// Restricts a write to the rows that overlap its `FOR PORTION OF` range, and returns the range's start and end.
 /// `assignments` is the `SET` list of an `UPDATE`.
@@ -60,7 +46,7 @@ pub(super) fn portion(
     }
     // The rows that remain outside of the portion keep all other values, whatever the statement assigns.
     crate::bind::mask::guard::check_updated(binder, scan, &period.columns)?;
-    check_triggers(binder, table)?;
+    crate::bind::mask::guard::check_reinserted(binder, scan, "FOR PORTION OF")?;
     let mut bound = |written: &ast::Expr, at: usize| {
         let value = binder.seeing(0, |binder| {
             history::fixed_value(binder, written, "FOR PORTION OF")
