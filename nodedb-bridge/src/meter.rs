@@ -17,7 +17,7 @@ use crate::account::MemoryPool;
 use crate::clock::TimeSource;
 use crate::share::{Claimant, lock};
 use crate::throttle::{Rate, Throttle};
-use crate::write_meter::{DAY_NS, DailyBytes, WriteMeter};
+use crate::write_meter::{DAY_NS, DailyBytes, WriteMeter, Written};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// A meter that was unused for so long is discarded (B1), as soon as all of its daily rates are available again.
@@ -60,8 +60,7 @@ pub struct Use {
     memory: Weak<MemoryPool>,
     /// See [`Rate::reserved_ns`].
     cpu_reserved_ns: Arc<AtomicU64>,
-    /// See [`DailyBytes::full_ns`].
-    written_full_ns: Arc<AtomicU64>,
+    written: Arc<Written>,
     /// Whether a [`CommitPermit`] of the subject exists.
     is_committing: bool,
     /// When the last refusal is due.
@@ -121,7 +120,7 @@ impl Meters {
             table.meters.retain(|_, meter| {
                 let is_shared = Arc::strong_count(meter) > 1;
                 let own = lock(meter);
-                let written_ns = own.written_full_ns.load(Ordering::Relaxed);
+                let written_ns = own.written.full_ns.load(Ordering::Relaxed);
                 let full_ns = own.held(Limit::SystemBytesPerDay).max(written_ns);
                 is_shared || now_ns < full_ns.max(own.used_ns + MINUTE_NS)
             });
@@ -369,7 +368,7 @@ impl Allowance {
         let limits = Vec::from_iter(limits.filter_map(|(meter, most)| {
             Some(DailyBytes {
                 most: most?,
-                full_ns: lock(meter).written_full_ns.clone(),
+                written: lock(meter).written.clone(),
             })
         }));
         let transaction_bytes_max = self.limit(Limit::TransactionBytes);

@@ -1,6 +1,7 @@
 //! The memory that values take, and the limit on a value that is being built.
 
 pub mod encoded;
+pub mod shared;
 
 use nodedb_types::{Failure, Result, SqlState, Value, budget, limits};
 

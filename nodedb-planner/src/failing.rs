@@ -94,7 +94,7 @@ pub(crate) fn catches(e: &Expr) -> bool {
 }
 
 /// Whether a client's expression on the cores can fail for some row, other than for lack of time or memory.
-pub(crate) fn can_fail(e: &Expr) -> bool {
+pub(crate) fn can_fail_on_cores(e: &Expr) -> bool {
     // Shapes can differ in their reference systems, row values in their fields, and new documents can be too deep.
     let is_awkward = |own: &Expr| {
         use DataType::{Geography, Geometry, Record};
@@ -103,8 +103,20 @@ pub(crate) fn can_fail(e: &Expr) -> bool {
             Geometry(_) | Geography(_) | Record(_)
         )
     };
-    let is_doubtful = matches!(e, Expr::Call { function, arguments, .. }
-        if function.name.contains("json") || arguments.iter().any(is_awkward));
+    let is_doubtful = match e {
+        Expr::Call { function, .. } if function.name.contains("json") => true,
+        Expr::Call { .. }
+        | Expr::Compare(..)
+        | Expr::Same(..)
+        | Expr::InList(..)
+        | Expr::InSet(..)
+        | Expr::InArray(..) => e.children().any(is_awkward),
+        Expr::Constant(Value::Interval(_), _) => e.may_fail(),
+        _ => false,
+    };
     !catches(e)
-        && (is_doubtful || operation_raises(e) || fails_at_limits(e) || e.children().any(can_fail))
+        && (is_doubtful
+            || operation_raises(e)
+            || fails_at_limits(e)
+            || e.children().any(can_fail_on_cores))
 }

@@ -2,6 +2,7 @@
 //!
 //! | module | contains |
 //! |---|---|
+//! | `failing` | which operations can raise an error |
 //! | [`plan`] | plans as the control plane runs them |
 //! | [`access`] | access paths: reads by key, set queries and counts, also for the scans of a relational plan |
 //! | [`relational`] | rewrites of relational trees, estimates, the order of joins and their build sides |

@@ -248,6 +248,21 @@ impl Failure {
             .any(|class| code.starts_with(class))
     }
 
+    /// Whether a row may have caused this error. That is any error but a conflict, a limit on resources, a cancellation and a
+    /// failure of the server. Unlike [`Failure::is_of_values`], it covers the errors of routines, constraints and casts, such
+    /// as the syntax error of a `tsquery`. Use it where one failing row must not stop the others.
+    pub fn is_catchable(&self) -> bool {
+        const NOT_CAUGHT: [&str; 8] = ["08", "40", "53", "55", "57", "58", "72", "XX"];
+        !self.retry() && !NOT_CAUGHT.contains(&&self.code().code()[..2])
+    }
+
+    /// Whether a write has failed because of one of its rows, so that it may succeed without that row. Errors in the
+    /// statement, missing privileges and a read-only node would affect all rows.
+    pub fn is_of_written_row(&self) -> bool {
+        let is_of_statement = ["25", "42"].contains(&&self.code().code()[..2]);
+        self.is_catchable() && (!is_of_statement || self.code() == SqlState::SyntaxError)
+    }
+
     pub fn object(&self) -> &Object {
         &self.0.object
     }

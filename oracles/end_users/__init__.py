@@ -11,10 +11,11 @@ failures    a policy or a view that fails shows nothing about hidden rows, and g
 exclusions  an exclusion constraint blocks only conflicting rows, and holds among racing writers
 damage      awkward values, pushes and commits of one subject leave dumps and the others' rows and reads intact
 twins       hidden rows and masked values decide no order of rows and no error
+exhaustion  no expression of a client is evaluated for a hidden row, where it could reach a limit
 sizes       large and awkward values stop no background job, no reader of a stream and no dump
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 jobs        schedules and async triggers have their owner's budget
-pushes      a push whose token ends loses no change
+pushes      a push gets past no constraint, and loses no change when its token ends
 lists       every statement of the grammar, every catalog relation and function, closed objects, detours
 subjects    two subjects of one role in random requests over every way in, against a model
 budgets     each limit holds, and only for the subject that reaches it

@@ -3,12 +3,15 @@
 The checks compare CPU time, memory and refusals, so they hold on a busy machine too.
 """
 
+import contextlib
 import itertools
+import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
 
 from .budgets import is_refused, limit
-from .site import EXCEEDED
+from .site import EXCEEDED, counted
 
 CLIENTS, SECONDS = 12, 1.5
 WORK = """
@@ -145,6 +148,88 @@ def request_bodies(site):
     is_refused(site, eve, answer, "cpu_per_second")
 
 
+def native_parameters(site):
+    eve, _ = limit(site, "statement_timeout = '300ms'")
+    slow = counted("{" + "(1e131071,1e131071)," * 20000 + "empty}")
+    answer = eve.channel.ask(b"\0" + counted("SELECT $1::nummultirange IS NULL") + b"\1\0\0\0\x08" + slow)
+    site.same(answer, "57014", "the conversion of a parameter times out")
+
+
+def endless_input(site):
+    """Frames and chunks that complete no request."""
+
+    def request(line, rest):
+        eve, _ = limit(site, "cpu_per_second = '10ms'")
+        out, login = socket.create_connection(site.server.address("http")), f"Authorization: Bearer {eve.token}"
+        head = [f"{line} HTTP/1.1", f"Host: {site.server.http}", f"Database: {site.database}", login, *rest]
+        out.sendall("\r\n".join([*head, "\r\n"]).encode())
+        return out
+
+    def flood(what, out, data):
+        out.settimeout(SECONDS / 2)
+        started, before = time.monotonic(), site.server.cpu_seconds()
+        with out, contextlib.suppress(TimeoutError):
+            while time.monotonic() < started + SECONDS:
+                out.sendall(data * 5000)
+        share = (site.server.cpu_seconds() - before) / (time.monotonic() - started)
+        site.check(share < 0.25, f"{what} have used {share:.2f} processors")
+
+    native = limit(site, "cpu_per_second = '10ms'")[0].channel
+    flood("cancel frames", native.socket, native.frame(3, b""))
+    chunked = request("POST /v1/query", ["Content-Type: application/sql", "Transfer-Encoding: chunked"])
+    flood("chunks", chunked, b"1\r\n \r\n")
+    key = "Sec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA=="
+    live = request("GET /v1/live", ["Upgrade: websocket", "Connection: Upgrade", "Sec-WebSocket-Version: 13", key])
+    site.check(b" 101 " in live.recv(999), "a WebSocket")
+    live.sendall(b"\x01\x80\0\0\0\0")
+    flood("continuation frames", live, b"\0\x80\0\0\0\0")
+
+
+def live_queries(site):
+    """The event plane works for each scan and each area of a live query, and nobody pays for that."""
+    site.sql("CREATE TABLE spots (g geometry(point)); GRANT ALL ON spots TO $role; GRANT RESTRICTED ACCESS ON spots")
+    eve, _ = limit(site, "statement_timeout = '60s'")
+    areas = " OR ".join(f"ST_DWithin(g, 'POINT(0 0)', {n})" for n in range(1, 500))
+    scans = " UNION ALL ".join(f"SELECT FROM spots WHERE ST_DWithin(g, 'POINT(0 0)', {n})" for n in range(1, 200))
+    for name, sql in enumerate([f"SELECT FROM spots WHERE {areas}", f"SELECT WHERE EXISTS ({scans})"] * 2):
+        site.same(eve.live(f"{sql} LIMIT 0", name), [], f"{sql:.40}")
+    tasks = Path(f"/proc/{site.server.pid}/task").iterdir()
+    [plane] = [own for own in tasks if own.exists() and (own / "comm").read_text() == "ndb-event\n"]
+    before = int((plane / "schedstat").read_text().split()[0])
+    for _ in range(20):
+        eve.postgres("INSERT INTO spots SELECT 'POINT(0 0)' FROM generate_series(1, 50)")
+    time.sleep(1)
+    seconds = (int((plane / "schedstat").read_text().split()[0]) - before) / 1e9
+    site.check(seconds < 0.5, f"1000 rows have cost the event plane {seconds:.2f} s")
+    eve.close()
+
+
+def large_results(site):
+    eve, _ = limit(site, "memory = '16MB'")
+    wide = f"SELECT {', '.join('a' * 10)} FROM (SELECT array_fill(0.1::float8, ARRAY[100000]) a) x"
+    site.same([way(wide) for way in eve.ways], ["54000"] * 4, "a row whose encoding cannot pause")
+    rows = eve.postgres("SELECT g, array_fill(g, ARRAY[1000]) FROM generate_series(1, 200) g")
+    site.check(rows == [[n, [n] * 1000] for n in range(1, 201)], "rows that are encoded in steps")
+    site.same(eve.pull("r", where="$1::jsonb IS NULL", params=[[0] * 500000]), "54000", "a body of many values")
+    folded = "SELECT FROM notes WHERE body <> repeat('ab', 600000)"
+    site.check(any(eve.live(folded, name) != [] for name in range(20)), "the constants of live queries count as memory")
+    eve.close()
+
+
+def stream_readers(site):
+    site.sql("CREATE TABLE items (v float8[]); GRANT SELECT ON items TO $role; GRANT RESTRICTED ACCESS ON items")
+    site.sql("CREATE CHANGE STREAM added ON items")
+    site.sql("INSERT INTO items SELECT array_fill(0.12345678, ARRAY[100]) FROM generate_series(1, 5000)")
+    site.sql("CREATE CHANGE STREAM present ON items WITH (snapshot = true)")
+    for stream in "added", "present":
+        site.sql(f"GRANT RESTRICTED ACCESS ON CHANGE STREAM {stream}")
+        eve, _ = limit(site, "cpu_per_second = '10ms', statement_timeout = '1s'")
+        before = site.server.cpu_seconds()
+        answer = eve.postgres(f"SELECT count(after) FROM STREAM {stream}")
+        seconds = site.server.cpu_seconds() - before
+        site.check(answer == EXCEEDED and seconds < 0.5, f"{stream}: {answer} after {seconds:.2f} s of CPU time")
+
+
 def hidden_values(site):
     """The hidden values do not fit into the reader's memory, so a statement that reads one fails."""
     site.sql(MEMBERS)
@@ -171,3 +256,8 @@ def run(site, _):
     commit_time(site)
     failed_writes(site)
     request_bodies(site)
+    native_parameters(site)
+    endless_input(site)
+    live_queries(site)
+    large_results(site)
+    stream_readers(site)

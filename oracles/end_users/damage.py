@@ -119,7 +119,9 @@ def hidden_values(site):
     guesses = [eve.push("r", number, "update", 7, time_us=1, body=own * 3000) for number, own in enumerate("xy", 1)]
     site.same(guesses[0], guesses[1], "a right and a wrong guess")
     portion = "UPDATE shifts FOR PORTION OF valid FROM '2021-01-01' TO '2021-01-02' SET note = 'x'"
-    for statement in (portion, "INSERT INTO points (time, _point_id) VALUES (now(), NULL)"):
+    row, merge = "(time, _point_id) VALUES (now(), NULL)", "MERGE INTO points USING (SELECT) s ON true WHEN"
+    merges = [f"{merge} NOT MATCHED THEN INSERT {row}", f"{merge} MATCHED THEN UPDATE SET _point_id = _point_id"]
+    for statement in (portion, f"INSERT INTO points {row}", *merges):
         site.same(eve.http(statement), DENIED, statement)
 
 

@@ -1,5 +1,9 @@
 """What an owner has defined works in a restricted session, and the client cannot change what it computes."""
 
+import contextlib
+
+import psycopg
+
 from .site import DENIED, User
 
 MOMENT = "'2030-01-01 20:00+00'::timestamptz"
@@ -153,6 +157,33 @@ def uuid_subjects(site):
         site.sql("ROLLBACK")
 
 
+def document_columns(site):
+    """A member of an inserted document sets the column of its name only if the statement could name that column."""
+    site.sql(f"""CREATE COLLECTION profiles (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, nick text,
+            is_admin bool DEFAULT false, document jsonb) WITH (engine = 'document');
+        GRANT INSERT (id, nick, document) ON profiles TO $role; GRANT RESTRICTED ACCESS ON profiles;
+        CREATE VIEW outlines AS SELECT nick, document FROM profiles; {opened("outlines")}""")
+    eve = site.user("eve")
+    forms = [
+        "INSERT INTO profiles {}",
+        "INSERT INTO profiles (document) VALUES ('{}')",
+        "INSERT INTO profiles (document) SELECT '{}'::jsonb",
+        "INSERT INTO outlines (document) VALUES ({})",
+        "INSERT INTO outlines (document) SELECT '{}'::jsonb",
+        "MERGE INTO profiles USING (SELECT) s ON false WHEN NOT MATCHED THEN INSERT (document) VALUES ({})",
+    ]
+    for form in forms:
+        for document in '{"is_admin": true}', '{"id": 7777}', '{"nick": "e", "age": 3}':
+            sql = form.format(document)
+            site.same(eve.http(sql) == [], "nick" in document, f"{sql}: {eve.heard}")
+    site.sql("SET ROLE $role")
+    with contextlib.suppress(psycopg.Error), site.owner.cursor().copy("COPY profiles (document) FROM STDIN") as copy:
+        copy.write_row(['{"is_admin": true}'])
+    site.sql("RESET ROLE")
+    site.same(site.sql("SELECT nick, is_admin FROM profiles"), [["e", False]] * len(forms), "the stored documents")
+
+
 def run(site, _):
+    document_columns(site)
     for part in [chosen_settings, chosen_search, logged_values, table_rules, taken_keys, usual_policies, uuid_subjects]:
         part(site)

@@ -1,5 +1,6 @@
-"""A push whose token ends while it runs fails as a whole, and succeeds with the next token."""
+"""A push gets past no constraint, and loses no change when its token ends."""
 
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
@@ -7,7 +8,56 @@ import psycopg
 from .site import EXPIRED, until
 
 
+def refusals(site, *writes):
+    """Pushes one transaction from a new replica."""
+    common = {"until": len(writes), "time_us": time.time_ns() // 1000}
+    changes = [
+        {**common, "number": number, "table": table, "op": op, "key": {"id": key}, "set": values}
+        for number, (table, op, key, values) in enumerate(writes, 1)
+    ]
+    reply = site.user("eve").request("POST", "/v1/sync/push", {"replica": f"r{len(site.results)}", "changes": changes})
+    return {own["code"] for own in reply["refused"]}
+
+
+def passing_violations(site):
+    """A trigger must not act on a row that violates a constraint, and that the same push repairs again."""
+    site.sql("""CREATE TABLE coupons (id int PRIMARY KEY, code text UNIQUE, span int4range,
+            EXCLUDE USING gist (span WITH &&)) WITH (sync = true);
+        CREATE TABLE orders (id int PRIMARY KEY) WITH (sync = true); CREATE TABLE paid (code text);
+        CREATE TABLE seats (id int PRIMARY KEY) WITH (sync = true);
+        INSERT INTO coupons VALUES (1, 'once', '[1,9)'), (8, 'a', NULL), (9, 'b', NULL); INSERT INTO seats VALUES (1);
+        CREATE TABLE uses (coupon int REFERENCES coupons ON DELETE RESTRICT); INSERT INTO uses VALUES (1);
+        GRANT ALL ON coupons, orders, seats TO $role; GRANT RESTRICTED ACCESS ON coupons, orders, seats;
+        CREATE FUNCTION pay() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql
+            AS 'BEGIN INSERT INTO paid SELECT code FROM coupons WHERE id = 2; RETURN NULL; END';
+        CREATE TRIGGER pay AFTER INSERT ON orders FOR EACH ROW EXECUTE FUNCTION pay();
+        CREATE FUNCTION is_free() RETURNS trigger LANGUAGE plpgsql
+            AS $$BEGIN IF (SELECT count(*) FROM seats) > 1 THEN RAISE 'taken'; END IF; RETURN NULL; END$$;
+        CREATE CONSTRAINT TRIGGER is_free AFTER INSERT ON seats FOR EACH ROW EXECUTE FUNCTION is_free()""")
+
+    def coupon(op, key, **values):
+        return "coupons", op, key, values
+
+    duplicate, order = coupon("insert", 2, code="once"), ("orders", "insert", 1, {})
+    for wanted, *writes in [
+        (set(), coupon("update", 8, code="b"), coupon("update", 9, code="a"), coupon("update", 8, code="c")),
+        ({"23505"}, duplicate, coupon("delete", 2)),
+        ({"23505"}, duplicate, order, coupon("update", 2, code="other")),
+        ({"23P01"}, coupon("insert", 2, span="[2,3)"), order, coupon("delete", 2)),
+        ({"23503"}, coupon("delete", 1), coupon("insert", 1, code="new")),
+        ({"P0001"}, ("seats", "insert", 2, {}), ("seats", "delete", 2, {})),
+    ]:
+        site.same(refusals(site, *writes), wanted, writes)
+    site.sql("""CREATE TABLE payments (coupon int REFERENCES coupons ON DELETE CASCADE); INSERT INTO payments VALUES (9);
+        CREATE TABLE shipments (coupon int REFERENCES coupons); INSERT INTO shipments VALUES (9);
+        CREATE TRIGGER pay AFTER DELETE ON payments FOR EACH ROW EXECUTE FUNCTION pay()""")
+    site.same(refusals(site, coupon("delete", 9), coupon("insert", 9)), {"23503"}, "a cascade to a trigger")
+    site.same(site.sql("TABLE paid"), [], "the effects of the trigger")
+    site.sql("CHECK COLLECTION coupons")
+
+
 def run(site, _):
+    passing_violations(site)
     site.user("ada").push("phone", 1, "insert", 1, body="old")
     with ThreadPoolExecutor() as pool, psycopg.connect(site.server.url(site.database)) as holder:
         holder.execute("SELECT 1 FROM notes FOR UPDATE")

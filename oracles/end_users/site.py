@@ -104,11 +104,15 @@ class Native:
         self.input.close()
         self.socket.close()
 
-    def send(self, kind, payload):
+    @staticmethod
+    def frame(kind, payload):
         rest, crc = struct.pack("<II", kind == 2, kind) + payload, 0xFFFFFFFF
         for byte in rest:
             crc = CRC_TABLE[(crc ^ byte) & 255] ^ crc >> 8
-        self.socket.sendall(struct.pack("<II", len(payload), crc ^ 0xFFFFFFFF) + rest)
+        return struct.pack("<II", len(payload), crc ^ 0xFFFFFFFF) + rest
+
+    def send(self, kind, payload):
+        self.socket.sendall(self.frame(kind, payload))
 
     def receive(self):
         length, _, _, kind = struct.unpack("<IIII", self.input.read(16))

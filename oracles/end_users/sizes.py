@@ -22,23 +22,38 @@ def nested(depth):
 
 
 def documents(site):
-    create(site, "docs", "(id int, a jsonb, b json, many json[], padded char(255)[])")
+    create(
+        site,
+        "docs",
+        "(id int, a jsonb, b json, many json[], padded char(255)[], numbers float8[], word bpchar, amount numeric)",
+    )
     site.sql("CREATE CHANGE STREAM changes ON docs")
     eve = site.user("eve")
     for column, value, wanted in [
-        ("a", f"'{nested(512)}'", []),
-        ("a", f"jsonb_agg('{nested(400)}'::jsonb) FROM generate_series(1, 1500)", []),
+        ("a", f"'{nested(385)}'", "54000"),
+        ("a", f"'{nested(384)}'", []),
+        ("amount", "repeat('7', 2000)::numeric", "54000"),
+        ("many", "ARRAY[to_json(repeat(chr(92), 700000))]", "54000"),
+        ("a", f"jsonb_agg('{nested(380)}'::jsonb) FROM generate_series(1, 600)", []),
+        ("a", f"jsonb_agg('{nested(380)}'::jsonb) FROM generate_series(1, 1500)", "54000"),
+        ("numbers", "array_fill(1e308::float8, ARRAY[20000])", "54000"),
+        ("numbers", "array_fill(NULL::float8, ARRAY[300000])", "54000"),
+        ("word", "repeat(chr(1), 600000)", "54000"),
         ("b", "to_json(array_fill(1e300::float8, ARRAY[300]))", []),
         ("many", "array_fill('1e65000'::json, ARRAY[5000])", []),
         ("b", "json_build_array('1e65000'::json, '1e65000'::json)", "0A000"),
-        ("padded", "array_fill(''::char(255), ARRAY[300000])", "54000"),
+        ("padded", "array_fill(''::char(255), ARRAY[200000])", "54000"),
     ]:
         site.same(eve.http(f"INSERT INTO docs (id, {column}) SELECT 1, {value}"), wanted, f"{value:.60}")
+    site.sql(f"INSERT INTO docs (id, a) VALUES (1, '{nested(512)}')")
     site.sql("CREATE CHANGE STREAM everything ON docs WITH (snapshot = true)")
     for stream in ("changes", "everything"):
         small = f"FROM STREAM {stream} WHERE length(after::text) < 100000"
-        site.same(site.sql(f"""SELECT after @> '{{"id": 1}}' {small}"""), [[True]] * 3, stream)
-        site.same(site.sql(f"SELECT count(*) FROM ndb_stream_json('{stream}')"), [[4]], stream)
+        site.same(site.sql(f"""SELECT after @> '{{"id": 1}}' {small}"""), [[True]] * 4, stream)
+        site.same(site.sql(f"SELECT count(*) FROM ndb_stream_json('{stream}')"), [[5]], stream)
+    site.sql("CREATE TOPIC chat")
+    site.sql("GRANT INSERT ON chat TO $role; GRANT RESTRICTED ACCESS ON chat")
+    site.same(eve.http(f"PUBLISH TO chat SELECT 'k', to_jsonb(ARRAY['{nested(512)}'::jsonb])"), "54001", "a message")
     server = site.server
     site.sql("CREATE DATABASE loaded")
     for tool, database in [("dump", site.database), ("load", "loaded")]:
@@ -69,12 +84,81 @@ def stalled_readers(site):
     site.sql("CREATE CHANGE STREAM escaped ON notes")
     site.sql("GRANT RESTRICTED ACCESS ON CHANGE STREAM escaped")
     eve, _ = limit(site, "memory = '32MB'")
-    site.same(eve.http("INSERT INTO notes (id, body) VALUES (1, repeat(chr(1), 2000000))"), [], "an event of 12 MB")
+    site.same(eve.http("INSERT INTO notes (id, body) VALUES (1, repeat(chr(1), 2000000))"), "54000", "escapes")
+    site.sql(f"INSERT INTO notes VALUES (1, '{eve.http('SELECT auth.uid()')[0][0]}', repeat(chr(1), 2000000))")
     readers = [eve.copy() for _ in range(3)]
     starts = [own.begin_request("GET", "/v1/streams/escaped/events").read(3) for own in readers]
     site.same(starts, [b"id:", b"id:", b"eve"], "unread events count as memory, so the last reader gets an error event")
     for own in readers:
         own.close()
+
+
+def failing_filters(site):
+    """Values can cause errors outside of the class 22."""
+    create(site, "posts", "(id int PRIMARY KEY, place geography, body text, words text)")
+    filters = {
+        "near": "ST_DWithin(place, 'POINT(1 1)'::geography, 1000)",
+        "kind": "body::json ->> 'kind' = 'x'",
+        "hit": "to_tsvector('english', body) @@ to_tsquery('english', words)",
+    }
+    for name, condition in filters.items():
+        site.sql(f"CREATE CHANGE STREAM {name} ON posts WHERE {condition}")
+    rows = r"""(1, 'POLYGON((0 -10,120 -10,-120 -10,0 80,0 -10))', '"\u0000"', 'a b ('),
+        (2, 'POINT(1 1)', '{"kind": "x"}', 'kind')"""
+    site.same(site.user("eve").http(f"INSERT INTO posts VALUES {rows}"), [], "a row for which each filter fails")
+    for name, condition in filters.items():
+        site.sql(f"CREATE CHANGE STREAM all_{name} ON posts WHERE {condition} WITH (snapshot = true)")
+        for stream in name, f"all_{name}":
+            site.same(site.sql(f"SELECT key ->> 'id' FROM STREAM {stream}"), [["2"]], stream)
+
+
+def large_events(site):
+    """The tree of the document exceeds the memory of a statement, and the text has the most escapes that are allowed."""
+    create(site, "orders", "(id int PRIMARY KEY, doc jsonb, body text)")
+    eve = site.user("eve")
+    text = "repeat(chr(1), 500000) || repeat('x', 3000000)"
+    site.same(eve.http(f"INSERT INTO orders (id, body) VALUES (1, {text})"), [], "a text")
+    site.sql("CREATE CHANGE STREAM every ON orders")
+    site.sql("CREATE CONSUMER GROUP mailer ON STREAM every")
+    site.sql("""CREATE CHANGE STREAM paid ON orders (id) WHERE doc @> '{"paid": true}'""")
+    site.sql("CREATE CHANGE STREAM found ON orders (id) WHERE doc @? '$.paid'")
+    site.sql("CREATE CHANGE STREAM found_now ON orders (id) WHERE doc @? '$.paid' WITH (snapshot = true)")
+    site.same(eve.http("UPDATE orders SET doc = '{}'"), [], "an update")
+    site.sql("""INSERT INTO orders VALUES (2, ('{"paid": true, "a": [' || repeat('[0],', 600000) || '0]}')::jsonb),
+        (3, '{"paid": true}')""")
+    for stream, ids in [("paid", "23"), ("found", "3"), ("found_now", "3"), ("every GROUP mailer LIMIT 1", "1")]:
+        site.same(sorted(site.sql(f"SELECT key ->> 'id' FROM STREAM {stream}")), [[own] for own in ids], stream)
+
+
+def hidden_documents(site):
+    """The tree of a hidden document exceeds the memory of a statement, and a policy reads its fields."""
+    create(site, "posts", "(id int PRIMARY KEY, meta jsonb)")
+    site.sql("""ALTER TABLE posts ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON posts USING (false);
+        INSERT INTO posts VALUES (1, '{"a": ["ada"], "b": "ada"}'),
+            (2, ('{"a": [' || repeat('[0],', 600000) || '0]}')::jsonb)""")
+    ada = site.user("ada")
+    for policy in [
+        "meta ->> 'b' = auth.uid()",
+        "meta -> 'a' ? auth.uid()",
+        "meta -> 'a' ?| ARRAY[auth.uid()]",
+        "meta #>> '{a,0}' = auth.uid()",
+        "meta -> 'a' @> to_jsonb(auth.uid())",
+        "meta @> jsonb_build_object('a', ARRAY[auth.uid()])",
+        "jsonb_typeof(meta) = 'object' AND jsonb_array_length(meta -> 'a') = 1",
+    ]:
+        site.sql(f"ALTER POLICY own ON posts USING ({policy})")
+        site.same(ada.http("SELECT id FROM posts"), [[1]], policy)
+
+
+def failing_subscriber(source, replica):
+    """A row for which a generated column of the replica fails is left out."""
+    create(source, "places", "(id int PRIMARY KEY, words text) WITH (sync = true)")
+    replica.sql("""CREATE TABLE places (id int PRIMARY KEY, words text,
+        query tsquery GENERATED ALWAYS AS (to_tsquery('english', words)) STORED)""")
+    replica.sql(f"CREATE SUBSCRIPTION home CONNECTION 'http://{source.server.http}/small' FOR TABLE places")
+    source.user("eve").http("INSERT INTO places SELECT generate_series(-1030, 1), 'a b (' UNION ALL SELECT 2, 'tea'")
+    becomes(replica, "SELECT id FROM places", [[2]])
+    replica.sql("DROP SUBSCRIPTION home")
 
 
 def failing_model(site):
@@ -87,10 +171,14 @@ def failing_model(site):
 
 
 def run(site, options):
+    failing_filters(site)
     failing_model(site)
     stalled_readers(site)
     with Server(options.ndb, cores=options.cores, options=["--memory", "256MB"]) as server:
         small = Site(server, "small")
         documents(small)
+        large_events(small)
+        hidden_documents(small)
+        failing_subscriber(small, site)
         expired_rows(small)
     site.results += small.results

@@ -69,7 +69,7 @@ def awkward_letters(site):
     naive_trigger(site, "PERFORM NEW.body::int")
     rows = """(1, repeat('é' || chr(1), 400000), NULL), (2, 'x', ARRAY[(repeat('[', 512) || repeat(']', 512))::json]),
         (3, 'x', array_fill('1e60000'::json, ARRAY[100])), (4, repeat('x', 600000), NULL)"""
-    site.same(site.user("eve").http(f"INSERT INTO notes (id, body, extra) VALUES {rows}"), [], "the awkward rows")
+    site.sql(f"INSERT INTO notes (id, body, extra, owner) SELECT *, 'eve' FROM (VALUES {rows}) v")
     site.same(passes(site, "notes.naive", "large events"), 4, "their dead letters")
     site.server.kill()
     site.server.start()

@@ -68,7 +68,8 @@ def written_rows(site):
     site.sql("CREATE INDEX words ON filled USING fulltext (a)")
     is_refused(site, eve, eve.http(fill(15, 15)), "count 8 times")
     is_refused(site, eve, eve.http("DELETE FROM filled"), "Old rows")
-    site.sql("DROP INDEX words")
+    site.sql("DROP INDEX words; INSERT INTO filled SELECT generate_series(1001, 1400)")
+    is_refused(site, eve, eve.http("DELETE FROM filled WHERE id > 1000"), "Old rows")
     site.same(
         eve.postgres(f"BEGIN; SAVEPOINT s; {fill(1, 2)}; ROLLBACK TO s; {fill(1, 2)}; ROLLBACK"), [], "a savepoint"
     )

@@ -38,10 +38,10 @@ def condition(rng, depth=2):
 
 def competing_terms(rng):
     """Two terms whose order the cores choose. The first rejects the row for which the second fails."""
-    low = rng.randrange(400)
-    return (
-        f"(pin BETWEEN {low} AND {low + 50} OR id + 0 < 0) AND (pin > 850 OR 1 / (id - {5 * rng.randrange(OWN)}) < 5)"
-    )
+    low, own = rng.randrange(400), 5 * rng.randrange(OWN)
+    constants = ["ARRAY[ROW(1)] = ARRAY[ROW('a'::text)]", "interval '3000000 hours' IS NULL"]
+    fails = rng.choice([f"1 / (id - {own}) < 5", f"CASE WHEN id = {own} THEN {rng.choice(constants)} END"])
+    return f"(pin BETWEEN {low} AND {low + 50} OR length(owner) < 0) AND (pin > 850 OR {fails})"
 
 
 def same_answers(site, rng, count):

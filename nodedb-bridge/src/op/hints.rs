@@ -1,4 +1,4 @@
-//! Hints of a set query. They save work, and a core that ignores them still answers correctly.
+//! Hints of a set query. They save work or keep hidden rows secret, and never change which rows match.
 
 use std::any::Any;
 use std::fmt;

@@ -337,8 +337,8 @@ impl Activity {
     /// Counts and logs a failed statement. The level is error if the server caused the failure, and info otherwise.
     pub fn failed(&self, statement: &str, failure: &Failure) {
         self.recipients.monitor.errors.count(failure.code());
-        // System errors and internal errors are always logged.
-        if !matches!(&failure.code().code()[..2], "58" | "XX") && !self.may_log() {
+        // A client may be able to repeat an internal error at will, so that counts too.
+        if !self.may_log() {
             return;
         }
         let (session, user) = (self.session.0, &*self.user);

@@ -99,6 +99,10 @@ impl StatementSlot {
         }
     }
 
+    pub(super) fn limits_cpu(&self) -> bool {
+        self.spending.allowance.limit(Limit::CpuPerSecond).is_some()
+    }
+
     /// Turns a timeout or a lack of memory into 53N01, if the budget limits that.
     pub(super) fn explain(&self, failure: Failure) -> Failure {
         self.spending.explain(failure)

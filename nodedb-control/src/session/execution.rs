@@ -275,7 +275,18 @@ impl Execution {
             cursor.check()?;
         }
         let next = match (self.rest.take(), &self.deadline) {
-            (Some(rest), Some(deadline)) => deadline.check().map(|()| Some(rest)),
+            (Some(rest), Some(deadline)) => {
+                let paced = match self
+                    .measured
+                    .slot
+                    .as_ref()
+                    .is_some_and(|own| own.limits_cpu())
+                {
+                    true => Box::pin(deadline.yield_now()).await,
+                    false => Ok(()),
+                };
+                paced.and_then(|()| deadline.check()).map(|()| Some(rest))
+            }
             (Some(rest), None) => Ok(Some(rest)),
             (None, Some(deadline)) => deadline
                 .guard(rows.next())
@@ -321,13 +332,24 @@ impl Execution {
         }
     }
 
-    /// Returns the batch, unless one of its rows needs more memory to be sent than the statement may take.
+    /// Returns the batch, unless one of its rows needs more memory or time to be sent than the statement may take.
     fn checked(&self, batch: RecordBatch) -> Result<RecordBatch> {
         let bytes = encoded::largest_row(&batch)?;
         if let (Some(slot), Some(columns)) = (&self.measured.slot, &self.columns) {
             slot.check_row_bytes(bytes + padded_row_bytes(columns))?;
         }
+        self.paced_rows(&batch)?;
         Ok(batch)
+    }
+
+    /// The rows at the start of a batch that may be encoded without a pause.
+    fn paced_rows(&self, batch: &RecordBatch) -> Result<usize> {
+        match (&self.measured.slot, &self.columns) {
+            (Some(slot), Some(columns)) if slot.limits_cpu() => {
+                encoded::paced_rows(batch, columns.iter().map(|own| own.data_type))
+            }
+            _ => Ok(batch.num_rows()),
+        }
     }
 
     /// Pads as many rows as can be encoded together, and keeps the others for the next call.
@@ -339,6 +361,7 @@ impl Execution {
             .unwrap_or_default();
         let fitting = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns));
         let rows = Expanding::new(columns.iter().map(|own| own.data_type)).leading_rows(&batch)?;
+        let rows = rows.min(self.paced_rows(&batch)?);
         let rows = fitting.map_or(rows, |most| most.min(rows)).max(1);
         if batch.num_rows() > rows {
             self.rest = Some(batch.slice(rows, batch.num_rows() - rows));

@@ -10,16 +10,22 @@ use nodedb_types::{Result, TxnId};
 
 use super::{Isolation, StatementContext, Transaction};
 
-/// A commit with more rows is large.
-const FREE_ROWS_MAX: usize = 256;
+/// A commit with more rows and entries of unique indexes is large.
+const SMALL_ROWS_MAX: usize = 256;
 /// A commit with more bytes, as `transaction_bytes` counts them, is large.
-const FREE_BYTES_MAX: u64 = 128 << 10;
+const SMALL_BYTES_MAX: u64 = 128 << 10;
 /// How often a waiting commit asks for its permit, in nanoseconds.
 const RETRY_NS: u64 = 10_000_000;
 
-/// Whether the statement's login may commit so much without a permit.
-pub(crate) fn is_free(context: &StatementContext, rows: usize, bytes: u64) -> bool {
-    rows <= FREE_ROWS_MAX && bytes <= FREE_BYTES_MAX || context.deadline.write_meter().is_none()
+/// The permission for a transaction to commit.
+pub(super) struct Admission {
+    /// Only a large commit has one.
+    pub permit: Option<CommitPermit>,
+}
+
+/// Whether the statement's login may need a permit to commit so much.
+pub(crate) fn is_large(context: &StatementContext, rows: usize, bytes: u64) -> bool {
+    (rows > SMALL_ROWS_MAX || bytes > SMALL_BYTES_MAX) && context.deadline.write_meter().is_some()
 }
 
 /// Before the first write of a transaction, forgets the old rows of those that were rolled back.
@@ -43,11 +49,8 @@ pub(super) async fn permit(
     other_bytes: u64,
 ) -> Result<Option<CommitPermit>> {
     let (worker, deadline) = (&context.worker, &context.deadline);
-    if is_free(
-        context,
-        rows,
-        worker.dispatcher.written_bytes(txn) + other_bytes,
-    ) {
+    let bytes = worker.dispatcher.written_bytes(txn) + other_bytes;
+    if !is_large(context, rows, bytes) {
         return Ok(None);
     }
     let activity = worker.node.sessions.activity(context.session);
@@ -72,7 +75,7 @@ pub(super) async fn permit(
 /// something that all clients need.
 pub(crate) async fn admit(context: &StatementContext, transaction: &Transaction) -> Result<()> {
     let (meter, deferred) = (context.deadline.write_meter(), &transaction.deferred);
-    let Some(meter) = meter.filter(|_| deferred.permit.borrow().is_none()) else {
+    let Some(meter) = meter.filter(|_| deferred.admission.borrow().is_none()) else {
         return Ok(());
     };
     let (rows, old_bytes) = (
@@ -83,8 +86,11 @@ pub(crate) async fn admit(context: &StatementContext, transaction: &Transaction)
     let permit = Box::pin(permit(context, transaction.id, rows, other_bytes)).await?;
     // A client can make such a commit fail after its old rows were logged, and then repeat it.
     if transaction.isolation() == Isolation::Serializable {
-        meter.take(old_bytes)?;
+        meter.take(
+            old_bytes,
+            context.worker.dispatcher.written_bytes(transaction.id),
+        )?;
     }
-    deferred.permit.replace(Some(permit));
+    deferred.admission.replace(Some(Admission { permit }));
     Ok(())
 }

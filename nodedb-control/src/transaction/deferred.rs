@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::{Charge, MemoryAccount};
-use nodedb_bridge::meter::{CommitPermit, Payment};
+use nodedb_bridge::meter::Payment;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{
@@ -103,8 +103,8 @@ pub struct Deferred {
     pub messages: super::messages::Messages,
     /// What each statement has paid from the client's budget. The commit makes it final.
     pub(super) payments: RefCell<Vec<(CommandNumber, Payment)>>,
-    /// Set once the commit is admitted. Only a large commit has a permit.
-    pub(super) permit: RefCell<Option<Option<CommitPermit>>>,
+    /// Set once the commit is admitted.
+    pub(super) admission: RefCell<Option<super::admission::Admission>>,
 }
 
 impl Deferred {

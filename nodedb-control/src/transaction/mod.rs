@@ -582,7 +582,8 @@ impl Transaction {
             return Ok(());
         }
         let (transaction, by) = (self.clone(), context.clone());
-        let (check, permit) = (self.validate(), self.deferred.permit.take().flatten());
+        let check = self.validate();
+        let permit = self.deferred.admission.take().and_then(|own| own.permit);
         let task = async move {
             let is_small = writes <= threshold(SMALL_ROWS_MAX, 1);
             let node = &transaction.worker.node;
@@ -680,7 +681,7 @@ impl Transaction {
     /// Rolls the transaction back.
     pub async fn roll_back(&self) {
         self.deferred.payments.take();
-        self.deferred.permit.take();
+        self.deferred.admission.take();
         if let Some(end) = self.abort() {
             Box::pin(end).await;
         }

@@ -35,18 +35,21 @@ impl Replay {
     }
 
     /// Offline sync: cancels the deferred insert of a unique index entry, because its row was changed again or deleted.
-    /// Returns false if no such insert is pending. The entry is then already in the index, and the caller must delete it.
-    pub fn withdraw(&self, command: CommandNumber, entry: impl FnOnce() -> Entry) -> bool {
+    /// Returns that insert, or `None` if none is pending. The entry is then already in the index, and the caller must
+    /// delete it.
+    pub fn withdraw(
+        &self,
+        command: CommandNumber,
+        entry: impl FnOnce() -> Entry,
+    ) -> Option<RowWrite> {
         if !self.is_relaxed.get() {
-            return false;
+            return None;
         }
-        match self.postponed.borrow_mut().get_mut(&entry()) {
-            Some(steps) if matches!(steps.last(), Some((_, Some(_)))) => {
-                steps.push((command, None));
-                true
-            }
-            _ => false,
-        }
+        let mut all = self.postponed.borrow_mut();
+        let steps = all.get_mut(&entry())?;
+        let insert = steps.last()?.1.clone()?;
+        steps.push((command, None));
+        Some(insert)
     }
 
     /// Offline sync: ends the deferral of uniqueness checks, after all changes from a replica have been applied. Returns

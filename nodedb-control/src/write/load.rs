@@ -128,6 +128,7 @@ impl Load {
         context: &StatementContext,
         table: &Arc<Collection>,
     ) -> Result<Option<Load>> {
+        crate::transaction::admission::begin_write(context);
         let mut context = context.clone();
         let mut own_transaction = None;
         let command = match &context.command {

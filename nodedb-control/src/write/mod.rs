@@ -347,7 +347,7 @@ async fn keyed(context: &StatementContext, target: Target, rows: Vec<RowWrite>) 
     check_size(context, bytes)?;
     let core = context.worker.dispatcher.single_core(&rows);
     // A write that one core commits by itself cannot wait for a permit.
-    let core = core.filter(|_| admission::is_free(context, rows.len(), bytes as u64));
+    let core = core.filter(|_| !admission::is_large(context, rows.len(), bytes as u64));
     // What RETURNING computes may fail, and then nothing is written.
     let returning = target.returning.as_ref();
     let is_plain =

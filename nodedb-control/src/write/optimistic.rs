@@ -110,9 +110,8 @@ impl Constraints {
         let mut entries = Vec::new();
         let indexes = catalog.indexes_of(table.id);
         for index in indexes.filter_map(|index| Entries::of(table, index)) {
-            let [mut writes, new] =
-                unique::entry_writes(context, command, (table, watched), changes, &index)?;
-            writes.extend(new);
+            let lists = unique::entry_writes(context, command, (table, watched), changes, &index)?;
+            let writes = Vec::from_iter(lists.into_iter().flatten());
             if !writes.is_empty() {
                 entries.push((index.collection.id, writes));
             }

@@ -147,17 +147,21 @@ pub(super) async fn update_all(
     Ok(())
 }
 
-/// Returns the deletions and the insertions that `changes` cause in one unique index. The deletions must be written first,
-/// so that rows can exchange their values. A relaxed replay of a sync replica postpones the insertions instead.
+/// Returns the writes that `changes` cause in one unique index, as three lists that must be written in turn: postponed
+/// insertions that are now due, deletions, and insertions. The deletions come early, so that rows can exchange their values.
+///
+/// A relaxed replay of a sync replica postpones the insertions. In a restricted session, a row cannot escape that check by
+/// giving its value up again (S1).
 pub(super) fn entry_writes(
     context: &StatementContext,
     command: &Command,
     (table, watched): (&Collection, &[usize]),
     changes: &[Change],
     entries: &Entries,
-) -> Result<[Vec<RowWrite>; 2]> {
+) -> Result<[Vec<RowWrite>; 3]> {
     let index = &entries.index;
-    let (mut old, mut new) = (Vec::new(), Vec::new());
+    let (mut due, mut old, mut new) = (Vec::new(), Vec::new(), Vec::new());
+    let is_restricted = context.info.end_user.is_restricted;
     let entry = |row: &Option<Watched>| match row {
         Some(row) => entries.entry(row.of(watched, &entries.columns), &row.key),
         None => Ok(None),
@@ -178,13 +182,13 @@ pub(super) fn entry_writes(
         {
             continue;
         }
-        if let (Some(Entry { key, .. }), Some(row)) = (before, &change.before)
-            && !replay.withdraw(number, || named(&key, row))
-        {
-            old.push(store::deletion(
-                context.shard_of(&entries.collection, &key),
-                key.into(),
-            ));
+        if let (Some(Entry { key, .. }), Some(row)) = (before, &change.before) {
+            let postponed = replay.withdraw(number, || named(&key, row));
+            if postponed.is_none() || is_restricted {
+                due.extend(postponed);
+                let shard = context.shard_of(&entries.collection, &key);
+                old.push(store::deletion(shard, key.into()));
+            }
         }
         if let (Some(entry), Some(row)) = (after, &change.after) {
             let insert = entry.insertion(context, entries);
@@ -194,7 +198,7 @@ pub(super) fn entry_writes(
             }
         }
     }
-    Ok([old, new])
+    Ok([due, old, new])
 }
 
 /// Inserts the unique index entries that were postponed while the changes from a sync replica were applied. After this
@@ -207,20 +211,20 @@ pub async fn write_postponed(context: &StatementContext, command: &Command) -> R
             && let Some(index) = catalog.indexes_of(table.id).find(|index| index.id == id)
             && let Some(entries) = Entries::of(table, index)
         {
-            write_entries(context, command, (table, &entries), [Vec::new(), new]).await?;
+            write_entries(context, command, (table, &entries), [new]).await?;
         }
     }
     Ok(())
 }
 
-/// Deletes entries and then inserts others. Fails with 23505 for a duplicate.
+/// Writes lists of entries in turn. Fails with 23505 for a duplicate.
 async fn write_entries(
     context: &StatementContext,
     command: &Command,
     (table, entries): (&Collection, &Entries),
-    old_and_new: [Vec<RowWrite>; 2],
+    lists: impl IntoIterator<Item = Vec<RowWrite>>,
 ) -> Result<()> {
-    for writes in old_and_new {
+    for writes in lists.into_iter().filter(|own| !own.is_empty()) {
         let written = put(context, command, entries.collection.id, writes).await;
         written.map_err(|failure| entries.failure(table, failure))?;
     }

@@ -508,7 +508,7 @@ impl Core {
                 reply.finish(result.map(|()| None)).await;
             }),
             Op::Finish(finish) => Box::pin(async move {
-                let result = state.finish_for(&statement, finish).await;
+                let result = state.finish_and_index(&statement, finish).await;
                 reply.finish(result.map(|()| None)).await;
             }),
             op => Box::pin(async move {
@@ -584,7 +584,7 @@ async fn answer(
         Op::Prepare(prepare) => state.prepare(statement, &prepare, reply).await,
         Op::Validate(validate) => state.validate(statement, &validate, reply).await,
         Op::CommitDecision(decide) => state.decide(statement, &decide).await,
-        Op::Finish(finish) => state.finish_for(statement, finish).await,
+        Op::Finish(finish) => state.finish_and_index(statement, finish).await,
         Op::Schema(step) => state.schema(step, reply).await,
         Op::Check { collection } => state.check(statement, collection, reply).await,
         Op::Space => state.report_space(reply).await,

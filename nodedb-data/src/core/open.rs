@@ -585,12 +585,9 @@ impl Writer<'_> {
             && !table.id.is_system()
         {
             let bytes = old.row.len() + RowView::new(&old.row)?.out_of_line_bytes();
-            let is_inverted = table.has_inverted_index();
-            meter.add_replaced(bytes as u64, is_inverted);
-            if is_inverted {
-                let replaced = &self.transaction().indexes.replaced;
-                meter.check_replaced(replaced.add(self.command(), bytes as u64))?;
-            }
+            let counted = meter.add_replaced(bytes as u64, table.has_inverted_index());
+            let replaced = &self.transaction().indexes.replaced;
+            meter.check_replaced(replaced.add(self.command(), counted))?;
         }
         self.lock(table, key, newest, false)?;
         let transaction = self.transaction();

@@ -74,7 +74,7 @@ impl Paid {
         let total = self.total.fetch_add(bytes, Relaxed) + bytes;
         let taken = match self.meter.transaction_bytes_max {
             Some(most) if total > most => Err(Limit::TransactionBytes.exceeded(most)),
-            _ => self.meter.take(bytes),
+            _ => self.meter.take(bytes, total - bytes),
         };
         match taken {
             Ok(()) => self.bytes.fetch_add(bytes, Relaxed),

@@ -8,12 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use nodedb_bridge::live::{Clause, Dimension, Position, Region, Term};
 use rstar::primitives::{GeomWithData, Rectangle};
-use rstar::{AABB, RTree};
+use rstar::{AABB, Envelope, RTree};
 
 use super::intervals::Intervals;
 
 /// Other watches that are counted in a region when a clause is chosen.
 const CROWD_MAX: usize = 64;
+/// A clause with more areas is indexed by their bounding box. Overlapping areas are slow to remove.
+const AREAS_MAX: usize = 16;
+/// If a row meets more regions than this for each watch of a dimension, all of these watches count as concerned. So one
+/// client's terms cannot multiply the work for a row (B2).
+const HITS_PER_WATCH_MAX: usize = 8;
 /// Coordinates are cut to this, so that the areas which the R-tree computes are finite.
 const COORDINATE_MAX: f64 = 1e100;
 
@@ -24,6 +29,30 @@ struct Regions {
     dimension: Dimension,
     intervals: Intervals,
     areas: RTree<Area>,
+    /// The watches that have regions here.
+    watches: BTreeSet<u64>,
+}
+
+impl Regions {
+    /// Returns the watches that have a region at the position of a stored row, perhaps with others and with duplicates.
+    fn concerned(&self, row: &[u8]) -> Vec<u64> {
+        let most = HITS_PER_WATCH_MAX * self.watches.len();
+        let hits = match self.dimension.locate(row) {
+            Position::Points(points) => {
+                let met = points.into_iter().flat_map(|at| self.intervals.holding(at));
+                Some(Vec::from_iter(met.take(most)))
+            }
+            Position::Area(bounds) => {
+                let met = self
+                    .areas
+                    .locate_in_envelope_intersecting(&envelope(bounds));
+                Some(Vec::from_iter(met.take(most).map(|area| area.data)))
+            }
+            Position::Unknown => None,
+        };
+        let complete = hits.filter(|hits| hits.len() < most);
+        complete.unwrap_or_else(|| self.watches.iter().copied().collect())
+    }
 }
 
 #[derive(Default)]
@@ -44,7 +73,27 @@ fn area(bounds: [f64; 4], watch: u64) -> Area {
     GeomWithData::new(Rectangle::from_aabb(envelope(bounds)), watch)
 }
 
-/// Normalizes a clause by removing its empty intervals and merging its overlapping ones.
+/// Replaces the areas of each dimension by their bounding box, if there are more than [`AREAS_MAX`].
+fn with_few_areas(areas: Vec<Term>) -> Vec<Term> {
+    if areas.len() <= AREAS_MAX {
+        return areas;
+    }
+    let mut boxes: Vec<Term> = Vec::new();
+    for term in areas {
+        let known = boxes.iter_mut().find(|own| own.dimension == term.dimension);
+        match (known.map(|own| &mut own.region), &term.region) {
+            (Some(Region::Area(all)), Region::Area(one)) => {
+                let both = envelope(*all).merged(&envelope(*one));
+                let ([x0, y0], [x1, y1]) = (both.lower(), both.upper());
+                *all = [x0, y0, x1, y1];
+            }
+            _ => boxes.push(term),
+        }
+    }
+    boxes
+}
+
+/// Normalizes a clause by removing its empty intervals, merging its overlapping ones, and limiting its areas.
 fn disjoint(clause: Clause) -> Clause {
     let mut groups: Vec<(Dimension, Vec<(u128, u128)>)> = Vec::new();
     let mut terms = Vec::new();
@@ -63,6 +112,7 @@ fn disjoint(clause: Clause) -> Clause {
             }
         }
     }
+    let mut terms = with_few_areas(terms);
     for (dimension, mut intervals) in groups {
         intervals.sort_unstable();
         intervals.dedup_by(|next, kept| {
@@ -128,10 +178,12 @@ impl Index {
                     dimension: term.dimension.clone(),
                     intervals: Intervals::default(),
                     areas: RTree::new(),
+                    watches: BTreeSet::new(),
                 });
                 self.dimensions.len() - 1
             });
             let regions = &mut self.dimensions[at];
+            regions.watches.insert(watch);
             match term.region {
                 Region::Interval(low, high) => regions.intervals.insert(low, high, watch),
                 Region::Area(bounds) => regions.areas.insert(area(bounds, watch)),
@@ -145,6 +197,7 @@ impl Index {
         for term in self.clauses.remove(&watch).unwrap_or_default() {
             let at = self.place_of(&term.dimension).expect("the term is indexed");
             let regions = &mut self.dimensions[at];
+            regions.watches.remove(&watch);
             match term.region {
                 Region::Interval(low, high) => regions.intervals.remove(low, high, watch),
                 Region::Area(bounds) => {
@@ -160,21 +213,7 @@ impl Index {
     /// Returns the ids of the watches (live query subscriptions) that a stored row may affect, in ascending order.
     pub(super) fn concerned(&self, row: &[u8]) -> Vec<u64> {
         let mut found = Vec::from_iter(self.unindexed.iter().copied());
-        for regions in &self.dimensions {
-            let (intervals, areas) = (&regions.intervals, &regions.areas);
-            match regions.dimension.locate(row) {
-                Position::Points(points) => {
-                    found.extend(points.into_iter().flat_map(|at| intervals.holding(at)));
-                }
-                Position::Area(bounds) => {
-                    let met = areas.locate_in_envelope_intersecting(&envelope(bounds));
-                    found.extend(met.map(|area| area.data));
-                }
-                Position::Unknown => {
-                    found.extend(intervals.owners().chain(areas.iter().map(|area| area.data)));
-                }
-            }
-        }
+        found.extend(self.dimensions.iter().flat_map(|own| own.concerned(row)));
         found.sort_unstable();
         found.dedup();
         found
@@ -186,6 +225,24 @@ mod tests {
     use nodedb_types::{DataType, Value, row};
 
     use super::*;
+
+    #[test]
+    fn many_areas_become_their_bounding_box() {
+        let dimension = Term::equal(0, DataType::Int8, &Value::Int8(0))
+            .unwrap()
+            .dimension;
+        let square = |n: u16| Term {
+            dimension: dimension.clone(),
+            region: Region::Area([n, n, n + 1, n + 1].map(f64::from)),
+        };
+        let [term] = &disjoint((0..1000).map(square).collect())[..] else {
+            panic!("one term is left");
+        };
+        assert!(matches!(
+            term.region,
+            Region::Area([0.0, 0.0, 1000.0, 1000.0])
+        ));
+    }
 
     /// Every query asks for one tenant and an item of its own.
     #[test]

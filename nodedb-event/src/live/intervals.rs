@@ -50,10 +50,6 @@ impl Intervals {
         self.levels.is_empty()
     }
 
-    pub(super) fn owners(&self) -> impl Iterator<Item = u64> {
-        self.by_low.iter().map(|(_, _, owner)| *owner)
-    }
-
     /// Iterates over the owners of the intervals that contain `point`.
     pub(super) fn holding(&self, point: u128) -> impl Iterator<Item = u64> {
         self.levels.keys().flat_map(move |&level| {

@@ -14,6 +14,7 @@
 //! The event plane's thread never evaluates a user's expression (B2). Events that a filter or a row policy must test are
 //! rendered on an offload thread, within the reader's share of threads and memory. That work ends with the reader.
 
+pub mod filter;
 mod render;
 
 use std::rc::Rc;

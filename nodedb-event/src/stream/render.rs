@@ -11,6 +11,8 @@ use nodedb_bridge::share::Claimant;
 use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
+use super::filter;
+
 /// Returns the change stream event for the table-wide change, such as a truncation, that began `version` of a table.
 /// Returns `None` if the version did not begin with such a change.
 pub fn table_event(version: &TableVersion) -> Option<StreamEvent> {
@@ -76,35 +78,43 @@ impl Piece {
     }
 
     async fn visible_events(self, delegate: &Delegate) -> Result<Vec<StreamEvent>> {
-        if self.render.seen.is_none() || self.changes.is_empty() {
+        // Only another thread can run tests of any length, and pause for a limit on CPU time.
+        let is_plain = self.render.seen.is_none() && delegate.account.throttle().is_none();
+        if is_plain || self.changes.is_empty() {
             return self.rendered(&self.tested()?);
         }
         let piece = Arc::new(self);
         let own = piece.clone();
-        match delegate
-            .clone()
-            .run(move || own.rendered(&own.tested()?))
-            .await
-        {
+        let all = move || own.rendered(&own.tested()?);
+        match delegate.clone().run(all).await {
             // The text of one large row must not stop the reader for good. Only the tests need its memory limit.
-            Err(failure) if failure.code() == SqlState::OutOfMemory => {
-                let own = piece.clone();
-                piece.rendered(&delegate.clone().run(move || own.tested()).await?)
-            }
-            events => events,
+            Err(failure) if failure.code() == SqlState::OutOfMemory => {}
+            events => return events,
         }
+        let Some(test) = &piece.render.seen else {
+            return piece.rendered(&piece.tested()?);
+        };
+        let rows = Vec::from_iter(piece.images().flatten().flatten().cloned());
+        let mut matches = filter::matching(delegate, test, &rows).await?.into_iter();
+        let mut is_seen = |row: &Option<_>| row.is_some() && matches.next() == Some(true);
+        piece.rendered(&Vec::from_iter(
+            piece.images().map(|own| own.map(&mut is_seen)),
+        ))
+    }
+
+    /// The old row and the new row of each change.
+    fn images(&self) -> impl Iterator<Item = [&Option<Arc<[u8]>>; 2]> {
+        let events = self.changes.iter().map(|(batch, at, _)| &batch.events[*at]);
+        events.map(|event| [&event.before, &event.after])
     }
 
     /// For each change, whether the reader sees its old row and its new row.
     fn tested(&self) -> Result<Vec<[bool; 2]>> {
-        let tested = |(batch, at, _): &(Arc<EventBatch>, usize, u32)| {
-            let event = &batch.events[*at];
-            Ok([
-                self.render.sees(&event.before)?,
-                self.render.sees(&event.after)?,
-            ])
-        };
-        budget::ticking(&self.changes).map(tested).collect()
+        let sees = |row| self.render.sees(row);
+        let images = budget::ticking(self.images());
+        images
+            .map(|[before, after]| Ok([sees(before)?, sees(after)?]))
+            .collect()
     }
 
     fn rendered(&self, seen: &[[bool; 2]]) -> Result<Vec<StreamEvent>> {
@@ -192,11 +202,7 @@ impl Render {
         let Some(row) = row.as_deref() else {
             return Ok(false);
         };
-        match self.seen.as_ref().map_or(Ok(true), |seen| seen.holds(row)) {
-            // A policy that fails for a row does not allow it, and its message could quote the row's values.
-            Err(failure) if failure.is_of_values() => Ok(false),
-            is_seen => is_seen,
-        }
+        (self.seen.as_deref()).map_or(Ok(true), |test| filter::matches(test, row))
     }
 
     fn row(&self, bytes: &[u8]) -> Result<String> {

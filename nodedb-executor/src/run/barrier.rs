@@ -58,7 +58,7 @@ impl Cutter {
 }
 
 /// Gives `rows`, the input of the operator `limit`, new batches if that is a barrier of a restricted session.
-pub(super) fn leaving(limit: &Rel, rows: Input) -> Input {
+pub(super) fn above_barrier(limit: &Rel, rows: Input) -> Input {
     let hides = |own: &Rel| matches!(own, Rel::Scan(scan) if scan.hints.is_oblivious);
     match limit.is_barrier() && limit.any_operator(&hides) {
         true => with_new_batches(rows),

@@ -288,7 +288,7 @@ impl Physical {
                     }
                     _ => self.input(rel, wanted, filters)?,
                 };
-                input.rows = super::barrier::leaving(rel, input.rows);
+                input.rows = super::barrier::above_barrier(rel, input.rows);
                 Ok(Built {
                     rows: Arc::new(GlobalLimitExec::new(input.rows, offset, limit)),
                     columns: input.columns,

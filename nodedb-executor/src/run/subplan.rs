@@ -10,7 +10,6 @@ use futures::{StreamExt, TryStreamExt};
 use nodedb_expr::batch::{arrow_failure, batch_of, single};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::{Expr, eval};
-use nodedb_expr::function::caught::try_catches;
 use nodedb_expr::rel::search::Subplan;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::relational::{Columns, search};
@@ -86,8 +85,12 @@ impl Runs {
             )
         });
         let is_tried = self.plan.is_tried;
-        let is_kept =
-            move |found: &Result<_>| !(is_tried && found.as_ref().is_err_and(try_catches));
+        let is_kept = move |found: &Result<_>| {
+            !(is_tried
+                && found
+                    .as_ref()
+                    .is_err_and(nodedb_types::Failure::is_catchable))
+        };
         let rows = rows.filter(move |found| ready(is_kept(found)));
         Ok(rows.map_err(wrap).boxed())
     }

@@ -127,7 +127,8 @@ fn guarded(rel: &Rel, ranked: Option<&[Expr]>) -> Option<Guarded> {
     };
     let needs_all = scan.has_score() || scan.hints.is_copied && rel.is_volatile();
     let is_searched = needs_all || ranked.is_some();
-    if !is_searched && !(scan.hints.has_policy_of_sets && policy.is_some()) {
+    let has_sets = scan.hints.has_policy_of_sets && policy.is_some();
+    if !is_searched && !has_sets {
         return None;
     }
     let mut narrowing = ranked.filter(|_| !needs_all).unwrap_or_default().to_vec();
@@ -348,11 +349,7 @@ impl<'a> Evaluator<'a> {
                     .map(Some),
             };
             match found {
-                Err(failure)
-                    if failure.is_of_values() || failure.code().code().starts_with("P0") =>
-                {
-                    Ok(e)
-                }
+                Err(failure) if failure.is_catchable() => Ok(e),
                 other => Ok(other?.unwrap_or(e)),
             }
         }

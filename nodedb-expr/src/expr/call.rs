@@ -22,7 +22,7 @@ use super::eval::true_only;
 use super::fold::may_be_long;
 use super::{ColumnId, Expr};
 use crate::batch::{array_of, arrow_failure, batch_of};
-use crate::function::caught::{REDACTED, redact, try_catches};
+use crate::function::caught::{REDACTED, redact};
 use crate::routine::{Callee, Pieces};
 use crate::size::{check_length, heap_bytes};
 
@@ -171,7 +171,7 @@ pub fn evaluate<'a>(
 /// Evaluates `try(e)`. If the batch fails, each row is evaluated alone.
 async fn null_on_error(e: &Expr, batch: &RecordBatch, routines: &dyn Routines) -> Result<ArrayRef> {
     let attempt = async |rows: &RecordBatch| match evaluate(e, rows, routines).await {
-        Err(failure) if !try_catches(&failure) => Err(failure),
+        Err(failure) if !failure.is_catchable() => Err(failure),
         outcome => Ok(outcome.ok()),
     };
     if let Some(all) = attempt(batch).await? {

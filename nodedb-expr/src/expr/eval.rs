@@ -102,7 +102,7 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
         }
         Expr::Call { .. } if let Some(inner) = expr.tried() => {
             inner.refuse_calls("here")?;
-            null_on_error(inner, batch, caught::try_catches)?
+            null_on_error(inner, batch, Failure::is_catchable)?
         }
         Expr::Call {
             function,
@@ -447,8 +447,6 @@ fn same(l: &Expr, r: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
     })
 }
 
-/// AND (or OR) of terms from left to right. A term that fails is tried again for those rows only
-/// that the terms before it have not decided.
 /// What several terms are together.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Junction {
@@ -458,11 +456,40 @@ enum Junction {
     Condition,
 }
 
+/// Whether a term may also be evaluated for rows that earlier terms have decided, which is faster than selecting the others.
+///
+/// Such rows may be hidden by a policy. An error for one of them can be discarded, but a limit on time or memory ends the
+/// statement (S1). So the term may only compare values, and calculate with numbers and times.
+fn is_harmless(term: &Expr) -> bool {
+    let is_small = |e: &Expr| {
+        use DataType::*;
+        let of = e.data_type();
+        matches!(of, Bool | Int2 | Int4 | Int8 | Float4 | Float8)
+            || matches!(
+                of,
+                Date | Timestamp | TimestampTz | Interval | Numeric(Some(_))
+            )
+    };
+    !term.any(|e| match e {
+        // Each level would try a failing term twice, which takes exponential time.
+        Expr::And(_) | Expr::Or(_) => e.may_fail(),
+        Expr::Call { function, .. } if !matches!(function.kernel, Kernel::Array(_)) => true,
+        Expr::Call { .. } | Expr::Cast { .. } => !is_small(e) || !e.children().all(is_small),
+        other => !other.is_comparing(),
+    })
+}
+
+/// Evaluates AND or OR from left to right. Only the rows that earlier terms have left undecided can make a term fail.
 fn junction(terms: &[Expr], batch: &RecordBatch, kind: Junction) -> Result<Evaluated> {
     let and = kind != Junction::Or;
-    let is_open = |so_far: &BooleanArray, row| match so_far.is_null(row) {
-        true => kind != Junction::Condition,
-        false => so_far.value(row) == and,
+    let open_rows = |so_far: &BooleanArray| {
+        let values = so_far.values();
+        let open = if and { values.clone() } else { !values };
+        match (so_far.nulls(), kind) {
+            (None, _) => open,
+            (Some(known), Junction::Condition) => &open & known.inner(),
+            (Some(known), _) => &open | &!known.inner(),
+        }
     };
     let rows = batch.num_rows();
     let mut result: Option<BooleanArray> = None;
@@ -470,12 +497,15 @@ fn junction(terms: &[Expr], batch: &RecordBatch, kind: Junction) -> Result<Evalu
         let mut next = |batch: &RecordBatch| evaluate(term, batch);
         let value = match &result {
             None => next(batch)?,
-            // A term with effects runs only for the rows that are still undecided.
-            Some(so_far) => match (!term.has_effects()).then(|| next(batch)) {
+            Some(so_far) => match is_harmless(term).then(|| next(batch)) {
                 Some(Ok(value)) => value,
                 None | Some(Err(_)) => {
-                    let open = (0..rows).map(|row| Some(is_open(so_far, row)));
-                    where_true(&open.collect(), batch, &mut next)?
+                    let open = BooleanArray::new(open_rows(so_far), None);
+                    match open.true_count() {
+                        0 => break,
+                        count if count == rows => next(batch)?,
+                        _ => where_true(&open, batch, &mut next)?,
+                    }
                 }
             },
         };

@@ -399,21 +399,32 @@ impl Expr {
 
     /// Whether evaluating the expression could fail or have a side effect, for at least one possible row.
     pub fn may_fail(&self) -> bool {
-        self.any(|e| {
-            !matches!(
-                e,
-                Expr::Column { .. }
-                    | Expr::Constant(..)
-                    | Expr::Compare(..)
-                    | Expr::Same(..)
-                    | Expr::And(_)
-                    | Expr::Or(_)
-                    | Expr::Not(_)
-                    | Expr::IsNull(_)
-                    | Expr::InList(..)
-                    | Expr::InSet(..)
-            )
-        })
+        self.any(|e| !e.is_comparing())
+    }
+
+    /// Whether the top node is a column, a constant, a comparison or a logical operator that neither fails nor needs much
+    /// memory. Row values can differ in their fields, and documents and arrays are decoded to be compared.
+    fn is_comparing(&self) -> bool {
+        /// Each evaluation copies a constant.
+        const CONSTANT_BYTES_MAX: usize = 64 << 10;
+        match self {
+            Expr::Column { .. } | Expr::And(_) | Expr::Or(_) | Expr::Not(_) | Expr::IsNull(_) => {
+                true
+            }
+            // Batches count nanoseconds.
+            Expr::Constant(Value::Interval(interval), _) => {
+                interval.micros.checked_mul(1000).is_some()
+            }
+            Expr::Constant(value, _) => crate::size::heap_bytes(value) <= CONSTANT_BYTES_MAX,
+            Expr::Compare(_, operand, _)
+            | Expr::Same(operand, _)
+            | Expr::InList(operand, _)
+            | Expr::InSet(operand, _) => !matches!(
+                operand.data_type(),
+                DataType::Jsonb | DataType::Array(_) | DataType::Record(_)
+            ),
+            _ => false,
+        }
     }
 
     /// Whether the expression is leakproof: it cannot fail and has no side effects, so evaluating it reveals nothing about

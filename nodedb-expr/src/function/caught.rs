@@ -33,7 +33,7 @@ pub fn describe(failure: &Failure) -> String {
 }
 
 /// The function `try(expression)`. Its value and its type are those of the expression. It is NULL for a row for which the
-/// expression fails with an error that [`try_catches`] accepts. SQL text cannot call it.
+/// expression fails with an error that [`Failure::is_catchable`] accepts. SQL text cannot call it.
 pub static TRY: Function = Function::new(
     "try",
     &[Argument::Any],
@@ -42,13 +42,6 @@ pub static TRY: Function = Function::new(
     "the value of an expression, or NULL if it fails",
 )
 .sees_null();
-
-/// Whether [`TRY`] turns this error into NULL. It does not catch conflicts, limits on resources, cancellations and failures
-/// of the server. An error that a routine raises is caught, whatever its SQLSTATE.
-pub fn try_catches(failure: &Failure) -> bool {
-    const NOT_CAUGHT: [&str; 8] = ["08", "40", "53", "55", "57", "58", "72", "XX"];
-    !failure.retry() && !NOT_CAUGHT.contains(&&failure.code().code()[..2])
-}
 
 /// The function `redacted(expression)`. Its value and its type are those of the expression, and its errors pass through
 /// [`redact`]. SQL text cannot call it.
@@ -63,7 +56,7 @@ pub static REDACTED: Function = Function::new(
 
 /// Replaces the message of an error that a row may have caused, because it could quote a hidden value (S1).
 pub fn redact(failure: Failure) -> Failure {
-    match try_catches(&failure) {
+    match failure.is_catchable() {
         true => Failure::new(failure.code(), "the query of a view has failed for a row")
             .with_hint("The owner of the view gets the whole error."),
         false => failure,

@@ -1,14 +1,12 @@
 //! Functions of `jsonb`: members, elements, containment.
 
-use nodedb_types::budget;
 use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::json::{Json, write_jsonb};
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::{
-    Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, equality_key, row,
-};
+use super::json_lookup::{self as lookup, as_jsonb, as_text, contains, element, has_key, member};
+use super::{Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, row};
 
 /// Converts a JSON document to a `jsonb` value without checking its nesting depth. If the calling function may have
 /// deepened the nesting of its input, use `jsonb_from_written` instead.
@@ -31,53 +29,22 @@ pub(super) fn plain(j: &Json) -> Value {
     }
 }
 
-fn member<'j>(j: &'j Json, key: &str) -> Option<&'j Json> {
-    match j {
-        Json::Object(_) => j.get(key),
-        _ => None,
-    }
-}
-
-fn element(j: &Json, index: i32) -> Option<&Json> {
-    let Json::Array(items) = j else {
-        // A value alone is the only element of itself.
-        let is_scalar = !matches!(j, Json::Object(_));
-        return Some(j).filter(|_| is_scalar && matches!(index, 0 | -1));
-    };
-    let index = if index < 0 {
-        items.len().checked_sub(index.unsigned_abs() as usize)?
-    } else {
-        index as usize
-    };
-    items.get(index)
-}
-
 /// `{a,2,b}`: a path of members and elements.
-fn along<'j>(j: &'j Json, path: &Array) -> Result<Option<&'j Json>> {
+fn along<'t>(text: &'t str, path: &Array) -> Result<Option<&'t str>> {
     let steps: Option<Vec<String>> = path_steps(path)?.into_iter().collect();
-    Ok(steps.and_then(|steps| walk(j, steps.iter().map(String::as_str))))
-}
-
-fn walk<'j, 's>(j: &'j Json, mut steps: impl Iterator<Item = &'s str>) -> Option<&'j Json> {
-    steps.try_fold(j, |at, step| match at {
-        Json::Array(_) => step.parse().ok().and_then(|i| element(at, i)),
-        _ => member(at, step),
-    })
+    Ok(steps.and_then(|steps| lookup::along(text, steps.iter().map(String::as_str))))
 }
 
 /// A document and the steps of a path as arguments of their own.
-fn extract(values: &[Value], shown: fn(&Json) -> Value) -> Result<Value> {
+fn extract(values: &[Value]) -> Result<Option<&str>> {
     let Some((Value::Jsonb(text), steps)) = values.split_first() else {
-        return Ok(Value::Null);
+        return Ok(None);
     };
-    let step = |value: &Value| match value {
-        Value::Text(step) => Ok(step.clone()),
+    let steps = steps.iter().map(|value| match value {
+        Value::Text(step) => Ok(step.as_str()),
         _ => Err(Failure::internal("a step of a path that is no text")),
-    };
-    let steps = steps.iter().map(step).collect::<Result<Vec<_>>>()?;
-    let document = Json::parse(text)?;
-    let found = walk(&document, steps.iter().map(String::as_str));
-    Ok(found.map_or(Value::Null, shown))
+    });
+    Ok(lookup::along(text, steps.collect::<Result<Vec<_>>>()?))
 }
 
 /// Returns the steps of a JSON path that is given as a text array. A NULL element becomes `None`.
@@ -89,39 +56,6 @@ pub(super) fn path_steps(path: &Array) -> Result<Vec<Option<String>>> {
             _ => None,
         })
         .collect())
-}
-
-/// `a @> b`. At the top an array may also contain a bare scalar.
-fn contains(a: &Json, b: &Json) -> bool {
-    match (a, b) {
-        (Json::Array(mine), b) if !is_container(b) => mine.iter().any(|m| is_equal(m, b)),
-        (a, b) => is_within(a, b),
-    }
-}
-
-fn is_container(document: &Json) -> bool {
-    matches!(document, Json::Object(_) | Json::Array(_))
-}
-
-/// Whether two scalars are equal; of numbers, trailing zeros do not count.
-fn is_equal(a: &Json, b: &Json) -> bool {
-    match (a, b) {
-        (Json::Number(a), Json::Number(b)) => equality_key(a) == equality_key(b),
-        (a, b) => a == b,
-    }
-}
-
-fn is_within(a: &Json, b: &Json) -> bool {
-    budget::tick();
-    match (a, b) {
-        (Json::Object(_), Json::Object(members)) => members
-            .iter()
-            .all(|(key, value)| a.get(key).is_some_and(|mine| is_within(mine, value))),
-        (Json::Array(mine), Json::Array(theirs)) => {
-            theirs.iter().all(|t| mine.iter().any(|m| is_within(m, t)))
-        }
-        (a, b) => is_equal(a, b),
-    }
 }
 
 fn merged(a: Json, b: Json) -> Json {
@@ -154,26 +88,6 @@ fn concatenated(a: &str, b: &str) -> Result<Value> {
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
-pub(super) fn has_key(j: &Json, key: &str) -> bool {
-    match j {
-        Json::Object(_) => j.get(key).is_some(),
-        Json::Array(items) => {
-            budget::ticking(items).any(|i| matches!(i, Json::String(s) if s == key))
-        }
-        Json::String(s) => s == key,
-        _ => false,
-    }
-}
-
-/// [`has_key`] of a canonical text. An object is not parsed.
-fn text_has_key(text: &str, key: &str) -> Result<bool> {
-    budget::scan(text.len());
-    match text.starts_with('{') {
-        true => Ok(nodedb_types::json::Path::new([key]).find(text).is_some()),
-        false => Ok(has_key(&Json::parse(text)?, key)),
-    }
-}
-
 pub(super) fn kind(j: &Json) -> &'static str {
     match j {
         Json::Null => "null",
@@ -182,20 +96,6 @@ pub(super) fn kind(j: &Json) -> &'static str {
         Json::String(_) => "string",
         Json::Array(_) => "array",
         Json::Object(_) => "object",
-    }
-}
-
-fn array_length(j: &Json) -> Result<Value> {
-    match j {
-        Json::Array(items) => Ok(Value::Int4(items.len() as i32)),
-        Json::Object(_) => Err(Failure::new(
-            SqlState::InvalidParameterValue,
-            "cannot get array length of a non-array",
-        )),
-        _ => Err(Failure::new(
-            SqlState::InvalidParameterValue,
-            "cannot get array length of a scalar",
-        )),
     }
 }
 
@@ -299,15 +199,15 @@ fn build_array(values: &[Value]) -> Result<Value> {
 }
 
 fn contains_second(v: &[Value]) -> Result<Value> {
-    arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => Ok(Value::Bool(contains(&Json::parse(a)?, &Json::parse(b)?))))
+    arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => contains(a, b).map(Value::Bool))
 }
 
 fn is_in_second(v: &[Value]) -> Result<Value> {
-    arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => Ok(Value::Bool(contains(&Json::parse(b)?, &Json::parse(a)?))))
+    arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => contains(b, a).map(Value::Bool))
 }
 
 fn exists(v: &[Value]) -> Result<Value> {
-    arguments!(v, Value::Jsonb(j), Value::Text(k) => text_has_key(j, k).map(Value::Bool))
+    arguments!(v, Value::Jsonb(j), Value::Text(k) => Ok(Value::Bool(has_key(j, k))))
 }
 
 fn concat(v: &[Value]) -> Result<Value> {
@@ -323,42 +223,42 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "->",
         &[JSONB, TEXT],
         J,
-        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => Ok(member(&Json::parse(j)?, k).map_or(Value::Null, json))),
+        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => as_jsonb(member(j, k))),
         "member",
     ),
     row(
         "->",
         &[JSONB, INT4],
         J,
-        |v| arguments!(v, Value::Jsonb(j), Value::Int4(i) => Ok(element(&Json::parse(j)?, *i).map_or(Value::Null, json))),
+        |v| arguments!(v, Value::Jsonb(j), Value::Int4(i) => as_jsonb(element(j, *i))),
         "element",
     ),
     row(
         "->>",
         &[JSONB, TEXT],
         T,
-        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => Ok(member(&Json::parse(j)?, k).map_or(Value::Null, plain))),
+        |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => as_text(member(j, k))),
         "member as text",
     ),
     row(
         "->>",
         &[JSONB, INT4],
         T,
-        |v| arguments!(v, Value::Jsonb(j), Value::Int4(i) => Ok(element(&Json::parse(j)?, *i).map_or(Value::Null, plain))),
+        |v| arguments!(v, Value::Jsonb(j), Value::Int4(i) => as_text(element(j, *i))),
         "element as text",
     ),
     row(
         "#>",
         &[JSONB, TEXTS],
         J,
-        |v| arguments!(v, Value::Jsonb(j), Value::Array(p) => Ok(along(&Json::parse(j)?, p)?.map_or(Value::Null, json))),
+        |v| arguments!(v, Value::Jsonb(j), Value::Array(p) => as_jsonb(along(j, p)?)),
         "what a path leads to",
     ),
     row(
         "jsonb_extract_path",
         &[JSONB, TEXT],
         J,
-        |v| extract(v, json),
+        |v| as_jsonb(extract(v)?),
         "what the steps of a path lead to",
     )
     .variadic(),
@@ -366,7 +266,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "jsonb_extract_path_text",
         &[JSONB, TEXT],
         T,
-        |v| extract(v, plain),
+        |v| as_text(extract(v)?),
         "what the steps of a path lead to, as text",
     )
     .variadic(),
@@ -374,7 +274,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "#>>",
         &[JSONB, TEXTS],
         T,
-        |v| arguments!(v, Value::Jsonb(j), Value::Array(p) => Ok(along(&Json::parse(j)?, p)?.map_or(Value::Null, plain))),
+        |v| arguments!(v, Value::Jsonb(j), Value::Array(p) => as_text(along(j, p)?)),
         "what a path leads to, as text",
     ),
     row("@>", &[JSONB, JSONB], B, contains_second, "contains"),
@@ -414,14 +314,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "jsonb_typeof",
         &[JSONB],
         T,
-        |v| arguments!(v, Value::Jsonb(j) => Ok(Value::Text(kind(&Json::parse(j)?).to_owned()))),
+        |v| arguments!(v, Value::Jsonb(j) => Ok(Value::Text(lookup::kind(j).to_owned()))),
         "kind of value",
     ),
     row(
         "jsonb_array_length",
         &[JSONB],
         DataType::Int4,
-        |v| arguments!(v, Value::Jsonb(j) => array_length(&Json::parse(j)?)),
+        |v| arguments!(v, Value::Jsonb(j) => lookup::array_length(j)),
         "number of elements",
     ),
     row(

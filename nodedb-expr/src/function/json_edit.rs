@@ -8,7 +8,8 @@ use nodedb_types::json::Json;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::json::{has_key, path_steps};
+use super::json::path_steps;
+use super::json_lookup::has_key;
 use super::{BOOL, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, row};
 
 const J: DataType = DataType::Jsonb;
@@ -281,10 +282,9 @@ pub(crate) fn equality_key(canonical: &str) -> String {
 }
 
 fn keys(j: &str, keys: &Array, all: bool) -> Result<Value> {
-    let j = Json::parse(j)?;
     // The keys may have any shape here.
     let keys: Vec<String> = path_steps(keys)?.into_iter().flatten().collect();
-    let mut found = keys.iter().map(|key| has_key(&j, key));
+    let mut found = keys.iter().map(|key| has_key(j, key));
     Ok(Value::Bool(if all {
         found.all(|f| f)
     } else {

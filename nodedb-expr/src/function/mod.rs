@@ -35,6 +35,7 @@ mod interval;
 pub mod introspection;
 mod json;
 mod json_edit;
+mod json_lookup;
 pub mod json_part;
 pub mod json_text;
 mod jsonpath;

@@ -177,6 +177,17 @@ const fn overlap(arguments: &'static [Argument]) -> Function {
     .sees_null()
 }
 
+const fn session_overlap(arguments: &'static [Argument]) -> Function {
+    row(
+        "session_overlaps",
+        arguments,
+        DataType::Bool,
+        |v| arguments!(v, _, _, _, _, Value::Text(zone) => of_times(overlaps(&v[..4], &session(zone)?))),
+        "whether two periods overlap in the session's zone",
+    )
+    .sees_null()
+}
+
 const BEGUN: &str = "when the transaction began";
 
 fn now(_: &[Value], environment: &Environment) -> Result<Value> {
@@ -307,20 +318,9 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, value, Value::TimestampTz(now), Value::Text(zone) => of_times(in_session(value, *now, &session(zone)?))),
         "the cast to timetz in the session's zone",
     ),
-    row(
-        "session_overlaps",
-        &[
-            Argument::Any,
-            Argument::Any,
-            Argument::Any,
-            Argument::Any,
-            TEXT,
-        ],
-        DataType::Bool,
-        |v| arguments!(v, _, _, _, _, Value::Text(zone) => of_times(overlaps(&v[..4], &session(zone)?))),
-        "whether two periods overlap in the session's zone",
-    )
-    .sees_null(),
+    session_overlap(&[TIMESTAMPTZ, INTERVAL, TIMESTAMPTZ, INTERVAL, TEXT]),
+    session_overlap(&[TIMESTAMPTZ, INTERVAL, TIMESTAMPTZ, TIMESTAMPTZ, TEXT]),
+    session_overlap(&[TIMESTAMPTZ, TIMESTAMPTZ, TIMESTAMPTZ, INTERVAL, TEXT]),
     overlap(&[TIME; 4]),
     overlap(&[TIME, INTERVAL, TIME, INTERVAL]),
     overlap(&[TIME, TIME, TIME, INTERVAL]),

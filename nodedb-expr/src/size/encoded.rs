@@ -56,20 +56,56 @@ pub fn parts(batch: &RecordBatch, rows_max: usize) -> impl Iterator<Item = Recor
     })
 }
 
+/// Returns how many rows at the start of a batch a client with a limit on CPU time gets at once. `types` are those of the
+/// columns. Fails with 54000 if the first row alone would take too long, because its encoding cannot pause (B2).
+///
+/// Only arrays, row values and vectors count. They are formatted element by element, and other large values are copied.
+pub fn paced_rows(batch: &RecordBatch, types: impl Iterator<Item = DataType>) -> Result<usize> {
+    const STEP_BYTES: usize = 128 << 10;
+    let divisor = |of| match of {
+        DataType::Array(element) => match DataType::from(element) {
+            DataType::Text(_) | DataType::Bytea | DataType::Jsonb => Some(4),
+            _ => Some(1),
+        },
+        DataType::Record(_) | DataType::Vector(_) => Some(1),
+        _ => None,
+    };
+    let columns = batch.columns().iter().zip(types);
+    let slow = Vec::from_iter(columns.filter_map(|(array, of)| Some((array, divisor(of)?))));
+    let mut bytes = 0;
+    for row in (0..batch.num_rows()).take_while(|_| !slow.is_empty()) {
+        let sizes = slow
+            .iter()
+            .map(|(array, divisor)| cell_bytes(array, row) / divisor);
+        bytes += sizes.sum::<usize>();
+        if row == 0 && bytes > PART_BYTES {
+            let message = "the arrays, row values and vectors of a result row are too large";
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+                .with_hint("Return their elements as rows, or as JSON."));
+        }
+        if bytes > STEP_BYTES {
+            return Ok(row.max(1));
+        }
+    }
+    Ok(batch.num_rows())
+}
+
 /// The bytes of the values in one row of a batch.
 pub fn row_bytes(batch: &RecordBatch, row: usize) -> usize {
     let columns = batch.columns().iter();
     columns.map(|array| cell_bytes(array, row)).sum()
 }
 
-/// The size of a value; the average of the array for nested values.
+/// The size of a value. It does not depend on the other rows, which may be hidden ones (S1).
 fn cell_bytes(array: &ArrayRef, row: usize) -> usize {
     if let Some(texts) = array.as_string_opt::<i32>() {
         texts.value(row).len()
     } else if let Some(bytes) = array.as_binary_opt::<i32>() {
         bytes.value(row).len()
-    } else if array.data_type().is_nested() {
-        array.get_buffer_memory_size() / array.len()
+    } else if let Some(vectors) = array.as_fixed_size_list_opt() {
+        vectors.value_length() as usize * size_of::<f32>()
+    } else if let Some(vectors) = array.as_list_opt::<i32>() {
+        vectors.value_length(row) as usize * size_of::<f32>()
     } else {
         array.data_type().primitive_width().unwrap_or_default()
     }

@@ -617,7 +617,7 @@ impl<'a> Sources<'a> {
 /// Marks an expression whose errors could tell a restricted session about the hidden rows of `scan` (S1).
 pub(super) fn observed(compiled: Compiled, scan: &Scan) -> Compiled {
     match scan.hints.is_oblivious {
-        true => compiled.observed(crate::failing::can_fail),
+        true => compiled.observed(crate::failing::can_fail_on_cores),
         false => compiled,
     }
 }

@@ -7,6 +7,7 @@
 mod rows;
 mod terms;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_bridge::live::Clause;
@@ -80,11 +81,31 @@ pub fn plan(mut query: Query, given: &Given<'_>, is_ordered: bool) -> Result<Liv
     let mut tables = Vec::new();
     collect_tables(rel, watched, &mut tables)?;
     Ok(LivePlan {
-        tables,
+        tables: with_few_watches(tables),
         rows: rows.map(Arc::new),
         identity: identity(&query),
         is_polled,
     })
+}
+
+/// Merges the scans of a table that is read many times into one, which every row concerns. The event plane works for each
+/// scan and each written row, and no budget counts that (B2).
+fn with_few_watches(scans: Vec<(CollectionId, Vec<Clause>)>) -> Vec<(CollectionId, Vec<Clause>)> {
+    const SCANS_MAX: usize = 4;
+    let mut tables: BTreeMap<CollectionId, Vec<Vec<Clause>>> = BTreeMap::new();
+    for (table, clauses) in scans {
+        let known = tables.entry(table).or_default();
+        if known.len() <= SCANS_MAX && !known.contains(&clauses) {
+            known.push(clauses);
+        }
+    }
+    let watches = tables.into_iter().flat_map(|(table, mut scans)| {
+        if scans.len() > SCANS_MAX {
+            scans = vec![Vec::new()];
+        }
+        scans.into_iter().map(move |clauses| (table, clauses))
+    });
+    watches.collect()
 }
 
 /// Whether a stable function, such as `now()`, has another value at another time.

@@ -94,7 +94,7 @@ fn check_labels(value: &Value, enums: &[Enum]) -> Result<()> {
 
 /// The constraints and row policies that new rows of a collection must satisfy, and the expressions of its generated
 /// columns.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Checks {
     collection: Arc<Collection>,
     /// Values of columns that are computed from others; columns are positions in `reads`.
@@ -110,6 +110,8 @@ pub struct Checks {
     /// The columns whose values contain enums, with those enums.
     enums: Vec<(usize, Vec<Enum>)>,
     calls_routines: bool,
+    /// Whether a restricted session writes the rows.
+    is_restricted: bool,
 }
 
 impl Checks {
@@ -164,7 +166,16 @@ impl Checks {
             policies,
             reads,
             calls_routines,
+            is_restricted: false,
         }))
+    }
+
+    /// Adds the limits for the rows of a restricted session.
+    pub fn restricted(self: Arc<Self>) -> Arc<Checks> {
+        Arc::new(Checks {
+            is_restricted: true,
+            ..Arc::unwrap_or_clone(self)
+        })
     }
 
     /// Creates no-op checks, which accept every row. They stand in for the real checks until triggers have finished
@@ -204,6 +215,7 @@ impl Checks {
             tiling: self.tiling.clone(),
             enums: self.enums.clone(),
             calls_routines: false,
+            is_restricted: self.is_restricted,
         }
     }
 
@@ -382,6 +394,9 @@ impl Checks {
         // No dump could read such a row.
         let types = self.collection.columns.iter().map(|own| own.data_type);
         nodedb_expr::size::encoded::check_row(values.iter().zip(types))?;
+        if self.is_restricted {
+            nodedb_expr::size::shared::check_row(values)?;
+        }
         for (at, enums) in &self.enums {
             values
                 .get(*at)

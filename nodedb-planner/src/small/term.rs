@@ -111,8 +111,12 @@ pub(super) fn is_known(e: &Expr, own: &Ids) -> bool {
 /// because a hidden row may decide whether it is evaluated.
 pub(super) fn is_leakproof(e: &Expr) -> bool {
     let filled = |part: &Expr| match part {
+        // An interval can be too long for a batch.
+        Expr::Parameter(_, of) if of.element_or_self() == DataType::Interval => None,
         Expr::Parameter(_, data_type) => Some(Expr::column(ColumnId(0), *data_type)),
-        Expr::InArray(operand, array) if is_leakproof(array) => Some((**operand).clone()),
+        Expr::InArray(operand, array) if is_leakproof(array) => {
+            Some(Expr::InList(operand.clone(), Vec::new()))
+        }
         _ => None,
     };
     e.clone().replace(&filled).is_leakproof()

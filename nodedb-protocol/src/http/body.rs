@@ -385,16 +385,19 @@ fn notices_json(notices: &Notices) -> Option<Json> {
 
 /// Converts a failure to the JSON object that HTTP problem documents and NDJSON `error` lines carry.
 pub fn failure_json(failure: &Failure) -> Json {
+    /// A text can quote a value of any size.
+    const TEXT_BYTES_MAX: usize = 256 << 10;
+    let cut = |text: &str| Json::from(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
     let mut json = json!({
         "code": failure.sqlstate(),
-        "message": failure.message(),
+        "message": cut(failure.message()),
     });
     let optional = [
-        ("detail", failure.detail().map(Json::from)),
+        ("detail", failure.detail().map(cut)),
         ("hint", failure.hint().map(Json::from)),
         ("position", failure.position().map(Json::from)),
         ("table", failure.table_name().map(Json::from)),
-        ("context", failure.context().map(Json::from)),
+        ("context", failure.context().map(cut)),
         ("column", failure.object().column.clone().map(Json::from)),
         (
             "constraint",

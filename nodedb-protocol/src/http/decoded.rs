@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nodedb_types::Result;
+use nodedb_types::{Failure, Result, SqlState};
 
 use crate::buffers::{Buffers, Counted};
 
@@ -14,6 +14,9 @@ use crate::buffers::{Buffers, Counted};
 const VALUE_BYTES: usize = 2 * size_of::<serde_json::Value>();
 /// The first allocation of an array or object has room for several values.
 const CONTAINER_BYTES: usize = 3 * VALUE_BYTES;
+
+/// The most memory of the decoded body of a restricted session. It has room for the largest push of a replica.
+const RESTRICTED_BYTES_MAX: usize = 450_000 * VALUE_BYTES;
 
 /// A memory reservation for an HTTP request body and the values decoded from it. It counts against the share of the
 /// memory budget that belongs to the client's role.
@@ -41,6 +44,18 @@ impl BodyMemory {
     /// Reserves the memory that `json` will occupy once it is decoded. Fails with 53200 if the memory budget has no room.
     pub fn count(&mut self, json: &[u8]) -> Result<()> {
         self.count_levels(json, usize::MAX)
+    }
+
+    /// Fails with 54000 if a restricted session has sent so many values that decoding them would stall the worker (B2).
+    pub fn check_restricted(&self) -> Result<()> {
+        match self.values_bytes > RESTRICTED_BYTES_MAX {
+            true => Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                "the body has too many values",
+            )
+            .with_hint("Send them in several requests.")),
+            false => Ok(()),
+        }
     }
 
     /// Reserves the memory needed to decode `json` down to a nesting depth of `levels`. Use it when deeper values will stay

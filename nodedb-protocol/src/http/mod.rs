@@ -22,6 +22,7 @@ mod live;
 mod mcp;
 mod metrics;
 mod origins;
+mod paced;
 mod received;
 mod replies;
 mod request;

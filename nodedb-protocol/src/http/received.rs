@@ -13,6 +13,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use serde::de::DeserializeOwned;
 
 use super::decoded::BodyMemory;
+use super::paced::paced;
 use super::{BODY_BYTES_MAX, Server};
 use crate::buffers::{Buffers, Counted};
 use crate::login::Admitted;
@@ -20,6 +21,9 @@ use crate::shared::Listening;
 
 /// How often the credentials of a request are checked again while its body arrives.
 const LOGIN_CHECK: Duration = Duration::from_secs(1);
+
+/// So many chunks of a body are read without a pause, so that a cancel or a commit is never delayed.
+const UNPACED_CHUNKS: u64 = 16;
 
 /// The complete body of an HTTP request, or the error from reading it. The error is 54000 if the body is too long, and
 /// 53200 if memory is short. It is 08P01 if the client stops sending, and 28000 if its credentials were revoked during the
@@ -62,11 +66,16 @@ pub(super) async fn json<T: DeserializeOwned>(
     }
     let refused = |failure: Failure| (super::status_of(failure.code()), failure);
     let buffers = buffers_of(&request, server);
+    let principal = request.extensions().get::<Principal>();
+    let is_restricted = principal.is_some_and(Principal::is_restricted);
     let body = read(request, server, &buffers, bytes_max)
         .await
         .map_err(refused)?;
     let mut memory = BodyMemory::new(&body, &buffers);
     memory.count(&body).map_err(refused)?;
+    if is_restricted {
+        memory.check_restricted().map_err(refused)?;
+    }
     let invalid = |why: &dyn std::fmt::Display| {
         let failure = Failure::new(
             SqlState::InvalidParameterValue,
@@ -101,6 +110,9 @@ async fn read(
     bytes_max: usize,
 ) -> Result<Bytes> {
     let login = request.extensions().get::<Admitted>().cloned();
+    let principal = request.extensions().get::<Principal>();
+    let allowance = principal.and_then(|own| own.allowance(&server.node));
+    let throttle = allowance.and_then(|own| own.throttle(server.node.clock.time()));
     let mut chunks = request.into_body().into_data_stream();
     let (mut body, mut counted) = (Vec::new(), Counted::new(buffers));
     // The client decides how long its body takes, and it has no session yet that could be ended.
@@ -108,10 +120,10 @@ async fn read(
     // reason: nothing announces that credentials are revoked.
     let mut checks =
         tokio::time::interval_at(tokio::time::Instant::now() + LOGIN_CHECK, LOGIN_CHECK);
-    loop {
+    for count in 0.. {
         let next = tokio::select! {
             biased;
-            next = chunks.next() => next,
+            next = paced(throttle.as_ref().filter(|_| count > UNPACED_CHUNKS), chunks.next()) => next,
             _ = checks.tick() => {
                 check_login()?;
                 continue;

@@ -90,6 +90,9 @@ pub(super) async fn request(
     let query = body.and_then(|body| {
         let mut memory = BodyMemory::new(&body, &buffers);
         memory.count(&body)?;
+        if principal.is_restricted() {
+            memory.check_restricted()?;
+        }
         Ok(as_query(uri.path(), &name, &body)?.to_string())
     });
     let body = query.and_then(|query| {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::offload::Delegate;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Counters, Worker};
@@ -197,10 +197,10 @@ impl Connection {
         let (requests, mut ahead) = mpsc::channel(AHEAD_MAX);
         let seen = cancelled.clone();
         self.buffers = self.buffers.of(session.claimant());
-        let (buffers, account) = (self.buffers.clone(), session.account());
+        let (buffers, delegate) = (self.buffers.clone(), session.delegate());
         let reading = async move {
             let end =
-                read_requests(read, &requests, &seen, &sign, &buffers, &account, worker).await;
+                read_requests(read, &requests, &seen, &sign, &buffers, &delegate, worker).await;
             // The client is gone or cannot be followed: nobody waits for what runs.
             sign.raise();
             end
@@ -619,12 +619,19 @@ async fn read_requests(
     cancelled: &Cancelled,
     sign: &nodedb_control::node::cancel::Cancel,
     buffers: &Arc<Buffers>,
-    account: &Arc<MemoryAccount>,
+    delegate: &Delegate,
     worker: &Worker,
 ) -> Result<(), End> {
     // The last COPY, and where its data goes.
     let mut copying: Option<(u32, mpsc::Sender<copy::Piece>)> = None;
+    // Whether the last frame was a valid request. The budget of requests limits only these.
+    let mut was_request = true;
     loop {
+        let throttle = delegate.account.throttle().filter(|_| !was_request);
+        if let Some(until_ns) = throttle.and_then(|own| own.paused_until_ns()) {
+            worker.runtime.sleep_until(until_ns).await;
+        }
+        was_request = false;
         let mut counted = Counted::new(buffers);
         let (header, payload) =
             read_frame(read, wire::PAYLOAD_BYTES_MAX, Some(&mut counted)).await?;
@@ -640,7 +647,7 @@ async fn read_requests(
                     header.check(&payload)?;
                     Request::decode_counting(&payload)
                 };
-                let request = decode::request(worker, account, header.length, decode).await;
+                let request = decode::request(delegate, header.length, decode).await;
                 let request = match request {
                     Err(failure) if failure.code() == SqlState::ProtocolViolation => {
                         return Err(End::Broken(failure));
@@ -665,6 +672,7 @@ async fn read_requests(
                         _counted: counted,
                     })
                 });
+                was_request = decoded.is_ok();
                 let queued = Queued {
                     number: header.request,
                     decoded,

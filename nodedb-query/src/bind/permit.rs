@@ -309,6 +309,7 @@ impl Binder<'_> {
         if how == Privilege::Truncate && end_user::is_restricted(self) {
             return Err(crate::restricted::refused("DELETE HISTORY"));
         }
+        end_user::check_written(self, collection, columns)?;
         let (access, who) = (&collection.access, self.who());
         if access.allows(ObjectKind::Table, &who).has(how)
             || who.unrestricted_tables.contains(&collection.name)

@@ -114,7 +114,11 @@ fn select_list<'a>(
 
 /// Whether a value that an INSERT gives for a column counts; if not, its default does.
 /// Fails with 428C9 for a column that is always generated.
-fn takes_value(binder: &Binder<'_>, collection: &Collection, target: usize) -> Result<bool> {
+pub(super) fn takes_value(
+    binder: &Binder<'_>,
+    collection: &Collection,
+    target: usize,
+) -> Result<bool> {
     let column = &collection.columns[target];
     let not_default = || {
         let name = &column.name;

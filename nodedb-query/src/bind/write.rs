@@ -127,6 +127,17 @@ enum WriteKind {
     },
 }
 
+/// Where the values of an inserted row go.
+#[derive(Clone, Copy, Default)]
+struct Targets<'a> {
+    /// The column of each value.
+    columns: &'a [usize],
+    /// See [`Fields`]. It may be empty if all values are for columns.
+    fields: &'a [Option<String>],
+    /// See [`document::denied_columns`].
+    denied: &'a [usize],
+}
+
 type BoundWrite = (Command, Template, Vec<ResultColumn>);
 
 impl Binder<'_> {
@@ -175,11 +186,7 @@ impl Binder<'_> {
             target.check_leading(width)?;
             targets.truncate(width);
         }
-        super::end_user::check_written(self, &collection, &targets)?;
-        // No privilege can be granted on the id of a point.
-        let mut granted = targets.clone();
-        granted.retain(|at| Some(*at) != collection.point_id());
-        self.may_write_target(&target, Privilege::Insert, &granted)?;
+        self.may_insert(&target, &targets)?;
         let mut queried = Conditions::default();
         let conflict = self.conflict(insert.on.as_ref(), &target, &mut queried)?;
         let conflict_assigned = conflict.assigned();
@@ -187,8 +194,13 @@ impl Binder<'_> {
         if !conflict_assigned.is_empty() {
             self.may_write_target(&target, Privilege::Update, &conflict_assigned)?;
         }
+        let targets = Targets {
+            columns: &targets,
+            fields: &fields,
+            denied: &self.denied_columns(&target),
+        };
         let kind = self.with_view_defaults(&target, Command::Insert, |binder, scan| {
-            binder.insert_kind(&scan.collection, (&targets, &fields), source, conflict)
+            binder.insert_kind(&scan.collection, targets, source, conflict)
         })?;
         let checks = define::checks_of(self, &collection, &target.table)?;
         let generated = define::generated_of(self, &collection, &target.table)?;
@@ -227,11 +239,28 @@ impl Binder<'_> {
         self.finish_write(template, (scan, &queried), shown)
     }
 
+    /// Fails with 42501 unless the session may give values for these columns of `target`.
+    fn may_insert(&mut self, target: &Target, columns: &[usize]) -> Result<()> {
+        let table = &target.scan.collection;
+        super::end_user::check_written(self, table, columns)?;
+        // No privilege can be granted on the id of a point.
+        let mut granted = columns.to_vec();
+        granted.retain(|at| Some(*at) != table.point_id());
+        self.may_write_target(target, Privilege::Insert, &granted)
+    }
+
+    /// The columns that a document which is inserted into `target` must not set.
+    fn denied_columns(&mut self, target: &Target) -> Vec<usize> {
+        document::denied_columns(&target.scan.collection, |at| {
+            target.shows(at) && (self.may_write_target(target, Privilege::Insert, &[at])).is_ok()
+        })
+    }
+
     /// The rows of an INSERT, as wide as the collection.
     fn insert_kind(
         &mut self,
         collection: &Collection,
-        targets: (&[usize], &[Option<String>]),
+        targets: Targets<'_>,
         source: Source,
         conflict: Conflict,
     ) -> Result<WriteKind> {
@@ -541,14 +570,14 @@ impl Binder<'_> {
     fn full_row(
         &mut self,
         collection: &Collection,
-        (targets, fields): (&[usize], &[Option<String>]),
+        targets: Targets<'_>,
         row: Vec<Expr>,
     ) -> Result<Vec<Expr>> {
-        check_width(row.len(), targets.len())?;
+        check_width(row.len(), targets.columns.len())?;
         let mut given: Vec<Option<Expr>> = vec![None; collection.columns.len()];
         let (document, mut whole, mut named) = (collection.document(), None, Vec::new());
-        for (at, (e, target)) in row.into_iter().zip(targets).enumerate() {
-            match fields.get(at) {
+        for (at, (e, target)) in row.into_iter().zip(targets.columns).enumerate() {
+            match targets.fields.get(at) {
                 Some(Some(name)) => named.push((name.clone(), e)),
                 _ if document == Some(*target) => {
                     whole = Some(self.assigned(collection, *target, e)?);
@@ -556,9 +585,7 @@ impl Binder<'_> {
                 _ => given[*target] = Some(self.assigned(collection, *target, e)?),
             }
         }
-        if let Some(at) = document.filter(|_| whole.is_some() || !named.is_empty()) {
-            document::row_of(self, collection, at, &mut given, whole, named)?;
-        }
+        document::row_of(self, collection, targets.denied, &mut given, whole, named)?;
         let given = given.into_iter().enumerate();
         given
             .map(|(target, e)| match e {
@@ -684,10 +711,10 @@ impl Binder<'_> {
     fn insert_select(
         &mut self,
         collection: &Collection,
-        (targets, fields): (&[usize], &[Option<String>]),
+        targets: Targets<'_>,
         query: Query,
     ) -> Result<Query> {
-        check_width(query.columns.len(), targets.len())?;
+        check_width(query.columns.len(), targets.columns.len())?;
         let types: Vec<DataType> = query.columns.iter().map(|(_, c)| c.data_type).collect();
         let row = query
             .columns
@@ -700,8 +727,8 @@ impl Binder<'_> {
                 },
             )
             .collect();
-        let row = sequence::inserted_columns(self, row, collection, targets)?;
-        let full = self.full_row(collection, (targets, fields), row)?;
+        let row = sequence::inserted_columns(self, row, collection, targets.columns)?;
+        let full = self.full_row(collection, targets, row)?;
         let mut expressions = Vec::new();
         let mut columns = Vec::new();
         for (e, c) in full.into_iter().zip(&collection.columns) {

@@ -431,10 +431,9 @@ impl Handler for Filler {
         !self.is_model_down
     }
 
-    /// A row is given up only if the model refuses its text, or if a constraint refuses its vector.
+    /// A row is given up only if its text fails or is refused, or if a constraint or a trigger refuses its vector.
     fn attempts_max(&self, failure: &Failure) -> u32 {
-        let is_of_row =
-            is_refusal(failure) || ["22", "23", "P0"].contains(&&failure.sqlstate()[..2]);
+        let is_of_row = is_refusal(failure) || failure.is_of_written_row();
         if is_of_row && !self.is_model_down {
             ATTEMPTS
         } else {

@@ -338,8 +338,9 @@ impl<'a> Member<'a> {
                 if commit != at.next {
                     (at, whole) = (Position::at(commit), rows.len());
                 }
-                let is_full =
-                    rows.len() as u64 >= self.limit || memory.bytes() >= GROUP_BATCH_BYTES;
+                // A large event gets a batch of its own.
+                let is_full = rows.len() as u64 >= self.limit
+                    || !rows.is_empty() && memory.bytes().max(change.bytes()) >= GROUP_BATCH_BYTES;
                 if is_full && !change.is_of_snapshot() {
                     if whole > 0 {
                         rows.truncate(whole);

@@ -117,32 +117,37 @@ fn check_size(session: &Session, rows: usize) -> Result<()> {
         .with_hint("Add a condition or a LIMIT, or read a change stream."))
 }
 
+/// Returns the plan, and the bytes of memory that it holds.
 async fn plan_of(
     session: &Session,
     prepared: &Prepared,
     parameters: &Arc<[Value]>,
-) -> Result<LivePlan> {
+) -> Result<(LivePlan, usize)> {
     let (bound, parameters) = (bound_of(prepared)?.clone(), parameters.clone());
     let (environment, is_ordered) = (session.environment(), is_ordered(prepared));
-    let plan = move || bound.live(&parameters, &environment, is_ordered);
+    let plan = move || {
+        let plan = bound.live(&parameters, &environment, is_ordered)?;
+        Ok((plan, nodedb_types::budget::held()))
+    };
     computer(session).run(Cost::Unknown, plan).await
 }
 
 impl Binding {
     async fn new(
         session: &Session,
-        (prepared, mut plan): (Rc<Prepared>, LivePlan),
+        prepared: Rc<Prepared>,
+        (mut plan, plan_bytes): (LivePlan, usize),
         parameters: &[Value],
         (query, inbox): (QueryId, &Arc<Inbox>),
     ) -> Result<Binding> {
         let clauses = plan.tables.iter().flat_map(|(_, clauses)| clauses);
         let terms: usize = clauses.map(Vec::len).sum();
-        // The values of the parameters are in the plan as well.
         let values: usize = parameters
             .iter()
             .map(nodedb_expr::expr::simple::value_bytes)
             .sum();
-        let memory = session.keep(prepared.kept_bytes() + 3 * values + terms * TERM_BYTES)?;
+        let bytes = prepared.kept_bytes() + values + plan_bytes + terms * TERM_BYTES;
+        let memory = session.keep(bytes)?;
         let mut watches = Vec::new();
         for (collection, clauses) in std::mem::take(&mut plan.tables) {
             let watch = Watch {
@@ -177,7 +182,7 @@ impl LiveQuery {
             columns: prepared.columns.clone().unwrap_or_else(|| [].into()),
             seed: u64::from_le_bytes(nodedb_control::random::random()?),
         };
-        let binding = Binding::new(session, (prepared, plan), &parameters, (id, inbox)).await?;
+        let binding = Binding::new(session, prepared, plan, &parameters, (id, inbox)).await?;
         let node = session.worker().node.clone();
         Counters::add(&node.live.queries, 1);
         Ok(LiveQuery {
@@ -216,7 +221,7 @@ impl LiveQuery {
             return Ok(());
         }
         let prepared = session.current(self.binding.prepared.clone()).await?;
-        let plan = plan_of(session, &prepared, &self.parameters).await?;
+        let (plan, plan_bytes) = plan_of(session, &prepared, &self.parameters).await?;
         if let (Some(old), Some(new)) = (&self.binding.plan.rows, &plan.rows)
             && old.is_same(new)
         {
@@ -227,7 +232,8 @@ impl LiveQuery {
         self.is_stale = true;
         self.hasher.columns = prepared.columns.clone().unwrap_or_else(|| [].into());
         let to = (self.id, &self.inbox);
-        self.binding = Binding::new(session, (prepared, plan), &self.parameters, to).await?;
+        self.binding =
+            Binding::new(session, prepared, (plan, plan_bytes), &self.parameters, to).await?;
         Ok(())
     }
 

@@ -294,12 +294,10 @@ fn is_of_size(failure: &Failure) -> bool {
 
 /// Whether a deletion of fewer rows may succeed.
 fn is_of_rows(failure: &Failure) -> bool {
-    use SqlState::{DeadlockDetected, InsufficientPrivilege, LockNotAvailable};
-    let code = failure.code();
-    failure.is_of_values()
+    use SqlState::{DeadlockDetected, LockNotAvailable, ReadOnly};
+    failure.is_catchable() && failure.code() != ReadOnly
         || is_of_size(failure)
-        || ["23", "P0"].contains(&&code.code()[..2])
-        || [DeadlockDetected, InsufficientPrivilege, LockNotAvailable].contains(&code)
+        || [DeadlockDetected, LockNotAvailable].contains(&failure.code())
 }
 
 /// Halves a span by the first of these columns in which its rows differ.

@@ -16,6 +16,7 @@ use nodedb_bridge::request::Op;
 use nodedb_control::node::Worker;
 use nodedb_control::persist::parts;
 use nodedb_dispatch::collect::{broken_off, unexpected};
+use nodedb_event::stream::filter;
 use nodedb_expr::size::encoded::Expanding;
 use nodedb_types::{ActorId, CommitTs, DataType, Failure, Result, Value, json, row};
 
@@ -106,6 +107,10 @@ impl TableScan {
     async fn begin_rendering(
         &mut self,
     ) -> Result<Option<LocalBoxFuture<'static, Result<Vec<StreamEvent>>>>> {
+        let throttle = self.delegate.account.throttle();
+        if let Some(until_ns) = throttle.and_then(|own| own.paused_until_ns()) {
+            self.worker.runtime.sleep_until(until_ns).await;
+        }
         if self.rest.is_some() {
             self.worker.runtime.yield_now().await;
         } else {
@@ -123,12 +128,8 @@ impl TableScan {
             version: self.version.clone(),
             commit_ts: self.snapshot.snapshot(),
         };
-        let render = move || renderer.events(batch.slice(0, count));
-        // A filter or a row policy can take any time.
-        Ok(Some(match self.version.seen {
-            Some(_) => Box::pin(self.delegate.clone().run(render)),
-            None => Box::pin(std::future::ready(render())),
-        }))
+        let events = renderer.events(batch.slice(0, count), self.delegate.clone());
+        Ok(Some(Box::pin(events)))
     }
 }
 
@@ -139,28 +140,27 @@ struct Renderer {
 }
 
 impl Renderer {
-    fn events(&self, batch: RecordBatch) -> Result<Vec<StreamEvent>> {
+    /// Returns the events of the rows that the reader sees.
+    async fn events(self, batch: RecordBatch, delegate: Delegate) -> Result<Vec<StreamEvent>> {
         let mut types = self.version.collection.types();
         types.push(DataType::Bytea);
-        let rows = parts::values(&[batch], &types)?;
+        let mut rows = parts::values(&[batch], &types)?;
         types.pop();
-        let events = rows
-            .into_iter()
-            .filter_map(|values| self.event(values, &types).transpose());
-        events.collect()
+        if let Some(test) = &self.version.seen {
+            let stored =
+                |values: &Vec<Value>| row::encode(&values[..types.len()], &types).map(Arc::from);
+            let stored = rows.iter().map(stored).collect::<Result<Vec<_>>>()?;
+            let mut matches = filter::matching(&delegate, test, &stored)
+                .await?
+                .into_iter();
+            rows.retain(|_| matches.next() == Some(true));
+        }
+        rows.into_iter().map(|values| self.event(values)).collect()
     }
 
-    /// `values`: the columns and the key of a row. `None` if the reader does not see it.
-    fn event(&self, mut values: Vec<Value>, types: &[DataType]) -> Result<Option<StreamEvent>> {
+    /// `values`: the columns and the key of a row.
+    fn event(&self, mut values: Vec<Value>) -> Result<StreamEvent> {
         let (table, key) = (&self.version.collection, values.pop());
-        if let Some(seen) = &self.version.seen {
-            match seen.holds(&row::encode(&values, types)?) {
-                Ok(true) => {}
-                // As for other events, a condition that fails for a row's values does not hold.
-                Err(failure) if !failure.is_of_values() => return Err(failure),
-                Ok(false) | Err(_) => return Ok(None),
-            }
-        }
         let object = |columns: &[usize]| {
             json::event_object(
                 columns
@@ -182,7 +182,7 @@ impl Renderer {
             }
             _ => return Err(Failure::internal("a row without a key or an id")),
         };
-        Ok(Some(StreamEvent {
+        Ok(StreamEvent {
             memory: Default::default(),
             commit_ts: self.commit_ts,
             ordinal: 0,
@@ -191,6 +191,6 @@ impl Renderer {
             before: None,
             after: Some(object(&self.version.columns)),
             actor: ActorId::SYSTEM,
-        }))
+        })
     }
 }

@@ -38,7 +38,7 @@ const VALUES_AT_A_TIME: usize = 256;
 const BLOCKED: &str = "!";
 /// The name of the record that stores [`Local::filled`].
 const LAYOUT: &str = "#";
-/// With more blocked rows the subscription fails.
+/// The most rows that are left out and tried again. Beyond it, a conflict with another row fails the subscription.
 const BLOCKED_MAX: usize = 1024;
 const SAVEPOINT: &str = "\0sync";
 const TEXT: Format = Format { is_text: true };
@@ -525,7 +525,15 @@ impl Local {
             for (key, row) in keys.into_iter().zip(rows) {
                 match self.try_upsert(table, &[row]).await? {
                     None => {}
-                    Some(failure) if self.blocked.len() == BLOCKED_MAX => return Err(failure),
+                    Some(failure) if self.blocked.len() == BLOCKED_MAX => {
+                        use SqlState::{ExclusionViolation, ForeignKeyViolation, UniqueViolation};
+                        let conflicts = [UniqueViolation, ForeignKeyViolation, ExclusionViolation];
+                        if conflicts.contains(&failure.code()) {
+                            return Err(failure);
+                        }
+                        // The row fails by itself, so it is tried again when it changes.
+                        self.write(table, &delete, TEXT.key(table, key)?).await?;
+                    }
                     Some(failure) => {
                         self.write(table, &delete, TEXT.key(table, key)?).await?;
                         self.blocked.push((remote.to_owned(), key.clone()));
@@ -541,7 +549,7 @@ impl Local {
     async fn try_upsert(&mut self, table: &Collection, rows: &[Object]) -> Result<Option<Failure>> {
         self.session.savepoint(SAVEPOINT)?;
         let violation = match self.upsert(table, rows).await {
-            Err(failure) if !matches!(failure.sqlstate().get(..2), Some("22" | "23" | "54")) => {
+            Err(failure) if !failure.is_of_written_row() => {
                 return Err(failure);
             }
             written => written.err(),

@@ -10,7 +10,7 @@
 //! A push that reaches a limit of its budget keeps the transactions before that point. The replica sends the others again.
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, btree_map};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 
 use nodedb_bridge::plan::OnConflict;
 use nodedb_control::catalog::sync::Kind;
@@ -25,7 +25,8 @@ use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::ledger::Ledger;
 use nodedb_sync::{Change, PushReply, PushRequest, Refusal, to_json};
 use nodedb_types::role_budget::Limit;
-use nodedb_types::{CollectionId, Failure, Result, SqlState, Value};
+use nodedb_types::schema::ReferenceAction;
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value};
 use serde::{Deserialize, Serialize};
 
 use super::values::Format;
@@ -408,8 +409,31 @@ async fn run_checks(session: &mut Session, is_commit: bool) -> Result<()> {
 /// For each table of a relaxed replay: the tables that its row policies may read, and how many queued checks were examined.
 type PolicyReads = BTreeMap<CollectionId, (Vec<CollectionId>, usize)>;
 
-/// Runs the postponed checks if the row policies of a table may read unchecked rows. Otherwise a row that violates a
-/// constraint could grant access, and be removed before the end of the replay (S1).
+/// Whether a write to `table` can fire a synchronous trigger: its own, or that of a partition or of a table that a
+/// referential action reaches.
+fn may_fire_trigger(session: &Session, table: &Collection) -> bool {
+    use ReferenceAction::{NoAction, Restrict};
+    let catalog = session.catalog();
+    let (mut pending, mut seen) = (vec![table], BTreeSet::new());
+    while let Some(table) = pending.pop() {
+        if !seen.insert(table.id) {
+            continue;
+        }
+        if table.triggers.iter().any(|own| !own.is_async) {
+            return true;
+        }
+        pending.extend(catalog.descendants(table).into_iter().map(|own| &**own));
+        for (of, key) in catalog.references_reaching(table) {
+            let acts = |action| !matches!(action, NoAction | Restrict);
+            pending.extend((acts(key.on_delete) || acts(key.on_update)).then_some(&**of));
+        }
+    }
+    false
+}
+
+/// Prepares a relaxed replay for a change of `table`. A row that violates a constraint could grant access, and be removed
+/// before the end of the replay (S1). So the postponed checks run first if the table's row policies may read unchecked rows.
+/// In a restricted session, a change that may fire a trigger is not relaxed at all.
 async fn check_before(session: &mut Session, table: &str, known: &mut PolicyReads) -> Result<()> {
     // The change itself reports a table that is not synced.
     let Ok(table) = super::synced_table(session, table) else {
@@ -423,10 +447,12 @@ async fn check_before(session: &mut Session, table: &str, known: &mut PolicyRead
         }
     };
     let transaction = next_command(session).require_command()?.transaction.clone();
-    if transaction.deferred.has_unchecked(read, seen) {
+    let is_relaxed = &transaction.deferred.replay.is_relaxed;
+    let is_strict = session.info().end_user.is_restricted && may_fire_trigger(session, &table);
+    if is_strict && is_relaxed.get() || transaction.deferred.has_unchecked(read, seen) {
         run_checks(session, false).await?;
-        transaction.deferred.replay.is_relaxed.set(true);
     }
+    is_relaxed.set(!is_strict);
     Ok(())
 }
 

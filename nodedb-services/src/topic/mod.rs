@@ -18,6 +18,7 @@ use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::topic::Publish;
 use nodedb_types::access::Privilege;
+use nodedb_types::datatype::table::json::check_depth;
 use nodedb_types::limits::TOPIC_MESSAGE_BYTES_MAX;
 use nodedb_types::{
     CollectionId, DataType, Failure, RelationName, Result, SqlState, Value, json, text,
@@ -42,7 +43,8 @@ impl Publisher {
         });
         let value = match value {
             Value::Null => None,
-            Value::Jsonb(value) => Some(value),
+            // A computed value can be deeper than a dump could load.
+            Value::Jsonb(value) => Some(check_depth(&value).map(|()| value)?),
             other => {
                 let mut shown = String::new();
                 text::format(&other, &mut shown);

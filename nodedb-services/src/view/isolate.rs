@@ -196,7 +196,7 @@ impl<'a> Isolator<'a> {
             let values = values.collect::<Result<Vec<_>>>();
             let bytes = match values.and_then(|values| row::encode(&values, &self.types)) {
                 Ok(bytes) => bytes,
-                Err(failure) if failure.is_of_values() => {
+                Err(failure) if failure.is_catchable() => {
                     group.error = Some(describe(&failure));
                     return Ok(());
                 }

@@ -6,14 +6,14 @@
 //! zeros of numbers, which are kept (`1.0` prints as `1.0`). The text is the stored form.
 //!
 //! The reader is our own, since exact numbers of any length must survive. It recurses once per
-//! level and stops at [`DEPTH_MAX`]; expanded exponents are limited by [`EXPANSION_MAX`], so no
-//! short text makes a long one.
+//! level and stops at [`DEPTH_MAX`]. Each exponent may add the zeros of a `float8`, and all of them
+//! together [`EXPANSION_MAX`] more. So a long text grows at most 56 times.
 
 pub mod order;
 mod path;
 mod reader;
 
-pub use path::{Path, with_member};
+pub use path::{Path, elements, with_member};
 pub use reader::decimal;
 
 use std::fmt::Write;

@@ -12,7 +12,7 @@ use futures::StreamExt;
 use futures::future::{Either, select};
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::function::caught::{redact, try_catches};
+use nodedb_expr::function::caught::redact;
 use nodedb_expr::routine::{CallOrigin, ProcedureCall};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
@@ -219,7 +219,7 @@ async fn run_muted<T>(
     let savepoint = session.inner.savepoint_name();
     session.savepoint(&savepoint)?;
     let outcome = calls(session).await;
-    if let Some(failure) = outcome.as_ref().err().filter(|own| try_catches(own)) {
+    if let Some(failure) = outcome.as_ref().err().filter(|own| own.is_catchable()) {
         session.activity().policy_failed(failure);
         session.roll_back_to(&savepoint).await?;
     }

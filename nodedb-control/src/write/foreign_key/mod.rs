@@ -117,6 +117,12 @@ pub(super) async fn check_before_routines(
     Ok(())
 }
 
+/// Whether `RESTRICT` is checked only at the end of a relaxed replay. In a restricted session it is not, because an end
+/// user could then replace a protected row by another with its key.
+fn postpones_restrict(context: &StatementContext, command: &Command) -> bool {
+    command.transaction.deferred.replay.is_relaxed.get() && !context.info.end_user.is_restricted
+}
+
 /// Enforces the foreign keys for one write. Referential actions run through `writer`. Checks that must wait for the end of
 /// the statement are added to `checks`.
 pub(super) async fn enforce(
@@ -172,7 +178,7 @@ pub(super) async fn enforce(
                 }
                 ReferenceAction::Restrict => {
                     let keys = removed.into_iter().map(|removed| removed.before).collect();
-                    match command.transaction.deferred.replay.is_relaxed.get() {
+                    match postpones_restrict(context, command) {
                         true => checks.push(unused(keys)),
                         false => Box::pin(check(context, command, unused(keys))).await?,
                     }

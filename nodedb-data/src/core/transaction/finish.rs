@@ -19,7 +19,7 @@ const RETRY_NS: u64 = 50_000_000;
 impl State {
     /// Handles `Op::Finish`. If `statement` has limits on its writes, the request also does the index work that the commit
     /// would leave to the next reader. So that work counts as time of the commit (B2).
-    pub async fn finish_for(&self, statement: &Statement, finish: Finish) -> Result<()> {
+    pub async fn finish_and_index(&self, statement: &Statement, finish: Finish) -> Result<()> {
         let mut indexes = Vec::new();
         if statement.account.write_meter().is_some()
             && let Some(transaction) = self.transactions.borrow().get(&finish.txn)

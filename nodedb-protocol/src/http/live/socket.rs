@@ -34,6 +34,7 @@ use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 use super::message::Framing;
 use super::{heartbeat, subscribe};
 use crate::buffers::{Buffers, UNCOUNTED_BYTES_MAX};
+use crate::http::paced::paced;
 use crate::http::request::Text;
 use crate::http::{Server, failed};
 use crate::login::Admitted;
@@ -199,10 +200,11 @@ impl Connection<'_> {
     /// Returns when the client closes the connection.
     async fn run(&mut self, login: &Admitted) -> Result<()> {
         let mut heartbeat = heartbeat();
+        let throttle = self.live.session().account().throttle().cloned();
         loop {
             let message = tokio::select! {
                 waited = self.live.wait() => waited.map(|()| None)?,
-                message = self.socket.next() => match message {
+                message = paced(throttle.as_deref(), self.socket.next()) => match message {
                     None | Some(Ok(Message::Close(_))) => return Ok(()),
                     Some(message) => Some(message.map_err(broken)?),
                 },

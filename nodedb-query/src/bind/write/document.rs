@@ -10,7 +10,7 @@ use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
-use crate::bind::sequence::is_default;
+use crate::bind::sequence::{is_default, takes_value};
 use crate::bind::{Binder, define, document, type_of};
 
 /// What makes an object of names and values.
@@ -42,6 +42,16 @@ pub(super) fn types_into(
 fn own_columns(collection: &Collection, at: usize) -> impl Iterator<Item = usize> {
     let shown = collection.shown().map(|(column, _)| column);
     shown.filter(move |column| *column != at)
+}
+
+/// Returns the columns that an inserted document must not set, because `may_insert` is false for them.
+pub(super) fn denied_columns(
+    collection: &Collection,
+    mut may_insert: impl FnMut(usize) -> bool,
+) -> Vec<usize> {
+    let columns = collection.document().map(|at| own_columns(collection, at));
+    let columns = columns.into_iter().flatten();
+    columns.filter(|column| !may_insert(*column)).collect()
 }
 
 /// A bound object taken apart: its names, and its values as they were written.
@@ -102,16 +112,19 @@ impl AssignedPath {
     }
 }
 
-/// Fills `given`, the column values of an inserted row, from a whole document or from individual fields. `at` is the
-/// position of the document column.
+/// Fills `given`, the column values of an inserted row, from a whole document or from individual fields. The statement
+/// fails if the document has a member for one of the [`denied_columns`].
 pub(super) fn row_of(
     binder: &mut Binder<'_>,
     collection: &Collection,
-    at: usize,
+    denied: &[usize],
     given: &mut [Option<Expr>],
     whole: Option<Expr>,
     fields: Vec<(String, Expr)>,
 ) -> Result<()> {
+    let Some(at) = (collection.document()).filter(|_| whole.is_some() || !fields.is_empty()) else {
+        return Ok(());
+    };
     let mut fields = fields;
     let whole = match whole.as_ref().and_then(members_of) {
         Some(members) => {
@@ -119,9 +132,13 @@ pub(super) fn row_of(
                 let column = own_columns(collection, at);
                 let mut column = column.filter(|c| collection.columns[*c].name == name);
                 match column.next() {
-                    Some(column) => {
+                    Some(column) if denied.contains(&column) => {
+                        return Err(nodedb_expr::name::denied("table", &collection.name));
+                    }
+                    Some(column) if takes_value(binder, collection, column)? => {
                         given[column] = Some(member_into(binder, collection, column, value)?);
                     }
+                    Some(_) => {}
                     None => fields.push((name, value)),
                 }
             }
@@ -145,7 +162,8 @@ pub(super) fn row_of(
     for column in own_columns(collection, at) {
         let definition = &collection.columns[column];
         let name = text(&definition.name);
-        if definition.is_generated || definition.identity == Some(Identity::Always) {
+        let is_always = definition.is_generated || definition.identity == Some(Identity::Always);
+        if is_always || denied.contains(&column) {
             kept.push(name);
             continue;
         }

@@ -299,7 +299,11 @@ impl WriteTemplate {
         let policies = policies.collect::<Result<_>>()?;
         let position = |id: ColumnId| self.columns.iter().position(|c| *c == id);
         let of = self.collection.clone();
-        Checks::new(of, generated, conditions, policies, &position)
+        let checks = Checks::new(of, generated, conditions, policies, &position)?;
+        Ok(match given.environment.session.end_user.is_restricted {
+            true => checks.restricted(),
+            false => checks,
+        })
     }
 
     fn sink(&self, kind: SinkKind, checks: &Arc<Checks>, given: &Given<'_>) -> Result<Arc<Sink>> {

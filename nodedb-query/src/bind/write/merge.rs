@@ -140,10 +140,7 @@ impl Binder<'_> {
                         self.merge_insert(&insert.columns, values, collection)?
                     }
                     // DEFAULT VALUES.
-                    ast::MergeInsertKind::Row => {
-                        self.may_write(collection, Privilege::Insert, &[])?;
-                        Action::Insert(self.full_row(collection, (&[], &[]), Vec::new())?)
-                    }
+                    ast::MergeInsertKind::Row => self.merged_row(collection, &[], Vec::new())?,
                 }
             }
         };
@@ -168,12 +165,7 @@ impl Binder<'_> {
             if let Some((targets, Source::Rows(mut rows))) =
                 part::inserted_parts(self, columns, Some(&rows), collection)?
             {
-                self.may_write(collection, Privilege::Insert, &targets)?;
-                return Ok(Action::Insert(self.full_row(
-                    collection,
-                    (&targets, &[]),
-                    rows.swap_remove(0),
-                )?));
+                return self.merged_row(collection, &targets, rows.swap_remove(0));
             }
             return Err(Failure::unsupported(
                 "a qualified name in the columns of MERGE",
@@ -205,15 +197,29 @@ impl Binder<'_> {
             targets = shown.take(row.content.len()).collect();
         }
         check_width(row.content.len(), targets.len())?;
-        self.may_write(collection, Privilege::Insert, &targets)?;
         let given = row.content.iter().zip(&targets);
         let given = given.map(|(e, target)| sequence::inserted_value(self, e, collection, *target));
         let given = given.collect::<Result<Vec<_>>>()?;
-        Ok(Action::Insert(self.full_row(
-            collection,
-            (&targets, &[]),
-            given,
-        )?))
+        self.merged_row(collection, &targets, given)
+    }
+
+    /// The action that inserts `values` into `columns`. Fails with 42501 if the role may not do that.
+    fn merged_row(
+        &mut self,
+        collection: &Collection,
+        columns: &[usize],
+        values: Vec<Expr>,
+    ) -> Result<Action> {
+        let check = |columns: &[usize]| self.may_write(collection, Privilege::Insert, columns);
+        check(columns)?;
+        let denied = super::document::denied_columns(collection, |at| check(&[at]).is_ok());
+        let targets = super::Targets {
+            columns,
+            denied: &denied,
+            ..Default::default()
+        };
+        self.full_row(collection, targets, values)
+            .map(Action::Insert)
     }
 
     /// What is read, and the write that is made of it.

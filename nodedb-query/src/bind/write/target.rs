@@ -92,6 +92,11 @@ impl Target {
         !self.views.is_empty()
     }
 
+    /// Whether the statement's table or view has the base table's column `at`.
+    pub fn shows(&self, at: usize) -> bool {
+        (self.views.first()).is_none_or(|level| level.positions.contains(&Some(at)))
+    }
+
     pub fn scope(&self) -> Scope {
         Scope {
             relations: vec![self.relation.clone()],

@@ -91,6 +91,17 @@ impl Path {
     }
 }
 
+/// Iterates over the texts of the elements of a JSON array. Any other value has none. `array` must be in the form in which
+/// `jsonb` is printed.
+pub fn elements(array: &str) -> impl Iterator<Item = &str> {
+    let mut rest = array.strip_prefix('[').filter(|rest| *rest != "]");
+    std::iter::from_fn(move || {
+        let (element, behind) = rest?.split_at_checked(end(rest?.as_bytes(), 0))?;
+        rest = behind.strip_prefix(", ");
+        Some(element)
+    })
+}
+
 /// Returns the text of the JSON `object` with its member `key` set to `value`. A `value` of `None` removes the
 /// member. Returns `None` if `object` is not an object.
 ///

@@ -109,7 +109,8 @@ fn has_long_exponent(text: &str) -> bool {
     })
 }
 
-fn check_depth(text: &str) -> Result<()> {
+/// Fails with 54001 if valid JSON text is nested too deeply to be stored.
+pub fn check_depth(text: &str) -> Result<()> {
     let mut depth = 0usize;
     for (_, byte) in punctuation(text) {
         match byte {
