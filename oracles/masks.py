@@ -80,6 +80,8 @@ CREATE TABLE series (time timestamptz, x float8) WITH (engine = 'timeseries');
 INSERT INTO series SELECT to_timestamp(id), {n} FROM generate_series(1, 9) id; ALTER TABLE series ALTER x SET MASK (1);
 CREATE ARRAY grid DIMS (id INT [1..4]) ATTRS (x FLOAT8 DEFAULT 0) TILE_EXTENTS (2) WITH (dense = true);
 INSERT INTO grid SELECT id, {n} FROM generate_series(1, 3) id; ALTER TABLE grid ALTER x SET MASK (1);
+CREATE ARRAY plane DIMS (id INT [1..4]) ATTRS (x FLOAT8) TILE_EXTENTS (2) WITH (dense = true);
+INSERT INTO plane SELECT id, {n} FROM generate_series(1, 3) id; ALTER TABLE plane ALTER x SET MASK (1);
 CREATE TABLE gone (id int PRIMARY KEY, x text); CREATE CHANGE STREAM old ON gone;
 INSERT INTO gone SELECT id, 'zq' || {n} FROM generate_series(1, 3) id; ALTER TABLE gone ALTER x SET MASK (''); ALTER TABLE gone DROP x;
 CREATE MATERIALIZED VIEW copied AS SELECT id, mail FROM p; ALTER MATERIALIZED VIEW copied ALTER mail SET MASK ('');
@@ -123,7 +125,7 @@ PATHS = {
         UPDATE docs SET id = id WHERE pin IS NULL RETURNING document, pin, city
         SELECT time_bucket('1 minute', time), sum(x), last(x, time) FROM series GROUP BY 1
         SELECT a.x, b.x FROM series a ASOF JOIN series b ON a.time > b.time
-        SELECT * FROM array_cells(grid)
+        SELECT * FROM array_cells(plane)
         SELECT * FROM copied ORDER BY mail, id LIMIT 3
         SELECT op, key, before, after FROM STREAM names
         SELECT op, key, before, after FROM STREAM old
@@ -136,6 +138,7 @@ PATHS = {
         UPDATE p SET bonus = 500 WHERE id = 1
         UPDATE p SET tags[2] = 1
         UPDATE docs SET pin.a = 1
+        SELECT * FROM array_cells(grid)
         TABLE paid
         DELETE FROM paid
         SELECT * FROM STREAM whole

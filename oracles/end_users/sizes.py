@@ -121,13 +121,16 @@ def large_events(site):
     site.sql("CREATE CHANGE STREAM every ON orders")
     site.sql("CREATE CONSUMER GROUP mailer ON STREAM every")
     site.sql("""CREATE CHANGE STREAM paid ON orders (id) WHERE doc @> '{"paid": true}'""")
-    site.sql("CREATE CHANGE STREAM found ON orders (id) WHERE doc @? '$.paid'")
-    site.sql("CREATE CHANGE STREAM found_now ON orders (id) WHERE doc @? '$.paid' WITH (snapshot = true)")
+    site.sql("CREATE CHANGE STREAM found ON orders (id) WHERE id = 4 AND doc @? '$.a'")
+    largest = """('{"a": [' || repeat('[0],', 124000) || '0]}')::jsonb"""
+    site.same(eve.http(f"INSERT INTO orders VALUES (4, {largest})"), [], "a document at the limit")
     site.same(eve.http("UPDATE orders SET doc = '{}'"), [], "an update")
     site.sql("""INSERT INTO orders VALUES (2, ('{"paid": true, "a": [' || repeat('[0],', 600000) || '0]}')::jsonb),
         (3, '{"paid": true}')""")
-    for stream, ids in [("paid", "23"), ("found", "3"), ("found_now", "3"), ("every GROUP mailer LIMIT 1", "1")]:
+    for stream, ids in [("paid", "23"), ("found", "4")]:
         site.same(sorted(site.sql(f"SELECT key ->> 'id' FROM STREAM {stream}")), [[own] for own in ids], stream)
+    for key in "41":
+        site.same(site.sql("SELECT key ->> 'id' FROM STREAM every GROUP mailer LIMIT 1"), [[key]], "a group")
 
 
 def hidden_documents(site):

@@ -7,52 +7,34 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::offload::Delegate;
-use nodedb_types::{Result, SqlState, budget};
+use nodedb_types::{Failure, Result, SqlState, budget};
+
+/// Whether an operation is unsupported for all values of a type, as the hour of a date is. Skipping such rows would hide
+/// all events. Other errors with this code, such as that for a polygon beyond a hemisphere, belong to one value.
+fn is_of_type(failure: &Failure) -> bool {
+    failure.code() == SqlState::FeatureNotSupported
+        && failure.message().contains("not supported for type")
+}
 
 /// Whether a row in its stored encoding matches. The caller must be in a budget scope.
 pub(super) fn matches(test: &dyn RowTest, row: &[u8]) -> Result<bool> {
     match test.holds(row) {
-        Err(failure) if failure.is_catchable() => Ok(false),
+        Err(failure) if failure.is_catchable() && !is_of_type(&failure) => Ok(false),
         holds => holds,
     }
 }
 
-/// Tests rows in their stored encoding on the threads of `delegate`, and returns for each whether it matches. A row whose
-/// test alone exceeds the memory limit of the reader does not match, and a warning is logged.
+/// Tests rows in their stored encoding on the threads of `delegate`, and returns for each whether it matches. Fails with
+/// 53200 if a test exceeds the memory of the reader, because a reader with more memory may need that event (W4).
 pub async fn matching(
     delegate: &Delegate,
     test: &Arc<dyn RowTest>,
-    rows: &[Arc<[u8]>],
+    rows: Vec<Arc<[u8]>>,
 ) -> Result<Vec<bool>> {
-    let tested = |rows: &[Arc<[u8]>]| {
-        let (test, rows) = (test.clone(), rows.to_vec());
-        let each = move || {
-            budget::ticking(&rows)
-                .map(|row| matches(&*test, row))
-                .collect()
-        };
-        delegate.clone().run::<Vec<bool>>(each)
+    let test = test.clone();
+    let each = move || {
+        let rows = budget::ticking(&rows);
+        rows.map(|row| matches(&*test, row)).collect()
     };
-    match tested(rows).await {
-        Err(failure) if failure.code() == SqlState::OutOfMemory => {}
-        all => return all,
-    }
-    let (account, mut all) = (&delegate.account, Vec::new());
-    // While others hold much of the memory, the failure is not the row's, and the reader gets it.
-    let has_room = || account.free() >= account.limit() / 4 * 3;
-    for row in rows.chunks(1) {
-        let had_room = has_room();
-        match tested(row).await {
-            Err(failure) if failure.code() == SqlState::OutOfMemory && had_room && has_room() => {
-                tracing::warn!(
-                    row_bytes = row[0].len(),
-                    memory_limit = account.limit(),
-                    "a change stream has skipped a row whose condition needs too much memory"
-                );
-                all.push(false);
-            }
-            one => all.extend(one?),
-        }
-    }
-    Ok(all)
+    delegate.clone().run(each).await
 }

@@ -95,7 +95,7 @@ impl Piece {
             return piece.rendered(&piece.tested()?);
         };
         let rows = Vec::from_iter(piece.images().flatten().flatten().cloned());
-        let mut matches = filter::matching(delegate, test, &rows).await?.into_iter();
+        let mut matches = filter::matching(delegate, test, rows).await?.into_iter();
         let mut is_seen = |row: &Option<_>| row.is_some() && matches.next() == Some(true);
         piece.rendered(&Vec::from_iter(
             piece.images().map(|own| own.map(&mut is_seen)),

@@ -150,9 +150,7 @@ impl Renderer {
             let stored =
                 |values: &Vec<Value>| row::encode(&values[..types.len()], &types).map(Arc::from);
             let stored = rows.iter().map(stored).collect::<Result<Vec<_>>>()?;
-            let mut matches = filter::matching(&delegate, test, &stored)
-                .await?
-                .into_iter();
+            let mut matches = filter::matching(&delegate, test, stored).await?.into_iter();
             rows.retain(|_| matches.next() == Some(true));
         }
         rows.into_iter().map(|values| self.event(values)).collect()
