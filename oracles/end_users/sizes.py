@@ -124,7 +124,7 @@ def large_events(site):
     site.sql("CREATE CHANGE STREAM found ON orders (id) WHERE id = 4 AND doc @? '$.a'")
     largest = """('{"a": [' || repeat('[0],', 124000) || '0]}')::jsonb"""
     site.same(eve.http(f"INSERT INTO orders VALUES (4, {largest})"), [], "a document at the limit")
-    site.same(eve.http("UPDATE orders SET doc = '{}'"), [], "an update")
+    site.same(eve.http("UPDATE orders SET doc = '{}' WHERE id = 1"), [], "an update")
     site.sql("""INSERT INTO orders VALUES (2, ('{"paid": true, "a": [' || repeat('[0],', 600000) || '0]}')::jsonb),
         (3, '{"paid": true}')""")
     for stream, ids in [("paid", "23"), ("found", "4")]:

@@ -60,7 +60,7 @@ impl Trial {
         match eval::evaluate(&self.e, rows) {
             Ok(values) if self.refuses_nulls => Ok(values.null_count() as u64),
             Ok(_) => Ok(0),
-            Err(failure) if !failure.is_catchable() => Err(failure),
+            Err(failure) if !failure.is_of_values() => Err(failure),
             Err(_) if rows.num_rows() <= 1 => Ok(rows.num_rows() as u64),
             Err(_) => {
                 let half = rows.num_rows() / 2;
