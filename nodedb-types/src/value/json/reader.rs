@@ -9,7 +9,7 @@ struct Reader<'a> {
     text: &'a str,
     at: usize,
     depth: usize,
-    /// Its `expansion` is what is left.
+    /// The field `expansion` decreases with each exponent that is read.
     limits: Limits,
 }
 
