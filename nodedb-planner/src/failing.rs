@@ -78,6 +78,7 @@ pub(crate) fn fails_at_limits(e: &Expr) -> bool {
             ..
         } => match (function.name, &arguments[..]) {
             ("replace" | "session_local" | "session_moment" | "~" | "~*", _) => true,
+            ("&&", _) => e.data_type() != DataType::Bool,
             ("@@", _) => arguments.iter().any(|own| own.data_type() == JSONPATH),
             ("~~" | "~~*", [_, Expr::Constant(Value::Text(pattern), _)]) => pattern.ends_with('\\'),
             ("~~" | "~~*", _) => true,
@@ -93,7 +94,7 @@ pub(crate) fn catches(e: &Expr) -> bool {
         || matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &MASK))
 }
 
-/// Whether a client's expression on the cores can fail for some row, other than for lack of time or memory.
+/// Whether a client's expression on the cores can fail for some row, or need much more memory than that row has.
 pub(crate) fn can_fail_on_cores(e: &Expr) -> bool {
     // Shapes can differ in their reference systems, row values in their fields, and new documents can be too deep.
     let is_awkward = |own: &Expr| {
@@ -105,13 +106,16 @@ pub(crate) fn can_fail_on_cores(e: &Expr) -> bool {
     };
     let is_doubtful = match e {
         Expr::Call { function, .. } if function.name.contains("json") => true,
+        Expr::Call { function, .. } if matches!(function.name, "||" | "concat" | "concat_ws") => {
+            true
+        }
         Expr::Call { .. }
         | Expr::Compare(..)
         | Expr::Same(..)
         | Expr::InList(..)
         | Expr::InSet(..)
         | Expr::InArray(..) => e.children().any(is_awkward),
-        Expr::Constant(Value::Interval(_), _) => e.may_fail(),
+        Expr::Constant(..) => e.may_fail(),
         _ => false,
     };
     !catches(e)

@@ -27,8 +27,8 @@ pub use bind::plpgsql;
 pub use bind::{
     Bound, NewRow, Reads, RowFilter, RowMaker, Trial, bind, check_definitions, check_mask,
     check_masked_update, check_policy, check_transform, has_before_insert, is_default_volatile,
-    literal_types, policy_condition, read_by_policies, reads_of, rows_seen, stream_filter,
-    type_over, view_of, view_types,
+    literal_types, policy_condition, read_by_rules, reads_of, rows_seen, stream_filter, type_over,
+    view_of, view_types,
 };
 pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
 pub use bind::{

@@ -10,6 +10,7 @@
 //! ```
 
 use std::backtrace::Backtrace;
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::fs::File;
 use std::io::{self, Write};
@@ -69,6 +70,9 @@ enum Entry {
     /// Answered when all lines before it are written.
     Flush(SyncSender<()>),
 }
+
+/// The most backtraces that are logged for one place. They are slow and long, and a client may be able to repeat a panic.
+const BACKTRACES_MAX: u64 = 3;
 
 static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
 /// Lines that found the queue full.
@@ -215,8 +219,16 @@ fn write(lines: &Receiver<Entry>) {
     }
 }
 
+/// Whether this is one of the first [`BACKTRACES_MAX`] panics at its place in the code.
+fn needs_backtrace(place: Option<String>) -> bool {
+    static COUNTS: Mutex<BTreeMap<Option<String>, u64>> = Mutex::new(BTreeMap::new());
+    let mut counts = COUNTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let count = counts.entry(place).or_default();
+    *count += 1;
+    *count <= BACKTRACES_MAX
+}
+
 fn panicked(info: &PanicHookInfo<'_>) {
-    let backtrace = Backtrace::force_capture();
     let thread = std::thread::current();
     let payload = info.payload();
     let message = payload
@@ -225,12 +237,8 @@ fn panicked(info: &PanicHookInfo<'_>) {
         .or_else(|| payload.downcast_ref::<String>().map(String::as_str))
         .unwrap_or("a panic without a message");
     let place = info.location().map(ToString::to_string);
-    tracing::error!(
-        thread = thread.name(),
-        place,
-        backtrace = %backtrace,
-        "panic: {message}"
-    );
+    let backtrace = needs_backtrace(place.clone()).then(|| Backtrace::force_capture().to_string());
+    tracing::error!(thread = thread.name(), place, backtrace, "panic: {message}");
     // The process may end with it.
     flush();
 }

@@ -125,7 +125,10 @@ pub(crate) fn budgets(catalog: &Snapshot) -> Rows {
 }
 
 pub(crate) fn budget_use(listing: &Listing<'_>) -> Rows {
-    let (who, own) = (&listing.who, Scope::Each(listing.subject.cloned()));
+    let (who, own) = (
+        &listing.who,
+        Scope::Each(listing.principal.subject().cloned()),
+    );
     let sees_all = who.reads_all_stats() && !who.is_restricted;
     let (meters, mut rows) = (&listing.worker.node.sessions.meters, Vec::new());
     for (role, scope, used) in

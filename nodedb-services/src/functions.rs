@@ -127,7 +127,7 @@ async fn list(
         statement,
         catalog: session.catalog(),
         who: session.who(),
-        subject: session.principal().subject(),
+        principal: session.principal(),
     };
     match function {
         EventFunction::Topics => listing.topics().await,

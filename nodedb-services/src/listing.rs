@@ -31,8 +31,8 @@ pub(crate) struct Listing<'a> {
     pub statement: Arc<Statement>,
     pub catalog: Arc<Snapshot>,
     pub who: Arc<Authority>,
-    /// The subject of the reader's login.
-    pub subject: Option<&'a nodedb_types::role::Subject>,
+    /// The reader's login.
+    pub principal: &'a nodedb_control::node::principal::Principal,
 }
 
 fn interval(micros: i64) -> Interval {

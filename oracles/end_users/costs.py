@@ -150,7 +150,7 @@ def request_bodies(site):
 
 def native_parameters(site):
     eve, _ = limit(site, "statement_timeout = '300ms'")
-    slow = counted("{" + "(1e131071,1e131071)," * 20000 + "empty}")
+    slow = counted("{" + "(1e998,1e998)," * 200000 + "empty}")
     answer = eve.channel.ask(b"\0" + counted("SELECT $1::nummultirange IS NULL") + b"\1\0\0\0\x08" + slow)
     site.same(answer, "57014", "the conversion of a parameter times out")
 
@@ -208,6 +208,14 @@ def large_results(site):
     eve, _ = limit(site, "memory = '16MB'")
     wide = f"SELECT {', '.join('a' * 10)} FROM (SELECT array_fill(0.1::float8, ARRAY[100000]) a) x"
     site.same([way(wide) for way in eve.ways], ["54000"] * 4, "a row whose encoding cannot pause")
+    ranges = "SELECT range_agg(int4range(2 * g, 2 * g + 1)) a FROM generate_series(1, 1000) g"
+    site.same(eve.http(f"SELECT {', '.join('a' * 500)} FROM ({ranges}) x"), "54000", "a row of multiranges")
+    site.same(eve.http(f"SELECT {', '.join('a' * 500)} FROM repeat(chr(1), 8000) a"), EXCEEDED, "a row of escapes")
+    eve.http("INSERT INTO notes (id) VALUES (-7)")
+    site.same(
+        eve.live(f"SELECT {', '.join(['array_fill(id, ARRAY[100000])'] * 6)} FROM notes", "wide"), "54000", "live"
+    )
+    site.sql("DELETE FROM notes WHERE id = -7")
     rows = eve.postgres("SELECT g, array_fill(g, ARRAY[1000]) FROM generate_series(1, 200) g")
     site.check(rows == [[n, [n] * 1000] for n in range(1, 201)], "rows that are encoded in steps")
     site.same(eve.pull("r", where="$1::jsonb IS NULL", params=[[0] * 500000]), "54000", "a body of many values")

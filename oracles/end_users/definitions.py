@@ -183,7 +183,29 @@ def document_columns(site):
     site.same(site.sql("SELECT nick, is_admin FROM profiles"), [["e", False]] * len(forms), "the stored documents")
 
 
+def named_arbiters(site):
+    """An upsert finds a row by the columns of its constraint, so it must be allowed to read them."""
+    site.sql(f"""CREATE TABLE people (id int PRIMARY KEY, name text UNIQUE, email text UNIQUE, low int, high int,
+            CONSTRAINT apart EXCLUDE USING gist (int4range(low, high) WITH &&));
+        INSERT INTO people VALUES (1, 'owl', 'a@b', 1, 5); CREATE VIEW names AS SELECT id, name FROM people;
+        GRANT SELECT (name, low), INSERT, UPDATE (name) ON people TO $role; GRANT RESTRICTED ACCESS ON people;
+        {opened("names")}""")
+    eve, update = site.user("eve"), "UPDATE SET name = people.name RETURNING name"
+    for constraint, action, wanted in [
+        ("people_name_key", update, [["owl"]]),
+        ("people_email_key", update, DENIED),
+        ("people_email_key", "NOTHING", DENIED),
+        ("people_pkey", update, DENIED),
+        ("apart", "NOTHING", DENIED),
+    ]:
+        sql = f"INSERT INTO people VALUES (1, 'owl', 'a@b', 1, 5) ON CONFLICT ON CONSTRAINT {constraint} DO {action}"
+        site.same(eve.postgres(sql), wanted, sql)
+    sql = "INSERT INTO names VALUES (1, 'owl') ON CONFLICT ON CONSTRAINT people_email_key DO NOTHING"
+    site.same(eve.postgres(sql), "42704", sql)
+
+
 def run(site, _):
     document_columns(site)
+    named_arbiters(site)
     for part in [chosen_settings, chosen_search, logged_values, table_rules, taken_keys, usual_policies, uuid_subjects]:
         part(site)

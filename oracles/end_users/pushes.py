@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 
-from .site import EXPIRED, until
+from .site import EXPIRED, User, until
 
 
 def refusals(site, *writes):
@@ -56,8 +56,54 @@ def passing_violations(site):
     site.sql("CHECK COLLECTION coupons")
 
 
+def forged_memberships(site):
+    """Only members can invite, and only the invited can join. A push must not let each row justify the other."""
+    site.sql("""CREATE TABLE members (id int PRIMARY KEY, team int, code text) WITH (sync = true);
+        CREATE PROPERTY GRAPH teams VERTEX TABLES (members); GRANT ALL ON members TO $role; GRANT RESTRICTED ACCESS ON members;
+        CREATE FUNCTION is_member(t int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT EXISTS (SELECT FROM members WHERE team = t)';
+        CREATE FUNCTION all_member(so_far bool, t int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT is_member(t)';
+        CREATE AGGREGATE admitted(int) (sfunc = all_member, stype = bool)""")
+    domain = "CREATE DOMAIN own_team AS int CHECK (is_member(VALUE))"
+    for before, column, policy in [
+        ("", "int", "is_member(team)"),
+        ("", "int", "(SELECT admitted(own) FROM (VALUES (team)) v (own))"),
+        ("", "int", "team IN (SELECT own FROM GRAPH_TABLE (teams MATCH (m) COLUMNS (m.team AS own)))"),
+        ("", "int CHECK (is_member(team))", "true"),
+        ("", "int, is_allowed bool NOT NULL DEFAULT nullif(is_member(7), false)", "true"),
+        (domain, "own_team", "true"),
+        ("", "int", "team::own_team IS NOT NULL"),
+    ]:
+        site.sql(f"""{before}; CREATE TABLE invites (id int PRIMARY KEY, code text, team {column}, UNIQUE (team, code))
+                WITH (sync = true); ALTER TABLE members ADD FOREIGN KEY (team, code) REFERENCES invites (team, code);
+            ALTER TABLE invites ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON invites USING (true) WITH CHECK ({policy});
+            GRANT ALL ON invites TO $role""")
+        writes = [(table, "insert", 1, {"team": 7, "code": "x"}) for table in ("members", "invites")]
+        site.same(refusals(site, *writes), {"23503"}, f"{column}; {policy}")
+        site.sql("DELETE FROM members; DROP TABLE invites CASCADE")
+
+
+def restricted_tokens(site):
+    """A restricted token cannot read or move the state of the replicas of its role's other logins."""
+    site.sql("""ALTER ROLE $role LOGIN; CREATE TABLE pay (id int PRIMARY KEY, sum text CHECK (sum !~ 'bad')) WITH (sync = true);
+        INSERT INTO pay VALUES (1, 'new'); GRANT ALL ON pay TO $role""")
+    backend, page = (
+        User(site, site.sql(f"CREATE TOKEN {name} FOR $role VALID FOR '1 day' {clause}")[0][0])
+        for name, clause in [("backend", ""), ("page", "RESTRICTED")]
+    )
+    backend.push("office", 1, "update", 1, "pay", time_us=1, sum="secret")
+    backend.push("office", 2, "update", 1, "pay", sum="bad secret")
+    site.same(page.http("TABLE ndb_sync_conflicts"), [], "the conflicts of another login")
+    page.pull("office")
+    site.check("secret" not in page.heard, f"the refusals of another login: {page.heard}")
+    page.push("office", 3, "delete", 99)
+    backend.push("office", 3, "insert", 2, "pay", sum="kept")
+    site.same(site.sql("SELECT sum FROM pay WHERE id = 2"), [["kept"]], "the next change of the other login")
+
+
 def run(site, _):
     passing_violations(site)
+    restricted_tokens(site)
+    forged_memberships(site)
     site.user("ada").push("phone", 1, "insert", 1, body="old")
     with ThreadPoolExecutor() as pool, psycopg.connect(site.server.url(site.database)) as holder:
         holder.execute("SELECT 1 FROM notes FOR UPDATE")

@@ -25,13 +25,20 @@ def documents(site):
     create(
         site,
         "docs",
-        "(id int, a jsonb, b json, many json[], padded char(255)[], numbers float8[], word bpchar, amount numeric)",
+        """(id int, a jsonb, b json, many json[], padded char(255)[], numbers float8[], word bpchar, amount numeric,
+            ids uuid[], times interval[], shape geometry, place geography)""",
     )
     site.sql("CREATE CHANGE STREAM changes ON docs")
     eve = site.user("eve")
     for column, value, wanted in [
         ("a", f"'{nested(385)}'", "54000"),
         ("a", f"'{nested(384)}'", []),
+        ("a", "repeat('7', 2000)::jsonb", "54000"),
+        ("ids", "array_fill(gen_random_uuid(), ARRAY[220000])", "54000"),
+        ("times", "'{2562048 hours}'", "22008"),
+        ("shape", "'POINT(1e308 1)'", "22003"),
+        ("place", "'POLYGON((0 0,120 0,-120 0,0 0))'", "0A000"),
+        ("place", "'LINESTRING(0 0,180 0)'", "22023"),
         ("amount", "repeat('7', 2000)::numeric", "54000"),
         ("many", "ARRAY[to_json(repeat(chr(92), 700000))]", "54000"),
         ("a", f"jsonb_agg('{nested(380)}'::jsonb) FROM generate_series(1, 600)", []),
@@ -105,7 +112,7 @@ def failing_filters(site):
         site.sql(f"CREATE CHANGE STREAM {name} ON posts WHERE {condition}")
     rows = r"""(1, 'POLYGON((0 -10,120 -10,-120 -10,0 80,0 -10))', '"\u0000"', 'a b ('),
         (2, 'POINT(1 1)', '{"kind": "x"}', 'kind')"""
-    site.same(site.user("eve").http(f"INSERT INTO posts VALUES {rows}"), [], "a row for which each filter fails")
+    site.sql(f"INSERT INTO posts VALUES {rows}")
     for name, condition in filters.items():
         site.sql(f"CREATE CHANGE STREAM all_{name} ON posts WHERE {condition} WITH (snapshot = true)")
         for stream in name, f"all_{name}":

@@ -4,8 +4,10 @@ The statements fail for some of the subject's own rows, and have conditions that
 show each choice of the executor that depends on such a count.
 """
 
+import itertools
 import random
 
+from .budgets import limit
 from .site import DENIED
 
 OWN, HIDDEN = 600, 2400
@@ -40,6 +42,8 @@ def competing_terms(rng):
     """Two terms whose order the cores choose. The first rejects the row for which the second fails."""
     low, own = rng.randrange(400), 5 * rng.randrange(OWN)
     constants = ["ARRAY[ROW(1)] = ARRAY[ROW('a'::text)]", "interval '3000000 hours' IS NULL"]
+    deep = f"'{'|'.join('a' * 4096)}'::tsquery"
+    constants.append(f"(CASE WHEN id >= 0 THEN {deep} END && {deep} && {deep}) IS NULL")
     fails = rng.choice([f"1 / (id - {own}) < 5", f"CASE WHEN id = {own} THEN {rng.choice(constants)} END"])
     return f"(pin BETWEEN {low} AND {low + 50} OR length(owner) < 0) AND (pin > 850 OR {fails})"
 
@@ -52,6 +56,23 @@ def same_answers(site, rng, count):
         for _ in range(count):
             sql = rng.choice(QUERIES).format(rng.choice([condition, condition, competing_terms])(rng))
             site.same(*(eve.postgres(sql.replace("$t", table)) for table in ("one", "other")), f"{policy}: {sql}")
+
+
+def growing_terms(site):
+    """The second term needs too much memory for the subject's one large row, which the first term rejects."""
+    for table, pin in [("low", 10), ("high", 900)]:
+        site.sql(f"""CREATE TABLE {table} (id int PRIMARY KEY, owner text, pin int, body text) WITH (shards = 1);
+            CREATE INDEX ON {table} (owner); CREATE INDEX ON {table} (pin); GRANT SELECT ON {table} TO $role;
+            INSERT INTO {table} SELECT g, 'ada', {pin}, '' FROM generate_series(1, 600) g;
+            INSERT INTO {table} VALUES (0, 'eve', 500, repeat('x', 1000000));
+            ALTER TABLE {table} ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON {table} USING (owner = auth.uid())""")
+    limit(site, "memory = '24MB'")
+    eve = site.user("eve")
+    for function in ["concat(body, {})", "concat_ws(body, {})", "greatest(body, {})"]:
+        grows = function.format(", ".join(["upper(body)"] * 40))
+        for form in QUERIES:
+            sql = form.format(f"(pin < 50 OR length(owner) < 0) AND (pin > 850 OR {grows} = '')")
+            site.same(*(eve.postgres(sql.replace("$t", table)) for table in ("low", "high")), f"{function}: {form}")
 
 
 def extreme_values(site):
@@ -76,6 +97,26 @@ FAILING_VIEWS = [
     "SELECT tag::int FROM tags",
     "SELECT id, (SELECT avg(tag::int) FROM tags) FROM tags WHERE owner = auth.uid()",
     "SELECT id, rank() OVER (ORDER BY tag::int) FROM tags",
+    "SELECT count(*) FROM tags, jsonb_path_query(to_jsonb(tag), '$.datetime()')",
+    "SELECT count(*) FROM tags, regexp_matches('a', 'a', substr(tag, 5))",
+    "SELECT count(*) FROM tags, ts_parse(tag, 'a')",
+    "SELECT first_tag()::int > 0",
+]
+FAILING_COLUMNS = [
+    "(SELECT avg(tag::int) FROM tags)",
+    "(SELECT count(*) FROM tags own WHERE own.tag::int < tags.id)",
+    "(SELECT max(step(0, tag)) FROM tags)",
+    "secret::int",
+    "step(0, secret)",
+]
+USES = [
+    "UPDATE $v SET id = id RETURNING n",
+    "UPDATE $v SET id = n",
+    "DELETE FROM $v WHERE n < 0",
+    "DELETE FROM $v RETURNING *",
+    "INSERT INTO $v (id) VALUES (2) ON CONFLICT (id) DO UPDATE SET id = 2 WHERE $v.n < 0",
+    "INSERT INTO $v (id) VALUES (2) ON CONFLICT (id) DO UPDATE SET id = excluded.n",
+    "INSERT INTO $v (id) VALUES (3) RETURNING n",
 ]
 
 
@@ -84,6 +125,7 @@ def errors_of_views(site):
         INSERT INTO tags VALUES (1, 'ada', 'secret'), (2, 'eve', '2');
         CREATE FUNCTION parts(t text) RETURNS SETOF int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN NEXT t::int; END';
         CREATE FUNCTION step(n int, t text) RETURNS int LANGUAGE plpgsql AS 'BEGIN RAISE NOTICE $$%$$, t; RETURN t::int; END';
+        CREATE FUNCTION first_tag() RETURNS text STABLE SECURITY DEFINER RETURN (SELECT tag FROM tags WHERE id = 1);
         CREATE AGGREGATE total(text) (sfunc = step, stype = int)""")
     eve, notices = site.user("eve"), []
     eve.connection.add_notice_handler(lambda own: notices.append(own.message_primary))
@@ -93,6 +135,44 @@ def errors_of_views(site):
         answer = eve.postgres("TABLE failing")
         site.check(answer != "XX000" and "secret" not in f"{eve.heard} {notices}", f"{query}: {eve.heard} {notices}")
         site.sql("DROP VIEW failing")
+    site.sql("ALTER TABLE tags ADD secret text DEFAULT 'secret'")
+    for column in FAILING_COLUMNS:
+        site.sql(f"""CREATE VIEW failing AS SELECT id, {column} AS n FROM tags WHERE owner = auth.uid();
+            CREATE VIEW above WITH (security_invoker) AS TABLE failing; CREATE VIEW lent AS TABLE failing;
+            GRANT ALL ON failing, above, lent TO $role; GRANT RESTRICTED ACCESS ON failing, lent""")
+        for use, view in itertools.product(USES, ["failing", "above", "lent"]):
+            eve.heard, notices[:] = "", []
+            answer, sql = eve.postgres(use.replace("$v", view)), f"{column}: {use} with {view}"
+            is_quiet = "secret" not in f"{eve.heard} {notices}"
+            site.check(answer in ("22P02", "42703") and is_quiet, f"{sql}: {answer} {eve.heard} {notices}")
+        site.sql("DROP VIEW failing CASCADE")
+
+
+def columns_of_hidden_rows(site):
+    """A write through a view does not test the client's conditions on the computed columns of rows that it hides."""
+    site.sql("""CREATE TABLE buyers (id int PRIMARY KEY, owner text, name text); INSERT INTO buyers VALUES (1, 'eve'), (2, 'ada');
+        CREATE TABLE sales (buyer int, amount int); INSERT INTO sales VALUES (1, 5), (2, 4700), (2, 11);
+        CREATE FUNCTION best() RETURNS int STABLE SECURITY DEFINER RETURN (SELECT sum(amount) FROM sales WHERE buyer = 2)""")
+    eve, test = site.user("eve"), "spent > 100 AND ('x' || spent)::int > 0"
+    for column, owner in [
+        ("(SELECT sum(amount) FROM sales WHERE buyer = id)", "auth.uid()"),
+        ("(SELECT sum(amount) FROM sales WHERE buyer = 2)", "'nobody'"),
+        ("best()", "'nobody'"),
+        ("4711", "'nobody'"),
+    ]:
+        site.sql(f"""CREATE VIEW me AS SELECT id, name, {column} AS spent FROM buyers WHERE owner = {owner};
+            GRANT ALL ON me TO $role; GRANT RESTRICTED ACCESS ON me""")
+        for sql in [
+            f"SELECT FROM me WHERE {test}",
+            f"UPDATE me SET name = name WHERE {test}",
+            f"UPDATE me SET name = name WHERE id = 2 AND {test}",
+            "UPDATE me SET name = ('x' || spent)::int WHERE id = 2",
+            "DELETE FROM me WHERE id = 2 RETURNING ('x' || spent)::int",
+            f"DELETE FROM me USING generate_series(1, 3000) k WHERE k = id AND {test}",
+            f"DELETE FROM me WHERE EXISTS (SELECT FROM generate_series(1, 3) k WHERE k > 0 AND {test})",
+        ]:
+            site.same(eve.http(sql), [], f"{column}: {sql}: {eve.heard}")
+        site.sql("DROP VIEW me")
 
 
 def masked_values(site):
@@ -107,8 +187,11 @@ def masked_values(site):
         INSERT INTO filled VALUES (1); ALTER TABLE filled ALTER phone SET MASK ('*');
         CREATE TABLE derived (author text, raw text, phone text GENERATED ALWAYS AS (lower(raw)) STORED);
         ALTER TABLE derived ALTER phone {mask};
-        GRANT SELECT, INSERT, UPDATE ON states, moved, filled, derived TO $role;
-        GRANT RESTRICTED ACCESS ON states, moved, filled, derived""")
+        CREATE TABLE indexed (n int, name text, phone text); CREATE INDEX ON indexed (n, name, phone);
+        CREATE TABLE joined (name text, phone text); CREATE INDEX ON joined ((name || phone));
+        ALTER TABLE indexed ALTER phone SET MASK ('*'); ALTER TABLE joined ALTER phone SET MASK ('*');
+        GRANT SELECT, INSERT, UPDATE ON states, moved, filled, derived, indexed, joined TO $role;
+        GRANT RESTRICTED ACCESS ON states, moved, filled, derived, indexed, joined""")
     eve, upsert = site.user("eve"), "INSERT INTO filled VALUES (1) ON CONFLICT (id) DO UPDATE SET"
     for sql in [
         "UPDATE moved SET state = 2",
@@ -119,14 +202,96 @@ def masked_values(site):
         f"{upsert} note = '' WHERE excluded.phone > 's'",
         "SELECT row_start_role FROM filled",
         "SELECT row_end_role FROM filled FOR SYSTEM_TIME ALL",
+        "UPDATE indexed SET name = ''",
+        "UPDATE joined SET name = ''",
         "UPDATE derived SET author = 'eve'",
+        "UPDATE derived SET author = 'eve', phone = DEFAULT",
+        "MERGE INTO derived USING (SELECT) own ON true WHEN MATCHED THEN UPDATE SET author = 'eve', phone = DEFAULT",
     ]:
         site.check(eve.http(sql) == DENIED and "UNMASK" in eve.heard, f"{sql}: {eve.heard}")
-    for sql in [f"{upsert} phone = excluded.phone", "UPDATE derived SET raw = ''"]:
+    for sql in [f"{upsert} phone = excluded.phone", "UPDATE derived SET raw = ''", "UPDATE indexed SET n = 1"]:
         site.same(eve.http(sql), [], sql)
     site.sql(f"""ALTER TABLE filled ADD author text; ALTER TABLE filled ALTER phone {mask};
         CREATE TRIGGER stamp BEFORE INSERT ON filled FOR EACH ROW EXECUTE FUNCTION stamp()""")
     site.same(eve.http(f"{upsert} phone = excluded.phone"), DENIED, "a copy into a row whose mask may be open")
+
+
+CHOOSING = [
+    "CASE WHEN tier <> 'private' THEN name END",
+    "CASE WHEN tier <> 'private' THEN (SELECT name) END",
+    "(SELECT name WHERE tier <> 'private')",
+    "shown(name, tier)",
+    "coalesce(nullif(tier, '***'), name)",
+    "left(name, 7 - length(tier))",
+    "json_agg(name) FILTER (WHERE tier <> 'private')",
+    "json_agg(name) FILTER (WHERE tier <> 'private') OVER ()",
+    "(array_agg(name ORDER BY tier))[1]",
+    "first_value(name) OVER (ORDER BY tier)",
+    "name || generate_series(length(tier), 3)",
+]
+NOT_CHOOSING = [
+    "upper(tier)",
+    "name || tier",
+    "json_build_object('a', name, 'b', tier)",
+    "CASE WHEN id > 0 THEN tier END",
+]
+
+
+def choices_by_masks(site):
+    """With the mask in place of a value, a view could show what it hides by that value. It is refused, for writes too."""
+    site.sql("""CREATE TABLE tiers (id int PRIMARY KEY, name text, tier text); INSERT INTO tiers VALUES (1, 'a', 'private');
+        ALTER TABLE tiers ALTER tier SET MASK ('***'); CREATE FUNCTION shown(n text, tier text) RETURNS text IMMUTABLE
+            LANGUAGE plpgsql AS $$BEGIN RETURN CASE WHEN tier <> 'private' THEN n END; END$$""")
+    eve = site.user("eve")
+    for column in CHOOSING + NOT_CHOOSING:
+        groups = "GROUP BY id" if "agg" in column else ""
+        site.sql(f"""CREATE VIEW choice AS SELECT id, {column} AS n FROM tiers {groups};
+            GRANT ALL ON choice TO $role; GRANT RESTRICTED ACCESS ON choice""")
+        for sql in ["TABLE choice", "UPDATE choice SET id = id RETURNING n"]:
+            answer = eve.postgres(sql)
+            site.same(answer in (DENIED, "55000"), column in CHOOSING, f"{column}: {sql}: {answer}")
+        site.sql("DROP VIEW choice")
+
+
+def unchecked_rows(site):
+    """What a trigger or a view looks up for a row is not shown before that row has passed its rules."""
+    site.sql("""CREATE TABLE teams (id int PRIMARY KEY, name text); INSERT INTO teams VALUES (1, '1'), (7, 'secret');
+        CREATE TABLE joined_teams (id int PRIMARY KEY); INSERT INTO joined_teams VALUES (1); GRANT SELECT ON joined_teams TO $role;
+        CREATE FUNCTION name_of(t int) RETURNS text STABLE SECURITY DEFINER RETURN (SELECT name FROM teams WHERE id = t);
+        CREATE FUNCTION is_joined(t int) RETURNS bool STABLE LANGUAGE plpgsql AS 'BEGIN RETURN t = 1; END';
+        CREATE FUNCTION fill() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql
+            AS 'BEGIN NEW.name := name_of(NEW.team); RETURN NEW; END'""")
+    rules = [
+        "ALTER TABLE entries ADD FOREIGN KEY (team) REFERENCES joined_teams",
+        "ALTER TABLE entries ADD CHECK (is_joined(team))",
+        "ALTER TABLE entries ADD UNIQUE (team); INSERT INTO entries VALUES (9, 7)",
+        "ALTER TABLE entries ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON entries USING (team IN (TABLE joined_teams))",
+    ]
+    view = "CREATE VIEW named AS SELECT id, team, note, {} AS name FROM entries"
+    lookups = [
+        ("entries", "CREATE TRIGGER fill BEFORE INSERT OR UPDATE ON entries FOR EACH ROW EXECUTE FUNCTION fill()"),
+        ("named", view.format("(SELECT teams.name FROM teams WHERE teams.id = team)")),
+        ("named", view.format("name_of(team)")),
+    ]
+    upsert, eve = "INSERT INTO $t VALUES (1, 7) ON CONFLICT (id) DO UPDATE SET", site.user("eve")
+    for rule, (name, lookup) in itertools.product(rules, lookups):
+        # The policies of a table do not apply in its owner's view.
+        if name == "named" and "POLICY" in rule:
+            continue
+        site.sql(f"""CREATE TABLE entries (id int PRIMARY KEY, team int, note text, name text); INSERT INTO entries VALUES (1, 1);
+            {rule}; {lookup}; GRANT ALL ON {name} TO $role; GRANT RESTRICTED ACCESS ON {name}""")
+        for sql in [
+            "INSERT INTO $t VALUES (2, 7) RETURNING name::int",
+            "UPDATE $t SET team = 7 WHERE id = 1 RETURNING name::int",
+            "WITH own AS (UPDATE $t SET team = 7 WHERE id = 1 RETURNING name) SELECT name::int FROM own",
+            f"{upsert} team = 7 RETURNING name::int",
+            *([] if "UNIQUE" in rule else [f"{upsert} note = excluded.name RETURNING note"]),
+        ]:
+            answer = eve.http(sql.replace("$t", name))
+            site.check(answer != "XX000" and "secret" not in eve.heard, f"{rule}; {lookup}: {sql}: {eve.heard}")
+        allowed = f"UPDATE {name} SET note = '' WHERE id = 1 RETURNING name::int"
+        site.same(eve.http(allowed), [[1]], f"{rule}; {lookup}: {allowed}")
+        site.sql("DROP TABLE entries CASCADE")
 
 
 def hidden_order(site):
@@ -138,6 +303,29 @@ def hidden_order(site):
         site.same(site.user("eve").http(f"SELECT id FROM {table} WHERE lot = 1 LIMIT 2"), [[1], [3]], table)
         groups = site.user("eve").http(f"SELECT id, count(*) FROM {table} WHERE lot = 1 GROUP BY id")
         site.check(groups != sorted(groups, reverse=True), f"the groups of {table} are in the order of the index")
+
+
+def hidden_keys(site):
+    """The order of a write shows in its rows and its first error, and does not depend on a key that it cannot read."""
+    for table, email in [("rising", "g"), ("falling", "-g")]:
+        site.sql(f"""CREATE TABLE {table} (team int, email int, id int, n int, PRIMARY KEY (team, email)) WITH (shards = 1);
+            INSERT INTO {table} SELECT 1, {email}, g, 0 FROM generate_series(1, 6) g;
+            GRANT SELECT (team, id, n), UPDATE, DELETE ON {table} TO $role;
+            ALTER TABLE {table} ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON {table} USING (true)""")
+    eve, source = site.user("eve"), "(VALUES (1), (2), (3)) own (k)"
+    for sql in [
+        "UPDATE $t SET n = n WHERE team = 1 RETURNING id",
+        f"UPDATE $t SET n = n FROM {source} WHERE id = k RETURNING id",
+        f"MERGE INTO $t USING {source} ON id = k WHEN MATCHED THEN UPDATE SET n = ('x' || id)::int",
+        "MERGE INTO $t USING (VALUES (1), (1)) own (k) ON id = k WHEN MATCHED THEN UPDATE SET n = 1",
+        "SELECT id FROM $t WHERE team = 1 LIMIT 2 FOR UPDATE",
+        "DELETE FROM $t WHERE team = 1 RETURNING id",
+    ]:
+        answers = []
+        for table in ("rising", "falling"):
+            eve.heard = ""
+            answers.append([eve.postgres(sql.replace("$t", table)), eve.heard])
+        site.same(*answers, sql)
 
 
 def borders_of_batches(site):
@@ -171,7 +359,12 @@ def run(site, options):
     same_answers(site, random.Random(options.seed), options.requests // 5)
     extreme_values(site)
     errors_of_views(site)
+    columns_of_hidden_rows(site)
     masked_values(site)
+    choices_by_masks(site)
+    unchecked_rows(site)
     hidden_order(site)
+    hidden_keys(site)
     borders_of_batches(site)
     forbidden_rows(site)
+    growing_terms(site)

@@ -81,7 +81,10 @@ def refused(site):
     site.same(eve.push("r", 1, "insert", 1, body="bad"), "23514", "a push")
     site.sql("ALTER TABLE items ALTER n SET MASK (0)")
     site.same(eve.http("UPDATE items SET kind = 1"), [], "no error tells of a masked value")
-    site.sql("ALTER TABLE items ALTER n DROP MASK; DROP MATERIALIZED VIEW total, numbers")
+    site.sql("""ALTER TABLE items ALTER n DROP MASK; CREATE VIEW narrow AS SELECT id, kind FROM items;
+        GRANT ALL ON narrow TO $role; GRANT RESTRICTED ACCESS ON narrow""")
+    site.same(eve.http("UPDATE narrow SET kind = 1"), [], "no error tells of a column that a view leaves out")
+    site.sql("DROP VIEW narrow; DROP MATERIALIZED VIEW total, numbers")
 
 
 def many_keys(site):

@@ -149,9 +149,12 @@ impl Session {
         nodedb_query::rows_seen(of, &context, self.environment(), time)
     }
 
-    /// Returns the tables that the row policies of `table` may read, or none if they do not apply to the session.
-    pub fn read_by_policies(&self, table: &Collection) -> Vec<nodedb_types::CollectionId> {
-        if !table.policies.hold_for(&table.access, &self.who()) {
+    /// Returns the tables that the rules of `tables` may read when this session writes them. Empty if the session is not
+    /// restricted, and no row policy of them applies to its role.
+    pub fn read_by_rules(&self, tables: &[&Collection]) -> Vec<nodedb_types::CollectionId> {
+        let who = self.who();
+        let is_guarded = |own: &&Collection| own.policies.hold_for(&own.access, &who);
+        if !self.info.end_user.is_restricted && !tables.iter().any(is_guarded) {
             return Vec::new();
         }
         let context = BindContext {
@@ -159,7 +162,7 @@ impl Session {
             session: &self.info,
             text: "",
         };
-        nodedb_query::read_by_policies(&context, table)
+        nodedb_query::read_by_rules(&context, tables)
     }
 
     /// Compiles the filter condition of a change stream into a row predicate.

@@ -334,11 +334,12 @@ impl Execution {
 
     /// Returns the batch, unless one of its rows needs more memory or time to be sent than the statement may take.
     fn checked(&self, batch: RecordBatch) -> Result<RecordBatch> {
-        let bytes = encoded::largest_row(&batch)?;
-        if let (Some(slot), Some(columns)) = (&self.measured.slot, &self.columns) {
+        self.paced_rows(&batch)?;
+        let slot = self.measured.slot.as_ref();
+        let bytes = encoded::largest_row(&batch, slot.is_some_and(|own| own.limits_cpu()))?;
+        if let (Some(slot), Some(columns)) = (slot, &self.columns) {
             slot.check_row_bytes(bytes + padded_row_bytes(columns))?;
         }
-        self.paced_rows(&batch)?;
         Ok(batch)
     }
 

@@ -33,11 +33,32 @@ const SET_ROWS_PER_UNIT: u64 = 16;
 const ROWS_UNMEASURED_MAX: u64 = 4;
 /// The most predicates on the primary key that a query measures.
 const RANGES_MEASURED_MAX: usize = 16;
-/// The price of each operand with an [observable](BatchExpression::is_observable) expression. These come last, in the
-/// order of the plan.
-const OBSERVABLE_PRICE: u64 = u64::MAX;
 /// Cells of an expression's batch, bytes: what one call may work on.
 const EXPRESSION_BYTES_MAX: usize = 64 << 10;
+
+/// What orders the operands of an AND or OR. Operands of equal price keep the order of the plan.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Price {
+    /// The estimated work, in units.
+    Estimated(u64),
+    /// The operand has an expression, in an [oblivious](Hints::is_oblivious) query. Any expression can reach a limit on
+    /// memory, so estimates must not decide which rows it gets.
+    Expression,
+    /// The operand has an [observable](BatchExpression::is_observable) expression.
+    Observable,
+}
+
+impl Price {
+    /// The price of doing both.
+    fn plus(self, other: Price) -> Price {
+        match (self, other) {
+            (Price::Estimated(one), Price::Estimated(other)) => {
+                Price::Estimated(one.saturating_add(other))
+            }
+            _ => self.max(other),
+        }
+    }
+}
 
 pub(super) struct Part {
     pub(super) rows: Rc<dyn Rows>,
@@ -328,50 +349,49 @@ impl Part {
         self.rows.shard()
     }
 
-    /// Returns `set` with the operands of each AND and OR sorted cheapest first, together with its estimated cost.
-    fn arrange(&self, set: &SetExpr) -> Result<(SetExpr, u64)> {
+    /// Returns `set` with the operands of each AND and OR sorted cheapest first, together with its price.
+    fn arrange(&self, set: &SetExpr) -> Result<(SetExpr, Price)> {
         let all = self.rows.rows_alive();
+        let of_all = Price::Estimated(all / SET_ROWS_PER_UNIT);
         let operands = |terms: &[SetExpr]| {
             let terms = terms.iter().map(|term| self.arrange(term));
             let mut terms = terms.collect::<Result<Vec<_>>>()?;
             terms.sort_by_key(|(_, price)| *price);
-            Ok::<_, Failure>(terms)
+            Ok::<(Vec<_>, Vec<_>), Failure>(terms.into_iter().unzip())
         };
         Ok(match set {
-            SetExpr::All => (SetExpr::All, all / SET_ROWS_PER_UNIT),
-            SetExpr::Nothing => (SetExpr::Nothing, 0),
+            SetExpr::All => (SetExpr::All, of_all),
+            SetExpr::Nothing => (SetExpr::Nothing, Price::Estimated(0)),
             SetExpr::Source(at) => {
                 let Some(leaf) = self.leaves.get(*at) else {
                     return Err(Failure::internal("a set names a source that is not there"));
                 };
-                (SetExpr::Source(*at), leaf.price(all))
+                let price = leaf.price(all, self.hints.is_oblivious);
+                (SetExpr::Source(*at), price)
             }
             SetExpr::And(terms) => {
-                let terms = operands(terms)?;
-                let observable = terms.last().filter(|(_, price)| *price == OBSERVABLE_PRICE);
-                let price = observable
-                    .or(terms.first())
-                    .map_or(all / SET_ROWS_PER_UNIT, |(_, price)| *price);
-                let terms = terms.into_iter().map(|(term, _)| term).collect();
+                // An index that narrows an expression must not wait for the turn of that expression.
+                let flat = terms.iter().flat_map(|term| match term {
+                    SetExpr::And(inner) if self.hints.is_oblivious => inner,
+                    term => std::slice::from_ref(term),
+                });
+                let (terms, prices) = operands(&Vec::from_iter(flat.cloned()))?;
+                let fixed = prices.last().filter(|last| **last >= Price::Expression);
+                let price = fixed.or(prices.first()).copied().unwrap_or(of_all);
                 (SetExpr::And(terms), price)
             }
             SetExpr::Or(terms) => {
-                let terms = operands(terms)?;
-                let price = terms
-                    .iter()
-                    .fold(0u64, |sum, (_, price)| sum.saturating_add(*price));
-                let terms = terms.into_iter().map(|(term, _)| term).collect();
+                let (terms, prices) = operands(terms)?;
+                let price = prices.into_iter().fold(Price::Estimated(0), Price::plus);
                 (SetExpr::Or(terms), price)
             }
             SetExpr::Not(term) => {
                 let (term, price) = self.arrange(term)?;
-                let price = price.saturating_add(all / SET_ROWS_PER_UNIT);
-                (SetExpr::Not(Box::new(term)), price)
+                (SetExpr::Not(Box::new(term)), price.plus(of_all))
             }
             SetExpr::IsUnknown(term) => {
                 let (term, price) = self.arrange(term)?;
-                let price = price.saturating_add(all / SET_ROWS_PER_UNIT);
-                (SetExpr::IsUnknown(Box::new(term)), price)
+                (SetExpr::IsUnknown(Box::new(term)), price.plus(of_all))
             }
         })
     }
@@ -622,16 +642,19 @@ impl Leaf {
     /// What decides the order of evaluation, units: of going on with the rows and of finding them
     /// first, when all are asked about. An expression comes after everything that an index
     /// answers.
-    fn price(&self, all: u64) -> u64 {
+    fn price(&self, all: u64, is_oblivious: bool) -> Price {
         match &self.form {
             Form::Index { .. } | Form::Keys(_) => {
                 let Estimate {
                     rows, setup, whole, ..
                 } = self.estimate(all);
-                (rows / SET_ROWS_PER_UNIT).saturating_add(setup + whole)
+                Price::Estimated((rows / SET_ROWS_PER_UNIT).saturating_add(setup + whole))
             }
-            Form::Expression(own) if own.expression.is_observable() => OBSERVABLE_PRICE,
-            Form::Expression(_) => u64::from(UNITS_PER_TURN) + all * u64::from(EXPRESSION_ROW),
+            Form::Expression(own) if own.expression.is_observable() => Price::Observable,
+            Form::Expression(_) if is_oblivious => Price::Expression,
+            Form::Expression(_) => {
+                Price::Estimated(u64::from(UNITS_PER_TURN) + all * u64::from(EXPRESSION_ROW))
+            }
         }
     }
 

@@ -7,19 +7,12 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::offload::Delegate;
-use nodedb_types::{Failure, Result, SqlState, budget};
-
-/// Whether an operation is unsupported for all values of a type, as the hour of a date is. Skipping such rows would hide
-/// all events. Other errors with this code, such as that for a polygon beyond a hemisphere, belong to one value.
-fn is_of_type(failure: &Failure) -> bool {
-    failure.code() == SqlState::FeatureNotSupported
-        && failure.message().contains("not supported for type")
-}
+use nodedb_types::{Result, budget};
 
 /// Whether a row in its stored encoding matches. The caller must be in a budget scope.
 pub(super) fn matches(test: &dyn RowTest, row: &[u8]) -> Result<bool> {
     match test.holds(row) {
-        Err(failure) if failure.is_catchable() && !is_of_type(&failure) => Ok(false),
+        Err(failure) if failure.is_catchable() => Ok(false),
         holds => holds,
     }
 }

@@ -228,7 +228,7 @@ impl Names {
                 SetCallKind::Routine(callee) => &*callee.routine.name,
                 SetCallKind::Ordinality => "ordinality",
                 SetCallKind::Series => "generate_series",
-                SetCallKind::Function(function) => function.name,
+                SetCallKind::Function(function) | SetCallKind::Redacted(function) => function.name,
             };
             self.set(*id, format!("{name}({})", self.show_all(&call.arguments)));
         }

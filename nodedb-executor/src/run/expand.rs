@@ -11,6 +11,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::{Expr, eval};
+use nodedb_expr::function::caught::redact;
 use nodedb_expr::rel::SetCallKind;
 use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::{DataType, Value, budget};
@@ -50,6 +51,9 @@ pub(super) fn values_of(
             Ok(Vec::new())
         }
         SetCallKind::Function(function) => (function.kernel)(row),
+        SetCallKind::Redacted(function) => {
+            values_of(&SetCallKind::Function(function), returns, row, values_max).map_err(redact)
+        }
     }
 }
 

@@ -258,7 +258,8 @@ impl Pairs {
             (SetCallKind::Series, SetCallKind::Series)
             | (SetCallKind::Ordinality, SetCallKind::Ordinality) => true,
             (SetCallKind::Routine(f), SetCallKind::Routine(g)) => f.routine.id == g.routine.id,
-            (SetCallKind::Function(f), SetCallKind::Function(g)) => std::ptr::eq(*f, *g),
+            (SetCallKind::Function(f), SetCallKind::Function(g))
+            | (SetCallKind::Redacted(f), SetCallKind::Redacted(g)) => std::ptr::eq(*f, *g),
             _ => false,
         };
         same_kind && a.returns == b.returns && self.exprs(&a.arguments, &b.arguments)

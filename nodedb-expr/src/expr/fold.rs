@@ -214,7 +214,7 @@ impl Preparation {
 }
 
 /// Whether a result of this type can be much larger than the arguments that it is computed from.
-pub(super) fn may_be_long(data_type: &DataType) -> bool {
+pub fn may_be_long(data_type: &DataType) -> bool {
     matches!(
         data_type.physical(),
         Physical::Text

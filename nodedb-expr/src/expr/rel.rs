@@ -378,6 +378,8 @@ pub enum SetCallKind {
     /// A call of `generate_series(start, stop, step)`, which returns one row for each value from `start` to `stop`.
     Series,
     Function(&'static SetFunction),
+    /// Like [`SetCallKind::Function`], but its errors pass through [`crate::function::caught::redact`].
+    Redacted(&'static SetFunction),
     /// A call of a routine, which the session runs: a user-defined function, or a built-in one such as `ndb_stream`.
     /// If the routine does not return a set, the call produces one row.
     Routine(Arc<Callee>),

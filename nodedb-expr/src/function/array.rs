@@ -42,6 +42,11 @@ fn element_of(data_type: DataType) -> DataType {
 
 /// An array that has one value so many times.
 fn filled(values: &[Value], returns: &DataType) -> Result<Value> {
+    if let Value::Array(own) = &values[0] {
+        let name = DataType::Array(own.element()).name();
+        let message = format!("could not find array type for data type {name}");
+        return Err(Failure::new(SqlState::UndefinedObject, message));
+    }
     let numbers = |list: &Value| {
         let null = |message| Failure::new(SqlState::NullValueNotAllowed, message);
         if list.is_null() {

@@ -204,14 +204,13 @@ fn factorial(n: i64) -> Result<Value> {
     Numeric::from_big(&product, 0).map(Value::Numeric)
 }
 
-/// Scrambles a counter into a pseudorandom number with SplitMix64 (Steele, Lea, Flood 2014).
-pub(super) fn mixed(counter: u64) -> u64 {
-    let mut z = counter
-        .wrapping_mul(0x9E37_79B9_7F4A_7C15)
-        .wrapping_add(0x9E37_79B9_7F4A_7C15);
-    z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
-    z = (z ^ (z >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
-    z ^ (z >> 31)
+/// Hashes a secret counter into a pseudorandom number. The hash cannot be inverted, so one result of `random()` does not
+/// tell the others of its statement, such as the default of a hidden column (S1).
+fn mixed(counter: u64) -> u64 {
+    use std::hash::{DefaultHasher, Hasher};
+    let mut hasher = DefaultHasher::new();
+    hasher.write_u64(counter);
+    hasher.finish()
 }
 
 const F8: DataType = DataType::Float8;

@@ -39,9 +39,14 @@ impl Words {
         self.0.extend(budget::ticking(split(text)));
     }
 
-    /// Adds the words of a routine's body and of its parameters' defaults.
+    /// Adds the words of a routine's body and of its parameters' defaults, and the names of an aggregate's functions.
     pub fn add_routine(&mut self, routine: &Routine) {
         self.add(&routine.source);
+        if let Some(aggregate) = &routine.attributes.aggregate {
+            for function in aggregate.finish.iter().chain([&aggregate.transition]) {
+                self.add(&function.name);
+            }
+        }
         for parameter in &routine.parameters {
             self.add(parameter.default.as_deref().unwrap_or_default());
         }

@@ -5,10 +5,12 @@
 //!
 //! * The columns of a batch can share one array, so `SELECT a, a, a, …` costs its statement the size of `a` once.
 //! * Arrays and row values *expand*. They hold `char(n)` values without their blanks, and fields without their names. Each
-//!   level of nesting doubles the quotes of their text.
+//!   level of nesting doubles the quotes of their text. Ranges hold numbers without their zeros.
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::Physical;
+use nodedb_types::datatype::table::range;
 use nodedb_types::limits::VALUE_BYTES_MAX;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
@@ -23,12 +25,17 @@ const PLAIN_DEPTH: u32 = 3;
 const PLAIN_NAME_BYTES: usize = 24;
 
 /// Returns the bytes of the largest row of a batch, or 0 if the batch is small. Fails with 53200 if that row does not fit
-/// into the memory for statements.
-pub fn largest_row(batch: &RecordBatch) -> Result<usize> {
+/// into the memory for statements. With `has_escapes`, texts count as long as they are in JSON.
+pub fn largest_row(batch: &RecordBatch, has_escapes: bool) -> Result<usize> {
     if batch.get_array_memory_size() <= SMALL_BATCH_BYTES {
         return Ok(0);
     }
-    let sizes = (0..batch.num_rows()).map(|row| row_bytes(batch, row));
+    let columns = batch.columns().iter().filter(|_| has_escapes);
+    let texts = Vec::from_iter(columns.filter_map(|array| array.as_string_opt::<i32>()));
+    let sizes = (0..batch.num_rows()).map(|row| match row_bytes(batch, row) {
+        bytes if bytes <= SMALL_BATCH_BYTES => bytes,
+        bytes => (texts.iter()).fold(bytes, |sum, own| sum + escape_bytes(own.value(row))),
+    });
     let largest = sizes.max().unwrap_or_default();
     budget::scope(|| {
         budget::reserve(largest);
@@ -56,38 +63,75 @@ pub fn parts(batch: &RecordBatch, rows_max: usize) -> impl Iterator<Item = Recor
     })
 }
 
+/// How many bytes of a type are encoded in the time of one byte of an array of numbers.
+fn encoding_speed(of: DataType) -> usize {
+    const OF_COPY: usize = 20;
+    match of {
+        DataType::Array(element) => match DataType::from(element) {
+            DataType::Text(_) | DataType::Bytea | DataType::Jsonb => 4,
+            _ => 1,
+        },
+        DataType::Geometry(_) | DataType::Geography(_) => 4,
+        DataType::Record(_) | DataType::Vector(_) => 1,
+        // Multiranges, bit strings and the like are formatted element by element.
+        DataType::Logical(_) if matches!(of.physical(), Physical::Bytea) => 1,
+        _ => OF_COPY,
+    }
+}
+
+fn too_slow() -> Failure {
+    let message = "the values of a row take too long to be encoded";
+    Failure::new(SqlState::ProgramLimitExceeded, message)
+        .with_hint("Divide arrays and other large values among several rows.")
+}
+
 /// Returns how many rows at the start of a batch a client with a limit on CPU time gets at once. `types` are those of the
 /// columns. Fails with 54000 if the first row alone would take too long, because its encoding cannot pause (B2).
-///
-/// Only arrays, row values and vectors count. They are formatted element by element, and other large values are copied.
 pub fn paced_rows(batch: &RecordBatch, types: impl Iterator<Item = DataType>) -> Result<usize> {
     const STEP_BYTES: usize = 128 << 10;
-    let divisor = |of| match of {
-        DataType::Array(element) => match DataType::from(element) {
-            DataType::Text(_) | DataType::Bytea | DataType::Jsonb => Some(4),
-            _ => Some(1),
-        },
-        DataType::Record(_) | DataType::Vector(_) => Some(1),
-        _ => None,
-    };
-    let columns = batch.columns().iter().zip(types);
-    let slow = Vec::from_iter(columns.filter_map(|(array, of)| Some((array, divisor(of)?))));
+    let mut columns = Vec::from_iter(batch.columns().iter().zip(types.map(encoding_speed)));
+    let is_small = batch.get_array_memory_size() <= SMALL_BATCH_BYTES;
+    columns.retain(|(array, speed)| !is_small || *speed <= 4 && !array.data_type().is_primitive());
     let mut bytes = 0;
-    for row in (0..batch.num_rows()).take_while(|_| !slow.is_empty()) {
-        let sizes = slow
-            .iter()
-            .map(|(array, divisor)| cell_bytes(array, row) / divisor);
-        bytes += sizes.sum::<usize>();
-        if row == 0 && bytes > PART_BYTES {
-            let message = "the arrays, row values and vectors of a result row are too large";
-            return Err(Failure::new(SqlState::ProgramLimitExceeded, message)
-                .with_hint("Return their elements as rows, or as JSON."));
+    for row in (0..batch.num_rows()).take_while(|_| !columns.is_empty()) {
+        for (array, speed) in &columns {
+            let text = array.as_string_opt::<i32>().map(|texts| texts.value(row));
+            bytes += (cell_bytes(array, row) + text.map_or(0, escape_bytes)).div_ceil(*speed);
+            if bytes > PART_BYTES {
+                return if row == 0 { Err(too_slow()) } else { Ok(row) };
+            }
         }
         if bytes > STEP_BYTES {
             return Ok(row.max(1));
         }
     }
     Ok(batch.num_rows())
+}
+
+/// Fails as [`paced_rows`] does, if any row of a batch would take too long.
+pub fn check_paced(batch: &RecordBatch, types: &[DataType]) -> Result<()> {
+    let mut from = 0;
+    while from < batch.num_rows() {
+        let rest = batch.slice(from, batch.num_rows() - from);
+        from += paced_rows(&rest, types.iter().copied())?;
+    }
+    Ok(())
+}
+
+/// Fails with 54000 if a row, given as its values with their types, comes near the limit of [`paced_rows`]. Those who see
+/// it could not read it.
+pub fn check_returnable<'a>(row: impl Iterator<Item = (&'a Value, DataType)>) -> Result<()> {
+    let sizes = row.map(|(value, of)| super::heap_bytes(value) / encoding_speed(of));
+    match sizes.sum::<usize>() > PART_BYTES / 8 * 7 {
+        true => Err(too_slow()),
+        false => Ok(()),
+    }
+}
+
+/// The bytes that JSON adds for the control characters of a text.
+pub(super) fn escape_bytes(text: &str) -> usize {
+    let is_control = |byte: &u8| *byte < b' ' && !b"\x08\t\n\x0c\r".contains(byte);
+    5 * text.bytes().filter(is_control).count()
 }
 
 /// The bytes of the values in one row of a batch.
@@ -113,10 +157,15 @@ fn cell_bytes(array: &ArrayRef, row: usize) -> usize {
 
 /// Whether a value of this type can be far larger encoded than stored. A plain `char(n)` is not counted here.
 pub fn may_expand(of: DataType) -> bool {
-    matches!(
-        of,
-        DataType::Record(_) | DataType::Array(Element::Char(_) | Element::Record(_))
-    )
+    match of {
+        DataType::Record(_) | DataType::Array(Element::Char(_) | Element::Record(_)) => true,
+        DataType::Array(element) => has_numeric_bounds(element.into()),
+        _ => of == range::OF_NUMERIC.multirange,
+    }
+}
+
+fn has_numeric_bounds(of: DataType) -> bool {
+    of == range::OF_NUMERIC.range || of == range::OF_NUMERIC.multirange
 }
 
 /// Fails with 54000 if the values of a row, each with its type, expand too much to be dumped and loaded.
@@ -215,6 +264,11 @@ fn expansion(value: &Value, of: DataType, depth: u32) -> usize {
                 bytes += expansion(value, field.data_type, depth + 1);
             }
             bytes
+        }
+        (Value::Logical(_), _) if has_numeric_bounds(of) => {
+            let all = range::ranges(value).unwrap_or_default();
+            let bounds = all.iter().flat_map(|own| [&own.lower, &own.upper]);
+            bounds.map(range::Bound::digits).sum()
         }
         _ => 0,
     };

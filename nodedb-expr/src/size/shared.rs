@@ -6,6 +6,9 @@
 //! doubles its quotes. The product of two long numbers takes seconds.
 
 use nodedb_types::datatype::Datum;
+use nodedb_types::geo::Geometry;
+use nodedb_types::geo::prepared::Prepared;
+use nodedb_types::geo::sphere::Spherical;
 use nodedb_types::{Failure, Result, SqlState, Value, budget, json};
 
 /// The most values in one JSON document, and the most elements in the arrays of a row.
@@ -33,7 +36,12 @@ fn exceeded(message: String) -> Failure {
         .with_hint("Divide the value among several rows, or store it as bytea.")
 }
 
-/// Fails with 54000 if a row exceeds one of the limits of this module.
+fn too_many_digits() -> Failure {
+    exceeded(format!("a number has more than {DIGITS_MAX} digits"))
+}
+
+/// Fails with 54000 if a row exceeds one of the limits of this module, and as a search would for a shape that
+/// cannot be measured.
 pub fn check_row(row: &[Value]) -> Result<()> {
     let mut size = Size::default();
     row.iter().try_for_each(|value| size.add(value))?;
@@ -48,16 +56,22 @@ pub fn check_row(row: &[Value]) -> Result<()> {
 /// The commas and opening brackets outside of strings count as the values of a document.
 fn check_document(text: &str) -> Result<()> {
     let (mut is_quoted, mut is_escaped, mut values, mut depth) = (false, false, 0, 0);
+    let mut digits = 0;
     for byte in text.bytes().take_while(|_| text.len() > DEPTH_MAX) {
         is_quoted ^= byte == b'"' && !is_escaped;
         is_escaped = byte == b'\\' && !is_escaped;
         match byte {
             _ if is_quoted => {}
+            b'0'..=b'9' if digits == DIGITS_MAX => return Err(too_many_digits()),
             b',' => values += 1,
             b'[' | b'{' => (values, depth) = (values + 1, depth + 1),
             b']' | b'}' => depth -= 1,
             _ => {}
         }
+        digits = match byte {
+            b'0'..=b'9' if !is_quoted => digits + 1,
+            _ => 0,
+        };
         if values > VALUES_MAX || depth > DEPTH_MAX {
             return Err(exceeded(format!(
                 "a JSON document has more than {VALUES_MAX} values or {DEPTH_MAX} levels"
@@ -75,11 +89,12 @@ impl Size {
                 if number.heap_bytes() > 0
                     && number.to_string().len() > DIGITS_MAX + "-0.".len() =>
             {
-                return Err(exceeded(format!(
-                    "a number has more than {DIGITS_MAX} digits"
-                )));
+                return Err(too_many_digits());
             }
             Value::Text(text) => self.add_text(text),
+            // A shape that cannot be measured would fail every search that meets it.
+            Value::Geometry(ewkb) => drop(Prepared::new(&Geometry::from_ewkb(ewkb)?)?),
+            Value::Geography(ewkb) => drop(Spherical::new(&Geometry::from_ewkb(ewkb)?)?),
             Value::Logical(own) => match own.datum() {
                 Datum::Text(text) if own.data_type().is_json() => self.add_document(text)?,
                 Datum::Text(text) => self.add_text(text),
@@ -121,8 +136,7 @@ impl Size {
     }
 
     fn add_text(&mut self, text: &str) {
-        let is_control = |byte: &u8| *byte < b' ' && !b"\x08\t\n\x0c\r".contains(byte);
-        self.gained_bytes += 5 * text.bytes().filter(is_control).count();
+        self.gained_bytes += super::encoded::escape_bytes(text);
         if self.depth > 0 {
             let quotes = text.matches(['"', '\\']).count();
             self.gained_bytes += quotes * ((2 << self.depth.min(20)) - 2);

@@ -2,7 +2,7 @@
 
 use geo::{Coord, LineString, MultiPolygon, Polygon};
 use nodedb_types::geo::bounds::{self, Bounds};
-use nodedb_types::geo::prepared::{Location, Prepared};
+use nodedb_types::geo::prepared::{Location, Prepared, check_range};
 use nodedb_types::geo::split::{Meeting, meeting};
 use nodedb_types::geo::{Geometry, Kind, Shape};
 use nodedb_types::{Result, budget};
@@ -180,7 +180,8 @@ pub(crate) fn polygons_on_grid(polygons: Vec<Tree>, size: f64) -> Result<Vec<Tre
     Ok(tree.members)
 }
 
-/// `ST_ReducePrecision`: puts a shape on a grid with cells of `size`, and keeps it valid.
+/// `ST_ReducePrecision`: puts a shape on a grid with cells of `size`, and keeps it valid. Fails with 22003 if the
+/// cells are too small or too large to compute with.
 pub(crate) fn on_grid(geometry: &Geometry, size: f64) -> Result<Geometry> {
     if size.is_nan() || size <= 0.0 || geometry.is_empty() {
         return Ok(geometry.clone());
@@ -189,7 +190,12 @@ pub(crate) fn on_grid(geometry: &Geometry, size: f64) -> Result<Geometry> {
     // Dividing by the inverse gives the number nearest to a decimal such as 0.3.
     let (mut tree, scale) = (Tree::of_shape(geometry.shape()), 1.0 / size);
     let cell = |c: f64| (c * scale + 0.5).floor();
-    tree.edit_vertices(|v| Ok(Vertex::flat((cell(v.x), cell(v.y)).into())))?;
+    check_range(&[0.0, 0.0, scale, size])?;
+    tree.edit_vertices(|v| {
+        let (x, y) = (cell(v.x), cell(v.y));
+        check_range(&[x, y, x, y])?;
+        Ok(Vertex::flat((x, y).into()))
+    })?;
     let mut parts = polygons_on_grid(tree.leaves_of(Kind::Polygon), 1.0)?;
     edit::snap(&mut tree, Vertex::default(), Vertex::default())?;
     parts.extend(tree.leaves_of(Kind::LineString));

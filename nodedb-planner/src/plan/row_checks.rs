@@ -33,11 +33,10 @@ fn check_readable(value: &Value) -> Result<()> {
             jsonb_from_written(text.clone()).map(drop)
         }
         Value::Array(array)
-            if array.bytes().len() > 2 * DEPTH_MAX
-                && matches!(
-                    DataType::from(array.element()),
-                    DataType::Jsonb | DataType::Record(_)
-                ) =>
+            if match DataType::from(array.element()) {
+                DataType::Jsonb => array.bytes().len() > 2 * DEPTH_MAX,
+                element => matches!(element, DataType::Interval | DataType::Record(_)),
+            } =>
         {
             array.items()?.iter().try_for_each(check_readable)
         }
@@ -393,8 +392,9 @@ impl Checks {
         values.iter().try_for_each(check_readable)?;
         // No dump could read such a row.
         let types = self.collection.columns.iter().map(|own| own.data_type);
-        nodedb_expr::size::encoded::check_row(values.iter().zip(types))?;
+        nodedb_expr::size::encoded::check_row(values.iter().zip(types.clone()))?;
         if self.is_restricted {
+            nodedb_expr::size::encoded::check_returnable(values.iter().zip(types))?;
             nodedb_expr::size::shared::check_row(values)?;
         }
         for (at, enums) in &self.enums {

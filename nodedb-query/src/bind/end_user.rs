@@ -7,7 +7,7 @@ use nodedb_expr::catalog::Registry;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
 use nodedb_expr::oid::sequence_of_oid;
-use nodedb_expr::rel::Rel;
+use nodedb_expr::rel::{Rel, Scan};
 use nodedb_expr::routine::{CallOrigin, Routine};
 use nodedb_planner::relational::fail_closed::FailClosed;
 use nodedb_types::access::Part;
@@ -74,6 +74,37 @@ pub(super) fn hiding_condition(binder: &mut Binder<'_>, condition: Expr) -> Expr
     match fails_closed(binder) {
         true => FailClosed(&mut || binder.column_id()).condition(condition),
         false => condition,
+    }
+}
+
+/// The function `of_row(value, column)`, whose result is its first argument. SQL text cannot call it.
+static OF_ROW: Function = Function::new(
+    "of_row",
+    &[Argument::Any, Argument::Any],
+    Returns::Same,
+    Kernel::Row(|values| Ok(values[0].clone())),
+    "",
+)
+.sees_null();
+
+/// Returns a computed column of a security barrier as a write to the table of `scan` must compute it.
+///
+/// A write has such a column inside its own expressions, above the barrier. The result therefore also reads a column of the
+/// table, so that no expression of it moves to the rows of a subquery, or runs ahead of all rows (S1). In a restricted
+/// session its errors quote no values, and its functions send no notices.
+pub(super) fn barrier_column(binder: &mut Binder<'_>, mut value: Expr, scan: &Scan) -> Expr {
+    if fails_closed(binder) {
+        value = FailClosed(&mut || binder.column_id()).view_column(value);
+    }
+    let table = &scan.collection;
+    let Some(at) = table.key.iter().copied().chain(table.kept()).next() else {
+        return value;
+    };
+    let column = Expr::column(scan.columns[at], table.columns[at].data_type);
+    Expr::Call {
+        function: &OF_ROW,
+        returns: value.data_type(),
+        arguments: vec![value, column],
     }
 }
 

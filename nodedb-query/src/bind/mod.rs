@@ -159,7 +159,7 @@ pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;
 pub use routine::define::{declared_type, routine_of};
 pub use routine::plpgsql;
-pub use routine::reach::read_by_policies;
+pub use routine::reach::read_by_rules;
 pub use routine::{has_built_in_meaning, is_built_in};
 pub use select::output_name;
 pub use stored::{Place, rebound, with_renamed_routine};

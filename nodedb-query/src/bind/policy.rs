@@ -20,7 +20,7 @@ use nodedb_planner::plan::rewrite::Change;
 use nodedb_planner::plan::row_checks::{Checks, RowCheck};
 use nodedb_planner::relational::membership::is_policy_of_sets;
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
-use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState};
+use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::name::{NamedColumn, NamedRelation, Scope};
@@ -406,6 +406,7 @@ pub fn stream_filter(
         }
         _ => failure,
     })?;
+    check_units(&allowed, &Given::new(&[], &environment))?;
     let read = allowed.columns();
     Ok(Arc::new(PolicyTest {
         columns: read
@@ -417,6 +418,39 @@ pub fn stream_filter(
         allowed,
         time: None,
     }))
+}
+
+/// Refuses a constant unit that its type lacks, such as the hour of a date. A row for which a filter fails does not match,
+/// so the stream would never have an event.
+fn check_units(filter: &Expr, given: &Given<'_>) -> Result<()> {
+    if let Expr::Call {
+        function,
+        arguments,
+        returns,
+    } = filter
+        && matches!(function.name, "extract" | "date_part" | "date_trunc")
+        && let [unit, source] = &arguments[..]
+        && unit.is_constant()
+    {
+        let to = source.data_type();
+        let sample = match to {
+            DataType::Interval => "1 day",
+            _ => "2000-01-01 00:00:00+00",
+        };
+        let sample = Expr::Constant(Value::Text(sample.into()), DataType::Text(None));
+        let (operand, explicit) = (Box::new(sample), true);
+        let sample = Expr::Cast {
+            operand,
+            to,
+            explicit,
+        };
+        given.value(&Expr::Call {
+            function,
+            arguments: vec![unit.clone(), sample],
+            returns: *returns,
+        })?;
+    }
+    (filter.children()).try_for_each(|child| check_units(child, given))
 }
 
 /// The policies of a collection as a test of stored rows.

@@ -39,6 +39,8 @@ pub(super) struct Effects {
     pub hides_rows: bool,
     /// Whether the cores may test the statement's conditions on rows that a policy or a view hides only afterwards.
     pub tests_hidden_rows: bool,
+    /// Whether the statement writes through a security barrier view.
+    pub writes_through_barrier: bool,
     /// Whether a row policy, or a view that hides rows, calls a routine that is not inlined.
     pub calls_on_hidden_rows: bool,
     /// Whether the statement reads counters that the cores keep, such as those of `pg_stat_wal`.

@@ -23,7 +23,7 @@ use nodedb_control::session::Session;
 use nodedb_control::session::budget;
 use nodedb_control::session::execution::{self, Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::size::encoded::Expanding;
+use nodedb_expr::size::encoded::{Expanding, check_paced};
 use nodedb_planner::live::{LivePlan, RowQuery};
 use nodedb_planner::plan::Cost;
 use nodedb_query::Bound;
@@ -352,7 +352,11 @@ impl LiveQuery {
         events: Vec<Event>,
         memory: Charge,
     ) -> Result<Update> {
-        Expanding::new(self.hasher.columns.iter().map(|own| own.data_type)).check_all(&batches)?;
+        let types = Vec::from_iter(self.hasher.columns.iter().map(|own| own.data_type));
+        Expanding::new(types.iter().copied()).check_all(&batches)?;
+        if budget::limit(session, Limit::CpuPerSecond).is_some() {
+            (batches.iter()).try_for_each(|batch| check_paced(batch, &types))?;
+        }
         let bytes = self.result.len() * ROW_BYTES;
         if self.memory.as_ref().map_or(0, Charge::bytes) != bytes {
             self.memory = None;

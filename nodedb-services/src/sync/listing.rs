@@ -6,6 +6,7 @@ use nodedb_bridge::account::Charge;
 use nodedb_control::catalog::sync::{Conflict, Endpoint, Kind};
 use nodedb_control::persist::sync::{self, Data, Entry};
 use nodedb_control::session::utility::text;
+use nodedb_query::restricted::is_table_open;
 use nodedb_sql::name::ident;
 use nodedb_types::datetime::Interval;
 use nodedb_types::{Collection, Result, RoleId, Value};
@@ -59,7 +60,7 @@ fn is_shown(listing: &Listing<'_>, table: &Collection, conflict: &Conflict) -> b
     let who = &listing.who;
     let is_own = conflict.role == who.role.0
         && conflict.is_pushed
-        && super::split_stamped(&conflict.replica).1 == super::subject_key(listing.subject);
+        && super::split_stamped(&conflict.replica).1 == super::subject_key(listing.principal);
     let may_read_value = match conflict.column {
         Some(at) => {
             table
@@ -82,6 +83,7 @@ pub(crate) async fn conflicts(listing: &Listing<'_>) -> Result<Rows> {
         .filter(|table| table.properties.takes_part_in_sync())
     {
         if catalog.check_uses(Some(table.name.schema())).is_err()
+            || listing.who.is_restricted && !is_table_open(table, &listing.who)
             || !table
                 .key
                 .iter()

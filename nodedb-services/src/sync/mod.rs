@@ -25,6 +25,7 @@ mod values;
 
 use std::sync::Arc;
 
+use nodedb_control::node::principal::Principal;
 use nodedb_control::session::Session;
 use nodedb_control::session::end_user;
 use nodedb_control::transaction::StatementContext;
@@ -32,7 +33,6 @@ use nodedb_query::restricted;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
-use nodedb_types::role::Subject;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
 pub use pull::pull;
@@ -111,17 +111,22 @@ fn synced_table(session: &Session, name: &str) -> Result<Arc<Collection>> {
     Ok(table.clone())
 }
 
-/// The text under which the state of sync stores a subject. It is empty for a login without one.
-fn subject_key(subject: Option<&Subject>) -> String {
-    subject.map_or_else(String::new, |own| format!("{:x}", own.id))
+/// The text under which the state of sync stores a login's subject. It is empty for a login that is not restricted. The
+/// restricted tokens of a role share one text, so that a replica can go on with a new token.
+fn subject_key(principal: &Principal) -> String {
+    match principal.subject() {
+        Some(subject) => format!("{:x}", subject.id),
+        None if principal.is_restricted() => "token".to_owned(),
+        None => String::new(),
+    }
 }
 
 /// The name of a replica in stamps and conflicts: its id, and for an end user a slash and the [`subject_key`]. Several
 /// subjects can use the same id.
 fn stamped_name(session: &Session, replica: &str) -> String {
-    match session.principal().subject() {
-        None => replica.to_owned(),
-        subject => format!("{replica}/{}", subject_key(subject)),
+    match &*subject_key(session.principal()) {
+        "" => replica.to_owned(),
+        subject => format!("{replica}/{subject}"),
     }
 }
 

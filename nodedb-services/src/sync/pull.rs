@@ -103,7 +103,7 @@ fn position_name(
         random,
         session.worker().database().0,
         session.info().role.0,
-        super::subject_key(session.principal().subject()),
+        super::subject_key(session.principal()),
         session.info().end_user.claims.as_deref(),
         &request.replica,
         request.text,

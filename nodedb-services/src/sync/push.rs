@@ -115,9 +115,9 @@ pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushRe
 
 /// The name of a replica in the keys of its ledger and its held parts. Each subject has its own ids.
 fn stored_name(session: &Session, replica: &str) -> String {
-    match session.principal().subject() {
-        None => replica.to_owned(),
-        subject => format!("{}/{replica}", super::subject_key(subject)),
+    match &*super::subject_key(session.principal()) {
+        "" => replica.to_owned(),
+        subject => format!("{subject}/{replica}"),
     }
 }
 
@@ -144,7 +144,7 @@ fn first_use_key(session: &Session, replica: &str) -> Vec<u8> {
 /// used the id, this fails with 42501: the user of a device has changed, and must not send the changes of the last one.
 pub(super) async fn account_of(session: &Session, replica: &str, applied: u64) -> Result<Account> {
     let ((statement, _snapshot), role) = (next_command(session).snapshot(), session.info().role.0);
-    let subject = super::subject_key(session.principal().subject());
+    let subject = super::subject_key(session.principal());
     let mut account = Account {
         role,
         subject: subject.clone(),
@@ -387,13 +387,13 @@ async fn replay(
 ) -> Result<()> {
     let transaction = next_command(session).require_command()?.transaction.clone();
     transaction.deferred.replay.is_relaxed.set(is_relaxed);
-    let mut policies = is_relaxed.then(PolicyReads::new);
+    let mut rules = is_relaxed.then(KnownRules::new);
     for number in 0..held {
         let entry = held_part(session, replica, number, Data::With).await?;
         let part = entry.ok_or_else(expired)?.parse()?;
-        merge_part(session, replica, &part, policies.as_mut()).await?;
+        merge_part(session, replica, &part, rules.as_mut()).await?;
     }
-    merge_part(session, replica, last, policies.as_mut()).await?;
+    merge_part(session, replica, last, rules.as_mut()).await?;
     run_checks(session, true).await
 }
 
@@ -406,66 +406,80 @@ async fn run_checks(session: &mut Session, is_commit: bool) -> Result<()> {
     Box::pin(session.run_deferred(is_commit, &deadline)).await
 }
 
-/// For each table of a relaxed replay: the tables that its row policies may read, and how many queued checks were examined.
-type PolicyReads = BTreeMap<CollectionId, (Vec<CollectionId>, usize)>;
+/// What a relaxed replay knows about the rules that run when a table is written.
+struct Rules {
+    /// The tables that they may read.
+    read: Vec<CollectionId>,
+    /// How many queued checks were examined.
+    seen: usize,
+    /// Whether a synchronous trigger can fire.
+    has_trigger: bool,
+}
 
-/// Whether a write to `table` can fire a synchronous trigger: its own, or that of a partition or of a table that a
-/// referential action reaches.
-fn may_fire_trigger(session: &Session, table: &Collection) -> bool {
-    use ReferenceAction::{NoAction, Restrict};
-    let catalog = session.catalog();
-    let (mut pending, mut seen) = (vec![table], BTreeSet::new());
-    while let Some(table) = pending.pop() {
-        if !seen.insert(table.id) {
-            continue;
+type KnownRules = BTreeMap<CollectionId, Rules>;
+
+impl Rules {
+    /// Collects the rules of `table`, of its partitions, and of the tables that its referential actions reach.
+    fn of(session: &Session, table: &Collection) -> Result<Rules> {
+        use ReferenceAction::{NoAction, Restrict};
+        let catalog = session.catalog();
+        let (mut pending, mut ids, mut tables) = (vec![table], BTreeSet::new(), Vec::new());
+        while let Some(table) = pending.pop() {
+            if !ids.insert(table.id) {
+                continue;
+            }
+            tables.push(table);
+            pending.extend(catalog.descendants(table).into_iter().map(|own| &**own));
+            for (of, key) in catalog.references_reaching(table) {
+                let acts = |action| !matches!(action, NoAction | Restrict);
+                pending.extend((acts(key.on_delete) || acts(key.on_update)).then_some(&**of));
+            }
         }
-        if table.triggers.iter().any(|own| !own.is_async) {
-            return true;
-        }
-        pending.extend(catalog.descendants(table).into_iter().map(|own| &**own));
-        for (of, key) in catalog.references_reaching(table) {
-            let acts = |action| !matches!(action, NoAction | Restrict);
-            pending.extend((acts(key.on_delete) || acts(key.on_update)).then_some(&**of));
-        }
+        let mut triggers = tables.iter().flat_map(|own| own.triggers.iter());
+        Ok(Rules {
+            read: nodedb_types::budget::scope(|| Ok(session.read_by_rules(&tables)))?,
+            seen: 0,
+            has_trigger: triggers.any(|own| !own.is_async),
+        })
     }
-    false
 }
 
 /// Prepares a relaxed replay for a change of `table`. A row that violates a constraint could grant access, and be removed
-/// before the end of the replay (S1). So the postponed checks run first if the table's row policies may read unchecked rows.
+/// before the end of the replay (S1). So the postponed checks run first if the table's rules may read unchecked rows.
 /// In a restricted session, a change that may fire a trigger is not relaxed at all.
-async fn check_before(session: &mut Session, table: &str, known: &mut PolicyReads) -> Result<()> {
+async fn check_before(session: &mut Session, table: &str, known: &mut KnownRules) -> Result<()> {
     // The change itself reports a table that is not synced.
     let Ok(table) = super::synced_table(session, table) else {
         return Ok(());
     };
-    let (read, seen) = match known.entry(table.id) {
+    let rules = match known.entry(table.id) {
         btree_map::Entry::Occupied(own) => own.into_mut(),
-        btree_map::Entry::Vacant(slot) => {
-            let read = nodedb_types::budget::scope(|| Ok(session.read_by_policies(&table)))?;
-            slot.insert((read, 0))
-        }
+        btree_map::Entry::Vacant(slot) => slot.insert(Rules::of(session, &table)?),
     };
     let transaction = next_command(session).require_command()?.transaction.clone();
     let is_relaxed = &transaction.deferred.replay.is_relaxed;
-    let is_strict = session.info().end_user.is_restricted && may_fire_trigger(session, &table);
-    if is_strict && is_relaxed.get() || transaction.deferred.has_unchecked(read, seen) {
+    let is_strict = session.info().end_user.is_restricted && rules.has_trigger;
+    if is_strict && is_relaxed.get()
+        || transaction
+            .deferred
+            .has_unchecked(&rules.read, &mut rules.seen)
+    {
         run_checks(session, false).await?;
     }
     is_relaxed.set(!is_strict);
     Ok(())
 }
 
-/// `policies` is given in a relaxed replay.
+/// `rules` is given in a relaxed replay.
 async fn merge_part(
     session: &mut Session,
     replica: &str,
     part: &Part<'_>,
-    mut policies: Option<&mut PolicyReads>,
+    mut rules: Option<&mut KnownRules>,
 ) -> Result<()> {
     let replica = &super::stamped_name(session, replica);
     for change in part.changes.iter() {
-        if let Some(known) = &mut policies {
+        if let Some(known) = &mut rules {
             check_before(session, &change.table, known).await?;
         }
         Box::pin(change::merge_change(

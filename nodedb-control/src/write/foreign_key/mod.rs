@@ -17,12 +17,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{
+    Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowAction, RowWrite,
+};
 use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::failure::Object;
+use nodedb_types::row::RowView;
 use nodedb_types::schema::{Reference, ReferenceAction};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key, threshold};
 
@@ -99,11 +102,54 @@ pub(super) async fn check_before_routines(
     (table, watched): (&Arc<Collection>, &[usize]),
     changes: &[Change],
 ) -> Result<()> {
+    check_at_once(context, command, (table, watched), changes, |_| true).await
+}
+
+/// In a restricted session, checks the references of the rows that an upsert proposes, if a trigger has completed them. The
+/// update can read what the trigger has looked up by a forged reference, although such a row is never written (S1).
+pub(super) async fn check_proposed(
+    context: &StatementContext,
+    (table, watched): (&Arc<Collection>, &[usize]),
+    writes: &[RowWrite],
+) -> Result<()> {
+    if !context.info.end_user.is_restricted || !nodedb_query::has_before_insert(table) {
+        return Ok(());
+    }
+    let mut changes = Vec::new();
+    for write in writes.iter().filter(|_| !table.references.is_empty()) {
+        if let RowAction::Insert { row, on_conflict } = &write.action
+            && matches!(on_conflict, OnConflict::Rewrite(_))
+        {
+            let row = RowView::new(row)?;
+            let value = |at: &usize| Ok(row.column(*at, &table.columns[*at].data_type)?.to_owned());
+            let after = Some(Watched {
+                key: write.key.clone(),
+                values: watched.iter().map(value).collect::<Result<_>>()?,
+            });
+            let before = None;
+            changes.push(Change { before, after });
+        }
+    }
+    // A row may refer to itself.
+    let (command, counts) = (context.require_command()?, |own: &Reference| {
+        own.to != table.id
+    });
+    check_at_once(context, command, (table, watched), &changes, counts).await
+}
+
+/// In a restricted session, checks the new references of rows under the foreign keys that `counts` and are not deferred.
+async fn check_at_once(
+    context: &StatementContext,
+    command: &Command,
+    (table, watched): (&Arc<Collection>, &[usize]),
+    changes: &[Change],
+    counts: impl Fn(&Reference) -> bool,
+) -> Result<()> {
     if !context.info.end_user.is_restricted || are_ignored(context, table) {
         return Ok(());
     }
     let deferred = &command.transaction.deferred;
-    for reference in &table.references {
+    for reference in table.references.iter().filter(|own| counts(own)) {
         let keys = new_references((table, watched), changes, reference)?;
         if !keys.is_empty() && !deferred.is_deferred(&reference.name, reference.timing) {
             let present = Check::Present {

@@ -29,7 +29,9 @@ use crate::execute::read;
 use crate::transaction::routine_calls::Paced;
 use crate::transaction::{Command, StatementContext};
 use crate::write::tracked::{decided, lock_read};
-use crate::write::{Done, Target, check_queries, check_size, exclusion, staged, sync, unique};
+use crate::write::{
+    Done, Target, check_queries, check_size, exclusion, foreign_key, staged, sync, unique,
+};
 
 /// The plan of a write that runs row by row, without its input rows.
 pub(in crate::write) struct Write<'a> {
@@ -364,6 +366,8 @@ impl Writer<'_> {
         if let Some(checks) = checks {
             check_queries::proposed(&context, checks, &writes).await?;
         }
+        let proposed = (table, self.plan.watched);
+        Box::pin(foreign_key::check_proposed(&context, proposed, &writes)).await?;
         // RETURNING must not see a row that triggers and checks have not passed.
         let returning = self.plan.target.returning.clone().filter(|_| !is_unchecked);
         let first = Target {
@@ -500,13 +504,7 @@ impl Writer<'_> {
         )
         .await?;
         let written = (table, self.plan.watched);
-        crate::write::foreign_key::check_before_routines(
-            context,
-            command,
-            written,
-            &staged.changes,
-        )
-        .await?;
+        foreign_key::check_before_routines(context, command, written, &staged.changes).await?;
         Box::pin(crate::write::history::record(
             context,
             command,

@@ -40,7 +40,9 @@ pub(super) fn node_can_fail(e: &Expr) -> bool {
 pub(super) fn tree_can_fail(rel: &Rel) -> bool {
     let by_itself = match rel {
         Rel::Expand { calls, .. } => !calls.iter().all(|(_, call)| match call.kind {
-            SetCallKind::Function(function) => function.name == "unnest",
+            SetCallKind::Function(function) | SetCallKind::Redacted(function) => {
+                function.name == "unnest"
+            }
             SetCallKind::Ordinality => true,
             _ => false,
         }),

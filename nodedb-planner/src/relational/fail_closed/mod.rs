@@ -82,6 +82,18 @@ impl FailClosed<'_> {
         is_safe
     }
 
+    /// Rewrites a column of a view that a statement writes through, as [`FailClosed::view`] does for a read.
+    pub fn view_column(&mut self, e: Expr) -> Expr {
+        let mut rel = Rel::Project {
+            input: Box::new(one_row()),
+            expressions: vec![((self.0)(), e)],
+        };
+        redact(&mut rel);
+        mark_calls(&mut rel, CallOrigin::View);
+        let slot = rel.expressions_mut().into_iter().next();
+        take(slot.expect("the projection has one expression"))
+    }
+
     fn shown_rows(&mut self, rel: &mut Rel) -> bool {
         match rel {
             // No condition passes a fusion or a facet.
@@ -354,10 +366,19 @@ impl FailClosed<'_> {
     }
 }
 
+/// Whether the top node of an expression reads what a restricted session cannot read itself.
+fn may_be_hidden(e: &Expr) -> bool {
+    match e {
+        Expr::Subquery(_) | Expr::Routine { .. } | Expr::Access { .. } => true,
+        Expr::Call { function, .. } => function.name == "current_setting",
+        _ => false,
+    }
+}
+
 /// Keeps the errors of a query from quoting the values of its rows.
 fn redact(rel: &mut Rel) {
     let redacted = |part: &Expr| match part {
-        _ if !can_fail(part) || is_fixed(part) && !part.has_subquery() => Some(part.clone()),
+        _ if !can_fail(part) || is_fixed(part) && !part.any(may_be_hidden) => Some(part.clone()),
         // A subquery is redacted in its place, and a routine by the session.
         Expr::Subquery(_) | Expr::Routine { .. } => None,
         // An index can rank by a distance, whose errors quote no values.
@@ -371,8 +392,16 @@ fn redact(rel: &mut Rel) {
     for slot in rel.expressions_mut() {
         *slot = take(slot).replace(&redacted);
     }
-    if let Rel::Scan(scan) = rel {
-        scan.allowed = scan.allowed.take().map(|e| e.replace(&redacted));
+    match rel {
+        Rel::Scan(scan) => scan.allowed = scan.allowed.take().map(|e| e.replace(&redacted)),
+        Rel::Expand { calls, .. } => {
+            for (_, call) in calls {
+                if let SetCallKind::Function(function) = call.kind {
+                    call.kind = SetCallKind::Redacted(function);
+                }
+            }
+        }
+        _ => {}
     }
     for_subqueries(rel, &mut |own| redact(&mut own.rel));
     rel.inputs_mut().into_iter().for_each(redact);

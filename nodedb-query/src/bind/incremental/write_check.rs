@@ -125,7 +125,8 @@ pub(in crate::bind) fn write_checks(
     views.filter(reads_target).filter_map(check).collect()
 }
 
-/// Whether the session's role may read the plain values of the columns of `target` that `e` reads.
+/// Whether the session's role may read the plain values of the columns of `target` that `e` reads. Through a
+/// view with its owner's rights, it can update rows that the table hides from it.
 fn may_read(binder: &Binder<'_>, target: &Scan, e: &Expr) -> bool {
     let (table, who) = (&target.collection, binder.who());
     let mut read = e
@@ -136,6 +137,8 @@ fn may_read(binder: &Binder<'_>, target: &Scan, e: &Expr) -> bool {
         .access
         .allows(ObjectKind::Table, &who)
         .has(Privilege::Select)
+        && crate::restricted::is_table_open(table, &who)
+        && !binder.statement.effects.writes_through_barrier
         && read.all(|at| !table.masks_column(at, &who))
 }
 

@@ -4,7 +4,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use nodedb_bridge::op::ordered;
 use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::fold::may_be_long;
+use nodedb_expr::function::mask::MASK;
 use nodedb_expr::rel::search::is_distance;
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
 use nodedb_planner::plan::upsert::ConflictUpdate;
@@ -25,6 +28,20 @@ const TOTAL: [&str; 7] = [
     "setweight",
     "to_tsvector",
     "upper",
+];
+
+/// Functions that put their arguments side by side, so that none decides what another one shows.
+const JOINING: [&str; 10] = [
+    "||",
+    "ARRAY",
+    "ROW",
+    "concat",
+    "concat_ws",
+    "format",
+    "json_build_array",
+    "json_build_object",
+    "jsonb_build_array",
+    "jsonb_build_object",
 ];
 
 impl Masked {
@@ -78,19 +95,32 @@ impl Masked {
         deciding.map_or(Ok(()), |own| Err(in_view(own, view)))
     }
 
-    /// Like [`Masked::check_view`], for the condition of a view that a statement writes through.
-    pub fn check_written_view(&self, view: &View, condition: &Expr, since: usize) -> Result<()> {
-        let rel = Rel::Filter {
-            input: Box::new(crate::bind::set::no_columns()),
-            predicate: condition.clone(),
-        };
-        self.check_view(view, &rel, since)?;
+    /// Like [`Masked::check_view`], for a view that a statement writes through. `rel` has its condition and its columns.
+    pub fn check_written_view(&self, view: &View, rel: &Rel, since: usize) -> Result<()> {
         let mut imposed = self.0[since..].iter().filter(|own| own.is_plain_for_view);
         let deciding = imposed.find(|own| {
-            !view.options.is_invoker() && has_mask(&rel, &own.table.columns[own.at].name)
+            // The masks of a write's target stand in the expressions, and are no columns.
+            let (mut rel, column) = (rel.clone(), &own.table.columns[own.at]);
+            let is_in_subquery = with_shown_column(&mut rel, &column.name, own.shown);
+            !view.options.is_invoker()
+                && (is_in_subquery || chooses_by(&rel, &mut BTreeSet::from([own.shown])))
         });
         deciding.map_or(Ok(()), |own| Err(in_view(own, view)))
     }
+}
+
+/// Replaces the masks of a write's target column of this name by the column `shown`. Returns whether a subquery has one.
+fn with_shown_column(rel: &mut Rel, name: &str, shown: ColumnId) -> bool {
+    let mut is_left = false;
+    for slot in rel.expressions_mut() {
+        let column = |e: &Expr| Expr::column(shown, e.data_type());
+        *slot = (slot.clone()).replace(&|e| (column_name(e) == Some(name)).then(|| column(e)));
+        is_left |= slot.any(|part| is_mask_of(part, name));
+    }
+    for input in rel.inputs_mut() {
+        is_left |= with_shown_column(input, name, shown);
+    }
+    is_left
 }
 
 fn in_view(column: &Hidden, view: &View) -> Failure {
@@ -134,9 +164,34 @@ fn chooses_by(rel: &Rel, columns: &mut BTreeSet<ColumnId>) -> bool {
         })
     };
     let is_read = |rel: &Rel| rel.expressions().into_iter().any(reads);
+    let reads_other = |e: &Expr| {
+        e.any(|part| match part {
+            Expr::Column { id, .. } => !columns.contains(id),
+            other => matches!(other, Expr::Subquery(_) | Expr::Routine { .. }),
+        })
+    };
+    // Whether one of the operands `deciding` is computed from the columns, and another one from other data.
+    let mixes = |operands: &[&Expr], deciding: &dyn Fn(usize) -> bool| {
+        let others = Vec::from_iter((0..operands.len()).filter(|at| reads_other(operands[*at])));
+        let decides = |at: usize| deciding(at) && reads(operands[at]);
+        (0..operands.len()).any(|at| others.iter().any(|other| *other != at) && decides(at))
+    };
     let is_choice = |e: &Expr| {
-        matches!(e, Expr::Case { branches, .. } if branches.iter().any(|(test, _)| reads(test))
-            && e.columns().iter().any(|(id, _)| !columns.contains(id)))
+        let operands = Vec::from_iter(e.children());
+        let last = operands.len().saturating_sub(1);
+        match e {
+            Expr::Case { .. } => mixes(&operands, &|at| at % 2 == 0 && at < last),
+            Expr::Coalesce(..) => mixes(&operands, &|at| at < last),
+            Expr::Call { function, .. } if std::ptr::eq(*function, &MASK) => false,
+            Expr::Call { function, .. } if JOINING.contains(&function.name) => false,
+            _ => mixes(&operands, &|_| true),
+        }
+    };
+    // The filter and the order of a call choose among the values of its arguments.
+    let call_chooses = |arguments: &[Expr], clauses: Vec<&Expr>, is_filtered: bool| {
+        let arguments = Vec::from_iter(arguments);
+        let has_values = is_filtered || arguments.iter().any(|own| reads_other(own));
+        mixes(&arguments, &|_| true) || has_values && clauses.into_iter().any(reads)
     };
     let given = BTreeSet::from_iter(
         rel.inputs()
@@ -151,8 +206,20 @@ fn chooses_by(rel: &Rel, columns: &mut BTreeSet<ColumnId>) -> bool {
             input.any_operator(&|own| matches!(own, Rel::Sort { .. }) && is_read(own))
         }
         Rel::SetOperation { kind, .. } => is_given && *kind != nodedb_expr::rel::SetKind::Union,
-        _ => rel.expressions().into_iter().any(|e| e.any(is_choice)),
+        Rel::Expand { .. } => is_read(rel),
+        Rel::Aggregate { aggregates, .. } => aggregates.iter().any(|(_, call)| {
+            let order = call.order.iter().map(|key| &key.expr);
+            let clauses = order.chain(&call.filter).collect();
+            call_chooses(&call.arguments, clauses, call.filter.is_some())
+        }),
+        Rel::Window { calls, .. } => calls.iter().any(|(_, call)| {
+            let order = call.order.iter().map(|key| &key.expr);
+            let clauses = order.chain(&call.partition).chain(&call.filter).collect();
+            call_chooses(&call.arguments, clauses, call.filter.is_some())
+        }),
+        _ => false,
     };
+    chooses |= rel.expressions().into_iter().any(|e| e.any(is_choice));
     let computed: Vec<ColumnId> = match rel {
         Rel::Project { expressions, .. } => expressions
             .iter()
@@ -329,7 +396,8 @@ pub fn check_masked_update<'a>(
     if !root.policies.masks.keys().copied().any(&is_hidden) {
         return Ok(());
     }
-    let is_assigned = |at: &usize| assigned.contains(at);
+    // `DEFAULT` computes a generated column from its sources again, so it keeps what is hidden.
+    let is_assigned = |at: &usize| assigned.contains(at) && !root.columns[*at].is_generated;
     let is_hidden_name = |name: &str| root.target_column(name).is_some_and(&is_hidden);
     for table in partitions.into_iter().chain([root]) {
         for read in revealing_rules(table, &is_hidden_name, context)? {
@@ -342,7 +410,7 @@ pub fn check_masked_update<'a>(
             {
                 let name = &root.columns[*assigned].name;
                 let action = format!(
-                    "A mask, a constraint or a stored expression combines it with \"{name}\", so updating that column alone"
+                    "A mask, a constraint, an index or a stored expression combines it with \"{name}\", so updating that column alone"
                 );
                 return Err(root.masked(*hidden, &action));
             }
@@ -418,6 +486,14 @@ fn revealing_rules(
             }
         }
         let hides = |at: &usize| is_hidden(&table.columns[*at].name);
+        // The entry of an ordered index has a limit on its size, which tells the length of its other values.
+        for index in context.catalog.indexes(table.id) {
+            let is_long = |at: &usize| may_be_long(&table.columns[*at].data_type);
+            if index.method == ordered::CONTRACT.method && index.columns.iter().any(is_long) {
+                let counts = |at: &usize| is_long(at) || hides(at) || sources.contains_key(at);
+                reads.push(index.columns.iter().copied().filter(counts).collect());
+            }
+        }
         let sources_of = |at: &usize| sources.get(at).cloned().unwrap_or_else(|| [*at].into());
         for read in reads {
             rules.push(read.iter().flat_map(sources_of).collect());

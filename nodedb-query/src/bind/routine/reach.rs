@@ -1,4 +1,4 @@
-//! Tells which tables a routine or a row policy can use.
+//! Tells which tables a routine or the rules of a table can use.
 //!
 //! The answer comes from the words of its body, and of the routines, views and tables that these words can name. It errs
 //! on the side of yes, which costs time and cannot change a result.
@@ -6,6 +6,7 @@
 use std::sync::Arc;
 
 use nodedb_expr::routine::{Language, Routine, Words};
+use nodedb_expr::user_type::Body;
 use nodedb_types::{Collection, CollectionId};
 
 use crate::context::BindContext;
@@ -34,15 +35,21 @@ pub(in crate::bind) fn may_see(
     reached(context, words).is_none_or(|all| all.iter().any(is_it))
 }
 
-/// Returns the tables that the row policies of `table` may read, through their subqueries and routines.
-pub fn read_by_policies(context: &BindContext<'_>, table: &Collection) -> Vec<CollectionId> {
+/// Returns the tables that the rules of `tables` may read, through their subqueries and routines. The rules are the row
+/// policies, the checks, the defaults, the generated columns and all domains.
+pub fn read_by_rules(context: &BindContext<'_>, tables: &[&Collection]) -> Vec<CollectionId> {
+    // The texts of rules also name their own table, to qualify its columns. So they do not count as `words`.
     let (mut written, mut words) = (Words::default(), Words::default());
-    let policies = table.policies.all.iter();
-    for condition in policies.flat_map(|own| own.using.iter().chain(&own.check)) {
-        // The text itself also names the policy's own table, to qualify its columns.
-        written.add(&condition.text);
-        condition.reads.iter().for_each(|(name, _)| words.add(name));
+    add_domains(context, &mut written);
+    for table in tables {
+        add_rules(table, &mut written);
+        let policies = table.policies.all.iter();
+        for condition in policies.flat_map(|own| own.using.iter().chain(&own.check)) {
+            condition.reads.iter().for_each(|(name, _)| words.add(name));
+        }
     }
+    let indirect = INDIRECT.iter().filter(|word| written.has(word));
+    indirect.for_each(|word| words.add(word));
     let routines = context.catalog.routines();
     for routine in routines.iter().filter(|own| written.has(&own.name)) {
         words.add_routine(routine);
@@ -91,6 +98,21 @@ fn add_table(context: &BindContext<'_>, table: &Collection, words: &mut Words) {
         .iter()
         .filter_map(|own| context.catalog.routine(own.routine));
     functions.for_each(|function| words.add_routine(&function));
+    add_rules(table, words);
+}
+
+/// Adds the words of the checks and defaults of all domains. A value can reach one without a text that names it.
+fn add_domains(context: &BindContext<'_>, words: &mut Words) {
+    for own in context.catalog.user_types() {
+        if let Body::Domain(domain) = &own.body {
+            let checks = domain.checks.iter().map(|check| &*check.condition);
+            (checks.chain(domain.default.as_deref())).for_each(|text| words.add(text));
+        }
+    }
+}
+
+/// Adds the words of a table's policies, defaults, generated columns and checks.
+fn add_rules(table: &Collection, words: &mut Words) {
     let policies = table
         .policies
         .all

@@ -13,7 +13,7 @@ use nodedb_expr::name::schema_and_name;
 
 use nodedb_planner::access::expression_index::partial;
 use nodedb_sql::extension::{self, Arbiter};
-use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
 use crate::bind::name::{NamedRelation, Scope, fold_case};
@@ -96,6 +96,25 @@ pub(super) fn infer(
             SqlState::InvalidColumnReference,
             "there is no unique or exclusion constraint matching the ON CONFLICT specification",
         )),
+    }
+}
+
+/// Notes that the statement reads the columns at the table positions `columns`, as if its target had listed them. The
+/// arbiter finds rows by their values, so the statement needs `SELECT` on them.
+pub(super) fn note_columns<'c>(
+    binder: &mut Binder<'_>,
+    written: &super::Target,
+    columns: impl Iterator<Item = &'c usize>,
+) {
+    let scan = &written.scan;
+    for at in columns {
+        let computed = (scan.computed.iter()).filter(|(id, _)| *id == scan.columns[*at]);
+        let inputs = computed.flat_map(|(_, e)| e.columns());
+        for at in inputs.filter_map(|(id, _)| scan.position(id)).chain([*at]) {
+            let name = &scan.collection.columns[at].name;
+            let named = (written.relation.columns.iter()).filter(|own| own.name == *name);
+            binder.statement.permissions.names_all(named);
+        }
     }
 }
 
@@ -230,12 +249,11 @@ fn constraint(
     let is_named = |i: &Arc<Index>| *i.name == *name && i.unique.is_some_and(|u| u.is_constraint);
     match unique.into_iter().find(is_named) {
         Some(index) => Ok((false, vec![index])),
-        None => Err(Failure::new(
-            SqlState::UndefinedObject,
-            format!(
-                "constraint \"{name}\" for table \"{}\" does not exist",
-                collection.name
-            ),
-        )),
+        None => Err(no_constraint(name, &collection.name)),
     }
+}
+
+pub(super) fn no_constraint(name: &str, table: &RelationName) -> Failure {
+    let message = format!("constraint \"{name}\" for table \"{table}\" does not exist");
+    Failure::new(SqlState::UndefinedObject, message)
 }

@@ -114,12 +114,17 @@ impl Binder<'_> {
         };
         let collection = &written.scan.collection;
         let indexes = self.context.catalog.indexes(collection.id);
-        let is_named = |index: &Index| match on.conflict_target.as_ref().map(extension::arbiter) {
-            None => true,
-            Some(Arbiter::Constraint(name)) => {
-                schema_and_name(name).is_ok_and(|(_, name, _)| name == *index.name)
-            }
-            Some(_) => false,
+        let constraint = match on.conflict_target.as_ref().map(extension::arbiter) {
+            Some(Arbiter::Constraint(name)) => Some(schema_and_name(name)?.1),
+            _ => None,
+        };
+        // A view has no constraints, and may leave out the columns of its table's.
+        if let Some((name, view)) = constraint.as_ref().zip(written.view_name()) {
+            return Err(arbiter::no_constraint(name, view));
+        }
+        let is_named = |index: &Index| match &constraint {
+            Some(name) => *name == *index.name,
+            None => on.conflict_target.is_none(),
         };
         let exclusions = exclusions(indexes.iter().filter(|index| is_named(index)))?;
         let is_unique = |i: &Arc<Index>| i.unique.is_some() && i.state != IndexState::WriteOnly;
@@ -130,6 +135,11 @@ impl Binder<'_> {
             Some(target) => arbiter::infer(self, written, unique.collect(), target)?,
         };
         let indexes: Arc<[Arc<Index>]> = indexes.into();
+        if constraint.is_some() {
+            let key = collection.key.iter().filter(|_| by_key);
+            let others = (indexes.iter().chain(&*exclusions)).flat_map(|index| &index.columns);
+            arbiter::note_columns(self, written, key.chain(others));
+        }
         let update = match &on.action {
             ast::OnConflictAction::DoNothing => {
                 return Ok(Conflict {

@@ -20,6 +20,7 @@ use super::conflict::Conflict;
 use super::merge::number;
 use super::{BoundWrite, WriteKind, WriteTemplate, trigger, with_generated};
 use crate::bind::name::NamedRelation;
+use crate::bind::permit::Relation;
 use crate::bind::record::call;
 use crate::bind::routine::reach::may_see;
 use crate::bind::{Binder, PartKind, define, policy};
@@ -188,6 +189,21 @@ fn pacing_columns(scan: &Scan, decided: &Decided, steps: &[Command]) -> [Expr; 3
     ]
 }
 
+/// The columns that tell rows apart in the search for repeated ones. They decide the order of errors and effects, so a key
+/// that the role cannot read is replaced by the id of the row (S1).
+fn sorted_by(binder: &Binder<'_>, scan: &Scan, key: &[Expr]) -> Vec<Expr> {
+    let mut rel = Rel::Scan(scan.clone());
+    let table = Relation::Table(scan.collection.clone());
+    binder.hide_keys(&table, &scan.columns, &mut rel);
+    match rel {
+        Rel::Scan(own) if own.hints.is_key_hidden => {
+            let columns = own.tie_columns().into_iter();
+            columns.map(|(id, of)| Expr::column(id, of)).collect()
+        }
+        _ => key.to_vec(),
+    }
+}
+
 /// The decided rows, behind a filter that fails for a row that is changed twice or that row policies protect. A paced
 /// write finds the former itself, because a window would read all rows first.
 fn checked(
@@ -232,7 +248,7 @@ fn checked(
         decided.is_for(&choice, Command::Insert).negate(),
         Expr::Compare(CompareOp::Gt, Box::new(own), Box::new(first)),
     ]);
-    let calls = vec![(turn, row_number(key.to_vec(), Vec::new()))];
+    let calls = vec![(turn, row_number(sorted_by(binder, scan, key), Vec::new()))];
     // It reads the window's column, so it is not moved down to rows that the statement leaves alone.
     let predicate = call(
         &MERGE_CHECK,

@@ -14,6 +14,7 @@ use nodedb_expr::user_type::Declared;
 use nodedb_planner::plan::{Command, Projection, ROW_IDENTITY, Returning};
 use nodedb_planner::relational::row_number;
 use nodedb_types::datatype::table::counter::XID;
+use nodedb_types::trigger::{Timing, Trigger};
 use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
@@ -98,8 +99,11 @@ impl Binder<'_> {
             list.push((name, e));
         }
         let read = self.returned_columns(&list, scan, &joined, command)?;
-        let has_calls = list.iter().any(|(_, e)| e.calls_routine());
-        self.statement.calls.routines |= has_calls;
+        // Routines see a row only after its policies, checks and keys have passed. So must all that could quote it.
+        let waits = command != Command::Delete && self.may_add_hidden_values(scan);
+        let is_call = |e: &Expr| e.calls_routine() || waits && !e.is_leakproof();
+        let has_calls = list.iter().any(|(_, e)| is_call(e));
+        self.statement.calls.routines |= has_calls || waits;
         let reads_partition = read.iter().any(|(id, _)| is_partition_oid(*id, scan));
         let is_late = |(_, e): &(String, Expr)| {
             e.has_subquery()
@@ -128,6 +132,16 @@ impl Binder<'_> {
             declared,
         });
         projected(columns, None, scan, &joined)
+    }
+
+    /// Whether a trigger or a view can give a written row values that a restricted session could not read otherwise (S1).
+    fn may_add_hidden_values(&self, scan: &Scan) -> bool {
+        let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
+        let mut scans = leaves.map(|leaf| &leaf.scan).chain([scan]);
+        let changes_rows = |own: &Arc<Trigger>| own.timing == Timing::Before && own.is_per_row;
+        self.context.session.end_user.is_restricted
+            && (self.statement.effects.writes_through_barrier
+                || scans.any(|own| own.collection.triggers.iter().any(changes_rows)))
     }
 
     /// The system columns that differ between a written row and the row that was read. `xmax` of a new version is 0, unless

@@ -92,6 +92,15 @@ impl Target {
         !self.views.is_empty()
     }
 
+    fn has_barrier(&self) -> bool {
+        self.views.iter().any(|level| level.is_barrier)
+    }
+
+    /// The name of the view that the statement writes through.
+    pub fn view_name(&self) -> Option<&nodedb_types::RelationName> {
+        self.views.first().map(|level| &level.view.name)
+    }
+
     /// Whether the statement's table or view has the base table's column `at`.
     pub fn shows(&self, at: usize) -> bool {
         (self.views.first()).is_none_or(|level| level.positions.contains(&Some(at)))
@@ -488,21 +497,32 @@ impl Binder<'_> {
         let definition = view::in_view(self, view, |binder| {
             binder.definition(view, &query, command)
         })?;
-        if let Some(condition) = &definition.condition {
-            self.statement
-                .permissions
-                .masked
-                .check_written_view(view, condition, masks)?;
+        if self.statement.permissions.masked.count() > masks {
+            let input = Box::new(Rel::Filter {
+                input: Box::new(crate::bind::set::no_columns()),
+                predicate: Expr::all(definition.condition.iter().cloned().collect()),
+            });
+            let values = definition.values.iter().cloned();
+            let expressions = values.map(|e| (self.column_id(), e)).collect();
+            let (rel, masked) = (
+                Rel::Project { input, expressions },
+                &self.statement.permissions.masked,
+            );
+            masked.check_written_view(view, &rel, masks)?;
         }
         let mut target = definition.below;
         let (mut columns, mut positions) = (Vec::new(), Vec::new());
-        for ((name, _), value) in view.columns.iter().zip(definition.values) {
+        let is_barrier = end_user::is_barrier(self, view);
+        for ((name, _), mut value) in view.columns.iter().zip(definition.values) {
             positions.push(
                 match &mask::with_plain_columns(value.clone(), &target.scan) {
                     Expr::Column { id, .. } => target.scan.position(*id),
                     _ => None,
                 },
             );
+            if is_barrier && positions.last() == Some(&None) {
+                value = end_user::barrier_column(self, value, &target.scan);
+            }
             columns.push(self.column_for(name, value));
         }
         if command != Command::Delete && positions.iter().all(Option::is_none) {
@@ -510,7 +530,7 @@ impl Binder<'_> {
             return Err(not_updatable(view, command, why));
         }
         let level = Level {
-            is_barrier: end_user::is_barrier(self, view),
+            is_barrier,
             view: view.clone(),
             who: self.who(),
             columns: columns.iter().map(|column| column.id).collect(),
@@ -524,12 +544,13 @@ impl Binder<'_> {
             let searches = &mut self.statement.searches;
             searches.note_derived(&Rel::Scan(target.scan.clone()));
         }
-        if end_user::is_barrier(self, view) {
+        if is_barrier {
             for level in &mut target.views {
                 let condition = level.condition.take();
                 level.condition = condition.map(|e| end_user::hiding_condition(self, e));
             }
             self.statement.effects.tests_hidden_rows = true;
+            self.statement.effects.writes_through_barrier = true;
             self.statement.note_written_barrier(&target.rows());
         }
         target.relation = named(view.name.to_string(), columns, None)?;
@@ -765,7 +786,11 @@ impl Binder<'_> {
             // The proposed row holds what the statement has given, which no mask hides.
             let value = mask::with_plain_columns(self.value_of(column, false), &target.scan)
                 .replace(&of_proposed);
-            columns.push(self.column_for(&column.name, value));
+            // No foreign key has checked the proposed row, so the view must not look anything up for it (S1).
+            let looks_up = value.has_subquery() || value.calls_routine();
+            if !(looks_up && end_user::is_restricted(self) && target.has_barrier()) {
+                columns.push(self.column_for(&column.name, value));
+            }
         }
         named("excluded".to_owned(), columns, None)
     }

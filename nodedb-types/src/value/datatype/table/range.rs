@@ -27,6 +27,9 @@ use crate::{budget, key};
 
 pub(crate) use text::{format_in, parse_in};
 
+/// The most digits of a numeric bound. Zeros are not stored, so without a limit a few bytes could become 131,072 digits.
+const DIGITS_MAX: usize = 1000;
+
 /// A family of related SQL types: an element type, its range type and its multirange type. One example is `int4`,
 /// `int4range` and `int4multirange`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,6 +128,17 @@ impl Bound {
         Ok(Bound { value, position })
     }
 
+    /// The digits of a numeric bound before and after its point, or 0 for another bound.
+    pub fn digits(&self) -> usize {
+        match &self.value {
+            Value::Numeric(number) if number.is_finite() => {
+                let whole = number.approximate_log10().ceil().max(0.0) as usize;
+                whole + number.scale().max(0) as usize
+            }
+            _ => 0,
+        }
+    }
+
     /// Creates a lower bound from a value of the range's subtype. NULL means unbounded.
     pub fn lower(value: Value, is_inclusive: bool) -> Result<Bound> {
         match (value.is_null(), is_inclusive) {
@@ -221,8 +235,13 @@ impl Range {
     /// Creates the range between two bounds, or returns `None` if it would be empty. A range of a discrete subtype is
     /// normalised to `[a,b)`.
     ///
-    /// Fails with 22000 if the lower bound's value is greater than the upper bound's.
+    /// Fails with 22000 if the lower bound's value is greater than the upper bound's, and with 54000 if a numeric bound
+    /// has more than 1,000 digits.
     pub fn new(mut lower: Bound, mut upper: Bound) -> Result<Option<Range>> {
+        if lower.digits().max(upper.digits()) > DIGITS_MAX {
+            let message = format!("a bound of a range has more than {DIGITS_MAX} digits");
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+        }
         if !upper.value.is_null() && lower.key() > upper.key() {
             let message = "range lower bound must be less than or equal to range upper bound";
             return Err(Failure::new(SqlState::DataException, message));
