@@ -54,7 +54,8 @@ FLOODS = {
 }
 # These floods would reach another limit first.
 OWN_BUDGETS = {
-    "cpu_per_second": "concurrent_statements = 16, cpu_per_second = '100ms'",
+    # The other subject has the same limit, and must stay below it.
+    "cpu_per_second": "concurrent_statements = 16, cpu_per_second = '500ms'",
     "commit_time_per_second": "written_bytes_per_day = '1GB'",
 }
 # What the other subject runs. The second needs the general executor.

@@ -63,6 +63,11 @@ def forged_memberships(site):
         CREATE FUNCTION is_member(t int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT EXISTS (SELECT FROM members WHERE team = t)';
         CREATE FUNCTION all_member(so_far bool, t int) RETURNS bool STABLE LANGUAGE sql AS 'SELECT is_member(t)';
         CREATE AGGREGATE admitted(int) (sfunc = all_member, stype = bool)""")
+    site.sql("""CREATE TABLE rights (id int PRIMARY KEY, kind text CHECK (kind IN ('read', 'execute'))) WITH (sync = true);
+        CREATE TABLE grants (id int PRIMARY KEY, own int REFERENCES rights) WITH (sync = true);
+        GRANT ALL ON rights, grants TO $role; GRANT RESTRICTED ACCESS ON rights, grants""")
+    writes = [("grants", "insert", 1, {"own": 1}), ("rights", "insert", 1, {})]
+    site.same(refusals(site, *writes), set(), "a check that reads no table")
     domain = "CREATE DOMAIN own_team AS int CHECK (is_member(VALUE))"
     for before, column, policy in [
         ("", "int", "is_member(team)"),

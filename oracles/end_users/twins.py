@@ -144,7 +144,7 @@ def errors_of_views(site):
             eve.heard, notices[:] = "", []
             answer, sql = eve.postgres(use.replace("$v", view)), f"{column}: {use} with {view}"
             is_quiet = "secret" not in f"{eve.heard} {notices}"
-            site.check(answer in ("22P02", "42703") and is_quiet, f"{sql}: {answer} {eve.heard} {notices}")
+            site.check(answer in ("22P02", DENIED) and is_quiet, f"{sql}: {answer} {eve.heard} {notices}")
         site.sql("DROP VIEW failing CASCADE")
 
 
@@ -228,12 +228,22 @@ CHOOSING = [
     "(array_agg(name ORDER BY tier))[1]",
     "first_value(name) OVER (ORDER BY tier)",
     "name || generate_series(length(tier), 3)",
+    "(SELECT name FROM generate_series(length(tier), 3))",
+    "shown_row(tiers)",
+    "(SELECT CASE WHEN own ->> 'tier' <> 'private' THEN own ->> 'name' END FROM (SELECT to_jsonb(tiers) AS own) s)",
+    "name || nullif(tier, 'private')",
+    "format(CASE WHEN tier = 'private' THEN '' ELSE '%s' END, name)",
 ]
 NOT_CHOOSING = [
     "upper(tier)",
-    "name || tier",
+    "name || ' ' || upper(tier)",
     "json_build_object('a', name, 'b', tier)",
+    "to_jsonb(tiers)",
     "CASE WHEN id > 0 THEN tier END",
+    "coalesce(name, tier)",
+    "tier BETWEEN 'a' AND 'b'",
+    "jsonb_object_agg(name, tier)",
+    "json_agg(tiers)",
 ]
 
 
@@ -241,16 +251,20 @@ def choices_by_masks(site):
     """With the mask in place of a value, a view could show what it hides by that value. It is refused, for writes too."""
     site.sql("""CREATE TABLE tiers (id int PRIMARY KEY, name text, tier text); INSERT INTO tiers VALUES (1, 'a', 'private');
         ALTER TABLE tiers ALTER tier SET MASK ('***'); CREATE FUNCTION shown(n text, tier text) RETURNS text IMMUTABLE
-            LANGUAGE plpgsql AS $$BEGIN RETURN CASE WHEN tier <> 'private' THEN n END; END$$""")
+            LANGUAGE plpgsql AS $$BEGIN RETURN CASE WHEN tier <> 'private' THEN n END; END$$;
+        CREATE FUNCTION shown_row(own tiers) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN shown(own.name, own.tier); END'""")
     eve = site.user("eve")
     for column in CHOOSING + NOT_CHOOSING:
         groups = "GROUP BY id" if "agg" in column else ""
         site.sql(f"""CREATE VIEW choice AS SELECT id, {column} AS n FROM tiers {groups};
-            GRANT ALL ON choice TO $role; GRANT RESTRICTED ACCESS ON choice""")
-        for sql in ["TABLE choice", "UPDATE choice SET id = id RETURNING n"]:
+            CREATE VIEW nested AS TABLE choice; GRANT ALL ON choice, nested TO $role; GRANT RESTRICTED ACCESS ON choice, nested""")
+        for sql in [
+            "TABLE choice",
+            *(f"UPDATE {own} SET id = id RETURNING n" for own in ("choice", "nested") if not groups),
+        ]:
             answer = eve.postgres(sql)
             site.same(answer in (DENIED, "55000"), column in CHOOSING, f"{column}: {sql}: {answer}")
-        site.sql("DROP VIEW choice")
+        site.sql("DROP VIEW choice CASCADE")
 
 
 def unchecked_rows(site):
@@ -263,6 +277,7 @@ def unchecked_rows(site):
             AS 'BEGIN NEW.name := name_of(NEW.team); RETURN NEW; END'""")
     rules = [
         "ALTER TABLE entries ADD FOREIGN KEY (team) REFERENCES joined_teams",
+        "ALTER TABLE entries ADD FOREIGN KEY (team) REFERENCES entries",
         "ALTER TABLE entries ADD CHECK (is_joined(team))",
         "ALTER TABLE entries ADD UNIQUE (team); INSERT INTO entries VALUES (9, 7)",
         "ALTER TABLE entries ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON entries USING (team IN (TABLE joined_teams))",

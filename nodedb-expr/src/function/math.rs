@@ -204,11 +204,12 @@ fn factorial(n: i64) -> Result<Value> {
     Numeric::from_big(&product, 0).map(Value::Numeric)
 }
 
-/// Hashes a secret counter into a pseudorandom number. The hash cannot be inverted, so one result of `random()` does not
+/// Hashes a secret counter into a pseudorandom number with SipHash-2-4 (Aumasson, Bernstein 2012). The hash cannot be inverted, so one result of `random()` does not
 /// tell the others of its statement, such as the default of a hidden column (S1).
+#[expect(deprecated, reason = "the algorithm of its successor can change")]
 fn mixed(counter: u64) -> u64 {
-    use std::hash::{DefaultHasher, Hasher};
-    let mut hasher = DefaultHasher::new();
+    use std::hash::{Hasher, SipHasher};
+    let mut hasher = SipHasher::new();
     hasher.write_u64(counter);
     hasher.finish()
 }

@@ -130,8 +130,19 @@ pub fn check_returnable<'a>(row: impl Iterator<Item = (&'a Value, DataType)>) ->
 
 /// The bytes that JSON adds for the control characters of a text.
 pub(super) fn escape_bytes(text: &str) -> usize {
-    let is_control = |byte: &u8| *byte < b' ' && !b"\x08\t\n\x0c\r".contains(byte);
-    5 * text.bytes().filter(is_control).count()
+    const ONES: u128 = u128::MAX / 255;
+    budget::scan(text.len());
+    let is_control = |byte: &&u8| **byte < b' ' && !b"\x08\t\n\x0c\r".contains(byte);
+    let (blocks, rest) = text.as_bytes().as_chunks();
+    let mut count = rest.iter().filter(is_control).count();
+    for block in blocks {
+        // Subtracting 32 from each byte sets a high bit that was clear only if a byte is below 32.
+        let bytes = u128::from_ne_bytes(*block);
+        if bytes.wrapping_sub(ONES * 32) & !bytes & (ONES * 128) != 0 {
+            count += block.iter().filter(is_control).count();
+        }
+    }
+    5 * count
 }
 
 /// The bytes of the values in one row of a batch.

@@ -3,6 +3,8 @@
 //! Each check here is called where the binder checks the privilege on the same thing. A table's policies, defaults and checks
 //! are exempt, and so is the text of a view with its owner's rights, which must itself be open.
 
+use std::sync::Arc;
+
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
@@ -12,7 +14,8 @@ use nodedb_expr::routine::{CallOrigin, Routine};
 use nodedb_planner::relational::fail_closed::FailClosed;
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, DataType, RelationName, Result, Value};
+use nodedb_types::trigger::Timing;
+use nodedb_types::{Collection, CollectionId, DataType, RelationName, Result, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
@@ -77,6 +80,19 @@ pub(super) fn hiding_condition(binder: &mut Binder<'_>, condition: Expr) -> Expr
     }
 }
 
+/// Whether a `SECURITY DEFINER` trigger can put values into a table's new rows that the writer could not read otherwise.
+/// `routine` finds a function by its id.
+pub fn has_trusted_before_trigger(
+    table: &Collection,
+    routine: impl Fn(CollectionId) -> Option<Arc<Routine>>,
+) -> bool {
+    table.triggers.iter().any(|own| {
+        own.timing == Timing::Before
+            && own.is_per_row
+            && routine(own.routine).is_some_and(|own| own.attributes.is_security_definer)
+    })
+}
+
 /// The function `of_row(value, column)`, whose result is its first argument. SQL text cannot call it.
 static OF_ROW: Function = Function::new(
     "of_row",
@@ -96,8 +112,9 @@ pub(super) fn barrier_column(binder: &mut Binder<'_>, mut value: Expr, scan: &Sc
     if fails_closed(binder) {
         value = FailClosed(&mut || binder.column_id()).view_column(value);
     }
-    let table = &scan.collection;
-    let Some(at) = table.key.iter().copied().chain(table.kept()).next() else {
+    let (table, read) = (&scan.collection, value.columns());
+    let is_tied = !value.has_subquery() && read.iter().any(|(id, _)| scan.position(*id).is_some());
+    let Some(at) = (table.key.iter().copied().chain(table.kept())).find(|_| !is_tied) else {
         return value;
     };
     let column = Expr::column(scan.columns[at], table.columns[at].data_type);

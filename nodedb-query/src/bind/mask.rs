@@ -11,6 +11,7 @@
 //! In both cases the scan loses the indexes that contain a hidden column, because their order would show. [`guard`] refuses
 //! the statements for which replacing the values is not enough.
 
+mod choice;
 pub(super) mod guard;
 
 use std::collections::BTreeSet;

@@ -144,6 +144,7 @@ pub use define::{
 };
 pub use derived::{Derived, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document};
 pub use domain::check_domain;
+pub use end_user::has_trusted_before_trigger;
 pub use fixed::with_fixed_literals;
 pub use incremental::{Bucket, Incremental};
 pub use mask::check_mask;

@@ -41,6 +41,8 @@ pub(super) struct Effects {
     pub tests_hidden_rows: bool,
     /// Whether the statement writes through a security barrier view.
     pub writes_through_barrier: bool,
+    /// Whether a column of such a view has a subquery or calls a routine.
+    pub written_view_looks_up: bool,
     /// Whether a row policy, or a view that hides rows, calls a routine that is not inlined.
     pub calls_on_hidden_rows: bool,
     /// Whether the statement reads counters that the cores keep, such as those of `pg_stat_wal`.

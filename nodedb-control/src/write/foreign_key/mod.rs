@@ -22,6 +22,7 @@ use nodedb_bridge::plan::{
 };
 use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{Change, Watched};
+use nodedb_query::has_trusted_before_trigger;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::failure::Object;
@@ -105,35 +106,41 @@ pub(super) async fn check_before_routines(
     check_at_once(context, command, (table, watched), changes, |_| true).await
 }
 
-/// In a restricted session, checks the references of the rows that an upsert proposes, if a trigger has completed them. The
-/// update can read what the trigger has looked up by a forged reference, although such a row is never written (S1).
+/// In a restricted session, checks the references of the row that an upsert proposes, if a trusted trigger has completed it.
+/// The update can read what the trigger has looked up by a forged reference, although that row is never written (S1).
 pub(super) async fn check_proposed(
     context: &StatementContext,
     (table, watched): (&Arc<Collection>, &[usize]),
-    writes: &[RowWrite],
+    write: &RowWrite,
 ) -> Result<()> {
-    if !context.info.end_user.is_restricted || !nodedb_query::has_before_insert(table) {
+    let RowAction::Insert {
+        row,
+        on_conflict: OnConflict::Rewrite(_),
+    } = &write.action
+    else {
+        return Ok(());
+    };
+    let command = context.require_command()?;
+    let catalog = command.transaction.catalog();
+    let routine = |id| catalog.routine_by_id(id).cloned();
+    if !context.info.end_user.is_restricted || !has_trusted_before_trigger(table, routine) {
         return Ok(());
     }
-    let mut changes = Vec::new();
-    for write in writes.iter().filter(|_| !table.references.is_empty()) {
-        if let RowAction::Insert { row, on_conflict } = &write.action
-            && matches!(on_conflict, OnConflict::Rewrite(_))
-        {
-            let row = RowView::new(row)?;
-            let value = |at: &usize| Ok(row.column(*at, &table.columns[*at].data_type)?.to_owned());
-            let after = Some(Watched {
-                key: write.key.clone(),
-                values: watched.iter().map(value).collect::<Result<_>>()?,
-            });
-            let before = None;
-            changes.push(Change { before, after });
-        }
-    }
-    // A row may refer to itself.
-    let (command, counts) = (context.require_command()?, |own: &Reference| {
-        own.to != table.id
+    let row = RowView::new(row)?;
+    let values = |columns: &[usize]| {
+        let value = |at: &usize| Ok(row.column(*at, &table.columns[*at].data_type)?.to_owned());
+        columns.iter().map(value).collect::<Result<Vec<_>>>()
+    };
+    let after = Some(Watched {
+        key: write.key.clone(),
+        values: values(watched)?,
     });
+    // A row may refer to itself.
+    let counts = |own: &Reference| {
+        own.to != table.id || values(&own.columns).ok() != values(&own.to_columns).ok()
+    };
+    let before = None;
+    let changes = [Change { before, after }];
     check_at_once(context, command, (table, watched), &changes, counts).await
 }
 

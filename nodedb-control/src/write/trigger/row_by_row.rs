@@ -366,8 +366,10 @@ impl Writer<'_> {
         if let Some(checks) = checks {
             check_queries::proposed(&context, checks, &writes).await?;
         }
-        let proposed = (table, self.plan.watched);
-        Box::pin(foreign_key::check_proposed(&context, proposed, &writes)).await?;
+        for write in writes.iter().filter(|_| !table.references.is_empty()) {
+            let proposed = (table, self.plan.watched);
+            Box::pin(foreign_key::check_proposed(&context, proposed, write)).await?;
+        }
         // RETURNING must not see a row that triggers and checks have not passed.
         let returning = self.plan.target.returning.clone().filter(|_| !is_unchecked);
         let first = Target {

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use nodedb_bridge::op::ordered;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::may_be_long;
-use nodedb_expr::function::mask::MASK;
 use nodedb_expr::rel::search::is_distance;
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
 use nodedb_planner::plan::upsert::ConflictUpdate;
@@ -15,6 +14,7 @@ use nodedb_types::schema::View;
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Collection, DataType, Failure, Index, Result};
 
+use super::choice::chooses_by;
 use super::{Hidden, Masked, column_name};
 use crate::bind::{Binder, define};
 use crate::context::BindContext;
@@ -30,19 +30,8 @@ const TOTAL: [&str; 7] = [
     "upper",
 ];
 
-/// Functions that put their arguments side by side, so that none decides what another one shows.
-const JOINING: [&str; 10] = [
-    "||",
-    "ARRAY",
-    "ROW",
-    "concat",
-    "concat_ws",
-    "format",
-    "json_build_array",
-    "json_build_object",
-    "jsonb_build_array",
-    "jsonb_build_object",
-];
+/// Texts of at most this declared length stay far below the limit on the size of an index entry, in characters.
+const SHORT_CHARS_MAX: u32 = 255;
 
 impl Masked {
     /// Returns the hidden column whose mask `e` is.
@@ -88,24 +77,29 @@ impl Masked {
     /// view's owner. With the mask in its place, the view could show rows that it is meant to hide. `since` is
     /// [`Masked::count`] from before the view was bound.
     pub fn check_view(&self, view: &View, rel: &Rel, since: usize) -> Result<()> {
-        let mut imposed = self.0[since..].iter().filter(|own| own.is_plain_for_view);
-        let deciding = imposed.find(|own| {
-            !view.options.is_invoker() && chooses_by(rel, &mut BTreeSet::from([own.shown]))
-        });
-        deciding.map_or(Ok(()), |own| Err(in_view(own, view)))
+        let imposed = Vec::from_iter(self.imposed(view, since));
+        if imposed.is_empty() || !chooses_by(rel, imposed.iter().map(|own| own.shown)) {
+            return Ok(());
+        }
+        let deciding = imposed.iter().find(|own| chooses_by(rel, [own.shown]));
+        Err(in_view(deciding.unwrap_or(&imposed[0]), view))
     }
 
     /// Like [`Masked::check_view`], for a view that a statement writes through. `rel` has its condition and its columns.
-    pub fn check_written_view(&self, view: &View, rel: &Rel, since: usize) -> Result<()> {
-        let mut imposed = self.0[since..].iter().filter(|own| own.is_plain_for_view);
-        let deciding = imposed.find(|own| {
+    pub fn check_written_view(&self, view: &View, mut rel: Rel, since: usize) -> Result<()> {
+        for own in self.imposed(view, since) {
             // The masks of a write's target stand in the expressions, and are no columns.
-            let (mut rel, column) = (rel.clone(), &own.table.columns[own.at]);
-            let is_in_subquery = with_shown_column(&mut rel, &column.name, own.shown);
-            !view.options.is_invoker()
-                && (is_in_subquery || chooses_by(&rel, &mut BTreeSet::from([own.shown])))
-        });
-        deciding.map_or(Ok(()), |own| Err(in_view(own, view)))
+            if with_shown_column(&mut rel, &own.table.columns[own.at].name, own.shown) {
+                return Err(in_view(own, view));
+            }
+        }
+        self.check_view(view, &rel, since)
+    }
+
+    /// The columns of a view's query that are hidden from the reader, but not from the role whose rights it has.
+    fn imposed(&self, view: &View, since: usize) -> impl Iterator<Item = &Hidden> {
+        let has_own_rights = !view.options.is_invoker();
+        (self.0[since..].iter()).filter(move |own| has_own_rights && own.is_plain_for_view)
     }
 }
 
@@ -124,9 +118,10 @@ fn with_shown_column(rel: &mut Rel, name: &str, shown: ColumnId) -> bool {
 }
 
 fn in_view(column: &Hidden, view: &View) -> Failure {
-    column
-        .table
-        .masked(column.at, &format!("A condition of view \"{}\"", view.name))
+    column.table.masked(
+        column.at,
+        &format!("Choosing rows or values by it in view \"{}\"", view.name),
+    )
 }
 
 /// Whether `e` is the mask of a write's target column of this name, or a subquery that has it.
@@ -143,101 +138,6 @@ fn has_mask(rel: &Rel, name: &str) -> bool {
     let rel = super::below(rel);
     rel.expressions().into_iter().any(|e| e.any(is_it))
         || rel.inputs().into_iter().any(|input| has_mask(input, name))
-}
-
-/// Whether the values of `columns` decide which rows or which other values `rel` returns. Adds the columns that are computed
-/// from them.
-fn chooses_by(rel: &Rel, columns: &mut BTreeSet<ColumnId>) -> bool {
-    let mut chooses = rel
-        .inputs()
-        .into_iter()
-        .any(|input| chooses_by(input, columns));
-    for e in rel.expressions() {
-        chooses |=
-            e.any(|part| matches!(part, Expr::Subquery(own) if chooses_by(&own.rel, columns)));
-    }
-    let reads = |e: &Expr| {
-        e.any(|part| match part {
-            Expr::Column { id, .. } => columns.contains(id),
-            Expr::Subquery(own) => own.columns.iter().any(|(id, _)| columns.contains(id)),
-            _ => false,
-        })
-    };
-    let is_read = |rel: &Rel| rel.expressions().into_iter().any(reads);
-    let reads_other = |e: &Expr| {
-        e.any(|part| match part {
-            Expr::Column { id, .. } => !columns.contains(id),
-            other => matches!(other, Expr::Subquery(_) | Expr::Routine { .. }),
-        })
-    };
-    // Whether one of the operands `deciding` is computed from the columns, and another one from other data.
-    let mixes = |operands: &[&Expr], deciding: &dyn Fn(usize) -> bool| {
-        let others = Vec::from_iter((0..operands.len()).filter(|at| reads_other(operands[*at])));
-        let decides = |at: usize| deciding(at) && reads(operands[at]);
-        (0..operands.len()).any(|at| others.iter().any(|other| *other != at) && decides(at))
-    };
-    let is_choice = |e: &Expr| {
-        let operands = Vec::from_iter(e.children());
-        let last = operands.len().saturating_sub(1);
-        match e {
-            Expr::Case { .. } => mixes(&operands, &|at| at % 2 == 0 && at < last),
-            Expr::Coalesce(..) => mixes(&operands, &|at| at < last),
-            Expr::Call { function, .. } if std::ptr::eq(*function, &MASK) => false,
-            Expr::Call { function, .. } if JOINING.contains(&function.name) => false,
-            _ => mixes(&operands, &|_| true),
-        }
-    };
-    // The filter and the order of a call choose among the values of its arguments.
-    let call_chooses = |arguments: &[Expr], clauses: Vec<&Expr>, is_filtered: bool| {
-        let arguments = Vec::from_iter(arguments);
-        let has_values = is_filtered || arguments.iter().any(|own| reads_other(own));
-        mixes(&arguments, &|_| true) || has_values && clauses.into_iter().any(reads)
-    };
-    let given = BTreeSet::from_iter(
-        rel.inputs()
-            .into_iter()
-            .flat_map(Rel::columns)
-            .map(|own| own.0),
-    );
-    let is_given = !given.is_disjoint(columns);
-    chooses |= match rel {
-        Rel::Filter { .. } | Rel::Join { .. } | Rel::Distinct { .. } => is_read(rel),
-        Rel::Limit { input, .. } if !rel.is_barrier() => {
-            input.any_operator(&|own| matches!(own, Rel::Sort { .. }) && is_read(own))
-        }
-        Rel::SetOperation { kind, .. } => is_given && *kind != nodedb_expr::rel::SetKind::Union,
-        Rel::Expand { .. } => is_read(rel),
-        Rel::Aggregate { aggregates, .. } => aggregates.iter().any(|(_, call)| {
-            let order = call.order.iter().map(|key| &key.expr);
-            let clauses = order.chain(&call.filter).collect();
-            call_chooses(&call.arguments, clauses, call.filter.is_some())
-        }),
-        Rel::Window { calls, .. } => calls.iter().any(|(_, call)| {
-            let order = call.order.iter().map(|key| &key.expr);
-            let clauses = order.chain(&call.partition).chain(&call.filter).collect();
-            call_chooses(&call.arguments, clauses, call.filter.is_some())
-        }),
-        _ => false,
-    };
-    chooses |= rel.expressions().into_iter().any(|e| e.any(is_choice));
-    let computed: Vec<ColumnId> = match rel {
-        Rel::Project { expressions, .. } => expressions
-            .iter()
-            .filter(|(_, e)| reads(e))
-            .map(|(id, _)| *id)
-            .collect(),
-        // An operator without expressions, such as a union, may give its input new ids.
-        _ if is_read(rel) || is_given && rel.expressions().is_empty() && rel.inputs().len() > 1 => {
-            rel.columns()
-                .into_iter()
-                .map(|own| own.0)
-                .filter(|id| !given.contains(id))
-                .collect()
-        }
-        _ => Vec::new(),
-    };
-    columns.extend(computed);
-    chooses
 }
 
 /// Fails with 42501 if a search of the whole table would use a full-text index that contains a hidden column.
@@ -488,7 +388,10 @@ fn revealing_rules(
         let hides = |at: &usize| is_hidden(&table.columns[*at].name);
         // The entry of an ordered index has a limit on its size, which tells the length of its other values.
         for index in context.catalog.indexes(table.id) {
-            let is_long = |at: &usize| may_be_long(&table.columns[*at].data_type);
+            let is_long = |at: &usize| match table.columns[*at].data_type {
+                DataType::Text(Some(length)) | DataType::Char(length) => length > SHORT_CHARS_MAX,
+                other => may_be_long(&other),
+            };
             if index.method == ordered::CONTRACT.method && index.columns.iter().any(is_long) {
                 let counts = |at: &usize| is_long(at) || hides(at) || sources.contains_key(at);
                 reads.push(index.columns.iter().copied().filter(counts).collect());

@@ -1,7 +1,7 @@
 //! Tells which tables a routine or the rules of a table can use.
 //!
 //! The answer comes from the words of its body, and of the routines, views and tables that these words can name. It errs
-//! on the side of yes, which costs time and cannot change a result.
+//! on the side of yes, which costs time, or makes a push check its constraints earlier.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ use nodedb_types::{Collection, CollectionId};
 use crate::context::BindContext;
 
 /// With these words, a body can use a table whose name it does not contain.
-const INDIRECT: [&str; 2] = ["execute", "graph_table"];
+const INDIRECT: [&str; 2] = ["execute", GRAPH_TABLE];
+const GRAPH_TABLE: &str = "graph_table";
 
 /// Whether one of the volatile routines among `called` may read or write `table`, or a table that refers to it.
 pub(in crate::bind) fn may_see(
@@ -48,8 +49,9 @@ pub fn read_by_rules(context: &BindContext<'_>, tables: &[&Collection]) -> Vec<C
             condition.reads.iter().for_each(|(name, _)| words.add(name));
         }
     }
-    let indirect = INDIRECT.iter().filter(|word| written.has(word));
-    indirect.for_each(|word| words.add(word));
+    if written.has(GRAPH_TABLE) {
+        words.add(GRAPH_TABLE);
+    }
     let routines = context.catalog.routines();
     for routine in routines.iter().filter(|own| written.has(&own.name)) {
         words.add_routine(routine);

@@ -209,8 +209,9 @@ impl Binder<'_> {
             document,
         };
         let mut pairs: Vec<_> = scan.columns.iter().copied().zip(proposed.clone()).collect();
+        let mut refused = Vec::new();
         if written.is_view() {
-            excluded = self.excluded_of_view(written, &proposed)?;
+            excluded = self.excluded_of_view(written, &proposed, &mut refused)?;
             let both = written.relation.columns.iter().zip(&excluded.columns);
             pairs = both.map(|(own, proposed)| (own.id, proposed.id)).collect();
         }
@@ -240,6 +241,10 @@ impl Binder<'_> {
         }
         self.levels.scopes.pop();
         let (assignments, condition) = bound?;
+        let is_used = |(id, _): &(ColumnId, Failure)| self.statement.permissions.has_named(&[*id]);
+        if let Some((_, refusal)) = refused.into_iter().find(is_used) {
+            return Err(refusal);
+        }
         // The proposed row has defaults and generated values, so reading it needs the same privileges.
         for (own, proposed) in pairs {
             if self.statement.permissions.has_named(&[proposed]) {

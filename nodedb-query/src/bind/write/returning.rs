@@ -14,11 +14,11 @@ use nodedb_expr::user_type::Declared;
 use nodedb_planner::plan::{Command, Projection, ROW_IDENTITY, Returning};
 use nodedb_planner::relational::row_number;
 use nodedb_types::datatype::table::counter::XID;
-use nodedb_types::trigger::{Timing, Trigger};
 use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
 use super::BoundWrite;
+use crate::bind::end_user::has_trusted_before_trigger;
 use crate::bind::name::{NamedColumn, Scope};
 use crate::bind::system_column::{self, CTID, XMAX, XMIN};
 use crate::bind::{Binder, registry};
@@ -138,10 +138,10 @@ impl Binder<'_> {
     fn may_add_hidden_values(&self, scan: &Scan) -> bool {
         let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
         let mut scans = leaves.map(|leaf| &leaf.scan).chain([scan]);
-        let changes_rows = |own: &Arc<Trigger>| own.timing == Timing::Before && own.is_per_row;
+        let routine = |id| self.context.catalog.routine(id);
         self.context.session.end_user.is_restricted
-            && (self.statement.effects.writes_through_barrier
-                || scans.any(|own| own.collection.triggers.iter().any(changes_rows)))
+            && (self.statement.effects.written_view_looks_up
+                || scans.any(|own| has_trusted_before_trigger(&own.collection, routine)))
     }
 
     /// The system columns that differ between a written row and the row that was read. `xmax` of a new version is 0, unless

@@ -10,6 +10,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::name::{denied, name_parts, schema_and_name};
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
 use nodedb_planner::plan::{Command, Violation};
+use nodedb_planner::relational::search::columns_used;
 use nodedb_sql::extension::is_only;
 use nodedb_sql::name::ident;
 use nodedb_sql::parse;
@@ -504,11 +505,8 @@ impl Binder<'_> {
             });
             let values = definition.values.iter().cloned();
             let expressions = values.map(|e| (self.column_id(), e)).collect();
-            let (rel, masked) = (
-                Rel::Project { input, expressions },
-                &self.statement.permissions.masked,
-            );
-            masked.check_written_view(view, &rel, masks)?;
+            let masked = &self.statement.permissions.masked;
+            masked.check_written_view(view, Rel::Project { input, expressions }, masks)?;
         }
         let mut target = definition.below;
         let (mut columns, mut positions) = (Vec::new(), Vec::new());
@@ -521,6 +519,8 @@ impl Binder<'_> {
                 },
             );
             if is_barrier && positions.last() == Some(&None) {
+                self.statement.effects.written_view_looks_up |=
+                    value.has_subquery() || value.calls_routine();
                 value = end_user::barrier_column(self, value, &target.scan);
             }
             columns.push(self.column_for(name, value));
@@ -768,11 +768,12 @@ impl Binder<'_> {
     }
 
     /// Builds the `excluded` relation for an upsert into a view. `proposed` holds the column ids of the row proposed for
-    /// the base table.
+    /// the base table. Adds the columns that the statement must not use to `refused`, each with its error.
     pub(super) fn excluded_of_view(
         &mut self,
         target: &Target,
         proposed: &[ColumnId],
+        refused: &mut Vec<(ColumnId, Failure)>,
     ) -> Result<NamedRelation> {
         let of_proposed = |part: &Expr| match part {
             Expr::Column { id, data_type, .. } => {
@@ -788,9 +789,19 @@ impl Binder<'_> {
                 .replace(&of_proposed);
             // No foreign key has checked the proposed row, so the view must not look anything up for it (S1).
             let looks_up = value.has_subquery() || value.calls_routine();
-            if !(looks_up && end_user::is_restricted(self) && target.has_barrier()) {
-                columns.push(self.column_for(&column.name, value));
+            let is_closed = looks_up && end_user::is_restricted(self) && target.has_barrier();
+            let mut used = columns_used(&value).into_iter();
+            let is_correlated = used.any(|(id, _)| target.scan.position(id).is_some());
+            let own = self.column_for(&column.name, value);
+            let what = format!("\"excluded.{}\"", own.name);
+            if is_closed {
+                let refusal = crate::restricted::refused(format!("computing {what}"));
+                refused.push((own.id, refusal));
+            } else if is_correlated {
+                let what = format!("{what}, a column with a correlated subquery,");
+                refused.push((own.id, Failure::unsupported(what)));
             }
+            columns.push(own);
         }
         named("excluded".to_owned(), columns, None)
     }
