@@ -26,6 +26,7 @@ mod embedding;
 mod end_users;
 mod functions;
 pub mod group;
+pub mod json_size;
 pub mod json_value;
 mod listing;
 pub mod live;

@@ -126,6 +126,12 @@ impl Limit {
         let message = format!("budget exceeded: {} is {}", self.name(), self.show(value));
         Failure::new(SqlState::BudgetExceeded, message)
     }
+
+    /// Whether `failure` is the error of [`Limit::exceeded`] for this limit.
+    pub fn has_caused(self, failure: &Failure) -> bool {
+        let start = format!("budget exceeded: {} is ", self.name());
+        failure.code() == SqlState::BudgetExceeded && failure.message().starts_with(&start)
+    }
 }
 
 /// The limits that were set, with their values in the form of [`Limit::parse`].

@@ -16,6 +16,7 @@ sizes       large and awkward values stop no background job, no reader of a stre
 tokens      tokens that PyJWT has signed, forged ones, rotated keys, expiry, login sessions
 jobs        schedules and async triggers have their owner's budget
 pushes      a push gets past no constraint, and loses no change when its token ends
+lookups     a forged reference gains nothing from trusted triggers, checks and views
 lists       every statement of the grammar, every catalog relation and function, closed objects, detours
 subjects    two subjects of one role in random requests over every way in, against a model
 budgets     each limit holds, and only for the subject that reaches it

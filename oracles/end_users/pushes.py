@@ -105,7 +105,22 @@ def restricted_tokens(site):
     site.same(site.sql("SELECT sum FROM pay WHERE id = 2"), [["kept"]], "the next change of the other login")
 
 
+def work_of_others(site):
+    """What others have written to a shared row, or below it, does not block a replica."""
+    site.sql("""CREATE TABLE posts (id int PRIMARY KEY, body text) WITH (sync = true); INSERT INTO posts VALUES (1), (2);
+        CREATE TABLE comments (post int REFERENCES posts ON DELETE CASCADE); GRANT ALL ON posts TO $role;
+        GRANT RESTRICTED ACCESS ON posts; INSERT INTO comments SELECT 2 FROM generate_series(1, 2000);
+        UPDATE posts SET body = repeat('"', 40000) WHERE id = 1;
+        ALTER ROLE $role BUDGET (system_bytes_per_day = '64kB', transaction_bytes = '128kB')""")
+    site.same(refusals(site, ("posts", "update", 1, {"body": "tea"})), set(), "a losing value beyond the budget")
+    kept = site.sql("SELECT reason, value FROM ndb_sync_conflicts WHERE table_name = 'posts'")
+    site.same(kept, [["not kept", None]], "its conflict")
+    site.same(refusals(site, ("posts", "delete", 2, {})), {"54000"}, "a cascade beyond the budget")
+    site.sql("ALTER ROLE $role BUDGET DEFAULT")
+
+
 def run(site, _):
+    work_of_others(site)
     passing_violations(site)
     restricted_tokens(site)
     forged_memberships(site)

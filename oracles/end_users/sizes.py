@@ -6,7 +6,7 @@ from embeddings import Endpoint
 from server import Server
 
 from .budgets import limit
-from .site import Site, until
+from .site import EXCEEDED, Site, until
 
 
 def create(site, name, rest):
@@ -180,7 +180,24 @@ def failing_model(site):
     becomes(site, "SELECT dead_letters FROM ndb_consumers WHERE name = 'texts.v'", [[1]])
 
 
+def expanding_values(site):
+    """A value that grows in a batch or in a reply counts with that size."""
+    create(site, "trees", "(id int PRIMARY KEY, doc jsonb) WITH (sync = true)")
+    site.sql(f"INSERT INTO trees SELECT g, '{nested(300)}' FROM generate_series(1, 800) g")
+    site.sql("ALTER ROLE $role BUDGET (memory = '24MB')")
+    eve, nulls = site.user("tree"), "array_fill(NULL::vector(16000), ARRAY[5000])"
+    site.same(eve.http(f"SELECT count(x) FROM unnest({nulls}) x"), EXCEEDED, "NULL vectors as rows")
+    reply = eve.begin_request(
+        "POST", "/v1/query", {"sql": f"SELECT {nulls}"}, Accept="application/vnd.apache.arrow.stream"
+    )
+    site.check(reply.status != 200, "NULL vectors in Arrow")
+    reply = eve.request("POST", "/v1/sync/pull", {"replica": "r", "tables": [{"table": "trees"}]})
+    site.check(EXCEEDED in str(reply)[:1000], "a pull of deep documents")
+    site.sql("ALTER ROLE $role BUDGET DEFAULT")
+
+
 def run(site, options):
+    expanding_values(site)
     failing_filters(site)
     failing_model(site)
     stalled_readers(site)

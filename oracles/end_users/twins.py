@@ -233,6 +233,15 @@ CHOOSING = [
     "(SELECT CASE WHEN own ->> 'tier' <> 'private' THEN own ->> 'name' END FROM (SELECT to_jsonb(tiers) AS own) s)",
     "name || nullif(tier, 'private')",
     "format(CASE WHEN tier = 'private' THEN '' ELSE '%s' END, name)",
+    "CASE WHEN tier <> 'private' THEN string_agg(name, ',') END",
+    "CASE WHEN tier <> 'private' THEN phone END",
+    "perk(tier)",
+    "(SELECT name || own FROM (SELECT nullif(tier, 'private') AS own) s)",
+    "(SELECT name FROM invoked WHERE tier <> 'private')",
+    "(SELECT row_number() OVER () FROM (SELECT FROM tiers ORDER BY tier) s)",
+    "(SELECT DISTINCT ON (id > 0) name FROM (SELECT * FROM tiers ORDER BY tier) s)",
+    "(SELECT max(name) FROM tiers GROUP BY tier HAVING min(id) = 1)",
+    """jsonb_path_query_first(to_jsonb(tiers), '$ ? (@.tier != "private").name')""",
 ]
 NOT_CHOOSING = [
     "upper(tier)",
@@ -244,13 +253,24 @@ NOT_CHOOSING = [
     "tier BETWEEN 'a' AND 'b'",
     "jsonb_object_agg(name, tier)",
     "json_agg(tiers)",
+    "coalesce(json_agg(tiers), '[]')",
+    "to_jsonb(tiers) - 'id'",
+    "name || CASE WHEN tier IS NULL THEN '' ELSE tier END",
+    "phone || tier",
+    "(SELECT 1 FROM notes WHERE EXISTS (SELECT * FROM tiers own))",
+    "(SELECT own.tier FROM tiers own GROUP BY own.id HAVING count(*) > 0)",
+    "(SELECT sum(own.id) / count(*) FROM tiers own GROUP BY own.tier)",
 ]
 
 
 def choices_by_masks(site):
     """With the mask in place of a value, a view could show what it hides by that value. It is refused, for writes too."""
-    site.sql("""CREATE TABLE tiers (id int PRIMARY KEY, name text, tier text); INSERT INTO tiers VALUES (1, 'a', 'private');
-        ALTER TABLE tiers ALTER tier SET MASK ('***'); CREATE FUNCTION shown(n text, tier text) RETURNS text IMMUTABLE
+    site.sql("""CREATE TABLE tiers (id int PRIMARY KEY, name text, tier text, phone text);
+        INSERT INTO tiers VALUES (1, 'a', 'private', '123'); CREATE VIEW invoked WITH (security_invoker) AS TABLE tiers;
+        ALTER TABLE tiers ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON tiers USING (true); GRANT SELECT ON tiers TO $role;
+        CREATE FUNCTION perk(t text) RETURNS text STABLE SECURITY DEFINER RETURN (SELECT 'hidden' WHERE t <> 'private');
+        ALTER TABLE tiers ALTER tier SET MASK ('***'), ALTER phone SET MASK (right(phone, 2));
+        CREATE FUNCTION shown(n text, tier text) RETURNS text IMMUTABLE
             LANGUAGE plpgsql AS $$BEGIN RETURN CASE WHEN tier <> 'private' THEN n END; END$$;
         CREATE FUNCTION shown_row(own tiers) RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN shown(own.name, own.tier); END'""")
     eve = site.user("eve")

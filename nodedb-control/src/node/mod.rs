@@ -44,7 +44,7 @@ use nodedb_bridge::request::Statement;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Tracer;
-use nodedb_expr::catalog::environment::{Environment, RowIds};
+use nodedb_expr::catalog::environment::{Environment, RandomCounter, RowIds};
 use nodedb_expr::catalog::{Connection, Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plans::PlanCache;
 use nodedb_query::settings::server::ServerSettings;
@@ -487,7 +487,7 @@ impl Worker {
         Environment {
             now_us,
             statement_us: now_us,
-            random_seed: unpredictable(self.node.clock.next().0),
+            random: RandomCounter::new(unpredictable(self.node.clock.next().0)),
             key_seed: self.node.config.key_seed,
             shards: self.node.config.shards,
             row_ids: self.node.row_ids.clone(),

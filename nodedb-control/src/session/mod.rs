@@ -74,7 +74,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::GetRow;
-use nodedb_expr::catalog::environment::Environment;
+use nodedb_expr::catalog::environment::{Environment, RandomCounter};
 use nodedb_expr::catalog::{ResultColumn, SessionInfo};
 use nodedb_planner::plan::{self, Plan, WritePlan};
 use nodedb_query::plans::{BoundVariables, Declared, Kind, Prepared};
@@ -723,7 +723,7 @@ impl Session {
         let mut environment = self.worker.environment(&self.info);
         self.confine_sessions(&mut environment.sessions);
         if let Some(seed) = self.inner.random_seed.get() {
-            environment.random_seed = seed;
+            environment.random = RandomCounter::new(seed);
             self.inner.random_seed.set(Some(seed.wrapping_add(1)));
         }
         environment.cursors = self.named.positions(self.transaction());

@@ -60,10 +60,6 @@ impl Parts for Planned<'_> {
     ) -> Result<Plan> {
         let mut environment = self.environment.clone();
         environment.written = written.to_vec();
-        // Each outer row gets other random numbers.
-        environment.random_seed = environment
-            .random_seed
-            .wrapping_add((environment.row_ids)(1));
         self.planner.plan_correlated(at, outer, &environment).await
     }
 

@@ -2,8 +2,10 @@
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::{Expected, RowAction, RowWrite, StagedRow};
+use nodedb_planner::plan::trigger::batch_of;
 use nodedb_planner::plan::{CheckQueries, Checked, CheckedRows, Command};
-use nodedb_types::{Result, threshold};
+use nodedb_types::trigger::Event;
+use nodedb_types::{Result, Value, budget, threshold};
 
 use crate::execute::read;
 use crate::transaction::StatementContext;
@@ -56,6 +58,24 @@ pub(super) async fn staged(
             .filter(|at| kind_of(*at) == kind)
             .map(|at| &rows[at]);
         encoded(context, checks, kind, own.filter_map(|r| r.row.as_deref())).await?;
+    }
+    Ok(())
+}
+
+/// Checks the new `values` of a row that will not be written. `event` tells whether it was to be inserted or updated.
+pub(super) async fn unwritten(
+    context: &StatementContext,
+    checks: &CheckQueries,
+    event: Event,
+    values: &[Value],
+) -> Result<()> {
+    let kinds = match event {
+        Event::Insert => &[Checked::Proposed, Checked::Inserted][..],
+        _ => &[Checked::Updated],
+    };
+    for kind in kinds.iter().filter(|kind| checks.covers(**kind)) {
+        let row = budget::scope(|| batch_of(checks.collection.types(), [values]))?;
+        run(context, checks, *kind, CheckedRows::Batch(row)).await?;
     }
     Ok(())
 }

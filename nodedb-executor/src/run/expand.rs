@@ -239,7 +239,7 @@ impl Iterator for Expansion {
                 .map(|array| Ok(take(array, &rows, None)?))
                 .collect::<Result<Vec<ArrayRef>>>()?;
             for (call, values) in self.calls.iter().zip(&columns) {
-                arrays.push(array_of(&call.returns, values).map_err(wrap)?);
+                arrays.push(budget::scope(|| array_of(&call.returns, values)).map_err(wrap)?);
             }
             let options = RecordBatchOptions::new().with_row_count(Some(count));
             Ok(RecordBatch::try_new_with_options(

@@ -1,6 +1,7 @@
 //! What the values of a statement depend on besides its parameters.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use nodedb_types::Value;
 
@@ -14,8 +15,7 @@ pub struct Environment {
     pub now_us: i64,
     /// The start time of the statement, in microseconds since 1970. In a transaction it is later than `now()`.
     pub statement_us: i64,
-    /// Seed of `random()` in this statement.
-    pub random_seed: u64,
+    pub random: RandomCounter,
     /// The seed of the hash function that maps a row's key to its shard. It is fixed for a data directory.
     pub key_seed: u64,
     pub shards: u16,
@@ -36,6 +36,25 @@ pub struct Environment {
     pub transaction_id: u64,
     /// The positions of the session's cursors, for `WHERE CURRENT OF`.
     pub cursors: Vec<Arc<CursorPosition>>,
+}
+
+/// The counter from which `random()` and similar functions derive their values. Its clones share it, so no two calls in a
+/// statement draw the same, however many plans the statement has.
+#[derive(Clone)]
+pub struct RandomCounter(Arc<AtomicU64>);
+
+impl RandomCounter {
+    /// Starts a counter. Those of consecutive seeds begin far apart.
+    pub fn new(seed: u64) -> RandomCounter {
+        // An odd number near 2^64 divided by the golden ratio: its multiples are spread evenly.
+        const APART: u64 = 0x9E37_79B9_7F4A_7C15;
+        RandomCounter(Arc::new(AtomicU64::new(seed.wrapping_mul(APART))))
+    }
+
+    /// Returns the next number of the counter.
+    pub fn draw(&self) -> u64 {
+        self.0.fetch_add(1, Ordering::Relaxed)
+    }
 }
 
 /// The rows of tables that a cursor is on.

@@ -6,7 +6,6 @@
 //! of constants is not made when there are no rows.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, RecordBatch, new_empty_array, new_null_array,
@@ -131,9 +130,9 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
                 .as_ref()
                 .ok_or_else(|| Failure::internal("a volatile call without its state"))?;
             let values: Vec<Value> = match function.kernel {
-                Kernel::Volatile(kernel) => (0..rows)
-                    .map(|_| kernel(state.numbers.fetch_add(1, Ordering::Relaxed)))
-                    .collect(),
+                Kernel::Volatile(kernel) => {
+                    (0..rows).map(|_| kernel(state.random.draw())).collect()
+                }
                 Kernel::PerRow(kernel) => {
                     per_row(arguments, batch, |row| kernel(row, &*state.sessions))?
                 }

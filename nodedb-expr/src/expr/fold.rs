@@ -2,7 +2,6 @@
 //! evaluates what has become constant.
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use nodedb_types::datatype::Physical;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
@@ -14,9 +13,6 @@ use crate::catalog::environment::Environment;
 use crate::function::{Kernel, cast, introspection};
 use crate::size::heap_bytes;
 use crate::volatility::Volatility;
-
-/// An odd number near 2^64 divided by the golden ratio: its multiples are spread evenly.
-const APART: u64 = 0x9E37_79B9_7F4A_7C15;
 
 /// The values that become known when a statement is executed: its parameters and its environment (time, session).
 /// Constant folding substitutes them into expressions.
@@ -32,8 +28,7 @@ impl<'a> Given<'a> {
             parameters,
             environment,
             state: Arc::new(State {
-                // Seeds that follow one another begin far apart, or two statements would draw the same.
-                numbers: AtomicU64::new(environment.random_seed.wrapping_mul(APART)),
+                random: environment.random.clone(),
                 sessions: environment.sessions.clone(),
                 role: environment.session.role,
                 sequences: environment.sequences.clone(),

@@ -21,11 +21,11 @@ pub(crate) mod volatile;
 
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 
 use nodedb_types::{DataType, RoleId, Value, budget};
 
 use self::rel::Subquery;
+use crate::catalog::environment::RandomCounter;
 use crate::catalog::lookup::SharedLookup;
 use crate::catalog::{Sequences, Sessions};
 use crate::function::Function;
@@ -57,8 +57,7 @@ pub enum Unknown {
 /// The state that volatile functions such as `random()` and `nextval` need besides their arguments. All calls in one
 /// statement share it.
 pub struct State {
-    /// The counter from which the next call of `random()` derives its value.
-    pub numbers: AtomicU64,
+    pub random: RandomCounter,
     pub sessions: Arc<dyn Sessions>,
     /// The role whose privileges apply when a function acts on another session, for example to cancel its statement.
     pub role: RoleId,

@@ -204,8 +204,8 @@ fn factorial(n: i64) -> Result<Value> {
     Numeric::from_big(&product, 0).map(Value::Numeric)
 }
 
-/// Hashes a secret counter into a pseudorandom number with SipHash-2-4 (Aumasson, Bernstein 2012). The hash cannot be inverted, so one result of `random()` does not
-/// tell the others of its statement, such as the default of a hidden column (S1).
+/// Hashes a secret counter into a pseudorandom number with SipHash-2-4 (Aumasson, Bernstein 2012). It cannot be inverted,
+/// so one result of `random()` does not tell the others of its statement, such as the default of a hidden column (S1).
 #[expect(deprecated, reason = "the algorithm of its successor can change")]
 fn mixed(counter: u64) -> u64 {
     use std::hash::{Hasher, SipHasher};

@@ -5,7 +5,8 @@
 //!
 //! * The columns of a batch can share one array, so `SELECT a, a, a, …` costs its statement the size of `a` once.
 //! * Arrays and row values *expand*. They hold `char(n)` values without their blanks, and fields without their names. Each
-//!   level of nesting doubles the quotes of their text. Ranges hold numbers without their zeros.
+//!   level of nesting doubles the quotes of their text. Ranges hold numbers without their zeros. In Arrow, a NULL vector
+//!   takes the room of all its dimensions.
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use nodedb_types::arrow_map::value_at;
@@ -170,6 +171,7 @@ fn cell_bytes(array: &ArrayRef, row: usize) -> usize {
 pub fn may_expand(of: DataType) -> bool {
     match of {
         DataType::Record(_) | DataType::Array(Element::Char(_) | Element::Record(_)) => true,
+        DataType::Array(Element::Vector(Some(_))) => true,
         DataType::Array(element) => has_numeric_bounds(element.into()),
         _ => of == range::OF_NUMERIC.multirange,
     }
@@ -258,6 +260,9 @@ impl Expanding {
 /// Estimates the bytes that encoding adds to a value of the type `of`, which is inside `depth` arrays and row values.
 fn expansion(value: &Value, of: DataType, depth: u32) -> usize {
     let own: usize = match (value, of) {
+        (Value::Null, DataType::Vector(Some(length))) => {
+            return usize::from(length) * size_of::<f32>();
+        }
         (Value::Null, _) => return 0,
         (Value::Text(text), DataType::Char(length)) => (length as usize).saturating_sub(text.len()),
         (Value::Array(array), _) => {

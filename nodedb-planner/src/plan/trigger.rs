@@ -236,12 +236,23 @@ impl RowSink {
         // All columns are tracked, and their old values come last, before the choice of a MERGE.
         let is_merge = matches!(self.sink.kind, SinkKind::Merge { .. });
         let old = || values(batch.num_columns() - usize::from(is_merge) - table.columns.len());
-        let new = || values(self.sink.first_column()).map(|new| without_generated(table, new));
+        let new = || self.new_values(batch, row);
         Ok(Candidate {
             event,
             old: (event != Event::Insert).then(old).transpose()?,
             new: (event != Event::Delete).then(new).transpose()?,
         })
+    }
+
+    /// Returns the values that a row of the input would get, without its generated columns.
+    pub fn new_values(&self, batch: &RecordBatch, row: usize) -> Result<Vec<Value>> {
+        let table = &self.sink.collection;
+        let columns = table
+            .columns
+            .iter()
+            .zip(&batch.columns()[self.sink.first_column()..]);
+        let values = columns.map(|(column, all)| value_at(all, row, &column.data_type));
+        Ok(without_generated(table, values.collect::<Result<_>>()?))
     }
 
     /// Returns one row of the input, with the values `new` that its triggers have returned.

@@ -93,6 +93,16 @@ pub fn has_trusted_before_trigger(
     })
 }
 
+/// Whether the column of a view needs more than its row: other tables, a setting, or a key that signs or encrypts.
+pub(super) fn looks_up(value: &Expr) -> bool {
+    value.any(|part| match part {
+        Expr::Call { function, .. } | Expr::Volatile { function, .. } => {
+            matches!(function.name, "current_setting" | "hmac") || function.name.contains("crypt")
+        }
+        other => matches!(other, Expr::Subquery(_) | Expr::Routine { .. }),
+    })
+}
+
 /// The function `of_row(value, column)`, whose result is its first argument. SQL text cannot call it.
 static OF_ROW: Function = Function::new(
     "of_row",

@@ -37,8 +37,10 @@ struct Hidden {
     plain: ColumnId,
     /// The id that the column's name resolves to.
     shown: ColumnId,
-    /// Whether the scan is in a view whose owner may read the plain values.
-    is_plain_for_view: bool,
+    /// The ids of the scan's primary key.
+    key: Vec<ColumnId>,
+    /// Whether it is hidden only because of the statement's role, and not from the author of a view or a policy.
+    is_for_reader: bool,
 }
 
 /// The columns that masks hide from a statement.
@@ -125,8 +127,8 @@ pub(super) fn hide(
         true => vec![catalog.who()],
         false => Vec::from_iter(authors.iter().map(|id| Arc::new(catalog.authority(*id)))),
     };
-    let view = binder.source.view.as_ref();
-    let lender = view.filter(|view| !view.options.is_invoker() && authors.is_empty());
+    let (view, is_in_policy) = (binder.source.view.as_ref(), !authors.is_empty());
+    let lender = view.filter(|view| !view.options.is_invoker() && !is_in_policy);
     let lender = lender.map(|view| catalog.authority(view.access.owner));
     for at in table.policies.masks.keys().copied() {
         let hides = |who: &Authority| {
@@ -139,6 +141,7 @@ pub(super) fn hide(
         if !binder.context.session.row_security {
             return Err(table.masked(at, "A dump, or any statement while row_security is off,"));
         }
+        let is_for_reader = !is_in_policy && !is_hidden_from_view;
         let (column, shown) = (&table.columns[at], binder.column_id());
         collation::declare(binder, shown, column.collation.as_ref());
         let statement = &mut binder.statement;
@@ -153,7 +156,8 @@ pub(super) fn hide(
             at,
             plain: scan.columns[at],
             shown,
-            is_plain_for_view: lender.is_some() && !is_hidden_from_view,
+            key: table.key.iter().map(|at| scan.columns[*at]).collect(),
+            is_for_reader,
         });
     }
     scan.indexes = binder

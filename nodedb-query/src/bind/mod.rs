@@ -332,11 +332,7 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
         schema_versions: state.schema_versions.into(),
         template,
         reads_catalog: state.reads_catalog,
-        shows: Figures {
-            row_counts: state.effects.shows_row_counts,
-            sizes: state.effects.shows_sizes,
-            core_counters: state.effects.shows_core_counters,
-        },
+        shows: state.effects.shows,
         hides_rows: state.effects.hides_rows,
         read_scope: read_scope::of(&state.effects),
         view: state.effects.view,
@@ -691,8 +687,12 @@ pub(crate) fn type_of(e: &Expr) -> Option<DataType> {
 }
 
 /// The figures that a statement shows, which the session must get from the cores first.
+#[derive(Clone, Copy, Default)]
 struct Figures {
+    /// The row counts of tables, as in `n_live_tup`.
     row_counts: bool,
+    /// The sizes of stored objects.
     sizes: bool,
+    /// The counters that the cores keep, such as those of `pg_stat_wal`.
     core_counters: bool,
 }

@@ -236,7 +236,7 @@ impl Binder<'_> {
             let message = format!("permission denied for table {name}");
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));
         }
-        self.statement.effects.shows_core_counters |=
+        self.statement.effects.shows.core_counters |=
             own.is_some_and(catalog_tables::has_core_counters);
         let columns: Vec<NamedColumn> = found
             .table
@@ -263,9 +263,9 @@ impl Binder<'_> {
             }
         }
         self.statement.reads_catalog = true;
-        self.statement.effects.shows_row_counts |=
+        self.statement.effects.shows.row_counts |=
             columns.iter().any(|column| column.name == "n_live_tup");
-        self.statement.effects.shows_sizes |=
+        self.statement.effects.shows.sizes |=
             matches!(own, Some("ndb_space" | "ndb_database_budgets"));
         let schema = found
             .name

@@ -180,7 +180,7 @@ pub(super) fn bind(
         .statement
         .permissions
         .masked
-        .check_view(view, &bound.rel, masks)?;
+        .check_view(binder.context, view, &bound.rel, masks)?;
     if bound.columns.len() != view.columns.len() {
         let name = &view.name;
         return Err(Failure::internal(format!(

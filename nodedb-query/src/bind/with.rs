@@ -29,10 +29,7 @@ use super::{Binder, Template, document, lock};
 /// The facts that the binder collects about a statement besides its main read or write, such as its side effects.
 #[derive(Default)]
 pub(super) struct Effects {
-    /// Whether the statement reads the row counts of tables (`n_live_tup`). The rows must then be counted before it runs.
-    pub shows_row_counts: bool,
-    /// Whether the statement reads the sizes of stored objects. They must then be measured before it runs.
-    pub shows_sizes: bool,
+    pub shows: super::Figures,
     /// Whether the statement, or a view or a routine that it has named so far, has the name `set_config`. `None` until that matters.
     pub names_set_config: Option<bool>,
     /// Whether row policies or a security barrier view hide rows from the statement's role.
@@ -41,12 +38,10 @@ pub(super) struct Effects {
     pub tests_hidden_rows: bool,
     /// Whether the statement writes through a security barrier view.
     pub writes_through_barrier: bool,
-    /// Whether a column of such a view has a subquery or calls a routine.
+    /// Whether a column of such a view reads more than its row.
     pub written_view_looks_up: bool,
     /// Whether a row policy, or a view that hides rows, calls a routine that is not inlined.
     pub calls_on_hidden_rows: bool,
-    /// Whether the statement reads counters that the cores keep, such as those of `pg_stat_wal`.
-    pub shows_core_counters: bool,
     /// The first user-defined view that the statement reads or writes. It is named in the error if the setting
     /// `restrict_nonsystem_relation_kind` forbids views.
     pub view: Option<nodedb_types::RelationName>,

@@ -272,7 +272,7 @@ impl Db {
         Environment {
             now_us: 1_704_164_645_000_000,
             statement_us: 1_704_164_645_000_000,
-            random_seed: 1,
+            random: nodedb_expr::catalog::environment::RandomCounter::new(1),
             sessions: Arc::new(NoSessions),
             sequences: None,
             written: Vec::new(),

@@ -22,11 +22,14 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sync::merge::{Action, Outcome, Stamp, Stamps};
 use nodedb_sync::{Change, Op, to_json};
+use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
 use super::values::{Format, row_at};
 use super::{column, failure_of, has_key, may_write, next_command, position_of, synced_table};
 
+/// The reason of a conflict whose value did not fit into the budget of the winner.
+const OMITTED: &str = "not kept";
 const OVERWRITTEN: &str = "overwritten";
 const DELETED: &str = "deleted";
 /// The savepoint from before a change has locked its row.
@@ -314,10 +317,10 @@ pub(super) async fn merge_change(
         session.roll_back_to(BEFORE_LOCK).await?;
     }
     session.release_savepoint(BEFORE_LOCK)?;
-    let mut rows = lost
-        .into_iter()
-        .map(|lost| conflict(session, &typed, lost))
-        .collect::<Result<Vec<_>>>()?;
+    let mut rows = Vec::new();
+    for lost in lost {
+        rows.push(Box::pin(conflict(session, &typed, replica, lost)).await?);
+    }
     if let Some(op) = op {
         let tag = session
             .run_built(&typed.statement(op), &typed.parameters())
@@ -441,29 +444,43 @@ async fn stored_row(session: &Session, typed: &Typed) -> Result<Option<Vec<Value
     Ok(row.map(by_position))
 }
 
-fn conflict(
+/// Returns the stored row for a value that has lost in a change of `replica`, and charges it to the budget.
+async fn conflict(
     session: &Session,
     typed: &Typed,
-    (at, value, stamp, reason): Lost,
+    replica: &str,
+    (at, mut value, stamp, reason): Lost,
 ) -> Result<RowWrite> {
-    let (table, mut written) = (&typed.table, String::new());
+    let (table, context) = (&typed.table, next_command(session));
+    let replay = &context.require_command()?.transaction.deferred.replay;
+    let is_omitted = replay.omits_others_values.get() && stamp.replica != replica;
+    if is_omitted {
+        value = Value::Null;
+    }
     let names = table.key.iter().map(|at| &*table.columns[*at].name);
-    let key = budget::scope(|| {
+    let key = budget::scope(|| Ok(json::object(names.zip(&typed.key))))?;
+    let is_large = nodedb_expr::size::heap_bytes(&value) > ROW_BYTES_MAX;
+    let render = move || {
+        let mut written = String::new();
         json::write_value(&value, &mut written);
-        Ok(json::object(names.zip(&typed.key)))
-    })?;
-    let conflict = Conflict {
-        key,
-        column: Some(at),
-        value: (!value.is_null()).then_some(written),
-        reason: reason.to_owned(),
-        replica: stamp.replica,
-        role: stamp.role,
-        is_pushed: stamp.pushed.contains(&(at, hash_of(&value)?)),
-        written_us: stamp.time_us,
-        detail: None,
+        let conflict = Conflict {
+            key,
+            column: Some(at),
+            value: (!value.is_null()).then_some(written),
+            reason: if is_omitted { OMITTED } else { reason }.to_owned(),
+            replica: stamp.replica,
+            role: stamp.role,
+            is_pushed: stamp.pushed.contains(&(at, hash_of(&value)?)),
+            written_us: stamp.time_us,
+            detail: None,
+        };
+        Ok((to_json(&conflict).len(), conflict))
     };
-    pay_for_rows(&next_command(session), [to_json(&conflict).len()])?;
+    let (bytes, conflict) = match is_large {
+        true => offload(session.worker(), &session.deadline(), render).await?,
+        false => budget::scope(render)?,
+    };
+    pay_for_rows(&context, [bytes])?;
     conflict_row(session, table, &conflict)
 }
 

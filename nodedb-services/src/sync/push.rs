@@ -23,7 +23,7 @@ use nodedb_control::transaction::payments::pay_for_rows;
 use nodedb_control::write;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::ledger::Ledger;
-use nodedb_sync::{Change, PushReply, PushRequest, Refusal, to_json};
+use nodedb_sync::{Change, Op, PushReply, PushRequest, Refusal, to_json};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::schema::ReferenceAction;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value};
@@ -309,7 +309,7 @@ async fn take_part(
     };
     let held = ledger.parts();
     let done = match last.ends_transaction() {
-        true => Box::pin(merge_transaction(session, replica, held, part)).await,
+        true => Box::pin(merge_within_budget(session, replica, held, part)).await,
         // A role that can write nothing must take no space.
         false => change::check_change(session, last, part.format()).await,
     };
@@ -351,6 +351,26 @@ async fn take_part(
         }
     }
     discard_parts(session, replica, held).await
+}
+
+/// Like [`merge_transaction`]. If the conflicts do not fit into the budget, it stores them without the values of other
+/// writers, who could otherwise block the replica.
+async fn merge_within_budget(
+    session: &mut Session,
+    replica: &str,
+    held: u32,
+    last: &Part<'_>,
+) -> Result<()> {
+    match merge_transaction(session, replica, held, last).await {
+        Err(failure) if Limit::SystemBytesPerDay.has_caused(&failure) => {}
+        other => return other,
+    }
+    let transaction = next_command(session).require_command()?.transaction.clone();
+    let omits = &transaction.deferred.replay.omits_others_values;
+    omits.set(true);
+    let merged = Box::pin(merge_transaction(session, replica, held, last)).await;
+    omits.set(false);
+    merged
 }
 
 /// Applies so many held parts and the last one. After a failure none has an effect.
@@ -482,16 +502,27 @@ async fn merge_part(
         if let Some(known) = &mut rules {
             check_before(session, &change.table, known).await?;
         }
-        Box::pin(change::merge_change(
+        let merged = Box::pin(change::merge_change(
             session,
             replica,
             change,
             part.format(),
-        ))
-        .await?;
+        ));
+        merged
+            .await
+            .map_err(|failure| as_refusal(change, failure))?;
         session.notices().take();
     }
     Ok(())
+}
+
+/// Makes a deletion that exceeds `transaction_bytes` a refusal. Other subjects decide how many rows it cascades to, and must
+/// not block the replica by that.
+fn as_refusal(change: &Change, failure: Failure) -> Failure {
+    match change.op == Op::Delete && Limit::TransactionBytes.has_caused(&failure) {
+        true => Failure::new(SqlState::ProgramLimitExceeded, failure.message().to_owned()),
+        false => failure,
+    }
 }
 
 fn expired() -> Failure {

@@ -245,9 +245,9 @@ impl Source {
                     .flatten()
                     .map(nodedb_expr::expr::simple::value_bytes)
                     .sum();
-                memory.add(
-                    3 * bytes + MEMBER_BYTES * page.len() * (types.len() + self.table.key.len()),
-                )?;
+                let estimate =
+                    3 * bytes + MEMBER_BYTES * page.len() * (types.len() + self.table.key.len());
+                memory.add(estimate)?;
                 let key_of = |values: &Vec<Value>| {
                     Ok(stamps_key(
                         session.worker().database(),
@@ -270,12 +270,16 @@ impl Source {
                             version,
                         )
                     };
-                    Ok(Vec::from_iter(page.iter().zip(&keys).map(row)))
+                    let rows = Vec::from_iter(page.iter().zip(&keys).map(row));
+                    Ok((rows, budget::held()))
                 };
-                rows.extend(match bytes > ROW_BYTES_MAX {
+                let (page, held) = match bytes > ROW_BYTES_MAX {
                     true => offload(session.worker(), &deadline, render).await?,
                     false => budget::scope(render)?,
-                });
+                };
+                // Documents, arrays and vectors are far larger as trees.
+                memory.add(held.saturating_sub(estimate))?;
+                rows.extend(page);
                 deadline.check()?;
             }
         }

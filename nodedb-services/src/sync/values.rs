@@ -9,6 +9,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, text};
 use serde_json::Value as Json;
 
+use crate::json_size::decoded_bytes;
 use crate::json_value;
 
 #[derive(Clone, Copy)]
@@ -25,6 +26,7 @@ impl Format {
             _ => {
                 let mut written = String::new();
                 json_value::write(value, &mut written);
+                budget::reserve(decoded_bytes(written.as_bytes(), usize::MAX));
                 let is_plain = |json: &Json| {
                     !json.is_null() && !is_too_deep(json) && unwrapped(json).is_none()
                 };

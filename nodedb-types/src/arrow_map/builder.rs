@@ -199,6 +199,7 @@ impl ColumnBuilder {
         match self {
             ColumnBuilder::Vector(lists, n) => {
                 // A NULL of fixed size has its room among the elements, which are never NULL.
+                crate::budget::reserve(*n * size_of::<f32>());
                 lists.values().append_value_n(0.0, *n);
                 lists.append(false);
                 *n * size_of::<f32>()

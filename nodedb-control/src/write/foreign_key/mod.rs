@@ -9,6 +9,7 @@
 //! * A key of a partitioned table is locked in the partition that it belongs to ([`partitions`]).
 
 mod deferred;
+mod early;
 mod keys;
 mod masks;
 mod partitions;
@@ -17,16 +18,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::plan::{
-    Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowAction, RowWrite,
-};
+use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{Change, Watched};
-use nodedb_query::has_trusted_before_trigger;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::failure::Object;
-use nodedb_types::row::RowView;
 use nodedb_types::schema::{Reference, ReferenceAction};
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, key, threshold};
 
@@ -38,6 +35,7 @@ use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext, locks};
 use nodedb_dispatch::route::{Pace, into_requests};
 
+pub(super) use early::{check_before_routines, check_unwritten};
 pub(super) use keys::Keys;
 pub(crate) use keys::compared;
 
@@ -93,81 +91,6 @@ async fn refuse_graph(
         )),
         false => Ok(()),
     }
-}
-
-/// In a restricted session, checks the new references of written rows before a routine can see these rows. Otherwise a row
-/// with a forged reference could grant access through a policy's function until the end of its statement (S1).
-pub(super) async fn check_before_routines(
-    context: &StatementContext,
-    command: &Command,
-    (table, watched): (&Arc<Collection>, &[usize]),
-    changes: &[Change],
-) -> Result<()> {
-    check_at_once(context, command, (table, watched), changes, |_| true).await
-}
-
-/// In a restricted session, checks the references of the row that an upsert proposes, if a trusted trigger has completed it.
-/// The update can read what the trigger has looked up by a forged reference, although that row is never written (S1).
-pub(super) async fn check_proposed(
-    context: &StatementContext,
-    (table, watched): (&Arc<Collection>, &[usize]),
-    write: &RowWrite,
-) -> Result<()> {
-    let RowAction::Insert {
-        row,
-        on_conflict: OnConflict::Rewrite(_),
-    } = &write.action
-    else {
-        return Ok(());
-    };
-    let command = context.require_command()?;
-    let catalog = command.transaction.catalog();
-    let routine = |id| catalog.routine_by_id(id).cloned();
-    if !context.info.end_user.is_restricted || !has_trusted_before_trigger(table, routine) {
-        return Ok(());
-    }
-    let row = RowView::new(row)?;
-    let values = |columns: &[usize]| {
-        let value = |at: &usize| Ok(row.column(*at, &table.columns[*at].data_type)?.to_owned());
-        columns.iter().map(value).collect::<Result<Vec<_>>>()
-    };
-    let after = Some(Watched {
-        key: write.key.clone(),
-        values: values(watched)?,
-    });
-    // A row may refer to itself.
-    let counts = |own: &Reference| {
-        own.to != table.id || values(&own.columns).ok() != values(&own.to_columns).ok()
-    };
-    let before = None;
-    let changes = [Change { before, after }];
-    check_at_once(context, command, (table, watched), &changes, counts).await
-}
-
-/// In a restricted session, checks the new references of rows under the foreign keys that `counts` and are not deferred.
-async fn check_at_once(
-    context: &StatementContext,
-    command: &Command,
-    (table, watched): (&Arc<Collection>, &[usize]),
-    changes: &[Change],
-    counts: impl Fn(&Reference) -> bool,
-) -> Result<()> {
-    if !context.info.end_user.is_restricted || are_ignored(context, table) {
-        return Ok(());
-    }
-    let deferred = &command.transaction.deferred;
-    for reference in table.references.iter().filter(|own| counts(own)) {
-        let keys = new_references((table, watched), changes, reference)?;
-        if !keys.is_empty() && !deferred.is_deferred(&reference.name, reference.timing) {
-            let present = Check::Present {
-                of: table.clone(),
-                reference: reference.clone(),
-                keys,
-            };
-            Box::pin(check(context, command, present)).await?;
-        }
-    }
-    Ok(())
 }
 
 /// Whether `RESTRICT` is checked only at the end of a relaxed replay. In a restricted session it is not, because an end

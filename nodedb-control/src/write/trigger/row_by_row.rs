@@ -12,7 +12,7 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::{StreamExt, TryFutureExt};
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{CommandNumber, Lock, RowWrite};
+use nodedb_bridge::plan::{CommandNumber, Lock, OnConflict, RowAction, RowWrite};
 use nodedb_expr::batch::arrow_failure;
 use nodedb_planner::plan::trigger::{
     Candidate, Input, RowByRow, RowSink, Triggers, version_of, without_generated,
@@ -21,6 +21,8 @@ use nodedb_planner::plan::{
     self, Arbiters, Change, CheckQueries, Folded, Staged, WritePlan, WriteSource, affected_twice,
     merged_twice,
 };
+use nodedb_query::has_trusted_before_trigger;
+use nodedb_types::row::RowView;
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
@@ -343,11 +345,91 @@ impl Writer<'_> {
             new = row.new;
         }
         let row = budget::scope(|| self.sink.with_values(batch, at, new.as_deref()))?;
-        match self.context.fold(&self.sink.sink, row).await? {
+        let folded = match self.context.fold(&self.sink.sink, row.clone()).await {
+            Err(failure) if self.may_tell_hidden_values(&failure) => {
+                let (event, new) = (self.sink.event(&row, 0), self.sink.new_values(&row, 0)?);
+                Box::pin(self.check_access(event, new)).await?;
+                return Err(failure);
+            }
+            folded => folded?,
+        };
+        match folded {
             // The statement's own command finds out if a trigger has changed the row since it was read.
             Folded::Staged(staged) if existing.is_some() => self.stage(self.context, staged).await,
             Folded::Staged(staged) => self.stage(&self.next_command(), staged).await,
             Folded::Writes(writes) => self.insert(writes).await,
+        }
+    }
+
+    /// Whether the session is restricted, and a trigger can put values into new rows that it could not read otherwise.
+    fn has_trusted_trigger(&self) -> bool {
+        self.context.info.end_user.is_restricted && {
+            let catalog = self.command.transaction.catalog();
+            let routine = |id| catalog.routine_by_id(id).cloned();
+            has_trusted_before_trigger(&self.plan.target.collection, routine)
+        }
+    }
+
+    /// Whether the error of a constraint or a generated column can depend on values that were looked up for the row.
+    fn may_tell_hidden_values(&self, failure: &Failure) -> bool {
+        let calls =
+            self.context.info.end_user.is_restricted && self.sink.sink.checks.calls_routines();
+        matches!(&failure.sqlstate()[..2], "22" | "23") && (calls || self.has_trusted_trigger())
+    }
+
+    /// Checks the policies and the references of a row that a constraint has refused. Their errors must come first, or the
+    /// constraint would tell about a row that the client may not refer to (S1).
+    async fn check_access(&self, event: Event, new: Vec<Value>) -> Result<()> {
+        if event == Event::Delete {
+            return Ok(());
+        }
+        let context = self.next_command();
+        if let Some(checks) = self.plan.checks {
+            check_queries::unwritten(&context, checks, event, &new).await?;
+        }
+        foreign_key::check_unwritten(&context, &self.plan.target.collection, new).await
+    }
+
+    /// Checks the references of a row that `ON CONFLICT` may keep from being inserted. What a trigger has written or looked
+    /// up by a forged reference would otherwise stay, or reach the update (S1).
+    async fn check_proposed(&self, context: &StatementContext, write: &RowWrite) -> Result<()> {
+        let (table, mut write) = (&self.plan.target.collection, write.clone());
+        let RowAction::Insert { row, on_conflict } = &mut write.action else {
+            return Ok(());
+        };
+        let mut arbiters = self.plan.arbiters.as_ref().map(|own| Arbiters {
+            queried: None,
+            ..own.clone()
+        });
+        let mut is_upsert = false;
+        for action in arbiters
+            .iter_mut()
+            .map(|own| &mut own.on_conflict)
+            .chain([on_conflict])
+        {
+            if !matches!(action, OnConflict::Fail) {
+                (*action, is_upsert) = (OnConflict::Nothing, true);
+            }
+        }
+        if !is_upsert {
+            return Ok(());
+        }
+        let (row, columns) = (RowView::new(row)?, table.columns.iter().enumerate());
+        let values = columns.map(|(at, column)| Ok(row.column(at, &column.data_type)?.to_owned()));
+        let values = values.collect::<Result<_>>()?;
+        let target = Target {
+            collection: table.clone(),
+            returning: None,
+        };
+        let inserted = decided(context, &target, &[], arbiters, None, vec![write]).await?;
+        let may_be_excluded = self
+            .plan
+            .arbiters
+            .iter()
+            .any(|own| !own.exclusions.is_empty());
+        match inserted.rows.is_empty() || may_be_excluded {
+            true => foreign_key::check_unwritten(context, table, values).await,
+            false => Ok(()),
         }
     }
 
@@ -366,9 +448,10 @@ impl Writer<'_> {
         if let Some(checks) = checks {
             check_queries::proposed(&context, checks, &writes).await?;
         }
-        for write in writes.iter().filter(|_| !table.references.is_empty()) {
-            let proposed = (table, self.plan.watched);
-            Box::pin(foreign_key::check_proposed(&context, proposed, write)).await?;
+        if !table.references.is_empty() && self.has_trusted_trigger() {
+            for write in &writes {
+                Box::pin(self.check_proposed(&context, write)).await?;
+            }
         }
         // RETURNING must not see a row that triggers and checks have not passed.
         let returning = self.plan.target.returning.clone().filter(|_| !is_unchecked);
@@ -466,15 +549,21 @@ impl Writer<'_> {
                 }
                 let (sink, key) = (self.sink.clone(), old.key);
                 let (old, new) = (row.old.unwrap_or_default(), row.new.unwrap_or_default());
+                let refused = context.info.end_user.is_restricted.then(|| new.clone());
                 let write = if sink.sink.checks.calls_routines() {
                     let routines = context.rules_of(&target.collection);
                     let upserted = Box::pin(sink.upserted_calling(&key, &old, new, &routines));
-                    context.deadline.guard(upserted).await??
+                    context.deadline.guard(upserted).await?
                 } else {
                     self.compute(move || sink.upserted(&key, &old, new.clone()))
-                        .await?
+                        .await
                 };
-                (vec![write], self.context)
+                if let (Err(failure), Some(new)) = (&write, refused)
+                    && self.may_tell_hidden_values(failure)
+                {
+                    Box::pin(self.check_access(Event::Update, new)).await?;
+                }
+                (vec![write?], self.context)
             }
             (Some(_), _) => (writes, context),
             (None, _) => return Ok(()),

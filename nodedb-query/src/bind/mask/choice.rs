@@ -6,7 +6,10 @@
 use std::collections::BTreeMap;
 
 use nodedb_expr::expr::Expr;
-use nodedb_expr::rel::{AggregateKind, ColumnId, Rel, SetKind};
+use nodedb_expr::rel::{AggregateKind, ColumnId, Rel, SetKind, SubqueryKind};
+use nodedb_types::Value;
+
+use super::column_name;
 
 /// Functions that put their arguments side by side, or pass one on, so that none decides what another one shows.
 const JOINING: [&str; 12] = [
@@ -24,23 +27,36 @@ const JOINING: [&str; 12] = [
     "to_jsonb",
 ];
 
+/// Functions that can choose one part of their argument by another part. Their names begin like this.
+const SEARCHING: [&str; 4] = ["@", "jsonb_path", "regexp", "substring"];
+
 /// What a value is computed from.
 #[derive(Clone, Copy, Default)]
 struct Sources {
+    /// The masked column that is examined.
     has_mask: bool,
+    /// Any other data, also under another mask.
     has_other: bool,
+    /// An aggregate of a group that the masked column has made.
+    is_grouped: bool,
+    /// Whether some masked values turn into NULL.
+    chooses_null: bool,
 }
 
 impl Sources {
-    const OTHER: Sources = Sources {
-        has_mask: false,
-        has_other: true,
-    };
+    fn other() -> Sources {
+        Sources {
+            has_other: true,
+            ..Sources::default()
+        }
+    }
 
     fn and(self, more: Sources) -> Sources {
         Sources {
             has_mask: self.has_mask || more.has_mask,
             has_other: self.has_other || more.has_other,
+            is_grouped: self.is_grouped || more.is_grouped,
+            chooses_null: self.chooses_null || more.chooses_null,
         }
     }
 
@@ -51,6 +67,11 @@ impl Sources {
     fn is_mixed(self) -> bool {
         self.has_mask && self.has_other
     }
+
+    /// Whether the mask can change the value.
+    fn depends(self) -> bool {
+        self.has_mask || self.is_grouped
+    }
 }
 
 /// A masked value decides about other data.
@@ -60,28 +81,54 @@ fn refuse_if(chooses: bool) -> Result<(), Choice> {
     if chooses { Err(Choice) } else { Ok(()) }
 }
 
-/// The columns that are computed from masks.
-struct Flow(BTreeMap<ColumnId, Sources>);
-
-/// Whether the values of the columns `masked` decide which rows or which other values `rel` returns.
-pub(super) fn chooses_by(rel: &Rel, masked: impl IntoIterator<Item = ColumnId>) -> bool {
-    let sources = Sources {
-        has_mask: true,
-        has_other: false,
-    };
-    let columns = masked.into_iter().map(|id| (id, sources));
-    Flow(columns.collect()).follow(rel).is_err()
+/// Follows one masked column through a query.
+struct Flow<'a> {
+    masked: ColumnId,
+    /// The primary key of the row that has the masked column.
+    key: &'a [ColumnId],
+    /// All columns but those that are computed from other data alone.
+    columns: BTreeMap<ColumnId, Sources>,
 }
 
-impl Flow {
+/// Whether the values of the column `masked` decide which rows or which other values `rel` returns. `key` has the primary
+/// key of its scan.
+pub(super) fn chooses_by(rel: &Rel, masked: ColumnId, key: &[ColumnId]) -> bool {
+    let sources = Sources {
+        has_mask: true,
+        ..Sources::default()
+    };
+    let columns = BTreeMap::from([(masked, sources)]);
+    Flow {
+        masked,
+        key,
+        columns,
+    }
+    .follow(rel)
+    .is_err()
+}
+
+impl Flow<'_> {
     fn of_column(&self, id: ColumnId) -> Sources {
-        self.0.get(&id).copied().unwrap_or(Sources::OTHER)
+        self.columns.get(&id).copied().unwrap_or(Sources::other())
     }
 
     fn note(&mut self, id: ColumnId, sources: Sources) {
-        if sources.has_mask {
-            self.0.insert(id, sources);
+        if sources.depends() && id != self.masked {
+            self.columns.insert(id, sources);
         }
+    }
+
+    /// Whether the order of the rows of `rel` can depend on the mask.
+    fn is_sorted(&self, rel: &Rel) -> bool {
+        let depends = |e: &Expr| e.as_column().is_some_and(|id| self.of_column(id).depends());
+        rel.any_operator(&|own| {
+            matches!(own, Rel::Sort { .. }) && own.expressions().into_iter().any(|e| e.any(depends))
+        })
+    }
+
+    /// Fails if the expressions of an operator, which decide about its rows, depend on the mask.
+    fn check_conditions(&mut self, rel: &Rel) -> Result<(), Choice> {
+        refuse_if(Sources::of_all(&self.of_each(rel.expressions())?).depends())
     }
 
     fn of_each<'e>(
@@ -109,15 +156,22 @@ impl Flow {
         match e {
             Expr::Subquery(own) => {
                 self.follow(&own.rel)?;
-                operands.extend(own.columns.iter().map(|(id, _)| self.of_column(*id)));
+                match own.kind {
+                    SubqueryKind::Exists => operands.push(Sources::other()),
+                    _ => operands.extend(own.columns.iter().map(|(id, _)| self.of_column(*id))),
+                }
             }
-            Expr::Routine { .. } if !Sources::of_all(&operands).has_mask => {
-                operands.push(Sources::OTHER);
+            Expr::Routine { callee, .. }
+                if callee.routine.attributes.is_security_definer
+                    || !Sources::of_all(&operands).has_mask =>
+            {
+                operands.push(Sources::other());
             }
             _ => {}
         }
-        let all = Sources::of_all(&operands);
-        refuse_if(all.is_mixed() && !joins(e, &operands))?;
+        let mut all = Sources::of_all(&operands);
+        refuse_if(chooses(e, &operands))?;
+        all.chooses_null |= chooses_null(e, &operands);
         Ok(all)
     }
 
@@ -130,15 +184,30 @@ impl Flow {
         (is_filtered, collects): (bool, bool),
     ) -> Result<Sources, Choice> {
         let values = Sources::of_all(&self.of_each(arguments)?);
-        let has_mask = Sources::of_all(&self.of_each(clauses)?).has_mask;
-        refuse_if(values.is_mixed() && !collects || has_mask && (is_filtered || values.has_other))?;
+        let clauses = Sources::of_all(&self.of_each(clauses)?);
+        refuse_if(values.is_mixed() && !collects)?;
+        refuse_if(clauses.has_mask && (is_filtered || values.has_other))?;
         Ok(values.and(Sources {
-            has_mask,
             has_other: false,
+            ..clauses
         }))
     }
 
-    /// Notes the columns of `rel` that are computed from masks.
+    /// Notes the keys of an aggregation. Returns whether the mask can change its groups.
+    fn follow_keys(&mut self, keys: &[(ColumnId, Expr)], has_sets: bool) -> Result<bool, Choice> {
+        let is_key = |id: &ColumnId| keys.iter().any(|(_, e)| e.as_column() == Some(*id));
+        let is_determined = !has_sets && !self.key.is_empty() && self.key.iter().all(is_key);
+        let mut is_grouped = false;
+        for (id, e) in keys {
+            let sources = self.of(e)?;
+            is_grouped |=
+                sources.depends() && !(is_determined && e.as_column() == Some(self.masked));
+            self.note(*id, sources);
+        }
+        Ok(is_grouped)
+    }
+
+    /// Notes the columns of `rel` that are computed from the mask.
     fn follow(&mut self, rel: &Rel) -> Result<(), Choice> {
         for input in rel.inputs() {
             self.follow(input)?;
@@ -148,28 +217,32 @@ impl Flow {
                 for (id, e) in expressions {
                     let sources = self.of(e)?;
                     self.note(*id, sources);
+                    // A constant mask has no data to show.
+                    if !sources.has_other && column_name(e).is_some() {
+                        self.columns.entry(*id).or_insert(sources);
+                    }
                 }
             }
             Rel::Aggregate {
-                keys, aggregates, ..
+                keys,
+                sets,
+                aggregates,
+                ..
             } => {
-                let mut groups = Sources::default();
-                for (id, e) in keys {
-                    let sources = self.of(e)?;
-                    groups.has_mask |= sources.has_mask;
-                    self.note(*id, sources);
-                }
+                let is_grouped = self.follow_keys(keys, sets.is_some())?;
                 for (id, call) in aggregates {
                     let order = call.order.iter().map(|key| &key.expr);
                     let clauses = order.chain(&call.filter).collect();
                     let form = (call.filter.is_some(), collects(&call.kind));
-                    let own = self.of_call(&call.arguments, clauses, form)?;
-                    // The aggregates of a group that a mask has made count as computed from it.
-                    self.note(*id, if own.has_mask { own } else { groups });
+                    let mut own = self.of_call(&call.arguments, clauses, form)?;
+                    own.is_grouped |= is_grouped;
+                    own.has_other |= !own.has_mask;
+                    self.note(*id, own);
                 }
             }
-            Rel::Window { calls, .. } => {
+            Rel::Window { input, calls } => {
                 for (id, call) in calls {
+                    refuse_if(call.order.is_empty() && self.is_sorted(input))?;
                     let order = call.order.iter().map(|key| &key.expr);
                     let clauses = order.chain(&call.partition).chain(&call.filter).collect();
                     let form = (call.filter.is_some(), false);
@@ -177,19 +250,16 @@ impl Flow {
                     self.note(*id, own);
                 }
             }
-            Rel::Limit { input, .. } if !rel.is_barrier() => {
-                let reads = |e: &Expr| {
-                    e.any(|part| part.as_column().is_some_and(|id| self.0.contains_key(&id)))
-                };
-                refuse_if(input.any_operator(&|own| {
-                    matches!(own, Rel::Sort { .. }) && own.expressions().into_iter().any(reads)
-                }))?;
-                refuse_if(Sources::of_all(&self.of_each(rel.expressions())?).has_mask)?;
+            Rel::Limit { input, .. }
+            | Rel::Distinct {
+                input, on: Some(_), ..
+            } if !rel.is_barrier() => {
+                refuse_if(self.is_sorted(input))?;
+                self.check_conditions(rel)?;
             }
             Rel::Sort { .. } => drop(self.of_each(rel.expressions())?),
-            // The expressions of all other operators decide about rows.
             _ => {
-                refuse_if(Sources::of_all(&self.of_each(rel.expressions())?).has_mask)?;
+                self.check_conditions(rel)?;
                 self.pass_on(rel)?;
             }
         }
@@ -207,14 +277,16 @@ impl Flow {
                     inputs
                         .iter()
                         .flatten()
-                        .any(|own| self.0.contains_key(&own.0)),
+                        .any(|own| self.of_column(own.0).depends()),
                 );
             }
             _ => return Ok(()),
         }
         for (at, (id, _)) in rel.columns().into_iter().enumerate() {
             let given = inputs.iter().filter_map(|columns| columns.get(at));
-            let masked = given.filter_map(|(own, _)| self.0.get(own).copied());
+            let masked = given
+                .map(|(own, _)| self.of_column(*own))
+                .filter(|own| own.depends());
             let sources = masked.fold(Sources::default(), Sources::and);
             let is_union = matches!(
                 rel,
@@ -223,7 +295,7 @@ impl Flow {
                     ..
                 }
             );
-            refuse_if(sources.has_mask && !is_union)?;
+            refuse_if(sources.depends() && !is_union)?;
             self.note(id, sources);
         }
         Ok(())
@@ -243,35 +315,56 @@ fn collects(kind: &AggregateKind) -> bool {
     )
 }
 
-/// Whether the top node of an expression only puts the values of its operands together, or chooses by unmasked ones.
-fn joins(e: &Expr, operands: &[Sources]) -> bool {
-    let last = operands.len().saturating_sub(1);
-    let mut masked = (0..operands.len()).filter(|at| operands[*at].has_mask);
+/// The sources of the conditions of a `CASE`, and those of its results. `operands` has them in the order of the text.
+fn of_case(operands: &[Sources]) -> (Sources, Sources) {
+    let (mut conditions, mut results) = (Sources::default(), Sources::default());
+    for (at, own) in operands.iter().enumerate() {
+        match at % 2 == 0 && at + 1 < operands.len() {
+            true => conditions = conditions.and(*own),
+            false => results = results.and(*own),
+        }
+    }
+    (conditions, results)
+}
+
+/// Whether the mask decides what the top node of an expression shows of other data. `operands` has the sources of its operands.
+fn chooses(e: &Expr, operands: &[Sources]) -> bool {
+    let all = Sources::of_all(operands);
+    // Whether an operand that `decides` has the mask, and another one has other data.
+    let mixes = |decides: &dyn Fn(usize) -> bool| {
+        let others = operands.iter().filter(|own| own.has_other).count();
+        let mut each = operands.iter().enumerate();
+        each.any(|(at, own)| own.has_mask && others > usize::from(own.has_other) && decides(at))
+    };
     match e {
-        Expr::Case { .. } => masked.all(|at| at % 2 == 1 || at == last),
-        Expr::Coalesce(..) => masked.all(|at| at == last),
-        Expr::Cast { .. } => true,
-        Expr::Subquery(own) => own.operand.is_none(),
-        Expr::Call {
-            function,
-            arguments,
-            ..
-        } => match function.name {
-            "format" | "concat_ws" => masked.all(|at| at > 0),
+        Expr::Case { .. } => {
+            let (conditions, results) = of_case(operands);
+            conditions.is_mixed() || conditions.depends() && results.has_other
+        }
+        Expr::Coalesce(..) => mixes(&|at| at + 1 < operands.len()),
+        Expr::Subquery(own) => own.operand.is_some() && all.is_mixed(),
+        Expr::Routine { .. } => all.is_mixed(),
+        Expr::Call { function, .. } => match function.name {
+            "format" | "concat_ws" => mixes(&|at| at == 0),
             // A NULL hides the other operand.
-            "||" => masked.all(|at| operands[at].has_other || !can_choose_null(&arguments[at])),
-            name => JOINING.contains(&name),
+            "||" => mixes(&|at| operands[at].chooses_null),
+            name if SEARCHING.iter().any(|start| name.starts_with(start)) => all.is_mixed(),
+            name => !JOINING.contains(&name) && mixes(&|_| true),
         },
-        _ => false,
+        _ => mixes(&|_| true),
     }
 }
 
-fn can_choose_null(e: &Expr) -> bool {
-    e.any(|part| match part {
-        Expr::Call { function, .. } => function.name == "nullif",
-        other => matches!(
-            other,
-            Expr::Case { .. } | Expr::Routine { .. } | Expr::Subquery(_)
-        ),
-    })
+/// Whether the top node of an expression can give NULL for some masked values and not for others.
+fn chooses_null(e: &Expr, operands: &[Sources]) -> bool {
+    let has_mask = Sources::of_all(operands).has_mask;
+    match e {
+        Expr::Case { .. } => {
+            let is_null = |own: &Expr| own.constant().is_some_and(Value::is_null);
+            of_case(operands).0.has_mask && e.any(is_null)
+        }
+        Expr::Call { function, .. } => has_mask && function.name == "nullif",
+        Expr::Routine { .. } => has_mask,
+        _ => false,
+    }
 }

@@ -76,30 +76,54 @@ impl Masked {
     /// Fails with 42501 if a view chooses its rows, `rel`, by a column that is hidden from the reader but not from the
     /// view's owner. With the mask in its place, the view could show rows that it is meant to hide. `since` is
     /// [`Masked::count`] from before the view was bound.
-    pub fn check_view(&self, view: &View, rel: &Rel, since: usize) -> Result<()> {
-        let imposed = Vec::from_iter(self.imposed(view, since));
-        if imposed.is_empty() || !chooses_by(rel, imposed.iter().map(|own| own.shown)) {
-            return Ok(());
-        }
-        let deciding = imposed.iter().find(|own| chooses_by(rel, [own.shown]));
-        Err(in_view(deciding.unwrap_or(&imposed[0]), view))
+    pub fn check_view(
+        &self,
+        context: &BindContext<'_>,
+        view: &View,
+        rel: &Rel,
+        since: usize,
+    ) -> Result<()> {
+        let mut imposed = self.imposed(context, view, since);
+        let deciding = imposed.find(|own| chooses_by(rel, own.shown, &own.key));
+        deciding.map_or(Ok(()), |own| Err(in_view(own, view)))
     }
 
     /// Like [`Masked::check_view`], for a view that a statement writes through. `rel` has its condition and its columns.
-    pub fn check_written_view(&self, view: &View, mut rel: Rel, since: usize) -> Result<()> {
-        for own in self.imposed(view, since) {
+    pub fn check_written_view(
+        &self,
+        context: &BindContext<'_>,
+        view: &View,
+        rel: &Rel,
+        since: usize,
+    ) -> Result<()> {
+        for own in self.imposed(context, view, since) {
             // The masks of a write's target stand in the expressions, and are no columns.
-            if with_shown_column(&mut rel, &own.table.columns[own.at].name, own.shown) {
+            let mut rel = rel.clone();
+            if with_shown_column(&mut rel, &own.table.columns[own.at].name, own.shown)
+                || chooses_by(&rel, own.shown, &own.key)
+            {
                 return Err(in_view(own, view));
             }
         }
-        self.check_view(view, &rel, since)
+        Ok(())
     }
 
     /// The columns of a view's query that are hidden from the reader, but not from the role whose rights it has.
-    fn imposed(&self, view: &View, since: usize) -> impl Iterator<Item = &Hidden> {
-        let has_own_rights = !view.options.is_invoker();
-        (self.0[since..].iter()).filter(move |own| has_own_rights && own.is_plain_for_view)
+    fn imposed(
+        &self,
+        context: &BindContext<'_>,
+        view: &View,
+        since: usize,
+    ) -> impl Iterator<Item = &Hidden> {
+        let hidden = &self.0[since..];
+        let has_own_rights = !hidden.is_empty() && !view.options.is_invoker();
+        let owner = has_own_rights.then(|| context.catalog.authority(view.access.owner));
+        hidden.iter().filter(move |own| {
+            own.is_for_reader
+                && owner
+                    .as_ref()
+                    .is_some_and(|owner| !own.table.masks_column(own.at, owner))
+        })
     }
 }
 

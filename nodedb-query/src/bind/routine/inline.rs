@@ -214,11 +214,11 @@ fn body_expression(
     }
     binder.statement.calls.sequences |= inner.statement.calls.sequences;
     binder.statement.calls.locks |= inner.statement.calls.locks;
-    binder.statement.effects.shows_core_counters |= inner.statement.effects.shows_core_counters;
+    binder.statement.effects.shows.core_counters |= inner.statement.effects.shows.core_counters;
     binder.statement.reads_catalog |= inner.statement.reads_catalog;
     binder.statement.has_passing_constants |= inner.statement.has_passing_constants;
-    binder.statement.effects.shows_row_counts |= inner.statement.effects.shows_row_counts;
-    binder.statement.effects.shows_sizes |= inner.statement.effects.shows_sizes;
+    binder.statement.effects.shows.row_counts |= inner.statement.effects.shows.row_counts;
+    binder.statement.effects.shows.sizes |= inner.statement.effects.shows.sizes;
     binder
         .statement
         .effects

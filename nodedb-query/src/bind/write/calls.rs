@@ -41,7 +41,14 @@ impl WriteTemplate {
         };
         let is_upsert = conflict.is_some_and(|own| matches!(own.action, Action::Update { .. }));
         let is_paced = is_paced || sees(self.called_by_input());
-        let is_row_by_row = is_paced || sees(self.called_for_rows());
+        // Policies and references must refuse a row before a constraint tells what was looked up for it (S1).
+        let is_guarded = binder.context.session.end_user.is_restricted
+            && (self.check_queries.is_some() || !self.collection.references.is_empty());
+        let checks = self.checks.iter().map(|(_, e)| e);
+        let rules = checks.chain(self.generated.iter().map(|(_, e)| e));
+        let is_trusted =
+            (rules.flat_map(Expr::routines)).any(|own| own.attributes.is_security_definer);
+        let is_row_by_row = is_paced || is_guarded && is_trusted || sees(self.called_for_rows());
         self.calls = Calls {
             in_rules: false,
             is_paced,

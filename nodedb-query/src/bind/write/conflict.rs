@@ -11,13 +11,13 @@ use nodedb_planner::plan::upsert::ConflictUpdate;
 use nodedb_sql::extension::{self, Arbiter};
 use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::{IndexState, ReferenceTiming};
-use nodedb_types::{Failure, Index, Result, SqlState};
+use nodedb_types::{Collection, Failure, Index, Result, SqlState};
 use sqlparser::ast;
 
 use super::arbiter;
 use super::check_query::Conditions;
 use super::target::Target;
-use crate::bind::name::{NamedRelation, Scope};
+use crate::bind::name::{NamedColumn, NamedRelation, Scope};
 use crate::bind::{Binder, policy};
 
 #[derive(Clone)]
@@ -195,19 +195,7 @@ impl Binder<'_> {
             .copied()
             .chain(excluded.iter().map(|c| c.id))
             .collect();
-        let shown = collection.shown().map(|(at, _)| excluded[at].clone());
-        let document = collection.document().map(|at| excluded[at].id);
-        let mut excluded = NamedRelation {
-            renamed: Default::default(),
-            system: Vec::new(),
-            name: "excluded".to_owned(),
-            schema: None,
-            columns: shown.collect(),
-            merged: Vec::new(),
-            scan: None,
-            scalar: false,
-            document,
-        };
+        let mut excluded = excluded_of_table(collection, &excluded);
         let mut pairs: Vec<_> = scan.columns.iter().copied().zip(proposed.clone()).collect();
         let mut refused = Vec::new();
         if written.is_view() {
@@ -317,5 +305,20 @@ impl Binder<'_> {
             None => None,
         };
         Ok((assignments, condition))
+    }
+}
+
+/// Builds the `excluded` relation for an upsert into a table. `proposed` has all columns of the proposed row.
+fn excluded_of_table(table: &Collection, proposed: &[NamedColumn]) -> NamedRelation {
+    NamedRelation {
+        renamed: Default::default(),
+        system: Vec::new(),
+        name: "excluded".to_owned(),
+        schema: None,
+        columns: table.shown().map(|(at, _)| proposed[at].clone()).collect(),
+        merged: Vec::new(),
+        scan: None,
+        scalar: false,
+        document: table.document().map(|at| proposed[at].id),
     }
 }

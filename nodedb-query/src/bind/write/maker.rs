@@ -315,9 +315,6 @@ impl RowMaker {
             .iter()
             .any(|cell| matches!(cell, Cell::Computed(_)))
         {
-            // Each row draws random values of its own.
-            let step = (self.environment.row_ids)(1);
-            self.environment.random_seed = self.environment.random_seed.wrapping_add(step);
             return Ok(());
         }
         for (cell, data_type) in self.cells.iter().zip(&self.types) {

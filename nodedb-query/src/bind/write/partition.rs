@@ -581,15 +581,9 @@ impl LeafRouter {
     }
 
     fn plan(&self, write: &WriteTemplate, batches: Vec<RecordBatch>) -> Result<WritePlan> {
-        let step = (self.environment.row_ids)(1);
-        let random_seed = self.environment.random_seed.wrapping_add(step);
-        let environment = Environment {
-            random_seed,
-            ..Environment::clone(&self.environment)
-        };
         write_of(write.with_input(
             Input::Ready(batches),
-            &Given::new(&self.parameters, &environment),
+            &Given::new(&self.parameters, &self.environment),
         )?)
     }
 }

@@ -506,7 +506,8 @@ impl Binder<'_> {
             let values = definition.values.iter().cloned();
             let expressions = values.map(|e| (self.column_id(), e)).collect();
             let masked = &self.statement.permissions.masked;
-            masked.check_written_view(view, Rel::Project { input, expressions }, masks)?;
+            let rel = Rel::Project { input, expressions };
+            masked.check_written_view(self.context, view, &rel, masks)?;
         }
         let mut target = definition.below;
         let (mut columns, mut positions) = (Vec::new(), Vec::new());
@@ -519,8 +520,7 @@ impl Binder<'_> {
                 },
             );
             if is_barrier && positions.last() == Some(&None) {
-                self.statement.effects.written_view_looks_up |=
-                    value.has_subquery() || value.calls_routine();
+                self.statement.effects.written_view_looks_up |= end_user::looks_up(&value);
                 value = end_user::barrier_column(self, value, &target.scan);
             }
             columns.push(self.column_for(name, value));
@@ -788,7 +788,7 @@ impl Binder<'_> {
             let value = mask::with_plain_columns(self.value_of(column, false), &target.scan)
                 .replace(&of_proposed);
             // No foreign key has checked the proposed row, so the view must not look anything up for it (S1).
-            let looks_up = value.has_subquery() || value.calls_routine();
+            let looks_up = end_user::looks_up(&value);
             let is_closed = looks_up && end_user::is_restricted(self) && target.has_barrier();
             let mut used = columns_used(&value).into_iter();
             let is_correlated = used.any(|(id, _)| target.scan.position(id).is_some());
