@@ -86,6 +86,21 @@ def signatures(site):
         site.same(site.user("eve").postgres(sql), wanted, sql)
 
 
+def views_above_views(site):
+    """A write's condition does not see the looked-up columns of the rows that a view below leaves out."""
+    site.sql("""CREATE TABLE cards (account int PRIMARY KEY, name text); INSERT INTO cards VALUES (1), (7);
+        ALTER TABLE cards ENABLE ROW LEVEL SECURITY; CREATE POLICY open ON cards USING (true);
+        CREATE VIEW own_cards WITH (security_invoker) AS SELECT * FROM cards WHERE account IN (SELECT id FROM accounts);
+        CREATE VIEW balances AS SELECT *, balance_of(account) FROM own_cards;
+        CREATE VIEW stored AS SELECT *, tableoid > 0 AS is_stored FROM cards;
+        GRANT ALL ON cards, own_cards, balances, stored TO $role; GRANT RESTRICTED ACCESS ON balances, stored""")
+    for start in ("UPDATE balances SET name = ''", "DELETE FROM balances"):
+        site.same(site.user("eve").postgres(f"{start} WHERE 1 / (balance_of - 4711) = 9"), [], start)
+    for row in ("stored", "excluded"):
+        sql = f"INSERT INTO stored VALUES (7) ON CONFLICT (account) DO UPDATE SET name = {row}.is_stored"
+        site.same(site.user("eve").postgres(sql), "0A000", sql)
+
+
 def random_defaults(site):
     """No two parts of a statement draw the same random number, which may be a hidden default."""
     site.sql("""CREATE TABLE codes (id int, code float8 DEFAULT random());
@@ -105,4 +120,5 @@ def run(site, _):
     constraints(site)
     conflicts(site)
     signatures(site)
+    views_above_views(site)
     random_defaults(site)

@@ -73,6 +73,7 @@ def forged_memberships(site):
         ("", "int", "is_member(team)"),
         ("", "int", "(SELECT admitted(own) FROM (VALUES (team)) v (own))"),
         ("", "int", "team IN (SELECT own FROM GRAPH_TABLE (teams MATCH (m) COLUMNS (m.team AS own)))"),
+        ("", "int", "team + 94 <= (SELECT 100 + count(*) FROM wcc('teams'))"),
         ("", "int CHECK (is_member(team))", "true"),
         ("", "int, is_allowed bool NOT NULL DEFAULT nullif(is_member(7), false)", "true"),
         (domain, "own_team", "true"),

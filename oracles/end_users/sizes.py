@@ -193,7 +193,11 @@ def expanding_values(site):
     site.check(reply.status != 200, "NULL vectors in Arrow")
     reply = eve.request("POST", "/v1/sync/pull", {"replica": "r", "tables": [{"table": "trees"}]})
     site.check(EXCEEDED in str(reply)[:1000], "a pull of deep documents")
-    site.sql("ALTER ROLE $role BUDGET DEFAULT")
+    site.same(eve.http("SELECT array_fill(numrange(1e998, 2e998), ARRAY[30000])"), "54000", "long bounds")
+    site.sql("INSERT INTO notes SELECT g, 'tree', repeat('x', 20000) FROM generate_series(1, 200) g")
+    site.same(len(eve.live("SELECT id, body FROM notes ORDER BY id % 7, id")), 200, "a batch that is sent in parts")
+    site.sql("TRUNCATE notes; ALTER ROLE $role BUDGET DEFAULT")
+    eve.close()
 
 
 def run(site, options):

@@ -190,8 +190,10 @@ def masked_values(site):
         CREATE TABLE indexed (n int, name text, phone text); CREATE INDEX ON indexed (n, name, phone);
         CREATE TABLE joined (name text, phone text); CREATE INDEX ON joined ((name || phone));
         ALTER TABLE indexed ALTER phone SET MASK ('*'); ALTER TABLE joined ALTER phone SET MASK ('*');
-        GRANT SELECT, INSERT, UPDATE ON states, moved, filled, derived, indexed, joined TO $role;
-        GRANT RESTRICTED ACCESS ON states, moved, filled, derived, indexed, joined""")
+        CREATE TABLE searched (name text, phone text, words tsvector GENERATED ALWAYS AS (to_tsvector('simple', name || phone)) STORED);
+        ALTER TABLE searched ALTER phone SET MASK ('*');
+        GRANT SELECT, INSERT, UPDATE ON states, moved, filled, derived, indexed, joined, searched TO $role;
+        GRANT RESTRICTED ACCESS ON states, moved, filled, derived, indexed, joined, searched""")
     eve, upsert = site.user("eve"), "INSERT INTO filled VALUES (1) ON CONFLICT (id) DO UPDATE SET"
     for sql in [
         "UPDATE moved SET state = 2",
@@ -204,6 +206,7 @@ def masked_values(site):
         "SELECT row_end_role FROM filled FOR SYSTEM_TIME ALL",
         "UPDATE indexed SET name = ''",
         "UPDATE joined SET name = ''",
+        "UPDATE searched SET name = ''",
         "UPDATE derived SET author = 'eve'",
         "UPDATE derived SET author = 'eve', phone = DEFAULT",
         "MERGE INTO derived USING (SELECT) own ON true WHEN MATCHED THEN UPDATE SET author = 'eve', phone = DEFAULT",

@@ -93,7 +93,7 @@ impl Cursor {
                 self.is_complete = true;
                 break;
             };
-            let bytes = rows.get_array_memory_size();
+            let bytes = self.execution.kept_bytes(&rows);
             let memory = match self.is_held || session.principal().is_restricted() {
                 true => session.keep(bytes)?,
                 false => {

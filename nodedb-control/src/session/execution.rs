@@ -69,6 +69,8 @@ pub struct Execution {
     cursor: Option<Cursor>,
     /// Rows of a batch that was too large to be padded at once.
     rest: Option<RecordBatch>,
+    /// Whether the last batch that was returned came from `rest`.
+    is_continued: bool,
     /// From [`reserve_padding`].
     padding: Option<Charge>,
     /// Whether `char(n)` values get their trailing blanks.
@@ -121,6 +123,7 @@ impl Execution {
             memory: None,
             cursor: None,
             rest: None,
+            is_continued: false,
             padding: None,
             is_padded: true,
             measured: Measured::default(),
@@ -139,6 +142,7 @@ impl Execution {
             memory: None,
             cursor: None,
             rest: None,
+            is_continued: false,
             padding: None,
             is_padded: true,
             measured: Measured::default(),
@@ -170,6 +174,7 @@ impl Execution {
             memory: None,
             cursor: None,
             rest: None,
+            is_continued: false,
             padding: None,
             is_padded: true,
             measured: Measured::default(),
@@ -274,6 +279,7 @@ impl Execution {
         if let Some(cursor) = &self.cursor {
             cursor.check()?;
         }
+        self.is_continued = self.rest.is_some();
         let next = match (self.rest.take(), &self.deadline) {
             (Some(rest), Some(deadline)) => {
                 let paced = match self
@@ -322,6 +328,17 @@ impl Execution {
         Ok(batch)
     }
 
+    /// Returns the memory that it takes to keep `batch`, the last result of [`Execution::next`], beside the earlier ones.
+    /// The parts of a large batch share its buffers, which count with the first.
+    pub fn kept_bytes(&self, batch: &RecordBatch) -> usize {
+        match self.is_continued {
+            true => (0..batch.num_rows())
+                .map(|row| encoded::row_bytes(batch, row))
+                .sum(),
+            false => batch.get_array_memory_size(),
+        }
+    }
+
     /// Counts rows that the statement returns, for the statistics.
     fn count_rows(&mut self, rows: usize) {
         if let Tag::Rows(_) = self.tag {
@@ -361,8 +378,8 @@ impl Execution {
             .filter(|_| self.is_padded)
             .unwrap_or_default();
         let fitting = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns));
-        let rows = Expanding::new(columns.iter().map(|own| own.data_type)).leading_rows(&batch)?;
-        let rows = rows.min(self.paced_rows(&batch)?);
+        let paced = batch.slice(0, self.paced_rows(&batch)?);
+        let rows = Expanding::new(columns.iter().map(|own| own.data_type)).leading_rows(&paced)?;
         let rows = fitting.map_or(rows, |most| most.min(rows)).max(1);
         if batch.num_rows() > rows {
             self.rest = Some(batch.slice(rows, batch.num_rows() - rows));

@@ -64,19 +64,30 @@ pub fn parts(batch: &RecordBatch, rows_max: usize) -> impl Iterator<Item = Recor
     })
 }
 
-/// How many bytes of a type are encoded in the time of one byte of an array of numbers.
-fn encoding_speed(of: DataType) -> usize {
-    const OF_COPY: usize = 20;
+/// The time that a byte of an array of numbers takes to be encoded, in units of the time to copy a byte.
+const NUMBERS_COST: usize = 20;
+
+/// The time that a byte of this type takes to be encoded, in units of the time to copy a byte.
+fn encoding_cost(of: DataType) -> usize {
+    // A bound of a few bytes can have 1,000 digits.
+    if has_numeric_bounds(of.element_or_self()) {
+        return 50 * NUMBERS_COST;
+    }
     match of {
         DataType::Array(element) => match DataType::from(element) {
-            DataType::Text(_) | DataType::Bytea | DataType::Jsonb => 4,
-            _ => 1,
+            DataType::Text(_) | DataType::Bytea | DataType::Jsonb => 5,
+            other => encoding_cost(other).max(NUMBERS_COST),
         },
-        DataType::Geometry(_) | DataType::Geography(_) => 4,
-        DataType::Record(_) | DataType::Vector(_) => 1,
+        DataType::Geometry(_) | DataType::Geography(_) => 5,
+        DataType::Record(row) => {
+            let fields = row.fields().unwrap_or_default();
+            let costs = fields.iter().map(|own| encoding_cost(own.data_type));
+            costs.fold(NUMBERS_COST, usize::max)
+        }
+        DataType::Vector(_) => NUMBERS_COST,
         // Multiranges, bit strings and the like are formatted element by element.
-        DataType::Logical(_) if matches!(of.physical(), Physical::Bytea) => 1,
-        _ => OF_COPY,
+        DataType::Logical(_) if matches!(of.physical(), Physical::Bytea) => NUMBERS_COST,
+        _ => 1,
     }
 }
 
@@ -90,14 +101,15 @@ fn too_slow() -> Failure {
 /// columns. Fails with 54000 if the first row alone would take too long, because its encoding cannot pause (B2).
 pub fn paced_rows(batch: &RecordBatch, types: impl Iterator<Item = DataType>) -> Result<usize> {
     const STEP_BYTES: usize = 128 << 10;
-    let mut columns = Vec::from_iter(batch.columns().iter().zip(types.map(encoding_speed)));
+    let mut columns = Vec::from_iter(batch.columns().iter().zip(types.map(encoding_cost)));
     let is_small = batch.get_array_memory_size() <= SMALL_BATCH_BYTES;
-    columns.retain(|(array, speed)| !is_small || *speed <= 4 && !array.data_type().is_primitive());
+    columns.retain(|(array, cost)| !is_small || *cost > 1 && !array.data_type().is_primitive());
     let mut bytes = 0;
     for row in (0..batch.num_rows()).take_while(|_| !columns.is_empty()) {
-        for (array, speed) in &columns {
+        for (array, cost) in &columns {
             let text = array.as_string_opt::<i32>().map(|texts| texts.value(row));
-            bytes += (cell_bytes(array, row) + text.map_or(0, escape_bytes)).div_ceil(*speed);
+            let own = cell_bytes(array, row) + text.map_or(0, escape_bytes);
+            bytes += (own * cost).div_ceil(NUMBERS_COST);
             if bytes > PART_BYTES {
                 return if row == 0 { Err(too_slow()) } else { Ok(row) };
             }
@@ -122,7 +134,7 @@ pub fn check_paced(batch: &RecordBatch, types: &[DataType]) -> Result<()> {
 /// Fails with 54000 if a row, given as its values with their types, comes near the limit of [`paced_rows`]. Those who see
 /// it could not read it.
 pub fn check_returnable<'a>(row: impl Iterator<Item = (&'a Value, DataType)>) -> Result<()> {
-    let sizes = row.map(|(value, of)| super::heap_bytes(value) / encoding_speed(of));
+    let sizes = row.map(|(value, of)| super::heap_bytes(value) * encoding_cost(of) / NUMBERS_COST);
     match sizes.sum::<usize>() > PART_BYTES / 8 * 7 {
         true => Err(too_slow()),
         false => Ok(()),

@@ -159,6 +159,9 @@ impl Connection {
                     let sent = self.send(number, Kind::Rows, piece).await;
                     sent.map_err(Stop::Connection)?;
                 }
+                if more {
+                    tokio::task::yield_now().await;
+                }
             }
         }
         let flushed = self.write.flush().await;

@@ -302,7 +302,7 @@ impl LiveQuery {
         while let Some(batch) = execution.next().await? {
             rows += batch.num_rows();
             check_size(session, rows)?;
-            memory.add(batch.get_array_memory_size())?;
+            memory.add(execution.kept_bytes(&batch))?;
             batches.push(batch);
         }
         Ok((batches, memory))

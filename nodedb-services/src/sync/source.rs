@@ -168,14 +168,14 @@ impl Source {
         memory: &mut Charge,
     ) -> Result<Vec<Row>> {
         let (mut rows, width) = (Vec::new(), self.table.key.len());
-        let count = if keys.len() < 4 || width > 1 {
-            1
-        } else {
-            LOOKUP_KEYS
-        };
+        let count = if keys.len() < 4 { 1 } else { LOOKUP_KEYS };
         let first = self.parameters.len() + 1;
         let lookup = match count {
             1 => has_key(&self.table, first),
+            _ if width > 1 => {
+                let terms = (0..count).map(|at| has_key(&self.table, first + at * width));
+                sql!("({})", Sql::join(" OR ", terms))
+            }
             _ => sql!(
                 "{} IN ({})",
                 column(&self.table, self.table.key[0]),

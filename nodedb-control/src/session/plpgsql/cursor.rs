@@ -122,7 +122,7 @@ impl RowReader {
                 self.paused = None;
                 return Ok(true);
             };
-            memory.add(batch.get_array_memory_size())?;
+            memory.add(self.execution.kept_bytes(&batch))?;
             self.batches.push_back(batch);
         }
         Ok(false)

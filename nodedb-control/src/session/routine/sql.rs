@@ -96,7 +96,7 @@ async fn result(
             Some(conversion) => computer.project(conversion, rows).await?,
             None => rows,
         };
-        memory.add(rows.get_array_memory_size() + rows.num_rows() * size_of::<Value>())?;
+        memory.add(execution.kept_bytes(&rows) + rows.num_rows() * size_of::<Value>())?;
         for row in 0..rows.num_rows() {
             values.push(value_at(rows.column(0), row, &callee.returns)?);
         }

@@ -10,8 +10,8 @@ use nodedb_types::{Failure, Result};
 use crate::buffers::{Buffers, Counted};
 use crate::http::body::{columns_json, failure_json, row_json};
 
-/// Rows that are encoded before the worker's other tasks run.
-const ROWS_PER_TURN: usize = 1024;
+/// The bytes of text that are encoded before the worker's other tasks run.
+const TURN_BYTES: usize = 32 << 10;
 
 /// The framing of a live query's messages: server-sent events or WebSocket.
 #[derive(Clone, Copy)]
@@ -46,12 +46,14 @@ impl Framing<'_> {
             ",\"columns\":{},\"rows\":[",
             columns_json(&update.columns)
         );
+        let mut turn_end = TURN_BYTES;
         for (at, event) in update.events.iter().enumerate() {
             text.push_str(if at == 0 { "{" } else { ",{" });
             members(event, update, &mut text)?;
             text.push('}');
             counted.resize(text.len())?;
-            if at % ROWS_PER_TURN == ROWS_PER_TURN - 1 {
+            if text.len() > turn_end {
+                turn_end = text.len() + TURN_BYTES;
                 tokio::task::yield_now().await;
             }
         }
@@ -62,7 +64,12 @@ impl Framing<'_> {
 
     /// Encodes the event at position `at` in `update`. Use it for the updates of a live query that come after the initial
     /// rows.
-    pub(super) fn event(self, update: &Update, at: usize, buffers: &Arc<Buffers>) -> Result<Bytes> {
+    pub(super) async fn event(
+        self,
+        update: &Update,
+        at: usize,
+        buffers: &Arc<Buffers>,
+    ) -> Result<Bytes> {
         let event = &update.events[at];
         let mut text = self.begin(event.kind.name()) + ",";
         members(event, update, &mut text)?;
@@ -75,6 +82,9 @@ impl Framing<'_> {
         text.push_str(self.end());
         let mut counted = Counted::new(buffers);
         counted.resize(text.len())?;
+        if text.len() > TURN_BYTES {
+            tokio::task::yield_now().await;
+        }
         Ok(counted.attach(text.into_bytes()))
     }
 

@@ -240,7 +240,7 @@ async fn send(
         while let Some((_, update)) = live.next().await {
             let update = update?;
             for at in 0..update.events.len() {
-                put(Framing::ServerSent.event(&update, at, &buffers)?).await;
+                put(Framing::ServerSent.event(&update, at, &buffers).await?).await;
             }
         }
     }

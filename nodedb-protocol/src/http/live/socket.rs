@@ -265,7 +265,11 @@ impl Connection<'_> {
         let failure = match update {
             Ok(update) => {
                 for at in 0..update.events.len() {
-                    feed(self.socket, framing.event(&update, at, &self.buffers)?).await?;
+                    feed(
+                        self.socket,
+                        framing.event(&update, at, &self.buffers).await?,
+                    )
+                    .await?;
                     // Reading and writing use up the task's budget, and filling the buffer does not.
                     tokio::task::coop::consume_budget().await;
                 }

@@ -19,16 +19,9 @@ use super::{Hidden, Masked, column_name};
 use crate::bind::{Binder, define};
 use crate::context::BindContext;
 
-/// Functions that succeed for all texts.
-const TOTAL: [&str; 7] = [
-    "btrim",
-    "length",
-    "lower",
-    "md5",
-    "setweight",
-    "to_tsvector",
-    "upper",
-];
+/// Functions that succeed for all texts. `to_tsvector` is none of them: it stores a word once, so the limits on the size of a
+/// row would tell whether two texts share a word.
+const TOTAL: [&str; 6] = ["btrim", "length", "lower", "md5", "setweight", "upper"];
 
 /// Texts of at most this declared length stay far below the limit on the size of an index entry, in characters.
 const SHORT_CHARS_MAX: u32 = 255;

@@ -11,9 +11,13 @@ use nodedb_types::{Collection, CollectionId};
 
 use crate::context::BindContext;
 
-/// With these words, a body can use a table whose name it does not contain.
-const INDIRECT: [&str; 2] = ["execute", GRAPH_TABLE];
 const GRAPH_TABLE: &str = "graph_table";
+
+/// Whether a text may read a property graph, and so tables whose names it does not contain.
+fn reads_graph(context: &BindContext<'_>, words: &Words) -> bool {
+    let graphs = context.catalog.property_graphs();
+    words.has(GRAPH_TABLE) || graphs.iter().any(|own| words.has(&own.view.name))
+}
 
 /// Whether one of the volatile routines among `called` may read or write `table`, or a table that refers to it.
 pub(in crate::bind) fn may_see(
@@ -49,7 +53,7 @@ pub fn read_by_rules(context: &BindContext<'_>, tables: &[&Collection]) -> Vec<C
             condition.reads.iter().for_each(|(name, _)| words.add(name));
         }
     }
-    if written.has(GRAPH_TABLE) {
+    if reads_graph(context, &written) {
         words.add(GRAPH_TABLE);
     }
     let routines = context.catalog.routines();
@@ -74,7 +78,7 @@ fn reached(context: &BindContext<'_>, mut words: Words) -> Option<Vec<Arc<Collec
     let (catalog, mut found) = (&context.catalog, Vec::new());
     let (mut routines, mut views, mut tables) =
         (catalog.routines(), catalog.views(), catalog.collections());
-    while !INDIRECT.iter().any(|word| words.has(word)) {
+    while !words.has("execute") && !reads_graph(context, &words) {
         let known = words.count();
         for routine in Vec::from_iter(routines.extract_if(.., |own| words.has(&own.name))) {
             words.add_routine(&routine);

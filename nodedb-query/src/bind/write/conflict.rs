@@ -222,13 +222,15 @@ impl Binder<'_> {
         {
             own.scan = written.relation.scan.clone();
             if self.conflict_update(update, written).is_ok() {
-                bound = Err(Failure::unsupported(
-                    "a system column in ON CONFLICT DO UPDATE",
-                ));
+                bound = Err(system_column());
             }
         }
         self.levels.scopes.pop();
         let (assignments, condition) = bound?;
+        let values = assignments.iter().map(|(_, e)| e).chain(&condition);
+        if (values.flat_map(Expr::columns)).any(|(id, _)| scan.identity.contains(&id)) {
+            return Err(system_column());
+        }
         let is_used = |(id, _): &(ColumnId, Failure)| self.statement.permissions.has_named(&[*id]);
         if let Some((_, refusal)) = refused.into_iter().find(is_used) {
             return Err(refusal);
@@ -306,6 +308,10 @@ impl Binder<'_> {
         };
         Ok((assignments, condition))
     }
+}
+
+fn system_column() -> Failure {
+    Failure::unsupported("a system column in ON CONFLICT DO UPDATE")
 }
 
 /// Builds the `excluded` relation for an upsert into a table. `proposed` has all columns of the proposed row.

@@ -125,9 +125,10 @@ impl Target {
             if let Some(predicate) = level.condition.clone() {
                 let input = Box::new(rel);
                 rel = Rel::Filter { input, predicate };
-                if level.is_barrier {
-                    rel = rel.barrier();
-                }
+            }
+            // The condition may be that of a view below, which is no barrier itself.
+            if level.is_barrier && matches!(rel, Rel::Filter { .. }) {
+                rel = rel.barrier();
             }
         }
         rel
@@ -792,6 +793,7 @@ impl Binder<'_> {
             let is_closed = looks_up && end_user::is_restricted(self) && target.has_barrier();
             let mut used = columns_used(&value).into_iter();
             let is_correlated = used.any(|(id, _)| target.scan.position(id).is_some());
+            let needs_scan = value.columns().iter().any(|(id, _)| !proposed.contains(id));
             let own = self.column_for(&column.name, value);
             let what = format!("\"excluded.{}\"", own.name);
             if is_closed {
@@ -799,6 +801,9 @@ impl Binder<'_> {
                 refused.push((own.id, refusal));
             } else if is_correlated {
                 let what = format!("{what}, a column with a correlated subquery,");
+                refused.push((own.id, Failure::unsupported(what)));
+            } else if needs_scan {
+                let what = format!("{what}, which needs a search or a system column,");
                 refused.push((own.id, Failure::unsupported(what)));
             }
             columns.push(own);
