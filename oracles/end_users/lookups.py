@@ -47,6 +47,8 @@ def constraints(site):
         for sql in writes:
             answers = [eve.postgres(sql.format(*values)) for values in [(7, 1), (7, 9999), (1, 9999)]]
             site.same(answers, [refusal, refusal, "23514"], f"{gate}; {rule}: {sql}")
+        answers = [eve.postgres(f"INSERT INTO payments VALUES (1, 7, {amount})") for amount in (1, 9999)]
+        site.same(answers, [refusal] * 2, f"{gate}; {rule}: a duplicate key")
         site.sql("DROP TABLE payments")
 
 
@@ -101,6 +103,24 @@ def views_above_views(site):
         site.same(site.user("eve").postgres(sql), "0A000", sql)
 
 
+def refused_rows(site):
+    """No error quotes what a default or a view gives a row that a key refuses. Nor does `excluded` show a masked default."""
+    site.sql("""CREATE DOMAIN pin AS text DEFAULT 'secret';
+        CREATE FUNCTION voucher() RETURNS text SECURITY DEFINER LANGUAGE plpgsql AS $$BEGIN RETURN 'secret'; END$$;
+        CREATE TABLE orders (id int PRIMARY KEY, paid int REFERENCES accounts, code text DEFAULT voucher(), pin pin);
+        INSERT INTO orders VALUES (1); ALTER TABLE orders ALTER pin SET MASK ('*');
+        CREATE VIEW delivered AS SELECT id, paid, CASE WHEN paid IS NOT NULL THEN code END AS code FROM orders;
+        GRANT SELECT, INSERT, UPDATE ON orders, delivered TO $role; GRANT RESTRICTED ACCESS ON orders, delivered""")
+    for sql, wanted in [
+        ("INSERT INTO orders VALUES (2, 99) RETURNING code::int", "23503"),
+        ("INSERT INTO orders VALUES (1) RETURNING code::int", "23505"),
+        ("UPDATE delivered SET paid = 99 RETURNING code::int", "23503"),
+        ("WITH own AS (UPDATE delivered SET paid = 99 RETURNING code) SELECT code::int FROM own", "23503"),
+        ("INSERT INTO orders VALUES (1) ON CONFLICT (id) DO UPDATE SET code = excluded.pin", DENIED),
+    ]:
+        site.same(site.user("eve").postgres(sql), wanted, sql)
+
+
 def random_defaults(site):
     """No two parts of a statement draw the same random number, which may be a hidden default."""
     site.sql("""CREATE TABLE codes (id int, code float8 DEFAULT random());
@@ -121,4 +141,5 @@ def run(site, _):
     conflicts(site)
     signatures(site)
     views_above_views(site)
+    refused_rows(site)
     random_defaults(site)

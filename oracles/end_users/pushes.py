@@ -110,13 +110,18 @@ def work_of_others(site):
     """What others have written to a shared row, or below it, does not block a replica."""
     site.sql("""CREATE TABLE posts (id int PRIMARY KEY, body text) WITH (sync = true); INSERT INTO posts VALUES (1), (2);
         CREATE TABLE comments (post int REFERENCES posts ON DELETE CASCADE); GRANT ALL ON posts TO $role;
-        GRANT RESTRICTED ACCESS ON posts; INSERT INTO comments SELECT 2 FROM generate_series(1, 2000);
+        GRANT RESTRICTED ACCESS ON posts; INSERT INTO comments SELECT 2 FROM generate_series(1, 6000);
         UPDATE posts SET body = repeat('"', 40000) WHERE id = 1;
         ALTER ROLE $role BUDGET (system_bytes_per_day = '64kB', transaction_bytes = '128kB')""")
     site.same(refusals(site, ("posts", "update", 1, {"body": "tea"})), set(), "a losing value beyond the budget")
     kept = site.sql("SELECT reason, value FROM ndb_sync_conflicts WHERE table_name = 'posts'")
     site.same(kept, [["not kept", None]], "its conflict")
-    site.same(refusals(site, ("posts", "delete", 2, {})), {"54000"}, "a cascade beyond the budget")
+    site.same(refusals(site, ("posts", "delete", 2, {})), {"53N01"}, "a cascade beyond the budget")
+    site.sql("INSERT INTO posts SELECT g, repeat('x', 50000) FROM generate_series(11, 20) g")
+    common = {"table": "posts", "op": "delete", "time_us": time.time_ns() // 1000}
+    changes = [{**common, "number": number, "key": {"id": 10 + number}} for number in range(1, 11)]
+    reply = site.user("ada").request("POST", "/v1/sync/push", {"replica": "many", "changes": changes})
+    site.check(not reply["refused"] and reply["applied"] < 10, f"deletions that fit one by one wait: {reply}")
     site.sql("ALTER ROLE $role BUDGET DEFAULT")
 
 

@@ -26,7 +26,7 @@ def documents(site):
         site,
         "docs",
         """(id int, a jsonb, b json, many json[], padded char(255)[], numbers float8[], word bpchar, amount numeric,
-            ids uuid[], times interval[], shape geometry, place geography)""",
+            ids uuid[], times interval[], shape geometry, place geography, query tsquery)""",
     )
     site.sql("CREATE CHANGE STREAM changes ON docs")
     eve = site.user("eve")
@@ -58,6 +58,10 @@ def documents(site):
         small = f"FROM STREAM {stream} WHERE length(after::text) < 100000"
         site.same(site.sql(f"""SELECT after @> '{{"id": 1}}' {small}"""), [[True]] * 4, stream)
         site.same(site.sql(f"SELECT count(*) FROM ndb_stream_json('{stream}')"), [[5]], stream)
+    chain, route = f"({'a & ' * 2100}a)", "LINESTRING(1 1,90 0,180 0,-90 0,1 1)"
+    site.same(eve.http(f"INSERT INTO docs (query, place) VALUES ('{chain} & {chain}', '{route}')"), [], "long chains")
+    covered = "SELECT count(*) FROM docs WHERE ST_Covers('POLYGON((0 0,3 0,3 3,0 3,0 0))'::geography, place)"
+    site.same(site.sql(covered), [[0]], "a line around the world")
     site.sql("CREATE TOPIC chat")
     site.sql("GRANT INSERT ON chat TO $role; GRANT RESTRICTED ACCESS ON chat")
     site.same(eve.http(f"PUBLISH TO chat SELECT 'k', to_jsonb(ARRAY['{nested(512)}'::jsonb])"), "54001", "a message")

@@ -287,7 +287,7 @@ fn query_tree(values: &[Value]) -> Result<Value> {
         .map(rewrite::indexable)
         .transpose()?
     {
-        Some(Some(part)) => part.print(0, &mut text),
+        Some(Some(part)) => part.print(&mut text),
         Some(None) => text.push('T'),
         None => {}
     }

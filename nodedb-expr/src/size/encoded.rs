@@ -10,8 +10,8 @@
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::datatype::Physical;
 use nodedb_types::datatype::table::range;
+use nodedb_types::datatype::{Physical, RowType};
 use nodedb_types::limits::VALUE_BYTES_MAX;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
@@ -69,6 +69,11 @@ const NUMBERS_COST: usize = 20;
 
 /// The time that a byte of this type takes to be encoded, in units of the time to copy a byte.
 fn encoding_cost(of: DataType) -> usize {
+    let of_fields = |row: RowType, counts: fn(&DataType) -> bool| {
+        let fields = row.fields().unwrap_or_default();
+        let types = fields.iter().map(|own| own.data_type).filter(counts);
+        types.map(encoding_cost).fold(NUMBERS_COST, usize::max)
+    };
     // A bound of a few bytes can have 1,000 digits.
     if has_numeric_bounds(of.element_or_self()) {
         return 50 * NUMBERS_COST;
@@ -76,14 +81,12 @@ fn encoding_cost(of: DataType) -> usize {
     match of {
         DataType::Array(element) => match DataType::from(element) {
             DataType::Text(_) | DataType::Bytea | DataType::Jsonb => 5,
-            other => encoding_cost(other).max(NUMBERS_COST),
+            DataType::Record(row) => of_fields(row, |_| true),
+            _ => NUMBERS_COST,
         },
         DataType::Geometry(_) | DataType::Geography(_) => 5,
-        DataType::Record(row) => {
-            let fields = row.fields().unwrap_or_default();
-            let costs = fields.iter().map(|own| encoding_cost(own.data_type));
-            costs.fold(NUMBERS_COST, usize::max)
-        }
+        // A single range does not make the other fields slow.
+        DataType::Record(row) => of_fields(row, |own| *own != range::OF_NUMERIC.range),
         DataType::Vector(_) => NUMBERS_COST,
         // Multiranges, bit strings and the like are formatted element by element.
         DataType::Logical(_) if matches!(of.physical(), Physical::Bytea) => NUMBERS_COST,

@@ -126,11 +126,25 @@ impl Predicate {
                 if !meets || inner.is_point() {
                     return Ok(meets);
                 }
-                let [around, inside] = gnomonic(around, inside)?;
+                let [around, inside] = match gnomonic(around, inside) {
+                    Err(_) if leaves(inside, outer)? => return Ok(false),
+                    projected => projected?,
+                };
                 Relation::Covers.holds(&Prepared::new(&around)?, &Prepared::new(&inside)?)
             }
             _ => Err(Failure::unsupported("this relation of geographies")
                 .with_hint("Use ST_Intersects, or cast to geometry to compare on the plane.")),
         }
     }
+}
+
+/// Whether a geography has a vertex outside of `area`.
+fn leaves(geography: &Geometry, area: &Spherical) -> Result<bool> {
+    for vertex in super::vertices(geography.shape()) {
+        let point = Geometry::point(vertex.x, vertex.y, geography.srid())?;
+        if !area.intersects(&Spherical::new(&point)?) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }

@@ -97,7 +97,9 @@ pub fn has_trusted_before_trigger(
 pub(super) fn looks_up(value: &Expr) -> bool {
     value.any(|part| match part {
         Expr::Call { function, .. } | Expr::Volatile { function, .. } => {
-            matches!(function.name, "current_setting" | "hmac") || function.name.contains("crypt")
+            matches!(function.name, "current_setting" | "digest" | "hmac" | "md5")
+                || function.name.starts_with("sha")
+                || function.name.contains("crypt")
         }
         other => matches!(other, Expr::Subquery(_) | Expr::Routine { .. }),
     })

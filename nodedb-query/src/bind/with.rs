@@ -38,8 +38,8 @@ pub(super) struct Effects {
     pub tests_hidden_rows: bool,
     /// Whether the statement writes through a security barrier view.
     pub writes_through_barrier: bool,
-    /// Whether a column of such a view reads more than its row.
-    pub written_view_looks_up: bool,
+    /// Whether such a view has a computed column.
+    pub written_view_computes: bool,
     /// Whether a row policy, or a view that hides rows, calls a routine that is not inlined.
     pub calls_on_hidden_rows: bool,
     /// The first user-defined view that the statement reads or writes. It is named in the error if the setting

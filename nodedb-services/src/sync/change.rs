@@ -14,6 +14,7 @@ use nodedb_control::execute::compute::offload;
 use nodedb_control::execute::nested::RunAs;
 use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::Session;
+use nodedb_control::session::budget::limit;
 use nodedb_control::session::execution::Tag;
 use nodedb_control::transaction::locks::table;
 use nodedb_control::transaction::payments::pay_for_rows;
@@ -23,6 +24,7 @@ use nodedb_sql::sql;
 use nodedb_sync::merge::{Action, Outcome, Stamp, Stamps};
 use nodedb_sync::{Change, Op, to_json};
 use nodedb_types::limits::ROW_BYTES_MAX;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
 use super::values::{Format, row_at};
@@ -449,14 +451,9 @@ async fn conflict(
     session: &Session,
     typed: &Typed,
     replica: &str,
-    (at, mut value, stamp, reason): Lost,
+    (at, value, stamp, reason): Lost,
 ) -> Result<RowWrite> {
     let (table, context) = (&typed.table, next_command(session));
-    let replay = &context.require_command()?.transaction.deferred.replay;
-    let is_omitted = replay.omits_others_values.get() && stamp.replica != replica;
-    if is_omitted {
-        value = Value::Null;
-    }
     let names = table.key.iter().map(|at| &*table.columns[*at].name);
     let key = budget::scope(|| Ok(json::object(names.zip(&typed.key))))?;
     let is_large = nodedb_expr::size::heap_bytes(&value) > ROW_BYTES_MAX;
@@ -467,7 +464,7 @@ async fn conflict(
             key,
             column: Some(at),
             value: (!value.is_null()).then_some(written),
-            reason: if is_omitted { OMITTED } else { reason }.to_owned(),
+            reason: reason.to_owned(),
             replica: stamp.replica,
             role: stamp.role,
             is_pushed: stamp.pushed.contains(&(at, hash_of(&value)?)),
@@ -476,10 +473,26 @@ async fn conflict(
         };
         Ok((to_json(&conflict).len(), conflict))
     };
-    let (bytes, conflict) = match is_large {
+    let (mut bytes, mut conflict) = match is_large {
         true => offload(session.worker(), &session.deadline(), render).await?,
         false => budget::scope(render)?,
     };
+    // The values of other writers must leave room in the budget, or these could block the replica.
+    if let Some(most) =
+        limit(session, Limit::SystemBytesPerDay).filter(|_| conflict.replica != replica)
+    {
+        let used = &context
+            .require_command()?
+            .transaction
+            .deferred
+            .replay
+            .others_bytes;
+        if used.get() + bytes as u64 > most / 4 && conflict.value.take().is_some() {
+            conflict.reason = OMITTED.to_owned();
+            bytes = to_json(&conflict).len();
+        }
+        used.set(used.get() + bytes as u64);
+    }
     pay_for_rows(&context, [bytes])?;
     conflict_row(session, table, &conflict)
 }

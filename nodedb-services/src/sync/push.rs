@@ -225,7 +225,7 @@ async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Accou
             is_text: request.text,
             changes: changes.into(),
         };
-        match take_part(session, replica, &mut account, &part).await {
+        match take_part(session, replica, &mut account, &part, at == 0).await {
             Err(failure) if at > 0 && failure.code() == SqlState::BudgetExceeded => break,
             taken => taken?,
         }
@@ -298,24 +298,33 @@ async fn discard_parts(session: &mut Session, replica: &str, count: u32) -> Resu
 }
 
 /// Holds a part, or applies or refuses its transaction, and moves the ledger. A failure with 53N01 has no effect.
+/// `is_first` says that no other part of the push has used its budget.
 async fn take_part(
     session: &mut Session,
     replica: &str,
     account: &mut Account,
     part: &Part<'_>,
+    is_first: bool,
 ) -> Result<()> {
     let (ledger, Some(last)) = (&mut account.ledger, part.changes.last()) else {
         return Ok(());
     };
     let held = ledger.parts();
     let done = match last.ends_transaction() {
-        true => Box::pin(merge_within_budget(session, replica, held, part)).await,
+        true => Box::pin(merge_transaction(session, replica, held, part)).await,
         // A role that can write nothing must take no space.
         false => change::check_change(session, last, part.format()).await,
     };
     session.notices().take();
+    // Other subjects decide how many rows a deletion cascades to, and must not block the replica by that.
+    let is_too_large = |failure: &Failure| {
+        is_first
+            && held == 0
+            && Limit::TransactionBytes.has_caused(failure)
+            && may_cascade(session, part)
+    };
     match done {
-        Err(failure) if is_transient(&failure) => return Err(failure),
+        Err(failure) if is_transient(&failure) && !is_too_large(&failure) => return Err(failure),
         Err(failure) => {
             let failure = redacted(&session.catalog(), session.info(), failure);
             let refusal = Refusal {
@@ -353,26 +362,6 @@ async fn take_part(
     discard_parts(session, replica, held).await
 }
 
-/// Like [`merge_transaction`]. If the conflicts do not fit into the budget, it stores them without the values of other
-/// writers, who could otherwise block the replica.
-async fn merge_within_budget(
-    session: &mut Session,
-    replica: &str,
-    held: u32,
-    last: &Part<'_>,
-) -> Result<()> {
-    match merge_transaction(session, replica, held, last).await {
-        Err(failure) if Limit::SystemBytesPerDay.has_caused(&failure) => {}
-        other => return other,
-    }
-    let transaction = next_command(session).require_command()?.transaction.clone();
-    let omits = &transaction.deferred.replay.omits_others_values;
-    omits.set(true);
-    let merged = Box::pin(merge_transaction(session, replica, held, last)).await;
-    omits.set(false);
-    merged
-}
-
 /// Applies so many held parts and the last one. After a failure none has an effect.
 async fn merge_transaction(
     session: &mut Session,
@@ -407,6 +396,7 @@ async fn replay(
 ) -> Result<()> {
     let transaction = next_command(session).require_command()?.transaction.clone();
     transaction.deferred.replay.is_relaxed.set(is_relaxed);
+    transaction.deferred.replay.others_bytes.set(0);
     let mut rules = is_relaxed.then(KnownRules::new);
     for number in 0..held {
         let entry = held_part(session, replica, number, Data::With).await?;
@@ -508,21 +498,20 @@ async fn merge_part(
             change,
             part.format(),
         ));
-        merged
-            .await
-            .map_err(|failure| as_refusal(change, failure))?;
+        merged.await?;
         session.notices().take();
     }
     Ok(())
 }
 
-/// Makes a deletion that exceeds `transaction_bytes` a refusal. Other subjects decide how many rows it cascades to, and must
-/// not block the replica by that.
-fn as_refusal(change: &Change, failure: Failure) -> Failure {
-    match change.op == Op::Delete && Limit::TransactionBytes.has_caused(&failure) {
-        true => Failure::new(SqlState::ProgramLimitExceeded, failure.message().to_owned()),
-        false => failure,
-    }
+/// Whether a part deletes a row that other rows may refer to.
+fn may_cascade(session: &Session, part: &Part<'_>) -> bool {
+    let catalog = session.catalog();
+    let is_referenced = |table: &Collection| catalog.references_to(table.id).next().is_some();
+    (part.changes.iter()).any(|own| {
+        own.op == Op::Delete
+            && super::synced_table(session, &own.table).is_ok_and(|table| is_referenced(&table))
+    })
 }
 
 fn expired() -> Failure {

@@ -345,36 +345,38 @@ impl Writer<'_> {
             new = row.new;
         }
         let row = budget::scope(|| self.sink.with_values(batch, at, new.as_deref()))?;
-        let folded = match self.context.fold(&self.sink.sink, row.clone()).await {
-            Err(failure) if self.may_tell_hidden_values(&failure) => {
-                let (event, new) = (self.sink.event(&row, 0), self.sink.new_values(&row, 0)?);
-                Box::pin(self.check_access(event, new)).await?;
-                return Err(failure);
-            }
-            folded => folded?,
-        };
-        match folded {
+        let written = match self.context.fold(&self.sink.sink, row.clone()).await {
             // The statement's own command finds out if a trigger has changed the row since it was read.
-            Folded::Staged(staged) if existing.is_some() => self.stage(self.context, staged).await,
-            Folded::Staged(staged) => self.stage(&self.next_command(), staged).await,
-            Folded::Writes(writes) => self.insert(writes).await,
+            Ok(Folded::Staged(staged)) if existing.is_some() => {
+                self.stage(self.context, staged).await
+            }
+            Ok(Folded::Staged(staged)) => self.stage(&self.next_command(), staged).await,
+            Ok(Folded::Writes(writes)) => self.insert(writes).await,
+            Err(failure) => Err(failure),
+        };
+        if self.may_tell_hidden_values(&written) {
+            let (event, new) = (self.sink.event(&row, 0), self.sink.new_values(&row, 0)?);
+            Box::pin(self.check_access(event, new)).await?;
         }
+        written
     }
 
-    /// Whether the session is restricted, and a trigger can put values into new rows that it could not read otherwise.
-    fn has_trusted_trigger(&self) -> bool {
+    /// Whether the session is restricted, and a trigger or a rule can look up values that it could not read otherwise.
+    fn looks_up(&self) -> bool {
         self.context.info.end_user.is_restricted && {
             let catalog = self.command.transaction.catalog();
             let routine = |id| catalog.routine_by_id(id).cloned();
-            has_trusted_before_trigger(&self.plan.target.collection, routine)
+            self.sink.sink.checks.calls_routines()
+                || has_trusted_before_trigger(&self.plan.target.collection, routine)
         }
     }
 
-    /// Whether the error of a constraint or a generated column can depend on values that were looked up for the row.
-    fn may_tell_hidden_values(&self, failure: &Failure) -> bool {
-        let calls =
-            self.context.info.end_user.is_restricted && self.sink.sink.checks.calls_routines();
-        matches!(&failure.sqlstate()[..2], "22" | "23") && (calls || self.has_trusted_trigger())
+    /// Whether a row was refused by a constraint or a limit, after values were looked up for it. Which of them has refused
+    /// it can depend on those values.
+    fn may_tell_hidden_values(&self, written: &Result<()>) -> bool {
+        let is_refusal =
+            |own: &Failure| matches!(own.sqlstate().get(..2), Some("22" | "23" | "54"));
+        written.as_ref().is_err_and(is_refusal) && self.looks_up()
     }
 
     /// Checks the policies and the references of a row that a constraint has refused. Their errors must come first, or the
@@ -448,7 +450,7 @@ impl Writer<'_> {
         if let Some(checks) = checks {
             check_queries::proposed(&context, checks, &writes).await?;
         }
-        if !table.references.is_empty() && self.has_trusted_trigger() {
+        if !table.references.is_empty() && self.looks_up() {
             for write in &writes {
                 Box::pin(self.check_proposed(&context, write)).await?;
             }
@@ -525,52 +527,63 @@ impl Writer<'_> {
         mut staged: Staged,
         writes: Vec<RowWrite>,
     ) -> Result<()> {
-        let (target, watched) = (&self.plan.target, self.plan.watched);
-        let (writes, writer) = match (staged.changes.pop(), staged.rows.into_iter().next()) {
+        let (old, new, row) = match (staged.changes.pop(), staged.rows.into_iter().next()) {
             (
                 Some(Change {
                     before: Some(old),
                     after: Some(new),
                 }),
                 Some(row),
-            ) => {
-                let (command, read) = (
-                    context.require_command()?,
-                    version_of(row).into_iter().collect(),
-                );
-                lock_read(context, command, target, read, Lock::NoKeyUpdate).await?;
-                let mut row = Candidate {
-                    event: Event::Update,
-                    old: Some(old.values),
-                    new: Some(without_generated(&target.collection, new.values)),
-                };
-                if !self.fire(Timing::Before, &mut row).await? {
-                    return Ok(());
-                }
-                let (sink, key) = (self.sink.clone(), old.key);
-                let (old, new) = (row.old.unwrap_or_default(), row.new.unwrap_or_default());
-                let refused = context.info.end_user.is_restricted.then(|| new.clone());
-                let write = if sink.sink.checks.calls_routines() {
-                    let routines = context.rules_of(&target.collection);
-                    let upserted = Box::pin(sink.upserted_calling(&key, &old, new, &routines));
-                    context.deadline.guard(upserted).await?
-                } else {
-                    self.compute(move || sink.upserted(&key, &old, new.clone()))
-                        .await
-                };
-                if let (Err(failure), Some(new)) = (&write, refused)
-                    && self.may_tell_hidden_values(failure)
-                {
-                    Box::pin(self.check_access(Event::Update, new)).await?;
-                }
-                (vec![write?], self.context)
-            }
-            (Some(_), _) => (writes, context),
+            ) => (old, new, row),
+            (Some(_), _) => return self.stage_resolved(context, context, writes).await,
             (None, _) => return Ok(()),
         };
-        // The same command reads the same versions again.
+        let (command, target) = (context.require_command()?, &self.plan.target);
+        let read = version_of(row).into_iter().collect();
+        lock_read(context, command, target, read, Lock::NoKeyUpdate).await?;
+        let mut row = Candidate {
+            event: Event::Update,
+            old: Some(old.values),
+            new: Some(without_generated(&target.collection, new.values)),
+        };
+        if !self.fire(Timing::Before, &mut row).await? {
+            return Ok(());
+        }
+        let (sink, key) = (self.sink.clone(), old.key);
+        let (old, new) = (row.old.unwrap_or_default(), row.new.unwrap_or_default());
+        let refused = context.info.end_user.is_restricted.then(|| new.clone());
+        let write = if sink.sink.checks.calls_routines() {
+            let routines = context.rules_of(&target.collection);
+            let upserted = Box::pin(sink.upserted_calling(&key, &old, new, &routines));
+            context.deadline.guard(upserted).await?
+        } else {
+            self.compute(move || sink.upserted(&key, &old, new.clone()))
+                .await
+        };
+        let written = match write {
+            Ok(write) => {
+                self.stage_resolved(context, self.context, vec![write])
+                    .await
+            }
+            Err(failure) => Err(failure),
+        };
+        if let Some(new) = refused.filter(|_| self.may_tell_hidden_values(&written)) {
+            Box::pin(self.check_access(Event::Update, new)).await?;
+        }
+        written
+    }
+
+    /// Writes the outcome of an upsert with the command of `writer`. That of `reader` has found the conflict, and reads the
+    /// same versions again.
+    async fn stage_resolved(
+        &mut self,
+        reader: &StatementContext,
+        writer: &StatementContext,
+        writes: Vec<RowWrite>,
+    ) -> Result<()> {
         let arbiters = self.plan.arbiters.as_ref().map(Arbiters::resolved);
-        let staged = decided(context, target, watched, arbiters, None, writes).await?;
+        let (target, watched) = (&self.plan.target, self.plan.watched);
+        let staged = decided(reader, target, watched, arbiters, None, writes).await?;
         self.stage(writer, staged).await
     }
 

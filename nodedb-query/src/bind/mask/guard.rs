@@ -16,7 +16,7 @@ use nodedb_types::{Collection, DataType, Failure, Index, Result};
 
 use super::choice::chooses_by;
 use super::{Hidden, Masked, column_name};
-use crate::bind::{Binder, define};
+use crate::bind::{Binder, define, domain};
 use crate::context::BindContext;
 
 /// Functions that succeed for all texts. `to_tsvector` is none of them: it stores a word once, so the limits on the size of a
@@ -236,6 +236,7 @@ pub(in crate::bind) fn check_excluded(
     scan: &Scan,
     proposed: &[ColumnId],
     update: &ConflictUpdate,
+    has_view_defaults: bool,
 ) -> Result<()> {
     let others = update
         .row_values
@@ -245,7 +246,16 @@ pub(in crate::bind) fn check_excluded(
     let uses = update.assignments.iter().map(|(at, e)| (Some(*at), e));
     let uses = uses.chain(others.map(|e| (None, e)));
     let (masked, table) = (&binder.statement.permissions.masked, &scan.collection);
-    let is_filled = |at: usize| table.columns[at].default.is_some() || changes_new_rows(scan);
+    let is_filled = |at: usize| {
+        let column = &table.columns[at];
+        let inherits = || {
+            !matches!(
+                domain::with_default(binder.context, column.domain),
+                Ok(None)
+            )
+        };
+        column.default.is_some() || has_view_defaults || changes_new_rows(scan) || inherits()
+    };
     let filled = Vec::from_iter(
         table
             .kept()

@@ -249,7 +249,13 @@ impl Binder<'_> {
             row_values,
             columns,
         };
-        crate::bind::mask::guard::check_excluded(self, scan, &proposed, &update)?;
+        crate::bind::mask::guard::check_excluded(
+            self,
+            scan,
+            &proposed,
+            &update,
+            written.has_view_defaults(),
+        )?;
         let values = update.assignments.iter_mut().map(|(_, e)| e);
         let values = values.chain(update.row_values.iter_mut().map(|(_, e)| e));
         for e in values

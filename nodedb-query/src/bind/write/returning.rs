@@ -100,10 +100,10 @@ impl Binder<'_> {
         }
         let read = self.returned_columns(&list, scan, &joined, command)?;
         // Routines see a row only after its policies, checks and keys have passed. So must all that could quote it.
-        let waits = command != Command::Delete && self.may_add_hidden_values(scan);
+        let waits = command != Command::Delete && self.context.session.end_user.is_restricted;
         let is_call = |e: &Expr| e.calls_routine() || waits && !e.is_leakproof();
         let has_calls = list.iter().any(|(_, e)| is_call(e));
-        self.statement.calls.routines |= has_calls || waits;
+        self.statement.calls.routines |= has_calls || waits && self.may_add_hidden_values(scan);
         let reads_partition = read.iter().any(|(id, _)| is_partition_oid(*id, scan));
         let is_late = |(_, e): &(String, Expr)| {
             e.has_subquery()
@@ -139,9 +139,8 @@ impl Binder<'_> {
         let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
         let mut scans = leaves.map(|leaf| &leaf.scan).chain([scan]);
         let routine = |id| self.context.catalog.routine(id);
-        self.context.session.end_user.is_restricted
-            && (self.statement.effects.written_view_looks_up
-                || scans.any(|own| has_trusted_before_trigger(&own.collection, routine)))
+        self.statement.effects.written_view_computes
+            || scans.any(|own| has_trusted_before_trigger(&own.collection, routine))
     }
 
     /// The system columns that differ between a written row and the row that was read. `xmax` of a new version is 0, unless

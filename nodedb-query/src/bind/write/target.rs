@@ -107,6 +107,10 @@ impl Target {
         (self.views.first()).is_none_or(|level| level.positions.contains(&Some(at)))
     }
 
+    pub fn has_view_defaults(&self) -> bool {
+        self.views.iter().any(|own| !own.view.defaults.is_empty())
+    }
+
     pub fn scope(&self) -> Scope {
         Scope {
             relations: vec![self.relation.clone()],
@@ -521,7 +525,7 @@ impl Binder<'_> {
                 },
             );
             if is_barrier && positions.last() == Some(&None) {
-                self.statement.effects.written_view_looks_up |= end_user::looks_up(&value);
+                self.statement.effects.written_view_computes = true;
                 value = end_user::barrier_column(self, value, &target.scan);
             }
             columns.push(self.column_for(name, value));
@@ -690,7 +694,7 @@ impl Binder<'_> {
         command: Command,
         bind: impl FnOnce(&mut Self, &Scan) -> Result<T>,
     ) -> Result<T> {
-        if target.views.iter().all(|own| own.view.defaults.is_empty()) {
+        if !target.has_view_defaults() {
             return bind(self, &target.scan);
         }
         let mut scan = target.scan.clone();

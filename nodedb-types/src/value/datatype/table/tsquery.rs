@@ -33,7 +33,7 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
         input: |text| encode(parse(text)?.as_ref()),
         output: |datum, out| {
             if let Some(root) = decode(datum.bytes()) {
-                root.print(0, out);
+                root.print(out);
             }
         },
         receive,
@@ -207,9 +207,32 @@ impl Node {
         })
     }
 
-    /// Appends the text of this `tsquery` subtree to `out`. It is put in parentheses if its top operator has a
-    /// precedence below `least`. Pass 0 to print a whole query.
-    pub fn print(&self, least: u8, out: &mut String) {
+    /// Appends the text of this `tsquery` to `out`. As in PostgreSQL, `a & (b & c)` loses its parentheses, unless the
+    /// text would then be too deep to be parsed.
+    pub fn print(&self, out: &mut String) {
+        self.print_part(0, self.flattened().0 > TSQUERY_DEPTH_MAX, out);
+    }
+
+    /// Returns a bound on the height that the tree has without such parentheses, and the number of operators in the chain
+    /// at its top.
+    fn flattened(&self) -> (usize, usize) {
+        budget::tick();
+        match self {
+            Node::Term(_) => (self.height(), 0),
+            Node::Not(operand, _) => (operand.flattened().0 + 1, 0),
+            Node::Binary(operator, operands, _) => {
+                let [(left, before), (right, after)] =
+                    operands.each_ref().map(|own| match (own, own.flattened()) {
+                        (Node::Binary(same, ..), chain) if same == operator => chain,
+                        (_, (height, _)) => (height, 0),
+                    });
+                ((left + after).max(right) + 1, before + after + 1)
+            }
+        }
+    }
+
+    /// Prints a subtree, in parentheses if its top operator has a precedence below `least`.
+    fn print_part(&self, least: u8, keeps_groups: bool, out: &mut String) {
         budget::tick();
         match self {
             Node::Term(term) => {
@@ -221,23 +244,27 @@ impl Node {
             }
             Node::Not(operand, _) => {
                 out.push('!');
-                operand.print(NOT_PRECEDENCE, out);
+                operand.print_part(NOT_PRECEDENCE, keeps_groups, out);
             }
             Node::Binary(operator, ..) if operator.precedence() < least => {
                 out.push_str("( ");
-                self.print(0, out);
+                self.print_part(0, keeps_groups, out);
                 out.push_str(" )");
             }
             Node::Binary(operator, operands, _) => {
-                operands[0].print(operator.precedence(), out);
+                operands[0].print_part(operator.precedence(), keeps_groups, out);
                 match operator {
                     Operator::Or => out.push_str(" | "),
                     Operator::And => out.push_str(" & "),
                     Operator::Phrase(1) => out.push_str(" <-> "),
                     Operator::Phrase(n) => write!(out, " <{n}> ").expect("a string takes all"),
                 }
-                let is_phrase = matches!(operator, Operator::Phrase(_));
-                operands[1].print(operator.precedence() + u8::from(is_phrase), out);
+                let is_grouped = keeps_groups || matches!(operator, Operator::Phrase(_));
+                operands[1].print_part(
+                    operator.precedence() + u8::from(is_grouped),
+                    keeps_groups,
+                    out,
+                );
             }
         }
     }
