@@ -211,7 +211,7 @@ class User:
     @cached_property
     def socket(self):
         address = f"ws://{self.site.server.http}/v1/live?database={self.site.database}&access_token={self.token}"
-        return websockets.sync.client.connect(address, proxy=None, max_queue=None)
+        return websockets.sync.client.connect(address, proxy=None, max_queue=None, max_size=None)
 
     def live(self, sql, name=1):
         """The first rows of a live query, which stays. `heard` also has the events that came before them."""

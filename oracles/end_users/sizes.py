@@ -194,9 +194,9 @@ def expanding_values(site):
     reply = eve.begin_request(
         "POST", "/v1/query", {"sql": f"SELECT {nulls}"}, Accept="application/vnd.apache.arrow.stream"
     )
-    site.check(reply.status != 200, "NULL vectors in Arrow")
+    site.check(b"54000" in reply.read(), "NULL vectors in Arrow")
     reply = eve.request("POST", "/v1/sync/pull", {"replica": "r", "tables": [{"table": "trees"}]})
-    site.check(EXCEEDED in str(reply)[:1000], "a pull of deep documents")
+    site.same(reply.get("code"), "53200", "a pull of deep documents")
     site.same(eve.http("SELECT array_fill(numrange(1e998, 2e998), ARRAY[30000])"), "54000", "long bounds")
     site.sql("INSERT INTO notes SELECT g, 'tree', repeat('x', 20000) FROM generate_series(1, 200) g")
     site.same(len(eve.live("SELECT id, body FROM notes ORDER BY id % 7, id")), 200, "a batch that is sent in parts")

@@ -80,7 +80,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-services",
         "analyze stream topic group live consumer trigger webhook embedding view supervisor schedule \
-         retention listing end_users json_value sync functions statements",
+         retention listing end_users json_size json_value sync functions statements",
     ),
     (
         "nodedb-sql",
