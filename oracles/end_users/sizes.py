@@ -187,7 +187,7 @@ def failing_model(site):
 def expanding_values(site):
     """A value that grows in a batch or in a reply counts with that size."""
     create(site, "trees", "(id int PRIMARY KEY, doc jsonb) WITH (sync = true)")
-    site.sql(f"INSERT INTO trees SELECT g, '{nested(300)}' FROM generate_series(1, 800) g")
+    site.sql(f"INSERT INTO trees SELECT g, '[{','.join([nested(20)] * 15)}]' FROM generate_series(1, 800) g")
     site.sql("ALTER ROLE $role BUDGET (memory = '24MB')")
     eve, nulls = site.user("tree"), "array_fill(NULL::vector(16000), ARRAY[5000])"
     site.same(eve.http(f"SELECT count(x) FROM unnest({nulls}) x"), EXCEEDED, "NULL vectors as rows")
