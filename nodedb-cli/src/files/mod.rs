@@ -22,6 +22,8 @@ use nodedb_server::text_file::sample::{Sample, place_of};
 use nodedb_server::{FileWriter, Files, Pieces, Pruning, ResultColumn, VirtualTable};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
+pub use output::check_replaceable;
+
 use crate::load::parquet_values::Nanoseconds;
 use crate::load::source::{FileFormat, by_ending, lines};
 

@@ -56,8 +56,20 @@ pub(super) struct Output {
     unfinished: PathBuf,
 }
 
+/// Fails with 42809 if `path` is a device, a pipe or a socket, which renaming a finished file would replace.
+pub fn check_replaceable(path: &Path) -> Result<()> {
+    let is_special = std::fs::metadata(path).is_ok_and(|own| !own.is_file() && !own.is_dir());
+    // `/dev/stdout` can be a link to a regular file.
+    if is_special || path.parent() == Some(Path::new("/dev")) {
+        let message = format!("\"{}\" is not a regular file", path.display());
+        return Err(Failure::new(SqlState::WrongObjectType, message));
+    }
+    Ok(())
+}
+
 impl Output {
     pub(super) fn create(path: &Path) -> Result<(Output, File)> {
+        check_replaceable(path)?;
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {
             let message = format!("\"{}\" is not a file name", path.display());

@@ -420,7 +420,10 @@ fn revealing_rules(
                 other => may_be_long(&other),
             };
             if index.method == ordered::CONTRACT.method && index.columns.iter().any(is_long) {
-                let counts = |at: &usize| is_long(at) || hides(at) || sources.contains_key(at);
+                let varies = |at: &usize| may_be_long(&table.columns[*at].data_type);
+                let counts = |at: &usize| {
+                    is_long(at) || varies(at) && (hides(at) || sources.contains_key(at))
+                };
                 reads.push(index.columns.iter().copied().filter(counts).collect());
             }
         }
