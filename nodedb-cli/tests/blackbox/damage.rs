@@ -99,14 +99,16 @@ async fn assert_only_lost_is_refused(server: &Server, data: &Path) {
     assert!(!is_good && said.contains("left out: the rows of"), "{said}");
     assert_eq!(fs::read(&file).expect("a file"), b"earlier");
     let dump = fs::read_to_string(file.with_extension("incomplete")).expect(&said);
+    for part in ["TABLE public.lost", "COPY public.kept", "end of the dump"] {
+        assert!(dump.contains(part), "{dump}");
+    }
+
     // Nor does it replace what is no regular file.
     let socket = data.with_file_name("s");
     std::os::unix::net::UnixListener::bind(&socket).expect("a socket");
     let (is_good, said) = ndb(&["dump", "--url", &url], &socket);
     assert!(!is_good && said.contains("not a regular file"), "{said}");
-    for part in ["TABLE public.lost", "COPY public.kept", "end of the dump"] {
-        assert!(dump.contains(part), "{dump}");
-    }
+    fs::remove_file(socket).expect("the socket");
 }
 
 fn assert_named(data: &Path) {
