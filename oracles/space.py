@@ -541,6 +541,10 @@ def quota(options, rng):
         sql = lambda *texts: lambda n=0: db.run(*(own.format(n=n, text=text(), rows=rows(n)) for own in texts))
         cycle = sql("INSERT INTO t {rows}", "DELETE FROM t WHERE id > 1")
         check(not any(is_over_quota(cycle, 1) for _ in range(20)), "small writes on several cores count forever")
+        db.run("BEGIN", "SAVEPOINT own")
+        cycle = sql("INSERT INTO t {rows}", "ROLLBACK TO own")
+        check(not any(is_over_quota(cycle, 1) for _ in range(40)), "rows that were rolled back to a savepoint count")
+        db.run("ROLLBACK")
         # How to write, and how to delete.
         kinds = {
             "inserts": (

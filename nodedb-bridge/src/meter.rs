@@ -316,6 +316,17 @@ impl Allowance {
         })
     }
 
+    /// Whether at least half of a rate's burst would be left after `units` more.
+    pub fn leaves_half(&self, limit: Limit, units: u64, now_ns: u64) -> bool {
+        let mut meters = self.meters.iter().zip(self.values(limit));
+        meters.all(|(meter, most)| {
+            let used_ns = lock(meter).held(limit).saturating_sub(now_ns);
+            most.is_none_or(|most| {
+                used_ns.saturating_add(cost_ns(limit, units, most)) <= period_ns(limit) / 2
+            })
+        })
+    }
+
     fn spend_units(&self, limit: Limit, units: u64, now_ns: u64) -> Result<()> {
         let is_request = limit == Limit::RequestsPerSecond;
         if is_request {

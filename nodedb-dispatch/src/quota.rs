@@ -12,7 +12,7 @@
 mod budget;
 mod metered;
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -86,13 +86,21 @@ struct State {
     limit: Arc<Limit>,
     measured: Option<Measured>,
     /// The bytes that each open transaction has written. No measurement includes them.
-    open: HashMap<TxnId, Arc<AtomicU64>>,
+    open: HashMap<TxnId, Open>,
     /// The written collections that the catalog lacks. `CREATE TABLE AS` and rewrites commit their rows before their table.
     unlisted: BTreeSet<CollectionId>,
     /// The tables with a `fulltext` or `gin` index. Budgets need them, so they are known without a quota too.
     inverted: BTreeSet<CollectionId>,
     /// Counts the events that can change the size.
     changes: u64,
+}
+
+/// The bytes that an open transaction has written.
+#[derive(Debug, Default)]
+struct Open {
+    bytes: Arc<AtomicU64>,
+    /// What `bytes` was before the first write of each statement.
+    before: BTreeMap<CommandNumber, u64>,
 }
 
 /// A size of the database, with the state of the quota's counters when the measuring began.
@@ -155,17 +163,32 @@ impl Quota {
             return;
         }
         let mut state = self.lock();
-        if let Some(bytes) = state.open.remove(&txn) {
-            self.written.fetch_add(bytes.load(Relaxed), Relaxed);
+        if let Some(open) = state.open.remove(&txn) {
+            self.written.fetch_add(open.bytes.load(Relaxed), Relaxed);
             state.changes += 1;
         } else if !state.unlisted.is_empty() {
             state.changes += 1;
         }
     }
 
+    /// Notes that the statements numbered `from` and later are rolled back. Their bytes count until the next measurement.
+    fn undo(&self, txn: TxnId, from: CommandNumber) {
+        if !self.is_set() {
+            return;
+        }
+        let mut state = self.lock();
+        if let Some(open) = state.open.get_mut(&txn)
+            && let Some(kept) = open.before.split_off(&from).into_values().min()
+        {
+            let undone = open.bytes.fetch_min(kept, Relaxed).saturating_sub(kept);
+            self.written.fetch_add(undone, Relaxed);
+            state.changes += 1;
+        }
+    }
+
     /// Estimates how many more bytes fit.
     fn room(&self, state: &State) -> u64 {
-        let open: u64 = state.open.values().map(|bytes| bytes.load(Relaxed)).sum();
+        let open: u64 = state.open.values().map(|own| own.bytes.load(Relaxed)).sum();
         let stored = state.measured.map_or(0, |own| {
             own.bytes + (self.written.load(Relaxed) - own.written)
         });
@@ -190,15 +213,19 @@ impl Quota {
     /// they do not fit.
     fn charge(
         self: &Arc<Quota>,
-        txn: Option<TxnId>,
+        by: Option<(TxnId, CommandNumber)>,
         collection: CollectionId,
         bytes: u64,
     ) -> Result<Allowance> {
         let mut state = self.lock();
         let is_free = !self.is_set() || state.limit.histories.contains(&collection);
         let room = if is_free { u64::MAX } else { self.room(&state) };
-        let account = match txn.filter(|_| self.is_set()) {
-            Some(txn) if bytes <= room => state.open.entry(txn).or_default().clone(),
+        let account = match by.filter(|_| self.is_set()) {
+            Some((txn, command)) if bytes <= room => {
+                let open = state.open.entry(txn).or_default();
+                (open.before.entry(command)).or_insert(open.bytes.load(Relaxed));
+                open.bytes.clone()
+            }
             _ => self.written.clone(),
         };
         let allowance = Allowance {
@@ -286,7 +313,7 @@ impl Dispatcher {
         if self.quota().is_stale(bytes, self.runtime().now_ns()) {
             self.measure(statement).await?;
         }
-        let allowance = self.quota().charge(txn, collection, bytes);
+        let allowance = self.quota().charge(by, collection, bytes);
         let allowance = allowance.inspect_err(|_| paid.iter().for_each(|own| own.refund(bytes)))?;
         metered::wrap(op, &(Arc::new(allowance) as _));
         if txn.is_none() || matches!(op, Op::Stage(_)) {
@@ -295,10 +322,11 @@ impl Dispatcher {
         Ok(())
     }
 
-    /// Gives the bytes that the statements numbered `from` and later have written back to the budget. Call it when they are
-    /// rolled back.
+    /// Gives the bytes that the statements numbered `from` and later have written back to the budget and the quota. Call it
+    /// when they are rolled back.
     pub fn refund_writes(&self, txn: TxnId, from: CommandNumber) {
         self.0.payments.refund(txn, from);
+        self.quota().undo(txn, from);
     }
 
     /// The bytes that a transaction has written, as the budget of its login counts them. It is 0 without a budget.
@@ -334,9 +362,13 @@ impl Dispatcher {
             .get(&index.collection)
             .is_some_and(|size| size.total() > 0);
         let size = report.indexes.get(&index.id).filter(|_| has_rows);
+        let command = statement
+            .transaction_ref
+            .as_ref()
+            .map_or(0, |own| own.command);
         self.quota()
             .charge(
-                Some(txn),
+                Some((txn, command)),
                 index.collection,
                 size.map_or(0, |size| size.total()),
             )

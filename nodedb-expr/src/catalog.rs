@@ -672,8 +672,8 @@ pub struct EndUser {
     /// as another role. Bound statements depend on this field, but not on the claims.
     pub is_restricted: bool,
     /// Whether a routine is running that a trigger, a check or a policy has called in a restricted session. Its statements
-    /// fail if a row policy does, because missing rows could make the routine allow too much. Bound statements depend on
-    /// this field.
+    /// fail if a row policy does, because missing rows could make the routine allow too much. It is also set while a
+    /// restricted session runs a routine as another role. Bound statements depend on this field.
     pub is_in_definition: bool,
     /// In a restricted session, the time zone and the formats that the database and the role give it. Stored definitions
     /// compute with these, whatever the client has set.
@@ -684,6 +684,11 @@ pub struct EndUser {
 }
 
 impl EndUser {
+    /// Whether a restricted session runs a routine as another role, which can read what the client cannot.
+    pub fn is_in_trusted_routine(&self) -> bool {
+        self.is_in_definition && !self.is_restricted
+    }
+
     /// Returns the name under which the audit log and histories record a change by `role`: `role:subject`, or just the role.
     pub fn author(&self, role: &str) -> String {
         match &self.subject {

@@ -191,8 +191,13 @@ def views_fail(site, eve):
 def moments_fail(site, eve):
     """The client's FOR SYSTEM_TIME is not evaluated for hidden rows."""
     site.sql("""CREATE TABLE past (LIKE plain INCLUDING ALL) WITH SYSTEM VERSIONING; INSERT INTO past TABLE plain;
-        ALTER TABLE past ENABLE ROW LEVEL SECURITY; GRANT SELECT ON past TO $role; CREATE POLICY own ON past
-        USING (owner = auth.uid() OR team IN (SELECT team FROM members WHERE who = auth.uid()))""")
+        ALTER TABLE past ENABLE ROW LEVEL SECURITY; GRANT SELECT ON past TO $role;
+        CREATE POLICY own ON past USING (owner = (SELECT auth.uid()))""")
+    for policy, wanted in [("", [[2]]), ("team IN (SELECT team FROM members WHERE who = auth.uid())", "42501")]:
+        if policy:
+            site.sql(f"ALTER POLICY own ON past USING (owner = auth.uid() OR {policy})")
+        site.same(eve.postgres("SELECT id FROM past FOR SYSTEM_TIME ALL"), wanted, f"a closed history: {policy}")
+    site.sql("GRANT RESTRICTED ACCESS ON past")
     several = "coalesce((SELECT now() WHERE false), (SELECT now() FROM generate_series(1, 2)))"
     for moment, clause, by_key in itertools.product(
         [

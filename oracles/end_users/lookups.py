@@ -20,6 +20,10 @@ PAYMENTS = """CREATE TABLE payments (id int PRIMARY KEY, account int, amount int
 # What decides whether a client may refer to an account, with its error.
 GATES = {
     "ALTER TABLE payments ADD FOREIGN KEY (owner, account) REFERENCES accounts (owner, id)": "23503",
+    """ALTER TABLE payments ADD payer int GENERATED ALWAYS AS (account + 0) STORED,
+        ADD FOREIGN KEY (owner, payer) REFERENCES accounts (owner, id)""": "23503",
+    """ALTER TABLE payments ADD payer int GENERATED ALWAYS AS (account + 0) STORED, ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON payments USING (payer IN (SELECT id FROM accounts))""": DENIED,
     """ALTER TABLE payments ENABLE ROW LEVEL SECURITY;
         CREATE POLICY own ON payments USING (account IN (SELECT id FROM accounts))""": DENIED,
 }
@@ -135,6 +139,78 @@ def random_defaults(site):
         site.same(len({own for [own] in drawn}), len(drawn), sql)
 
 
+def late_checks(site):
+    """A row that is refused only at the end of its statement grants no access until then."""
+    site.sql("""CREATE FUNCTION invited() RETURNS trigger LANGUAGE plpgsql
+            AS $$BEGIN IF NEW.team = 7 THEN RAISE 'not invited'; END IF; RETURN NULL; END$$;
+        CREATE FUNCTION texts() RETURNS SETOF text LANGUAGE plpgsql AS 'BEGIN RETURN QUERY SELECT body FROM papers; END';
+        CREATE FUNCTION first_text() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT min(body) FROM papers); END';
+        CREATE FUNCTION next_team() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT max(team) + 1 FROM members); END';
+        CREATE FUNCTION is_member(t int) RETURNS bool SECURITY DEFINER LANGUAGE plpgsql
+            AS 'BEGIN RETURN EXISTS (SELECT FROM members WHERE team = t AND who = auth.uid()); END'""")
+    gates = {
+        "CREATE TRIGGER own AFTER INSERT OR UPDATE ON members FOR EACH ROW EXECUTE FUNCTION invited()": "P0001",
+        "ALTER TABLE members ADD EXCLUDE USING gist (int4range(team, team + 1) WITH &&)": "23P01",
+    }
+    writes = [
+        "INSERT INTO members VALUES (7) RETURNING {}",
+        "UPDATE members SET team = 7 WHERE team = 1 RETURNING {}",
+        "WITH own AS (INSERT INTO members VALUES (7) RETURNING team) SELECT {} FROM own",
+    ]
+    eve = site.user("eve")
+    for gate, refusal in gates.items():
+        site.sql(f"""CREATE TABLE members (team int, who text DEFAULT auth.uid()); {gate};
+            SET session_replication_role = replica; INSERT INTO members VALUES (1, 'eve'), (7, 'ada'); RESET ALL;
+            CREATE TABLE papers (team int, body text); INSERT INTO papers VALUES (7, 'secret');
+            ALTER TABLE papers ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON papers USING (is_member(team));
+            GRANT ALL ON members, papers TO $role; GRANT RESTRICTED ACCESS ON members""")
+        by_function, by_policy = (f"(SELECT max(body) FROM {own})::int" for own in ("texts() body", "papers"))
+        for sql in writes:
+            site.same(eve.postgres(sql.format(by_function)), DENIED, f"{gate}: {sql}")
+            site.same(eve.postgres(sql.format(by_policy)), refusal, f"{gate}: {sql}, by the policy")
+        sql = "INSERT INTO members SELECT coalesce(first_text()::int, g) FROM generate_series(7, 8) g"
+        site.same(eve.postgres(sql), DENIED, f"{gate}: a later row")
+        sql = "INSERT INTO members SELECT next_team() FROM generate_series(1, 2) RETURNING team"
+        site.same(eve.postgres(sql), [[8], [9]], f"{gate}: a function that no policy serves")
+        site.same(eve.postgres("INSERT INTO members SELECT count(*) FROM texts()"), [], f"{gate}: a call before the write")
+        site.sql("DROP TABLE members, papers")
+
+
+def soft_deletion(site):
+    """A trigger that skips its row does not fire again with an outdated OLD."""
+    site.sql("""CREATE TABLE tickets (id int PRIMARY KEY, refunds int DEFAULT 0); INSERT INTO tickets VALUES (1), (2);
+        CREATE FUNCTION refund() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN
+            UPDATE tickets SET refunds = refunds + 1 WHERE id >= OLD.id AND OLD.refunds = 0; RETURN NULL; END';
+        CREATE TRIGGER own BEFORE DELETE ON tickets FOR EACH ROW EXECUTE FUNCTION refund();
+        GRANT SELECT, DELETE ON tickets TO $role; GRANT RESTRICTED ACCESS ON tickets""")
+    delete = "DELETE FROM tickets WHERE id = 2"
+    for sql, wanted in [(f"WITH own AS ({delete}) {delete}", "27000"), (delete, []), (delete, [])]:
+        site.same(site.user("eve").postgres(sql), wanted, sql)
+    site.same(site.sql("SELECT refunds FROM tickets ORDER BY id"), [[0], [1]], "the refunds")
+
+
+def scores(site):
+    """The scores of a trusted search do not depend on the rows that its conditions hide."""
+    site.sql("""CREATE TABLE memos (id int PRIMARY KEY, account int, owner text, body text);
+        CREATE INDEX ON memos USING fulltext (body); INSERT INTO memos VALUES (1, 1, 'eve', 'known other'),
+            (2, 1, 'eve', 'tea'), (3, 7, 'ada', 'known'), (4, 7, 'ada', 'known')""")
+    score, match, own = "bm25_score(body, q)", "text_match(body, q)", "memos.owner = auth.uid()"
+    for query in [
+        f"SELECT {score} FROM memos WHERE {own} AND {match} ORDER BY 1 DESC LIMIT 5",
+        f"SELECT {score} FROM memos WHERE {own} AND {score} > 0",
+        f"SELECT {score} FROM memos WHERE {own} AND {match} OR owner IS NULL AND {match}",
+        f"SELECT {score} FROM memos WHERE {match} AND account IN (SELECT id FROM accounts WHERE owner = auth.uid())",
+        f"SELECT {score} FROM memos JOIN accounts a ON a.id = account WHERE a.owner = auth.uid() AND {match}",
+        f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match}) memos WHERE {own}",
+        f"WITH own AS (SELECT {score} s FROM memos WHERE {own} AND {match}) SELECT s FROM own WHERE s > 0",
+    ]:
+        site.sql(f"""CREATE FUNCTION search(q text) RETURNS SETOF float8 STABLE SECURITY DEFINER LANGUAGE sql AS '{query}';
+            GRANT RESTRICTED ACCESS ON FUNCTION search""")
+        known, other = (site.user("eve").postgres(f"SELECT search('{word}')") for word in ("known", "other"))
+        site.check(known == other and len(known) == 1, f"{query}: {known} {other}")
+        site.sql("DROP FUNCTION search")
+
+
 def run(site, _):
     site.sql(SCHEMA)
     constraints(site)
@@ -143,3 +219,6 @@ def run(site, _):
     views_above_views(site)
     refused_rows(site)
     random_defaults(site)
+    late_checks(site)
+    soft_deletion(site)
+    scores(site)

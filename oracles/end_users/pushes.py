@@ -117,11 +117,26 @@ def work_of_others(site):
     kept = site.sql("SELECT reason, value FROM ndb_sync_conflicts WHERE table_name = 'posts'")
     site.same(kept, [["not kept", None]], "its conflict")
     site.same(refusals(site, ("posts", "delete", 2, {})), {"53N01"}, "a cascade beyond the budget")
+    site.sql("INSERT INTO posts VALUES (3, repeat('x', 200000)); ALTER TABLE posts ADD title text")
+    site.same(refusals(site, ("posts", "update", 3, {"title": "tea"})), {"53N01"}, "a row beyond the budget")
+    site.sql("""CREATE TABLE likes (id int PRIMARY KEY, post int REFERENCES posts ON DELETE CASCADE) WITH (sync = true);
+        INSERT INTO posts VALUES (4); INSERT INTO likes SELECT g, 4 FROM generate_series(1, 600) g""")
+    site.same(refusals(site, ("posts", "delete", 4, {})), {"53N01"}, "tombstones beyond the budget")
+    site.sql("INSERT INTO posts SELECT g, repeat('x', 12000) FROM generate_series(31, 38) g")
+    for key in range(31, 39):
+        site.same(refusals(site, ("posts", "update", key, {"body": "tea"})), set(), "many losing values")
     site.sql("INSERT INTO posts SELECT g, repeat('x', 50000) FROM generate_series(11, 20) g")
     common = {"table": "posts", "op": "delete", "time_us": time.time_ns() // 1000}
     changes = [{**common, "number": number, "key": {"id": 10 + number}} for number in range(1, 11)]
     reply = site.user("ada").request("POST", "/v1/sync/push", {"replica": "many", "changes": changes})
     site.check(not reply["refused"] and reply["applied"] < 10, f"deletions that fit one by one wait: {reply}")
+    site.sql("""CREATE TABLE replies (id int PRIMARY KEY, parent int REFERENCES replies ON DELETE CASCADE) WITH (sync = true);
+        CREATE INDEX ON replies (parent); INSERT INTO replies SELECT g, nullif(g - 1, 0) FROM generate_series(1, 100) g;
+        CREATE FUNCTION slow() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(9); RETURN NULL; END';
+        CREATE TRIGGER slow AFTER DELETE ON replies FOR EACH ROW WHEN (OLD.id = 40) EXECUTE FUNCTION slow();
+        GRANT ALL ON replies TO $role; GRANT RESTRICTED ACCESS ON replies;
+        ALTER ROLE $role BUDGET DEFAULT; ALTER ROLE $role BUDGET (statement_timeout = '3s')""")
+    site.same(refusals(site, ("replies", "delete", 1, {})), {"53N01"}, "a cascade beyond the timeout")
     site.sql("ALTER ROLE $role BUDGET DEFAULT")
 
 

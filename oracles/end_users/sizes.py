@@ -62,6 +62,11 @@ def documents(site):
     site.same(eve.http(f"INSERT INTO docs (query, place) VALUES ('{chain} & {chain}', '{route}')"), [], "long chains")
     covered = "SELECT count(*) FROM docs WHERE ST_Covers('POLYGON((0 0,3 0,3 3,0 3,0 0))'::geography, place)"
     site.same(site.sql(covered), [[0]], "a line around the world")
+    for latitude, wanted in [(6, "0A000"), (12, [])]:
+        cap = ",".join(f"{longitude} {latitude}" for longitude in (0, 90, 180, -90, 0))
+        site.same(eve.http(f"INSERT INTO docs (place) VALUES ('POLYGON(({cap}))')"), wanted, f"an area above {latitude}°")
+    covering = "SELECT count(*) FROM docs WHERE ST_Covers(place, 'LINESTRING(0 60,1 61)'::geography)"
+    site.same(site.sql(covering), [[1]], "a wide area")
     site.sql("CREATE TOPIC chat")
     site.sql("GRANT INSERT ON chat TO $role; GRANT RESTRICTED ACCESS ON chat")
     site.same(eve.http(f"PUBLISH TO chat SELECT 'k', to_jsonb(ARRAY['{nested(512)}'::jsonb])"), "54001", "a message")

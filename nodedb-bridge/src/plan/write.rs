@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use nodedb_types::{CollectionId, CommitTs, Failure, ShardId, Surrogate, TxnId};
+use nodedb_types::{CollectionId, CommitTs, Failure, ShardId, SqlState, Surrogate, TxnId};
 
 use super::RowList;
 use crate::expression::{BatchExpression, RowRewrite};
@@ -177,11 +177,31 @@ pub struct LockRow {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Locked {
     Held,
+    /// The transaction holds the lock, because this statement or a routine that it called has written or deleted the row.
+    Rewritten,
     /// The row was not locked, because another transaction holds its lock and the statement has `SKIP LOCKED`.
     Skipped,
     /// Another transaction has updated or deleted the row since the query read it. If it was updated, the lock is taken
     /// anyway, and the query must run again to see the new version.
     Changed,
+}
+
+impl Locked {
+    /// Whether the row is locked, and no other transaction has changed it.
+    pub fn is_held(self) -> bool {
+        matches!(self, Locked::Held | Locked::Rewritten)
+    }
+}
+
+/// Returns the 27000 error for a row that a routine has changed before its statement came to update or delete it.
+pub fn changed_by_routine(is_delete: bool) -> Failure {
+    let verb = if is_delete { "deleted" } else { "updated" };
+    let message = format!(
+        "tuple to be {verb} was already modified by an operation triggered by the current command"
+    );
+    Failure::new(SqlState::TriggeredDataChangeViolation, message).with_hint(
+        "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.",
+    )
 }
 
 /// A transaction that waits for the lock of a row.

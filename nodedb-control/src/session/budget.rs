@@ -122,6 +122,12 @@ pub fn limit(session: &Session, limit: Limit) -> Option<u64> {
     of_client(session)?.allowance.limit(limit)
 }
 
+/// Whether at least half of a rate's burst would be left after `units` more.
+pub fn leaves_half(session: &Session, limit: Limit, units: u64) -> bool {
+    let now_ns = session.worker.runtime.now_ns();
+    of_client(session).is_none_or(|own| own.allowance.leaves_half(limit, units, now_ns))
+}
+
 /// Takes one unit of a limit, such as a live query. Fails with 53N01 if none is left.
 pub fn take(session: &Session, limit: Limit) -> Result<Option<Held>> {
     of_client(session)

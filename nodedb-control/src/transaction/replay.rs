@@ -23,8 +23,8 @@ pub struct Replay {
     /// Whether the transaction belongs to a subscription, and writes the rows that it has pulled.
     pub is_pull: Cell<bool>,
     pub is_relaxed: Cell<bool>,
-    /// The size of the conflicts that other writers have lost to the replica's present transaction.
-    pub others_bytes: Cell<u64>,
+    /// The rows that referential actions have changed.
+    pub cascaded_rows: Cell<u64>,
     postponed: RefCell<BTreeMap<Entry, Steps>>,
 }
 

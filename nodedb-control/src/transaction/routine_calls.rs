@@ -7,7 +7,8 @@
 //! until the rows before it have been taken.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -21,7 +22,7 @@ use nodedb_expr::routine::{Callee, Pieces};
 use nodedb_types::datatype::RowType;
 use nodedb_types::trigger::{Event, Trigger};
 use nodedb_types::value::{Array, Element, Record};
-use nodedb_types::{Collection, Failure, Result, RoleId, Value};
+use nodedb_types::{Collection, CollectionId, Failure, Result, RoleId, Value};
 
 use super::{Command, Cursor};
 
@@ -140,9 +141,28 @@ pub(crate) struct Shared {
     pub last_inner: Cell<CommandNumber>,
     /// If set, the functions that the statement calls run as this role, and can change neither tables nor the session.
     pub restricted_to: Cell<Option<RoleId>>,
+    /// It ends with the attempt of the statement that has written the rows.
+    unchecked: RefCell<Weak<UncheckedRows>>,
+}
+
+/// The rows that a statement of a restricted session has written, and that an `AFTER` trigger or an exclusion constraint
+/// can still refuse. They must not grant access to the routines that the statement calls (S1).
+#[derive(Default)]
+pub(crate) struct UncheckedRows {
+    /// The tables with such a trigger or constraint that the statement has begun to write.
+    pub tables: RefCell<Vec<Arc<Collection>>>,
+    /// Whether a row has been written since then.
+    pub exist: Cell<bool>,
+    /// By routine and table: whether the table's rows may decide what the routine can access.
+    pub grants_access: RefCell<BTreeMap<(CollectionId, CollectionId), bool>>,
 }
 
 impl Shared {
+    pub fn unchecked_rows(&self) -> Option<Rc<UncheckedRows>> {
+        let rows = self.unchecked.borrow().upgrade();
+        rows.filter(|rows| rows.exist.get())
+    }
+
     pub fn reading(&self) -> Option<Command> {
         self.reading
             .borrow()
@@ -367,6 +387,25 @@ impl RoutineCalls {
     /// the session.
     pub(crate) fn restrict_to(&self, role: RoleId) {
         self.shared.restricted_to.set(Some(role));
+    }
+
+    /// Notes that the statement begins to write a table whose rows are checked at its end. The note holds until all results
+    /// of this method are dropped.
+    pub(crate) fn check_later(&self, table: &Arc<Collection>) -> Rc<UncheckedRows> {
+        let mut known = self.shared.unchecked.borrow_mut();
+        let rows = known.upgrade().unwrap_or_default();
+        *known = Rc::downgrade(&rows);
+        if rows.tables.borrow().iter().all(|own| own.id != table.id) {
+            rows.tables.borrow_mut().push(table.clone());
+        }
+        rows
+    }
+
+    /// Notes that the statement has written a row. See [`RoutineCalls::check_later`].
+    pub(crate) fn note_written(&self) {
+        if let Some(rows) = self.shared.unchecked.borrow().upgrade() {
+            rows.exist.set(true);
+        }
     }
 
     /// Whether routines have run statements since this command began.

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{
-    Lock, LockRows, LockWaiting, Locked, RowWrite, StageRows, StagedRow, WriteBatch,
+    Lock, LockRows, LockWaiting, RowWrite, StageRows, StagedRow, WriteBatch,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
@@ -78,7 +78,7 @@ pub(super) async fn attempt(
         let mut is_missing = false;
         let reply = dispatcher.drain(reader, |frame| {
             is_missing |=
-                matches!(frame, Frame::Locked(all) if all.iter().any(|one| *one != Locked::Held));
+                matches!(frame, Frame::Locked(all) if all.iter().any(|one| !one.is_held()));
             Ok(())
         });
         let has_failed = context.deadline.guard(reply).await?.is_err();

@@ -34,6 +34,7 @@ use super::{
 };
 use crate::execute::nested::Writer;
 use crate::transaction::counting::CountedWrite;
+use crate::transaction::routine_calls::UncheckedRows;
 use crate::transaction::{Command, StatementContext};
 
 /// Whether a write needs the full write pipeline, for example for constraints or triggers. If false, it is enough to write
@@ -141,6 +142,8 @@ pub(super) struct Pipeline {
     of_partitions: Option<(Arc<Collection>, Vec<Change>)>,
     /// The command of the first write. It identifies the statement in the outbox.
     outbox_statement: Option<CommandNumber>,
+    /// Keeps rows that stages 6 and 7 can refuse from granting access.
+    unchecked: Option<Rc<UncheckedRows>>,
 }
 
 impl Pipeline {
@@ -160,10 +163,7 @@ impl Pipeline {
         let portion = plan.portion.clone();
         let is_move = self.is_updating_partitions && kind == plan::Command::Delete;
         let moved_to = is_move.then(|| tracked::moved_to(&plan)).transpose()?;
-        if context.routines.is_some() {
-            let entry = self.in_use.entry(collection.id);
-            entry.or_insert_with(|| command.transaction.use_tables([collection.id]));
-        }
+        self.guard_table(context, command, &plan);
         let triggers = plan
             .triggers
             .clone()
@@ -200,6 +200,9 @@ impl Pipeline {
             }
         };
         context.count_write(counted, done.affected);
+        if let Some(routines) = context.routines.as_ref().filter(|_| done.affected > 0) {
+            routines.note_written();
+        }
         let of_partitions = self.collect(&collection, &changes)?;
         if !is_indexed && collection.properties.versioning.is_some() {
             Box::pin(history::record(context, command, &collection, &changes)).await?;
@@ -239,6 +242,24 @@ impl Pipeline {
             portion,
         });
         Ok(done)
+    }
+
+    /// Protects the table of a write from the routines that the statement calls.
+    fn guard_table(&mut self, context: &StatementContext, command: &Command, plan: &WritePlan) {
+        let (Some(routines), table) = (&context.routines, &plan.collection) else {
+            return;
+        };
+        let entry = self.in_use.entry(table.id);
+        entry.or_insert_with(|| command.transaction.use_tables([table.id]));
+        let is_checked_later = || {
+            let mut triggers = plan.triggers.iter().flat_map(|own| &own.all);
+            triggers.any(|own| own.definition.timing == Timing::After)
+                || (command.transaction.catalog().indexes_of(table.id))
+                    .any(|index| index.properties.exclusion.is_some())
+        };
+        if context.info.end_user.is_restricted && is_checked_later() {
+            self.unchecked = Some(routines.check_later(table));
+        }
     }
 
     /// Returns the values in `columns` of the rows that the statement has inserted into a table, as far as they wait for the
@@ -505,7 +526,10 @@ impl Writer for Pipeline {
         _again: impl AsyncFn() -> Result<WritePlan>,
     ) -> Result<()> {
         self.has_nested = true;
-        let written = self.write(context, context.require_command()?, first, Form::Tracked);
-        Box::pin(written).await.map(drop)
+        let command = context.require_command()?;
+        let done = Box::pin(self.write(context, command, first, Form::Tracked)).await?;
+        let cascaded = &command.transaction.deferred.replay.cascaded_rows;
+        cascaded.update(|rows| rows + done.affected);
+        Ok(())
     }
 }

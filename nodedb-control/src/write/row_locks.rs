@@ -240,7 +240,7 @@ async fn hold(
             let outcomes = lock_rows(context, command, request(rows)).await?;
             for (at, outcome) in positions.into_iter().zip(outcomes) {
                 match outcome {
-                    Locked::Held => {}
+                    Locked::Held | Locked::Rewritten => {}
                     Locked::Skipped => held[at] = false,
                     Locked::Changed if skips_changed => {
                         let mut newest = target.rows(batch, &[at])?;

@@ -104,7 +104,8 @@ pub async fn lock(context: &StatementContext, table: &Collection, key: &[u8]) ->
         lock: Lock::NoKeyUpdate,
         waiting: LockWaiting::Wait,
     };
-    Ok(lock_rows(context, context.require_command()?, rows).await? == [Locked::Held])
+    let locked = lock_rows(context, context.require_command()?, rows).await?;
+    Ok(matches!(locked[..], [Locked::Held | Locked::Rewritten]))
 }
 
 /// What has happened to one key. All columns are tracked, so a column's position is that of its value.

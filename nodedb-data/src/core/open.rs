@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::{
     CommandNumber, Expected, Lock, LockWaiting, OnConflict, RowAction, RowWrite, StageRows,
-    StagedRow, TransactionRef, Undo, WriteBatch,
+    StagedRow, TransactionRef, Undo, WriteBatch, changed_by_routine,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -803,16 +803,6 @@ fn changed_twice() -> Failure {
     )
     .with_hint(
         "A row can be changed by only one part of a statement with a data-modifying WITH clause.",
-    )
-}
-
-fn changed_by_routine(is_delete: bool) -> Failure {
-    let verb = if is_delete { "deleted" } else { "updated" };
-    let message = format!(
-        "tuple to be {verb} was already modified by an operation triggered by the current command"
-    );
-    Failure::new(SqlState::TriggeredDataChangeViolation, message).with_hint(
-        "Consider using an AFTER trigger instead of a BEFORE trigger to propagate changes to other rows.",
     )
 }
 

@@ -9,7 +9,7 @@ use nodedb_types::geo::sphere::Spherical;
 use nodedb_types::geo::{Geometry, bbox, planar};
 use nodedb_types::{Failure, Result, budget};
 
-use super::projection::gnomonic;
+use super::projection::{Local, gnomonic};
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Question {
@@ -126,10 +126,12 @@ impl Predicate {
                 if !meets || inner.is_point() {
                     return Ok(meets);
                 }
-                let [around, inside] = match gnomonic(around, inside) {
+                let local = match Local::around(&[around, inside], 0.0) {
+                    Ok(local) => local,
                     Err(_) if leaves(inside, outer)? => return Ok(false),
-                    projected => projected?,
+                    Err(_) => Local::around(&[around], 0.0)?,
                 };
+                let [around, inside] = gnomonic(&local, around, inside)?;
                 Relation::Covers.holds(&Prepared::new(&around)?, &Prepared::new(&inside)?)
             }
             _ => Err(Failure::unsupported("this relation of geographies")

@@ -45,11 +45,11 @@ pub(crate) fn tile(
     )
 }
 
-/// Projects two geographies from the earth's centre onto a plane, where their edges are straight lines. Fails with 0A000 if
-/// together they approach a hemisphere.
-pub(crate) fn gnomonic(a: &Geometry, b: &Geometry) -> Result<[Geometry; 2]> {
+/// Projects two geographies from the earth's centre onto a plane, where their edges are straight lines. The plane touches
+/// the earth at the centre of `local`, which must cover both.
+pub(crate) fn gnomonic(local: &Local, a: &Geometry, b: &Geometry) -> Result<[Geometry; 2]> {
     let (sine, cosine) = {
-        let centre = Local::around(&[a, b], 0.0)?.centre;
+        let centre = local.centre;
         let (x, y) = (centre.x.to_radians(), centre.y.to_radians());
         (
             Coord::from((x.sin(), y.sin())),

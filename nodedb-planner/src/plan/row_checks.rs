@@ -17,7 +17,7 @@ use nodedb_types::datatype::Enum;
 use nodedb_types::datatype::table::json::jsonb_from_written;
 use nodedb_types::failure::Object;
 use nodedb_types::json::DEPTH_MAX;
-use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget};
 
 use crate::plan::trigger::batch_of;
 use crate::plan::{Violation, check_not_null, failing_row};
@@ -306,6 +306,23 @@ impl Checks {
             for (column, e) in self.generated.iter().filter(|(at, _)| Some(*at) != filled) {
                 let data_type = &self.collection.columns[*column].data_type;
                 values[*column] = value_at(&eval::evaluate(e, &input)?, 0, data_type)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Computes the generated columns of one row, except those whose expression fails with a data exception.
+    pub(crate) async fn fill_leniently(
+        &self,
+        values: &mut [Value],
+        routines: &dyn Routines,
+    ) -> Result<()> {
+        let input = budget::scope(|| self.input(values))?;
+        let all = BooleanArray::from(vec![true]);
+        for (at, e) in &self.generated {
+            match call::evaluate_where(&all, e, &input, routines).await {
+                Err(failure) if failure.sqlstate().starts_with("22") => {}
+                own => values[*at] = value_at(&own?, 0, &self.collection.columns[*at].data_type)?,
             }
         }
         Ok(())

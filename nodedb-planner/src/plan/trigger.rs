@@ -321,6 +321,12 @@ impl RowSink {
         budget::scope(|| self.replacement(key, &new))
     }
 
+    /// Computes the generated columns of a row that has been refused. A column whose expression fails with a data exception
+    /// stays NULL.
+    pub async fn fill_generated(&self, new: &mut [Value], routines: &dyn Routines) -> Result<()> {
+        self.sink.checks.fill_leniently(new, routines).await
+    }
+
     fn replacement(&self, key: &[u8], new: &[Value]) -> Result<RowWrite> {
         let table = &self.sink.collection;
         Ok(RowWrite {

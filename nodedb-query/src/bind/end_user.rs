@@ -10,7 +10,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::{Argument, Function, Kernel, Returns, auth};
 use nodedb_expr::oid::sequence_of_oid;
 use nodedb_expr::rel::{Rel, Scan};
-use nodedb_expr::routine::{CallOrigin, Routine};
+use nodedb_expr::routine::{CallOrigin, Language, Routine};
 use nodedb_planner::relational::fail_closed::FailClosed;
 use nodedb_types::access::Part;
 use nodedb_types::schema::View;
@@ -93,18 +93,6 @@ pub fn has_trusted_before_trigger(
     })
 }
 
-/// Whether the column of a view needs more than its row: other tables, a setting, or a key that signs or encrypts.
-pub(super) fn looks_up(value: &Expr) -> bool {
-    value.any(|part| match part {
-        Expr::Call { function, .. } | Expr::Volatile { function, .. } => {
-            matches!(function.name, "current_setting" | "digest" | "hmac" | "md5")
-                || function.name.starts_with("sha")
-                || function.name.contains("crypt")
-        }
-        other => matches!(other, Expr::Subquery(_) | Expr::Routine { .. }),
-    })
-}
-
 /// The function `of_row(value, column)`, whose result is its first argument. SQL text cannot call it.
 static OF_ROW: Function = Function::new(
     "of_row",
@@ -171,6 +159,31 @@ pub(super) fn check_relation(binder: &mut Binder<'_>, relation: &Relation) -> Re
         Relation::View(view) if restricted::is_view_open(view) => Ok(()),
         Relation::View(view) => Err(closed("view", &view.name)),
     }
+}
+
+/// Fails with 42501 if the history of a table is closed to the session. That is so if `policies`, the condition of its row
+/// policies, can read other rows: a client could take the key of a deleted row, and get the history that belonged to it.
+pub(super) fn check_past(binder: &Binder<'_>, table: &Collection, policies: &Expr) -> Result<()> {
+    if !is_restricted(binder) || table.access.opened.contains(&Part::Whole) {
+        return Ok(());
+    }
+    let is_written = |own: &Arc<Routine>| !matches!(own.language, Language::Internal(_));
+    match policies.any(reads_table) || policies.routines().iter().any(is_written) {
+        true => Err(closed("history of table", &table.name).with_detail(
+            "Its row policy reads other rows, which may have had other owners in the past.",
+        )),
+        false => Ok(()),
+    }
+}
+
+/// Whether `e` is a subquery that reads a table.
+fn reads_table(e: &Expr) -> bool {
+    fn has_scan(rel: &Rel) -> bool {
+        matches!(rel, Rel::Scan(_))
+            || rel.inputs().into_iter().any(has_scan)
+            || rel.expressions().into_iter().any(|e| e.any(reads_table))
+    }
+    matches!(e, Expr::Subquery(own) if has_scan(&own.rel))
 }
 
 /// Fails with 42501 if the session may not read a catalog table, a sequence or a file.

@@ -266,10 +266,10 @@ pub(super) fn history_of(
     if is_guarded {
         let early = allowed.into_iter().map(|e| before_rows(binder, e));
         allowed = early.collect::<Result<_>>()?;
-        allowed.extend(
-            policy::using_condition(binder, table, &scan.columns, PolicyCommand::Select)?
-                .conjuncts(),
-        );
+        let policies =
+            policy::using_condition(binder, table, &scan.columns, PolicyCommand::Select)?;
+        super::end_user::check_past(binder, table, &policies)?;
+        allowed.extend(policies.conjuncts());
     }
     if !allowed.is_empty() {
         rel = under(rel, Expr::all(allowed));

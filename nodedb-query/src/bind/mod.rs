@@ -160,7 +160,7 @@ pub use routine::body::{check_body, result_of};
 pub use routine::callers::CallSite;
 pub use routine::define::{declared_type, routine_of};
 pub use routine::plpgsql;
-pub use routine::reach::read_by_rules;
+pub use routine::reach::{may_grant_access, read_by_rules};
 pub use routine::{has_built_in_meaning, is_built_in};
 pub use select::output_name;
 pub use stored::{Place, rebound, with_renamed_routine};

@@ -391,6 +391,17 @@ impl Binder<'_> {
         }
     }
 
+    fn where_clause(&mut self, rows: Rel, condition: &ast::Expr) -> Result<Rel> {
+        let predicate = self.clause_condition(condition, "WHERE", "WHERE")?;
+        if self.context.session.end_user.is_in_trusted_routine() {
+            self.statement.note_trusted_filter(&rows, &predicate);
+        }
+        Ok(Rel::Filter {
+            input: Box::new(rows),
+            predicate,
+        })
+    }
+
     fn select_body(&mut self, select: &ast::Select, tail: &Tail<'_>) -> Result<Query> {
         let into = self.levels.current.into.take();
         let from = self.from(&select.from)?;
@@ -403,11 +414,7 @@ impl Binder<'_> {
             rows: vec![Vec::new()],
         });
         if let Some(condition) = &select.selection {
-            let predicate = self.clause_condition(condition, "WHERE", "WHERE")?;
-            rel = Rel::Filter {
-                input: Box::new(rel),
-                predicate,
-            };
+            rel = self.where_clause(rel, condition)?;
         }
         self.levels.current.grouping = Some(Grouping::default());
         self.levels.current.windows = Some(Vec::new());

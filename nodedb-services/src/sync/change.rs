@@ -14,7 +14,7 @@ use nodedb_control::execute::compute::offload;
 use nodedb_control::execute::nested::RunAs;
 use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::Session;
-use nodedb_control::session::budget::limit;
+use nodedb_control::session::budget::leaves_half;
 use nodedb_control::session::execution::Tag;
 use nodedb_control::transaction::locks::table;
 use nodedb_control::transaction::payments::pay_for_rows;
@@ -478,20 +478,12 @@ async fn conflict(
         false => budget::scope(render)?,
     };
     // The values of other writers must leave room in the budget, or these could block the replica.
-    if let Some(most) =
-        limit(session, Limit::SystemBytesPerDay).filter(|_| conflict.replica != replica)
+    if conflict.replica != replica
+        && !leaves_half(session, Limit::SystemBytesPerDay, bytes as u64)
+        && conflict.value.take().is_some()
     {
-        let used = &context
-            .require_command()?
-            .transaction
-            .deferred
-            .replay
-            .others_bytes;
-        if used.get() + bytes as u64 > most / 4 && conflict.value.take().is_some() {
-            conflict.reason = OMITTED.to_owned();
-            bytes = to_json(&conflict).len();
-        }
-        used.set(used.get() + bytes as u64);
+        conflict.reason = OMITTED.to_owned();
+        bytes = to_json(&conflict).len();
     }
     pay_for_rows(&context, [bytes])?;
     conflict_row(session, table, &conflict)

@@ -19,11 +19,13 @@ use nodedb_control::persist::store;
 use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::authority::redacted;
 use nodedb_control::session::{Session, budget, transient};
+use nodedb_control::transaction::Command;
 use nodedb_control::transaction::payments::pay_for_rows;
 use nodedb_control::write;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::ledger::Ledger;
 use nodedb_sync::{Change, Op, PushReply, PushRequest, Refusal, to_json};
+use nodedb_types::limits::INVERTED_WRITE_FACTOR;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::schema::ReferenceAction;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value};
@@ -34,6 +36,9 @@ use super::{change, failure_of, next_command};
 
 /// Runs of a push that meets deadlocks or schema changes.
 const TRIES_MAX: u32 = 8;
+/// A timeout or a used-up budget is put down to referential actions if they have changed this many rows. Otherwise time
+/// may remove its cause.
+const FAR_CASCADE_ROWS: u64 = 32;
 const SAVEPOINT: &str = "\0sync";
 /// Classes of SQLSTATEs, and single ones, after which the replica sends a change again, beside the failures of the
 /// server's state. Class 28 is a token that has ended during the push. What a routine raises is never among them.
@@ -316,13 +321,8 @@ async fn take_part(
         false => change::check_change(session, last, part.format()).await,
     };
     session.notices().take();
-    // Other subjects decide how many rows a deletion cascades to, and must not block the replica by that.
-    let is_too_large = |failure: &Failure| {
-        is_first
-            && held == 0
-            && Limit::TransactionBytes.has_caused(failure)
-            && may_cascade(session, part)
-    };
+    let is_too_large =
+        |failure: &Failure| is_first && held == 0 && is_due_to_others(session, part, failure);
     match done {
         Err(failure) if is_transient(&failure) && !is_too_large(&failure) => return Err(failure),
         Err(failure) => {
@@ -396,7 +396,7 @@ async fn replay(
 ) -> Result<()> {
     let transaction = next_command(session).require_command()?.transaction.clone();
     transaction.deferred.replay.is_relaxed.set(is_relaxed);
-    transaction.deferred.replay.others_bytes.set(0);
+    transaction.deferred.replay.cascaded_rows.set(0);
     let mut rules = is_relaxed.then(KnownRules::new);
     for number in 0..held {
         let entry = held_part(session, replica, number, Data::With).await?;
@@ -504,6 +504,18 @@ async fn merge_part(
     Ok(())
 }
 
+/// Whether a transaction of one part may have exceeded a limit because of what others have written. They decide how large
+/// a shared row is, and how many rows a deletion cascades to, and must not block the replica by that.
+fn is_due_to_others(session: &Session, part: &Part<'_>, failure: &Failure) -> bool {
+    if Limit::TransactionBytes.has_caused(failure) {
+        let own_bytes = 2 * INVERTED_WRITE_FACTOR * to_json(part).len() as u64;
+        return may_cascade(session, part)
+            || budget::limit(session, Limit::TransactionBytes) >= Some(own_bytes);
+    }
+    let limits = [Limit::StatementTimeout, Limit::SystemBytesPerDay];
+    limits.iter().any(|own| own.has_caused(failure)) && has_cascaded_far(session)
+}
+
 /// Whether a part deletes a row that other rows may refer to.
 fn may_cascade(session: &Session, part: &Part<'_>) -> bool {
     let catalog = session.catalog();
@@ -512,6 +524,13 @@ fn may_cascade(session: &Session, part: &Part<'_>) -> bool {
         own.op == Op::Delete
             && super::synced_table(session, &own.table).is_ok_and(|table| is_referenced(&table))
     })
+}
+
+/// Whether the last replay of a restricted session has changed many rows by referential actions.
+fn has_cascaded_far(session: &Session) -> bool {
+    let rows = |own: Command| own.transaction.deferred.replay.cascaded_rows.get();
+    session.info().end_user.is_restricted
+        && next_command(session).command.map(rows) >= Some(FAR_CASCADE_ROWS)
 }
 
 fn expired() -> Failure {

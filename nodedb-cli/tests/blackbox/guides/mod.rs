@@ -228,9 +228,7 @@ impl Place {
             return command;
         }
         self.server();
-        let own = self.ports();
-        own.iter()
-            .fold(command, |text, (known, real)| text.replace(known, real))
+        replace_numbers(&command, &self.ports())
     }
 
     fn server(&mut self) -> &Server {
@@ -242,21 +240,21 @@ impl Place {
     }
 
     /// The ports that pages name, and those of the node, once it runs.
-    fn ports(&self) -> Vec<(&'static str, String)> {
+    fn ports(&self) -> Vec<(u16, u16)> {
         let Some(server) = &self.server else {
             return Vec::new();
         };
         vec![
-            ("6432", server.pg.port().to_string()),
-            ("6433", server.native.port().to_string()),
-            ("6480", server.http.port().to_string()),
+            (6432, server.pg.port()),
+            (6433, server.native.port()),
+            (6480, server.http.port()),
         ]
     }
 
     fn known(&self, output: String) -> String {
-        self.ports()
-            .iter()
-            .fold(output, |text, (known, real)| text.replace(real, known))
+        let ports = self.ports().into_iter();
+        let ports: Vec<_> = ports.map(|(known, real)| (real, known)).collect();
+        replace_numbers(&output, &ports)
     }
 
     fn serve(&mut self, command: &str) -> (String, bool) {
@@ -346,4 +344,26 @@ async fn the_sdk_example_is_the_guide() {
     let url = format!("ndb://{}", place.server().native);
     let client = Client::connect(&url).await.expect("a connection");
     sdk::run(&client).await.expect("the example runs");
+}
+
+/// Replaces each whole number in `text` that is the first of a pair with the second.
+fn replace_numbers(text: &str, pairs: &[(u16, u16)]) -> String {
+    let runs = text
+        .as_bytes()
+        .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
+    runs.map(|run| {
+        let run = String::from_utf8_lossy(run);
+        let pair = pairs.iter().find(|(old, _)| old.to_string() == run);
+        pair.map_or(run.into_owned(), |(_, new)| new.to_string())
+    })
+    .collect()
+}
+
+#[test]
+fn a_port_that_contains_a_default_port_is_kept_whole() {
+    let ports = [(6432, 46433), (6433, 36480), (6480, 40000)];
+    assert_eq!(
+        replace_numbers("é:6432 port=6433 6480/ 64320", &ports),
+        "é:46433 port=36480 40000/ 64320"
+    );
 }

@@ -47,12 +47,25 @@ pub(super) type Definer = Option<(RoleId, Arc<str>)>;
 impl Session {
     /// Runs one call of a function or procedure in the session's transaction. `calling_command` identifies the calling
     /// statement and its snapshot. `may_commit` says whether the routine may use `COMMIT` and `ROLLBACK`.
-    pub async fn invoke(
+    pub fn invoke(
         &mut self,
         call: Invocation,
         deadline: &Deadline,
         calling_command: Option<Command>,
         may_commit: bool,
+    ) -> impl Future<Output = Result<Returned>> {
+        let is_stable = !call.callee.routine.is_volatile();
+        self.invoke_as(call, deadline, calling_command, may_commit, is_stable)
+    }
+
+    /// Like [`Session::invoke`]. With `is_stable`, the routine has the snapshot of the calling statement and cannot write.
+    async fn invoke_as(
+        &mut self,
+        call: Invocation,
+        deadline: &Deadline,
+        calling_command: Option<Command>,
+        may_commit: bool,
+        is_stable: bool,
     ) -> Result<Returned> {
         let routine = call.callee.routine.clone();
         let attributes = &routine.attributes;
@@ -84,10 +97,8 @@ impl Session {
             let called = services.call(session, function, &call, calling_command, deadline);
             return called.await;
         }
-        let _nested = session.enter_routine(
-            deadline,
-            calling_command.clone().filter(|_| !routine.is_volatile()),
-        )?;
+        let _nested =
+            session.enter_routine(deadline, calling_command.clone().filter(|_| is_stable))?;
         session.pace(deadline).await?;
         if let Some(trigger) = &call.trigger {
             session.inner.mark_trigger(trigger.depth);
@@ -200,7 +211,9 @@ impl<'s> Scope<'s> {
 
     fn note_origin(&mut self, origin: CallOrigin) {
         let own = &self.session.info.end_user;
-        if origin != CallOrigin::Statement && own.is_restricted && !own.is_in_definition {
+        let is_definition = origin != CallOrigin::Statement && own.is_restricted
+            || super::end_user::is_in_trusted_code(self.session);
+        if is_definition && !own.is_in_definition {
             self.enters_definition = true;
             Arc::make_mut(&mut self.session.info)
                 .end_user

@@ -18,7 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting};
 use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_sql::build::Sql;
@@ -773,7 +773,7 @@ async fn lock_keys(
                 let reader = dispatcher.send(core, statement, op).await;
                 let locked = dispatcher.locked(reader).await?;
                 let mut each = keys.into_iter().zip(locked);
-                if let Some((key, _)) = each.find(|(_, locked)| *locked != Locked::Held) {
+                if let Some((key, _)) = each.find(|(_, locked)| !locked.is_held()) {
                     return Ok(Some(key));
                 }
             }

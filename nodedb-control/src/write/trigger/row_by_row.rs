@@ -12,7 +12,10 @@ use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::{StreamExt, TryFutureExt};
 use nodedb_bridge::account::Charge;
-use nodedb_bridge::plan::{CommandNumber, Lock, OnConflict, RowAction, RowWrite};
+use nodedb_bridge::plan::{
+    CommandNumber, Lock, LockRows, LockWaiting, Locked, OnConflict, RowAction, RowWrite,
+    changed_by_routine,
+};
 use nodedb_expr::batch::arrow_failure;
 use nodedb_planner::plan::trigger::{
     Candidate, Input, RowByRow, RowSink, Triggers, version_of, without_generated,
@@ -30,6 +33,7 @@ use super::{are_fired, call, invocation};
 use crate::execute::read;
 use crate::transaction::routine_calls::Paced;
 use crate::transaction::{Command, StatementContext};
+use crate::write::row_locks::lock_rows;
 use crate::write::tracked::{decided, lock_read};
 use crate::write::{
     Done, Target, check_queries, check_size, exclusion, foreign_key, staged, sync, unique,
@@ -132,7 +136,7 @@ pub(in crate::write) async fn fire_before(
         let mut kept = Vec::new();
         for at in 0..batch.num_rows() {
             context.deadline.check()?;
-            let mut row = writer.sink.candidate(batch, at)?;
+            let mut row = writer.candidate(batch, at).await?;
             if writer.fire(Timing::Before, &mut row).await? {
                 let new = row.new.as_deref();
                 memory.add(new.map_or(0, super::row_bytes))?;
@@ -270,6 +274,27 @@ impl Writer<'_> {
         .await
     }
 
+    /// Returns a row for its `BEFORE` triggers. Fails with 27000 if a routine has changed it since it was read. They would
+    /// get an outdated `OLD`, and if they skipped the row, no write would notice that.
+    async fn candidate(&self, batch: &RecordBatch, at: usize) -> Result<Candidate> {
+        let row = self.sink.candidate(batch, at)?;
+        let numbers = self.context.writes_as(self.command);
+        let first = (self.plan.triggers.of(Timing::Before, true, row.event)).next();
+        let may_be_changed = first.is_some() && numbers.first < numbers.command;
+        if let Some(read) = self.sink.version(batch, at)?.filter(|_| may_be_changed) {
+            let rows = LockRows {
+                collection: self.plan.target.collection.id,
+                rows: vec![read],
+                lock: Lock::NoKeyUpdate,
+                waiting: LockWaiting::Wait,
+            };
+            if Box::pin(lock_rows(self.context, self.command, rows)).await? == [Locked::Rewritten] {
+                return Err(changed_by_routine(row.event == Event::Delete));
+            }
+        }
+        Ok(row)
+    }
+
     /// Fires the row triggers of one timing, each with the row that the one before has returned. False if one skips the row.
     async fn fire(&self, timing: Timing, row: &mut Candidate) -> Result<bool> {
         let table = &self.plan.target.collection;
@@ -338,7 +363,7 @@ impl Writer<'_> {
         }
         let mut new = None;
         if self.plan.triggers.is_row_by_row() {
-            let mut row = self.sink.candidate(batch, at)?;
+            let mut row = self.candidate(batch, at).await?;
             if !self.fire(Timing::Before, &mut row).await? {
                 return Ok(());
             }
@@ -381,15 +406,18 @@ impl Writer<'_> {
 
     /// Checks the policies and the references of a row that a constraint has refused. Their errors must come first, or the
     /// constraint would tell about a row that the client may not refer to (S1).
-    async fn check_access(&self, event: Event, new: Vec<Value>) -> Result<()> {
+    async fn check_access(&self, event: Event, mut new: Vec<Value>) -> Result<()> {
         if event == Event::Delete {
             return Ok(());
         }
-        let context = self.next_command();
+        let (context, table) = (self.next_command(), &self.plan.target.collection);
+        let routines = context.rules_of(table);
+        let generated = self.sink.fill_generated(&mut new, &routines);
+        context.deadline.guard(generated).await??;
         if let Some(checks) = self.plan.checks {
             check_queries::unwritten(&context, checks, event, &new).await?;
         }
-        foreign_key::check_unwritten(&context, &self.plan.target.collection, new).await
+        foreign_key::check_unwritten(&context, table, new).await
     }
 
     /// Checks the references of a row that `ON CONFLICT` may keep from being inserted. What a trigger has written or looked
@@ -631,6 +659,9 @@ impl Writer<'_> {
     /// Counts written rows, and makes the calls of their `RETURNING`.
     async fn count(&mut self, affected: u64, returning: Option<RecordBatch>) -> Result<()> {
         self.done.affected += affected;
+        if let Some(routines) = self.context.routines.as_ref().filter(|_| affected > 0) {
+            routines.note_written();
+        }
         if let Some(mut rows) = returning.filter(|rows| rows.num_rows() > 0) {
             if let Some(calls) = self
                 .plan

@@ -107,8 +107,9 @@ impl Writer<'_> {
             })
         });
         // A routine of the statement has deleted it. Running the statement again would only repeat that.
-        let is_same =
-            is_same || free.is_again && self.transaction_ref.first < self.transaction_ref.command;
+        let is_rewritten =
+            free.is_again && self.transaction_ref.first < self.transaction_ref.command;
+        let is_same = is_same || is_rewritten;
         if !is_same && self.transaction_ref.keeps_snapshot {
             // A row that is gone by now, and not by this transaction.
             let is_gone = !free.is_own && self.is_visible(table, &row.key).await?;
@@ -123,10 +124,10 @@ impl Writer<'_> {
         if let Some(newest) = free.newest {
             self.take(table, &key, newest, lock)?;
         }
-        Ok(if is_same {
-            Locked::Held
-        } else {
-            Locked::Changed
+        Ok(match is_same {
+            true if is_rewritten => Locked::Rewritten,
+            true => Locked::Held,
+            false => Locked::Changed,
         })
     }
 

@@ -37,7 +37,25 @@ pub(in crate::bind) fn may_see(
         root(context, other) == root(context, table)
             || other.references.iter().any(|key| key.to == table.id)
     };
-    reached(context, words).is_none_or(|all| all.iter().any(is_it))
+    reached(context, words).is_none_or(|all| all.tables.iter().any(is_it))
+}
+
+/// Whether the rows of `table` may decide what a call of `routine` can access. That is so if a row policy, a view or a
+/// `SECURITY DEFINER` routine may read them during the call.
+pub fn may_grant_access(
+    context: &BindContext<'_>,
+    table: &Arc<Collection>,
+    routine: &Routine,
+) -> bool {
+    let mut words = Words::default();
+    words.add_routine(routine);
+    reached(context, words).is_none_or(|all| {
+        let is_it = |other: &Arc<Collection>| root(context, other) == root(context, table);
+        let is_trusted = all.has_other_rights || routine.attributes.is_security_definer;
+        let tables = Vec::from_iter(all.tables.iter().map(|own| &**own));
+        is_trusted && all.tables.iter().any(is_it)
+            || read_by_rules(context, &tables).contains(&table.id)
+    })
 }
 
 /// Returns the tables that the rules of `tables` may read, through their subqueries and routines. The rules are the row
@@ -60,8 +78,8 @@ pub fn read_by_rules(context: &BindContext<'_>, tables: &[&Collection]) -> Vec<C
     for routine in routines.iter().filter(|own| written.has(&own.name)) {
         words.add_routine(routine);
     }
-    let roots =
-        reached(context, words).map(|all| Vec::from_iter(all.iter().map(|own| root(context, own))));
+    let roots = reached(context, words)
+        .map(|all| Vec::from_iter(all.tables.iter().map(|own| root(context, own))));
     let mut all = context.catalog.collections();
     all.retain(|own| (roots.as_ref()).is_none_or(|roots| roots.contains(&root(context, own))));
     all.iter().map(|own| own.id).collect()
@@ -73,22 +91,32 @@ fn root(context: &BindContext<'_>, table: &Arc<Collection>) -> CollectionId {
     above.last().map_or(table.id, |own| own.id)
 }
 
-/// Returns the tables that a text with these words may use, or `None` if it may use any.
-fn reached(context: &BindContext<'_>, mut words: Words) -> Option<Vec<Arc<Collection>>> {
-    let (catalog, mut found) = (&context.catalog, Vec::new());
+/// What a text may use.
+#[derive(Default)]
+struct Reached {
+    tables: Vec<Arc<Collection>>,
+    /// Whether it may use a view or a routine that has the rights of its owner.
+    has_other_rights: bool,
+}
+
+/// Returns what a text with these words may use, or `None` if it may use any table.
+fn reached(context: &BindContext<'_>, mut words: Words) -> Option<Reached> {
+    let (catalog, mut found) = (&context.catalog, Reached::default());
     let (mut routines, mut views, mut tables) =
         (catalog.routines(), catalog.views(), catalog.collections());
     while !words.has("execute") && !reads_graph(context, &words) {
         let known = words.count();
         for routine in Vec::from_iter(routines.extract_if(.., |own| words.has(&own.name))) {
+            found.has_other_rights |= routine.attributes.is_security_definer;
             words.add_routine(&routine);
         }
         for view in Vec::from_iter(views.extract_if(.., |own| words.has(&own.name))) {
+            found.has_other_rights |= !view.options.is_invoker();
             words.add(&view.query);
         }
         for table in Vec::from_iter(tables.extract_if(.., |own| words.has(&own.name))) {
             add_table(context, &table, &mut words);
-            found.push(table);
+            found.tables.push(table);
         }
         if words.count() == known {
             return Some(found);

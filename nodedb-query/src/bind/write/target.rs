@@ -792,9 +792,9 @@ impl Binder<'_> {
             // The proposed row holds what the statement has given, which no mask hides.
             let value = mask::with_plain_columns(self.value_of(column, false), &target.scan)
                 .replace(&of_proposed);
-            // No foreign key has checked the proposed row, so the view must not look anything up for it (S1).
-            let looks_up = end_user::looks_up(&value);
-            let is_closed = looks_up && end_user::is_restricted(self) && target.has_barrier();
+            // No foreign key has checked the proposed row, so the view must not compute anything for it (S1).
+            let is_computed = value.as_column().is_none();
+            let is_closed = is_computed && end_user::is_restricted(self) && target.has_barrier();
             let mut used = columns_used(&value).into_iter();
             let is_correlated = used.any(|(id, _)| target.scan.position(id).is_some());
             let needs_scan = value.columns().iter().any(|(id, _)| !proposed.contains(id));
