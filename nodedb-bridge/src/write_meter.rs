@@ -21,6 +21,10 @@ pub(crate) const DAY_NS: u64 = 24 * 60 * 60 * 1_000_000_000;
 /// The least that an old row counts as, in bytes. A commit needs time for each row, however small.
 const OLD_ROW_BYTES_MIN: u64 = 128;
 
+/// How many times an old row counts while its core is short of room for old versions. With the default limits, a subject
+/// then cannot fill the rest of that room.
+const KEPT_VERSION_FACTOR: u64 = 8;
+
 /// What was written under one limit. All sessions under the limit share it.
 #[derive(Debug, Default)]
 pub(crate) struct Written {
@@ -108,6 +112,16 @@ impl WriteMeter {
         };
         self.limits[..at].iter().for_each(|own| own.refund(bytes));
         Err(Limit::WrittenBytesPerDay.exceeded(self.limits[at].most))
+    }
+
+    /// Counts an old row of `bytes` that a core must keep for a snapshot although it is short of room. Otherwise a subject
+    /// could make a dump fail with 72000. There is no refund. Fails with 53N01 if a limit has too few bytes available.
+    pub fn take_kept(&self, bytes: u64) -> Result<()> {
+        self.take(KEPT_VERSION_FACTOR * bytes, 0).map_err(|failure| {
+            failure.with_detail(format!(
+                "While a long transaction keeps many old rows, these count {KEPT_VERSION_FACTOR} times."
+            ))
+        })
     }
 
     /// Fails with 53N01 if a transaction may not replace or delete `bytes` on one core, as [`WriteMeter::add_replaced`]

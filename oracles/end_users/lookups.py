@@ -189,6 +189,22 @@ def soft_deletion(site):
     site.same(site.sql("SELECT refunds FROM tickets ORDER BY id"), [[0], [1]], "the refunds")
 
 
+def domains(site):
+    """A trigger that stores no row gets no value that its domain forbids."""
+    site.sql("""CREATE DOMAIN positive AS int NOT NULL CHECK (VALUE > 0);
+        CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TABLE commands (id int, amount positive, twice positive GENERATED ALWAYS AS (2 * amount) STORED)
+            PARTITION BY LIST (id); CREATE TABLE all_commands PARTITION OF commands DEFAULT; INSERT INTO commands VALUES (1, 1);
+        CREATE VIEW transfers AS SELECT id, amount FROM commands;
+        CREATE TRIGGER own BEFORE INSERT OR UPDATE ON commands FOR EACH ROW EXECUTE FUNCTION skip();
+        CREATE TRIGGER own INSTEAD OF INSERT OR UPDATE ON transfers FOR EACH ROW EXECUTE FUNCTION skip();
+        GRANT ALL ON commands, transfers TO $role; GRANT RESTRICTED ACCESS ON commands, transfers""")
+    eve, writes = site.user("eve"), ["INSERT INTO {} VALUES (1, {})", "UPDATE {} SET amount = {}"]
+    for name, sql in itertools.product(["commands", "transfers"], writes):
+        answers = [eve.postgres(sql.format(name, amount)) for amount in (1, -1, "NULL")]
+        site.same(answers, [[], "23514", "23502"], f"{sql} for {name}")
+
+
 def scores(site):
     """The scores of a trusted search do not depend on the rows that its conditions hide."""
     site.sql("""CREATE TABLE memos (id int PRIMARY KEY, account int, owner text, body text);
@@ -221,4 +237,5 @@ def run(site, _):
     random_defaults(site)
     late_checks(site)
     soft_deletion(site)
+    domains(site)
     scores(site)

@@ -51,6 +51,8 @@ impl State {
 struct Written {
     keys: BTreeMap<CollectionId, Keys>,
     bytes: usize,
+    /// Whether its commit has begun. Until then no snapshot sees its rows.
+    is_committing: bool,
 }
 
 #[derive(Default)]
@@ -79,8 +81,8 @@ impl Writes {
     }
 
     /// Returns the primary keys of the rows of `table` that were written since `Writes::next` returned `number`. It
-    /// includes all writes of transactions that were still open then. `None` means that the keys are not known, so any row
-    /// may have changed.
+    /// includes all writes of transactions that were still open then, once they begin to commit. `None` means that the keys
+    /// are not known, so any row may have changed.
     pub fn since(&self, number: u64, table: CollectionId) -> Keys {
         let log = locked(&self.log);
         let ended = log
@@ -89,7 +91,7 @@ impl Writes {
             .skip(number.checked_sub(log.first)? as usize);
         let mut all = Vec::new();
         for keys in ended
-            .chain(log.open.values())
+            .chain(log.open.values().filter(|own| own.is_committing))
             .filter_map(|written| written.keys.get(&table))
         {
             all.extend_from_slice(
@@ -116,6 +118,12 @@ impl Writing {
         }
     }
 
+    /// Call it before the transaction gets its commit timestamp. Otherwise it counts as rolled back.
+    pub fn begin_commit(&self) {
+        let mut log = locked(&self.node.sync.writes.log);
+        log.open.entry(self.id).or_default().is_committing = true;
+    }
+
     pub fn add(&self, table: CollectionId, keys: Keys) {
         let mut log = locked(&self.node.sync.writes.log);
         let written = log.open.entry(self.id).or_default();
@@ -140,7 +148,7 @@ impl Drop for Writing {
     fn drop(&mut self) {
         let writes = &self.node.sync.writes;
         let mut log = locked(&writes.log);
-        let Some(mut written) = log.open.remove(&self.id) else {
+        let Some(mut written) = log.open.remove(&self.id).filter(|own| own.is_committing) else {
             return;
         };
         let tables = Vec::from_iter(written.keys.keys().copied());

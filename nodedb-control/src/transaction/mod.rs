@@ -567,6 +567,7 @@ impl Transaction {
         for (_, mut payment) in self.deferred.payments.take() {
             payment.settle();
         }
+        (self.deferred.synced.borrow().iter()).for_each(sync::Writing::begin_commit);
         let mut only_locking = self.cores();
         let Shards {
             written, writes, ..

@@ -57,6 +57,8 @@ pub struct Maintenance {
     dropped_indexes: RefCell<VecDeque<SharedIndex>>,
     /// The memory of the lists of changed rows in `aged`.
     history_loan: RefCell<Option<Loan>>,
+    /// Whether the old row versions take more than half of their limit.
+    pub is_history_half_full: Cell<bool>,
     /// The snapshot below which the last round trimmed: nothing more can go until it moves.
     trimmed_to: Cell<CommitTs>,
     /// Tables that were looked at in turn without finding anything, and the snapshot below which.
@@ -219,7 +221,9 @@ impl State {
         loan.get_or_insert_with(|| Loan::of(&self.buffer_pool.lent_bytes))
             .set(listed);
         let listed_max = (self.config.data_bytes_max / 2).max(HISTORY_LIST_BYTES_MIN);
-        if listed <= listed_max && bytes().sum::<usize>() <= self.config.history_bytes_max {
+        let (kept, kept_max) = (bytes().sum::<usize>(), self.config.history_bytes_max);
+        (self.maintenance.is_history_half_full).set(kept > kept_max / 2);
+        if listed <= listed_max && kept <= kept_max {
             return None;
         }
         let (at, _) = bytes().enumerate().max_by_key(|(_, bytes)| *bytes)?;

@@ -50,6 +50,15 @@ pub struct FixedMemory {
     unwritable: Cell<usize>,
 }
 
+impl Transaction {
+    /// Returns `bytes` of what [`State::lend_to`] has lent.
+    pub fn repay(&self, bytes: usize) {
+        if let Some(loan) = &mut *self.memory.loan.borrow_mut() {
+            loan.set(loan.bytes().saturating_sub(bytes));
+        }
+    }
+}
+
 impl State {
     /// Updates the core's count of the memory that this table holds outside the buffer pool, such as in its indexes. Then
     /// resizes the buffer pool to fit into the memory that remains.

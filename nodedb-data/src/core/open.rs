@@ -34,7 +34,7 @@ use crate::offload::{Rewriter, Task, cancelled};
 use crate::pace::ROW_READ;
 use crate::rows::Rows;
 use crate::shard::intent::{KeyState, NewestVersion, Phase, WritableRow};
-use crate::shard::own::{OwnRows, View};
+use crate::shard::own::{OwnRows, Undone, View};
 use crate::shard::table::Table;
 use crate::store::ids::IdRun;
 
@@ -262,6 +262,9 @@ impl State {
                     break;
                 };
                 transaction.release(bytes);
+                if matches!(undone, Undone::Released(_)) {
+                    transaction.repay(super::memory::COMMIT_ROW_BYTES - ROW_BYTES);
+                }
                 at += 1;
                 own.give_back(undone, &transaction.owner);
                 self.spend(2).await;
@@ -588,6 +591,9 @@ impl Writer<'_> {
             let counted = meter.add_replaced(bytes as u64, table.has_inverted_index());
             let replaced = &self.transaction().indexes.replaced;
             meter.check_replaced(replaced.add(self.command(), counted))?;
+            if self.state.maintenance.is_history_half_full.get() {
+                meter.take_kept(bytes as u64)?;
+            }
         }
         self.lock(table, key, newest, false)?;
         let transaction = self.transaction();

@@ -191,6 +191,8 @@ pub struct RowSink {
     /// The constraint checks to run on rows that `ON CONFLICT DO UPDATE` changes, once the `BEFORE UPDATE` row triggers
     /// have run. `None` if there are no such triggers, because the checks then need not be delayed.
     pub upsert_checks: Option<Arc<Checks>>,
+    /// The constraints of the columns' domains, if they must be checked before the triggers.
+    pub domains: Option<Arc<Checks>>,
 }
 
 impl RowSink {
@@ -319,6 +321,15 @@ impl RowSink {
             .complete_update_calling(&mut new, old, routines)
             .await?;
         budget::scope(|| self.replacement(key, &new))
+    }
+
+    /// Fails with 23502 or 23514 if a value of a row that triggers are about to get violates its domain.
+    pub async fn check_domains(&self, new: &[Value], routines: &dyn Routines) -> Result<()> {
+        let Some(domains) = &self.domains else {
+            return Ok(());
+        };
+        let row = budget::scope(|| batch_of(self.sink.collection.types(), [new]))?;
+        (domains.check_calling(&row, 0, &vec![true].into(), routines)).await
     }
 
     /// Computes the generated columns of a row that has been refused. A column whose expression fails with a data exception

@@ -424,6 +424,7 @@ impl Binder<'_> {
             template.checks.extend(checks);
         }
         partition::add_partition_constraint(self, &mut template)?;
+        template.note_domains(self)?;
         template.note_calls(self, false);
         if target.partitions.is_some() {
             template.partitions = Some(partition::leaf_writes(self, &template, target, queried)?);

@@ -30,6 +30,8 @@ use super::values::Format;
 const NS_PER_MS: u64 = 1_000_000;
 /// A subscription that is polled pauses this many times as long as its last read took.
 const POLL_PAUSE_FACTOR: u64 = 50;
+/// The same for one that was read whole without news, as after a large commit of another subject.
+const REREAD_PAUSE_FACTOR: u64 = 8;
 /// Messages of more bytes in memory are encoded on another thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
@@ -194,7 +196,12 @@ async fn poll(
         }
         drop(read);
         // Writes that do not concern the replica cost at most half of a worker's time.
-        let pause = runtime.sleep_until(2 * now_ns - began_ns);
+        let is_reread = |copy: &Copied| !copy.is_polled && copy.read_ns >= began_ns;
+        let factor = match position.copies.iter().any(is_reread) {
+            true => REREAD_PAUSE_FACTOR,
+            false => 1,
+        };
+        let pause = runtime.sleep_until(now_ns + factor * (now_ns - began_ns));
         let written = pause.then(|()| {
             select_all(wakeups.iter_mut().map(|one| one.changed().boxed_local())).map(drop)
         });

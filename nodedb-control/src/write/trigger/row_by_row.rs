@@ -298,6 +298,11 @@ impl Writer<'_> {
     /// Fires the row triggers of one timing, each with the row that the one before has returned. False if one skips the row.
     async fn fire(&self, timing: Timing, row: &mut Candidate) -> Result<bool> {
         let table = &self.plan.target.collection;
+        if let Some(new) = row.new.as_deref().filter(|_| self.sink.domains.is_some()) {
+            let routines = self.context.rules_of(table);
+            let checked = Box::pin(self.sink.check_domains(new, &routines));
+            self.context.deadline.guard(checked).await??;
+        }
         for trigger in self
             .plan
             .triggers

@@ -8,15 +8,17 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::routine::Routine;
+use nodedb_planner::plan::Command;
 use nodedb_planner::plan::trigger::Triggers;
+use nodedb_types::Result;
 
 use super::conflict::Action;
 use super::{WriteKind, WriteTemplate, with_generated};
-use crate::bind::Binder;
 use crate::bind::routine::reach::may_see;
+use crate::bind::{Binder, domain};
 
 /// What the routines that a write calls mean for its execution.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 pub(super) struct Calls {
     /// A generated column or a constraint calls a routine.
     pub in_rules: bool,
@@ -24,9 +26,34 @@ pub(super) struct Calls {
     pub is_paced: bool,
     /// The rows must be written one at a time, even if no trigger asks for that.
     pub is_row_by_row: bool,
+    /// The conditions of the columns' domains that a row must pass before its triggers.
+    pub domains: Vec<(String, Expr)>,
 }
 
 impl WriteTemplate {
+    /// In a restricted session, has the domains checked before `BEFORE` and `INSTEAD OF` triggers too. A trigger may rely
+    /// on them, and never store the row (S1).
+    pub(super) fn note_domains(&mut self, binder: &mut Binder<'_>) -> Result<()> {
+        let (context, table) = (binder.context, &self.collection);
+        let is_early = self
+            .triggers
+            .as_deref()
+            .is_some_and(Triggers::is_row_by_row);
+        if !context.session.end_user.is_restricted || !is_early || self.command == Command::Delete {
+            return Ok(());
+        }
+        let view = context.catalog.view(&table.name);
+        for (at, column) in table.shown().filter(|(_, own)| !own.is_generated) {
+            let declared = (view.as_ref()).map_or(column.declared(), |own| own.declared(at));
+            let value = Expr::column(self.columns[at], column.data_type);
+            let checked = domain::in_declared(binder, value, declared)?;
+            if checked.as_column().is_none() {
+                (self.calls.domains).push((column.name.clone(), domain::evaluated(checked)));
+            }
+        }
+        Ok(())
+    }
+
     /// Fills in `self.calls`. `is_paced` is set for the write of a partition if it is for the write of its table.
     pub(super) fn note_calls(&mut self, binder: &Binder<'_>, is_paced: bool) {
         if !binder.statement.calls.routines
@@ -49,11 +76,7 @@ impl WriteTemplate {
         let is_trusted =
             (rules.flat_map(Expr::routines)).any(|own| own.attributes.is_security_definer);
         let is_row_by_row = is_paced || is_guarded && is_trusted || sees(self.called_for_rows());
-        self.calls = Calls {
-            in_rules: false,
-            is_paced,
-            is_row_by_row,
-        };
+        (self.calls.is_paced, self.calls.is_row_by_row) = (is_paced, is_row_by_row);
         if !self.is_row_by_row() {
             self.keep_stored_values();
         }

@@ -228,8 +228,20 @@ impl WriteTemplate {
         let sink = RowSink {
             sink: self.sink(kind, checks, given)?,
             upsert_checks,
+            domains: self.domain_checks(given)?,
         };
         Ok((sink, arbiters))
+    }
+
+    fn domain_checks(&self, given: &Given<'_>) -> Result<Option<Arc<Checks>>> {
+        if self.calls.domains.is_empty() {
+            return Ok(None);
+        }
+        let fold = |(name, e): &(String, Expr)| Ok((name.clone(), given.fold(e.clone())?));
+        let conditions = self.calls.domains.iter().map(fold).collect::<Result<_>>()?;
+        let position = |id: ColumnId| self.columns.iter().position(|c| *c == id);
+        let of = self.collection.clone();
+        Checks::new(of, Vec::new(), conditions, Vec::new(), &position).map(Some)
     }
 
     /// Whether the rows that `ON CONFLICT DO UPDATE` computes are checked later, because triggers can change them or the

@@ -398,6 +398,7 @@ fn leaf_write(
         write.watched = (0..table.columns.len()).collect();
     }
     add_partition_constraint(binder, &mut write)?;
+    write.note_domains(binder)?;
     write.note_calls(binder, of.calls.is_paced);
     Ok(write)
 }
