@@ -117,7 +117,7 @@ impl WriteMeter {
     /// Counts an old row of `bytes` that a core must keep for a snapshot although it is short of room. Otherwise a subject
     /// could make a dump fail with 72000. There is no refund. Fails with 53N01 if a limit has too few bytes available.
     pub fn take_kept(&self, bytes: u64) -> Result<()> {
-        self.take(KEPT_VERSION_FACTOR * bytes, 0).map_err(|failure| {
+        self.take(KEPT_VERSION_FACTOR * bytes.max(OLD_ROW_BYTES_MIN), 0).map_err(|failure| {
             failure.with_detail(format!(
                 "While a long transaction keeps many old rows, these count {KEPT_VERSION_FACTOR} times."
             ))

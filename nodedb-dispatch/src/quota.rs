@@ -341,7 +341,7 @@ impl Dispatcher {
 
     /// Notes that a transaction has ended, and refunds what was not settled.
     pub fn end_writes(&self, txn: TxnId) {
-        self.refund_writes(txn, 0);
+        self.0.payments.refund(txn, 0);
         self.quota().end(txn);
     }
 

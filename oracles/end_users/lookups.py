@@ -145,6 +145,7 @@ def late_checks(site):
             AS $$BEGIN IF NEW.team = 7 THEN RAISE 'not invited'; END IF; RETURN NULL; END$$;
         CREATE FUNCTION texts() RETURNS SETOF text LANGUAGE plpgsql AS 'BEGIN RETURN QUERY SELECT body FROM papers; END';
         CREATE FUNCTION first_text() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT min(body) FROM papers); END';
+        CREATE FUNCTION stable_text() RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN RETURN first_text(); END';
         CREATE FUNCTION next_team() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT max(team) + 1 FROM members); END';
         CREATE FUNCTION is_member(t int) RETURNS bool SECURITY DEFINER LANGUAGE plpgsql
             AS 'BEGIN RETURN EXISTS (SELECT FROM members WHERE team = t AND who = auth.uid()); END'""")
@@ -167,6 +168,7 @@ def late_checks(site):
         by_function, by_policy = (f"(SELECT max(body) FROM {own})::int" for own in ("texts() body", "papers"))
         for sql in writes:
             site.same(eve.postgres(sql.format(by_function)), DENIED, f"{gate}: {sql}")
+            site.same(eve.postgres(sql.format("stable_text()::int")), refusal, f"{gate}: {sql}, below a stable function")
             site.same(eve.postgres(sql.format(by_policy)), refusal, f"{gate}: {sql}, by the policy")
         sql = "INSERT INTO members SELECT coalesce(first_text()::int, g) FROM generate_series(7, 8) g"
         site.same(eve.postgres(sql), DENIED, f"{gate}: a later row")
@@ -210,11 +212,18 @@ def scores(site):
     site.sql("""CREATE TABLE memos (id int PRIMARY KEY, account int, owner text, body text);
         CREATE INDEX ON memos USING fulltext (body); INSERT INTO memos VALUES (1, 1, 'eve', 'known other'),
             (2, 1, 'eve', 'tea'), (3, 7, 'ada', 'known'), (4, 7, 'ada', 'known')""")
+    site.sql("""CREATE TABLE visible (LIKE memos INCLUDING ALL); INSERT INTO visible SELECT * FROM memos WHERE id < 3;
+        CREATE FUNCTION own_accounts() RETURNS SETOF int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN NEXT 1; END'""")
+    wanted = site.sql("SELECT bm25_score(body, 'known') FROM visible WHERE id = 1")
     score, match, own = "bm25_score(body, q)", "text_match(body, q)", "memos.owner = auth.uid()"
     for query in [
         f"SELECT {score} FROM memos WHERE {own} AND {match} ORDER BY 1 DESC LIMIT 5",
         f"SELECT {score} FROM memos WHERE {own} AND {score} > 0",
-        f"SELECT {score} FROM memos WHERE {own} AND {match} OR owner IS NULL AND {match}",
+        f"SELECT {score} FROM memos JOIN accounts a ON a.id = account AND a.owner = auth.uid() WHERE {match}",
+        f"SELECT {score} FROM memos JOIN own_accounts() a ON a = account WHERE {match}",
+        f"SELECT {score} FROM memos, websearch_to_tsquery(q) z WHERE {own} AND {match}",
+        f"SELECT {score} FROM memos JOIN (SELECT id a FROM accounts ORDER BY 1 LIMIT 5) a ON a = account WHERE {own} AND {match}",
+        f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match} AND body IS NOT NULL) memos WHERE {own}",
         f"SELECT {score} FROM memos WHERE {match} AND account IN (SELECT id FROM accounts WHERE owner = auth.uid())",
         f"SELECT {score} FROM memos JOIN accounts a ON a.id = account WHERE a.owner = auth.uid() AND {match}",
         f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match}) memos WHERE {own}",
@@ -223,7 +232,7 @@ def scores(site):
         site.sql(f"""CREATE FUNCTION search(q text) RETURNS SETOF float8 STABLE SECURITY DEFINER LANGUAGE sql AS '{query}';
             GRANT RESTRICTED ACCESS ON FUNCTION search""")
         known, other = (site.user("eve").postgres(f"SELECT search('{word}')") for word in ("known", "other"))
-        site.check(known == other and len(known) == 1, f"{query}: {known} {other}")
+        site.check(known == other == wanted, f"{query}: {known} {other}, not {wanted}")
         site.sql("DROP FUNCTION search")
 
 

@@ -9,14 +9,14 @@ from .site import EXPIRED, User, until
 
 
 def refusals(site, *writes):
-    """Pushes one transaction from a new replica."""
+    """Pushes one transaction from a new replica. Returns the codes of the refusals, or that of the failed push."""
     common = {"until": len(writes), "time_us": time.time_ns() // 1000}
     changes = [
         {**common, "number": number, "table": table, "op": op, "key": {"id": key}, "set": values}
         for number, (table, op, key, values) in enumerate(writes, 1)
     ]
     reply = site.user("eve").request("POST", "/v1/sync/push", {"replica": f"r{len(site.results)}", "changes": changes})
-    return {own["code"] for own in reply["refused"]}
+    return {own["code"] for own in reply["refused"]} if "refused" in reply else reply["code"]
 
 
 def passing_violations(site):
@@ -133,9 +133,12 @@ def work_of_others(site):
     site.sql("""CREATE TABLE replies (id int PRIMARY KEY, parent int REFERENCES replies ON DELETE CASCADE) WITH (sync = true);
         CREATE INDEX ON replies (parent); INSERT INTO replies SELECT g, nullif(g - 1, 0) FROM generate_series(1, 100) g;
         CREATE FUNCTION slow() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(9); RETURN NULL; END';
-        CREATE TRIGGER slow AFTER DELETE ON replies FOR EACH ROW WHEN (OLD.id = 40) EXECUTE FUNCTION slow();
+        CREATE TRIGGER slow AFTER DELETE ON replies FOR EACH ROW WHEN (OLD.id = 9) EXECUTE FUNCTION slow();
         GRANT ALL ON replies TO $role; GRANT RESTRICTED ACCESS ON replies;
         ALTER ROLE $role BUDGET DEFAULT; ALTER ROLE $role BUDGET (statement_timeout = '3s')""")
+    with psycopg.connect(site.server.url(site.database)) as holder:
+        holder.execute("SELECT FROM replies WHERE id = 5 FOR UPDATE")
+        site.same(refusals(site, ("replies", "delete", 1, {})), "55P03", "a cascade that waits for a lock")
     site.same(refusals(site, ("replies", "delete", 1, {})), {"53N01"}, "a cascade beyond the timeout")
     site.sql("ALTER ROLE $role BUDGET DEFAULT")
 

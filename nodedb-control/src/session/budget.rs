@@ -122,6 +122,22 @@ pub fn limit(session: &Session, limit: Limit) -> Option<u64> {
     of_client(session)?.allowance.limit(limit)
 }
 
+/// In a restricted session, makes a lock wait fail with 55P03 after half of the budget's `statement_timeout`. A statement that
+/// times out has then not merely waited.
+pub fn shorten_lock_waits(session: &mut Session) -> Result<()> {
+    let most_ms = limit(session, Limit::StatementTimeout);
+    let own_ns = session.settings.lock_timeouts().lock_timeout_ns;
+    match most_ms.map(|ms| ms.div_ceil(2).min(i32::MAX as u64)) {
+        Some(ms)
+            if session.info.end_user.is_restricted
+                && own_ns.is_none_or(|ns| ns / 1_000_000 > ms) =>
+        {
+            session.set_setting("lock_timeout", &ms.to_string())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Whether at least half of a rate's burst would be left after `units` more.
 pub fn leaves_half(session: &Session, limit: Limit, units: u64) -> bool {
     let now_ns = session.worker.runtime.now_ns();

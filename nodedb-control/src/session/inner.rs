@@ -24,6 +24,7 @@ use super::notices::Notices;
 use super::routine::isolated;
 use crate::node::cancel::Deadline;
 use crate::transaction::Command;
+use crate::transaction::routine_calls::UncheckedRows;
 
 /// A session's state for the routines that are currently running in it.
 #[derive(Default)]
@@ -55,6 +56,8 @@ pub(super) struct Inner {
 struct RoutineLevel {
     deadline: Deadline,
     reads_as: Option<Command>,
+    /// The rows of an outer statement that must not grant access to the routines that this one calls.
+    hidden_rows: Option<Rc<UncheckedRows>>,
     trigger_depth: usize,
     /// For the variables of all levels.
     account: Arc<MemoryAccount>,
@@ -114,6 +117,18 @@ impl Inner {
     /// as that statement. Returns `None` outside of such a function.
     pub fn reads_as(&self) -> Option<Command> {
         self.levels.borrow().last()?.reads_as.clone()
+    }
+
+    /// Returns what [`Inner::hide_rows`] has set for the innermost routine.
+    pub(super) fn hidden_rows(&self) -> Option<Rc<UncheckedRows>> {
+        self.levels.borrow().last()?.hidden_rows.clone()
+    }
+
+    /// Sets the rows that must not grant access to the routines that the innermost one calls.
+    pub(super) fn hide_rows(&self, rows: Option<Rc<UncheckedRows>>) {
+        if let Some(level) = self.levels.borrow_mut().last_mut() {
+            level.hidden_rows = rows;
+        }
     }
 
     pub fn account(&self) -> Result<Arc<MemoryAccount>> {
@@ -178,6 +193,7 @@ impl Session {
         levels.push(RoutineLevel {
             deadline: deadline.clone(),
             reads_as,
+            hidden_rows: None,
             trigger_depth,
             account,
             position: None,

@@ -34,5 +34,9 @@ pub fn pay_for_rows(
     sizes: impl IntoIterator<Item = usize>,
 ) -> Result<()> {
     let bytes: usize = sizes.into_iter().map(|size| ROW_BYTES + size).sum();
+    if let Some(command) = &context.command {
+        let tried = &command.transaction.deferred.replay.system_bytes;
+        tried.update(|sum| sum + bytes as u64);
+    }
     pay(context, Limit::SystemBytesPerDay, bytes as u64)
 }

@@ -23,8 +23,10 @@ pub struct Replay {
     /// Whether the transaction belongs to a subscription, and writes the rows that it has pulled.
     pub is_pull: Cell<bool>,
     pub is_relaxed: Cell<bool>,
-    /// The rows that referential actions have changed.
-    pub cascaded_rows: Cell<u64>,
+    /// Whether a referential action has begun in the replica's present transaction.
+    pub has_cascaded: Cell<bool>,
+    /// What that transaction has paid to `system_bytes_per_day`, or has tried to.
+    pub system_bytes: Cell<u64>,
     postponed: RefCell<BTreeMap<Entry, Steps>>,
 }
 

@@ -527,9 +527,8 @@ impl Writer for Pipeline {
     ) -> Result<()> {
         self.has_nested = true;
         let command = context.require_command()?;
-        let done = Box::pin(self.write(context, command, first, Form::Tracked)).await?;
-        let cascaded = &command.transaction.deferred.replay.cascaded_rows;
-        cascaded.update(|rows| rows + done.affected);
-        Ok(())
+        command.transaction.deferred.replay.has_cascaded.set(true);
+        let written = self.write(context, command, first, Form::Tracked);
+        Box::pin(written).await.map(drop)
     }
 }

@@ -222,7 +222,7 @@ impl State {
             .set(listed);
         let listed_max = (self.config.data_bytes_max / 2).max(HISTORY_LIST_BYTES_MIN);
         let (kept, kept_max) = (bytes().sum::<usize>(), self.config.history_bytes_max);
-        (self.maintenance.is_history_half_full).set(kept > kept_max / 2);
+        (self.maintenance.is_history_half_full).set(kept > kept_max / 2 || listed > listed_max / 2);
         if listed <= listed_max && kept <= kept_max {
             return None;
         }

@@ -591,7 +591,8 @@ impl Writer<'_> {
             let counted = meter.add_replaced(bytes as u64, table.has_inverted_index());
             let replaced = &self.transaction().indexes.replaced;
             meter.check_replaced(replaced.add(self.command(), counted))?;
-            if self.state.maintenance.is_history_half_full.get() {
+            let is_committed = old.version != CommitTs::default();
+            if is_committed && self.state.maintenance.is_history_half_full.get() {
                 meter.take_kept(bytes as u64)?;
             }
         }

@@ -115,6 +115,9 @@ impl State {
             self.check_schema_versions(statement)?;
             let mut dependencies = Dependencies::default();
             let refused = match self.plan(batch, &mut dependencies).await {
+                Ok(Some(plan)) if self.pays_for_old_rows(statement, &plan) => {
+                    Some(needs_transaction())
+                }
                 Ok(Some(plan)) if plan.changes() => {
                     let logged = self.log_plan(plan, &dependencies, statement);
                     match logged.await? {
@@ -138,6 +141,13 @@ impl State {
                 };
             }
         }
+    }
+
+    /// Whether a budget must be charged for the rows that a plan replaces. Only an open transaction does that.
+    fn pays_for_old_rows(&self, statement: &Statement, plan: &Plan<'_>) -> bool {
+        self.maintenance.is_history_half_full.get()
+            && statement.account.write_meter().is_some()
+            && plan.rows.iter().any(|row| row.base.is_some())
     }
 
     /// Waits until the earlier writes that a write depends on are durable. Returns false if one of them was aborted; the

@@ -335,7 +335,8 @@ impl OwnRows {
         keeps_lock: bool,
     ) -> (Undone, usize) {
         let Some(row) = self.by_key.get_mut(&*key) else {
-            return (Undone::Released(key), 0);
+            // A later step has released it.
+            return (Undone::Nothing, 0);
         };
         let dropped = row.discard(from, |_, _| false);
         if let Some(id) = row.surrogate {

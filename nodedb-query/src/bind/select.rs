@@ -391,14 +391,18 @@ impl Binder<'_> {
         }
     }
 
-    fn where_clause(&mut self, rows: Rel, condition: &ast::Expr) -> Result<Rel> {
-        let predicate = self.clause_condition(condition, "WHERE", "WHERE")?;
+    fn where_clause(&mut self, rows: Rel, condition: Option<&ast::Expr>) -> Result<Rel> {
+        let predicate = condition.map(|own| self.clause_condition(own, "WHERE", "WHERE"));
+        let predicate = predicate.transpose()?;
         if self.context.session.end_user.is_in_trusted_routine() {
-            self.statement.note_trusted_filter(&rows, &predicate);
+            self.statement.note_trusted_query(&rows, predicate.as_ref());
         }
-        Ok(Rel::Filter {
-            input: Box::new(rows),
-            predicate,
+        Ok(match predicate {
+            Some(predicate) => Rel::Filter {
+                input: Box::new(rows),
+                predicate,
+            },
+            None => rows,
         })
     }
 
@@ -413,9 +417,7 @@ impl Binder<'_> {
             columns: Vec::new(),
             rows: vec![Vec::new()],
         });
-        if let Some(condition) = &select.selection {
-            rel = self.where_clause(rel, condition)?;
-        }
+        rel = self.where_clause(rel, select.selection.as_ref())?;
         self.levels.current.grouping = Some(Grouping::default());
         self.levels.current.windows = Some(Vec::new());
 

@@ -6,6 +6,7 @@
 
 mod barrier;
 pub(super) mod shared;
+mod trusted;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;

@@ -195,7 +195,7 @@ async fn poll(
             break reply;
         }
         drop(read);
-        // Writes that do not concern the replica cost at most half of a worker's time.
+        // Writes that do not concern the replica cost at most half of a worker's time, and less if it was read whole.
         let is_reread = |copy: &Copied| !copy.is_polled && copy.read_ns >= began_ns;
         let factor = match position.copies.iter().any(is_reread) {
             true => REREAD_PAUSE_FACTOR,

@@ -19,7 +19,6 @@ use nodedb_control::persist::store;
 use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::authority::redacted;
 use nodedb_control::session::{Session, budget, transient};
-use nodedb_control::transaction::Command;
 use nodedb_control::transaction::payments::pay_for_rows;
 use nodedb_control::write;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
@@ -36,9 +35,6 @@ use super::{change, failure_of, next_command};
 
 /// Runs of a push that meets deadlocks or schema changes.
 const TRIES_MAX: u32 = 8;
-/// A timeout or a used-up budget is put down to referential actions if they have changed this many rows. Otherwise time
-/// may remove its cause.
-const FAR_CASCADE_ROWS: u64 = 32;
 const SAVEPOINT: &str = "\0sync";
 /// Classes of SQLSTATEs, and single ones, after which the replica sends a change again, beside the failures of the
 /// server's state. Class 28 is a token that has ended during the push. What a routine raises is never among them.
@@ -89,6 +85,7 @@ pub(super) fn wakeup_of(session: &Session, replica: &str) -> CollectionId {
 /// fail the call. Fails with 42501 if the replica belongs to another role. A failed call changes nothing.
 pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushReply> {
     request.check().map_err(failure_of)?;
+    budget::shorten_lock_waits(session)?;
     let mut tries = 1;
     loop {
         session.begin_block(Modes {
@@ -396,7 +393,8 @@ async fn replay(
 ) -> Result<()> {
     let transaction = next_command(session).require_command()?.transaction.clone();
     transaction.deferred.replay.is_relaxed.set(is_relaxed);
-    transaction.deferred.replay.cascaded_rows.set(0);
+    transaction.deferred.replay.has_cascaded.set(false);
+    transaction.deferred.replay.system_bytes.set(0);
     let mut rules = is_relaxed.then(KnownRules::new);
     for number in 0..held {
         let entry = held_part(session, replica, number, Data::With).await?;
@@ -512,8 +510,16 @@ fn is_due_to_others(session: &Session, part: &Part<'_>, failure: &Failure) -> bo
         return may_cascade(session, part)
             || budget::limit(session, Limit::TransactionBytes) >= Some(own_bytes);
     }
-    let limits = [Limit::StatementTimeout, Limit::SystemBytesPerDay];
-    limits.iter().any(|own| own.has_caused(failure)) && has_cascaded_far(session)
+    let command = next_command(session).command;
+    let Some(replay) = command.as_ref().map(|own| &own.transaction.deferred.replay) else {
+        return false;
+    };
+    let is_much = |most| replay.system_bytes.get() > most / 2;
+    session.info().end_user.is_restricted
+        && replay.has_cascaded.get()
+        && (Limit::StatementTimeout.has_caused(failure)
+            || Limit::SystemBytesPerDay.has_caused(failure)
+                && budget::limit(session, Limit::SystemBytesPerDay).is_some_and(is_much))
 }
 
 /// Whether a part deletes a row that other rows may refer to.
@@ -524,13 +530,6 @@ fn may_cascade(session: &Session, part: &Part<'_>) -> bool {
         own.op == Op::Delete
             && super::synced_table(session, &own.table).is_ok_and(|table| is_referenced(&table))
     })
-}
-
-/// Whether the last replay of a restricted session has changed many rows by referential actions.
-fn has_cascaded_far(session: &Session) -> bool {
-    let rows = |own: Command| own.transaction.deferred.replay.cascaded_rows.get();
-    session.info().end_user.is_restricted
-        && next_command(session).command.map(rows) >= Some(FAR_CASCADE_ROWS)
 }
 
 fn expired() -> Failure {

@@ -13,11 +13,11 @@ use futures::future::{Either, select};
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::function::caught::redact;
-use nodedb_expr::routine::{CallOrigin, Callee, Language, ProcedureCall};
+use nodedb_expr::routine::{CallOrigin, ProcedureCall};
 use nodedb_planner::plan::{Command, Plan};
-use nodedb_query::{BindContext, Bound, may_grant_access};
+use nodedb_query::Bound;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Failure, Result, RoleId, SqlState, Value, budget};
+use nodedb_types::{Failure, Result, RoleId, Value};
 
 use super::restricted::{Restricted, check_may_call, domain_owner};
 use crate::execute::read;
@@ -27,7 +27,7 @@ use crate::session::execution::{Execution, Tag};
 use crate::session::writable_cte::{self, Planned};
 use crate::session::{Session, utility, written_again};
 use crate::transaction::StatementContext;
-use crate::transaction::routine_calls::{self, Invocation, Request, Requests, Returned, Shared};
+use crate::transaction::routine_calls::{self, Invocation, Request, Requests, Returned};
 use crate::transaction::sequence_calls::Calls;
 use crate::write::{self, Done};
 
@@ -261,8 +261,8 @@ async fn serve(
     let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
     for call in calls {
         let reading = requests.shared.reading();
-        let is_stable = is_stable(scope.session, &call.callee, &requests.shared)?;
-        let returned = (scope.session).invoke_as(call, deadline, reading, false, is_stable);
+        let unchecked = requests.shared.unchecked_rows();
+        let returned = (scope.session).invoke_with(call, deadline, reading, false, unchecked);
         let returned = returned.await?;
         if let Some(memory) = &mut memory {
             memory.add(returned.bytes())?;
@@ -270,46 +270,6 @@ async fn serve(
         results.push(returned);
     }
     Ok(results)
-}
-
-/// Whether a call must have the snapshot of its statement.
-///
-/// A volatile routine sees the rows that its statement has written. If they can still be refused, they must not grant it
-/// access (S1). So a policy or a view then calls it as if it were stable, and a call in the statement's text fails with
-/// 42501, because it may depend on seeing them.
-fn is_stable(session: &Session, callee: &Callee, shared: &Shared) -> Result<bool> {
-    let routine = &callee.routine;
-    let is_exempt = callee.origin == CallOrigin::Definition
-        || matches!(routine.language, Language::Internal(_));
-    let rows = shared.unchecked_rows();
-    let Some(rows) = rows.filter(|_| routine.is_volatile() && !is_exempt) else {
-        return Ok(!routine.is_volatile());
-    };
-    let context = BindContext {
-        catalog: session.session_catalog(session.catalog()),
-        session: &session.info,
-        text: "",
-    };
-    let (tables, mut known) = (rows.tables.borrow(), rows.grants_access.borrow_mut());
-    let granting = budget::scope(|| {
-        Ok(tables.iter().find(|table| {
-            let grants = known.entry((routine.id, table.id));
-            *grants.or_insert_with(|| may_grant_access(&context, table, routine))
-        }))
-    })?;
-    let Some(table) = granting.filter(|_| callee.origin == CallOrigin::Statement) else {
-        return Ok(granting.is_some());
-    };
-    let message = format!(
-        "a restricted session cannot call function {} while table \"{}\" has unchecked rows",
-        routine.signature(),
-        table.name
-    );
-    let detail =
-        "They could grant access before an AFTER trigger or an exclusion constraint refuses them.";
-    Err(Failure::new(SqlState::InsufficientPrivilege, message)
-        .with_detail(detail)
-        .with_hint("Call the function in a statement of its own, or declare it STABLE."))
 }
 
 /// `given`: one row with the arguments.

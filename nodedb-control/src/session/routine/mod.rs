@@ -9,6 +9,7 @@
 //! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls by schema changes, loads and jobs, which may only read |
 //! | [`isolated`] | calls that run as another role than the session's current one |
+//! | [`unchecked`] | the snapshot of calls while a restricted statement has rows that can still be refused |
 //! | [`definition`] | the session's part of `CREATE FUNCTION` |
 
 mod aggregate;
@@ -19,7 +20,9 @@ mod internal;
 pub(super) mod isolated;
 mod restricted;
 mod sql;
+mod unchecked;
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
@@ -34,9 +37,10 @@ use super::{Session, services};
 use crate::node::activity::Protocol;
 use crate::node::cancel::Deadline;
 use crate::transaction::Command;
-use crate::transaction::routine_calls::{Invocation, Returned};
+use crate::transaction::routine_calls::{Invocation, Returned, UncheckedRows};
 use isolated::Isolated;
 use sql::run_sql;
+use unchecked::Visibility;
 
 /// The caller of a SQL routine keeps the arguments, and so does the statement of its body.
 const ARGUMENT_COPIES: usize = 2;
@@ -54,18 +58,17 @@ impl Session {
         calling_command: Option<Command>,
         may_commit: bool,
     ) -> impl Future<Output = Result<Returned>> {
-        let is_stable = !call.callee.routine.is_volatile();
-        self.invoke_as(call, deadline, calling_command, may_commit, is_stable)
+        self.invoke_with(call, deadline, calling_command, may_commit, None)
     }
 
-    /// Like [`Session::invoke`]. With `is_stable`, the routine has the snapshot of the calling statement and cannot write.
-    async fn invoke_as(
+    /// Like [`Session::invoke`]. `written` are the rows of the calling statement that can still be refused.
+    async fn invoke_with(
         &mut self,
         call: Invocation,
         deadline: &Deadline,
         calling_command: Option<Command>,
         may_commit: bool,
-        is_stable: bool,
+        written: Option<Rc<UncheckedRows>>,
     ) -> Result<Returned> {
         let routine = call.callee.routine.clone();
         let attributes = &routine.attributes;
@@ -97,8 +100,10 @@ impl Session {
             let called = services.call(session, function, &call, calling_command, deadline);
             return called.await;
         }
+        let Visibility { is_stable, hidden } = Visibility::of(session, &call.callee, written)?;
         let _nested =
             session.enter_routine(deadline, calling_command.clone().filter(|_| is_stable))?;
+        session.inner.hide_rows(hidden);
         session.pace(deadline).await?;
         if let Some(trigger) = &call.trigger {
             session.inner.mark_trigger(trigger.depth);

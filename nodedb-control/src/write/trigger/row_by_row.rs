@@ -289,7 +289,8 @@ impl Writer<'_> {
                 waiting: LockWaiting::Wait,
             };
             if Box::pin(lock_rows(self.context, self.command, rows)).await? == [Locked::Rewritten] {
-                return Err(changed_by_routine(row.event == Event::Delete));
+                // PostgreSQL speaks of an update here, also for a deletion.
+                return Err(changed_by_routine(false));
             }
         }
         Ok(row)

@@ -16,14 +16,6 @@ fn is_policy(rel: &Rel) -> bool {
     matches!(rel, Rel::Filter { input, .. } if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()))
 }
 
-/// The ids of the scans in `rel` that have a full-text index.
-fn searchable(rel: &Rel) -> Vec<u32> {
-    match rel {
-        Rel::Scan(scan) => Vec::from_iter(text_indexes(scan).next().map(|_| scan.id)),
-        _ => rel.inputs().into_iter().flat_map(searchable).collect(),
-    }
-}
-
 impl Statement {
     /// Records the query of a view with a security barrier.
     pub(in crate::bind) fn note_barrier(&mut self, view: &Rel) {
@@ -50,39 +42,6 @@ impl Statement {
     /// be copied.
     pub(in crate::bind) fn note_written_barrier(&mut self, rows: &Rel) {
         self.note_shown(rows, rows.base_table().map(|_| Vec::new()), None);
-    }
-
-    /// Records the `WHERE` clause of a routine that a restricted session runs as another role. It may be all that hides
-    /// the rows of other subjects, so scores count only the rows that satisfy it. Its searches hide nothing, and are left out.
-    pub(in crate::bind) fn note_trusted_filter(&mut self, rows: &Rel, predicate: &Expr) {
-        let extras = Vec::from_iter(self.searches.extras.values().flatten());
-        let search = |id| extras.iter().find(|own| own.column == id);
-        let hides = |term: &Expr| {
-            let used = columns_used(term);
-            let searches = Vec::from_iter(used.iter().filter_map(|(id, _)| search(*id)));
-            searches.len() < used.len()
-                && searches.iter().all(|own| !own.function.is_score)
-                && !term.is_volatile()
-                && !term.any(|e| matches!(e, Expr::Column { outer: true, .. }))
-        };
-        let terms = Vec::from_iter(predicate.clone().conjuncts().into_iter().filter(hides));
-        let scans = searchable(rows);
-        if terms.is_empty() || scans.is_empty() || !rows.outer_columns().is_empty() {
-            return;
-        }
-        self.note_barrier(&Rel::Filter {
-            input: Box::new(rows.clone()),
-            predicate: Expr::all(terms),
-        });
-        // The clause itself and the subqueries below it may have scores already.
-        for scan in scans {
-            if let Some(Ok(counted)) = self.searches.counted.get(&scan) {
-                let extras = self.searches.extras.get_mut(&scan).into_iter().flatten();
-                for own in extras.filter(|own| own.function.is_score && own.counted.is_none()) {
-                    own.counted = Some(counted.clone());
-                }
-            }
-        }
     }
 
     /// `terms` has the conditions above `rel`, if they alone decide which rows are shown. `view` is the query to copy.

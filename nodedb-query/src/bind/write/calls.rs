@@ -43,7 +43,16 @@ impl WriteTemplate {
             return Ok(());
         }
         let view = context.catalog.view(&table.name);
-        for (at, column) in table.shown().filter(|(_, own)| !own.is_generated) {
+        let is_assigned = |at: usize| match &self.kind {
+            WriteKind::Change { assignments, .. } => {
+                assignments.iter().flatten().any(|own| own.0 == at)
+            }
+            _ => true,
+        };
+        for (at, column) in table
+            .shown()
+            .filter(|(at, own)| !own.is_generated && is_assigned(*at))
+        {
             let declared = (view.as_ref()).map_or(column.declared(), |own| own.declared(at));
             let value = Expr::column(self.columns[at], column.data_type);
             let checked = domain::in_declared(binder, value, declared)?;
