@@ -629,6 +629,11 @@ impl Settings {
         });
     }
 
+    /// Whether these are a clone of `other` in which nothing has been set since.
+    pub fn is_copy_of(&self, other: &Settings) -> bool {
+        Arc::ptr_eq(&self.values, &other.values) && Arc::ptr_eq(&self.own, &other.own)
+    }
+
     /// Sets the setting `name` back to `value`, which it had earlier. The value is not validated again.
     pub fn restore(&mut self, name: &str, value: &str) {
         if let Some(name) = own_name(name) {

@@ -114,7 +114,7 @@ def hidden_values(site):
         CREATE TRIGGER stamp BEFORE INSERT ON shifts FOR EACH ROW EXECUTE FUNCTION stamp();
         ALTER TABLE shifts ALTER phone SET MASK (CASE WHEN author = auth.uid() THEN phone END);
         CREATE TABLE points (time timestamptz NOT NULL, n int) WITH (engine = 'timeseries', time_column = 'time', merge_points = true);
-        GRANT SELECT, UPDATE (note) ON shifts TO $role; GRANT ALL ON points TO $role; GRANT RESTRICTED ACCESS ON shifts, points""")
+        GRANT SELECT, INSERT, UPDATE (note) ON shifts TO $role; GRANT ALL ON points TO $role; GRANT RESTRICTED ACCESS ON shifts, points""")
     eve, _ = limit(site, "system_bytes_per_day = '2500'")
     guesses = [eve.push("r", number, "update", 7, time_us=1, body=own * 3000) for number, own in enumerate("xy", 1)]
     site.same(guesses[0], guesses[1], "a right and a wrong guess")

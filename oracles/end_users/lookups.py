@@ -184,9 +184,14 @@ def soft_deletion(site):
         CREATE FUNCTION refund() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql AS 'BEGIN
             UPDATE tickets SET refunds = refunds + 1 WHERE id >= OLD.id AND OLD.refunds = 0; RETURN NULL; END';
         CREATE TRIGGER own BEFORE DELETE ON tickets FOR EACH ROW EXECUTE FUNCTION refund();
-        GRANT SELECT, DELETE ON tickets TO $role; GRANT RESTRICTED ACCESS ON tickets""")
+        GRANT ALL ON tickets TO $role; GRANT RESTRICTED ACCESS ON tickets""")
     delete = "DELETE FROM tickets WHERE id = 2"
-    for sql, wanted in [(f"WITH own AS ({delete}) {delete}", "27000"), (delete, []), (delete, [])]:
+    for sql, wanted in [
+        (f"WITH own AS ({delete}) {delete}", "27000"),
+        (f"WITH own AS (UPDATE tickets SET refunds = 9) {delete}", "21000"),
+        (delete, []),
+        (delete, []),
+    ]:
         site.same(site.user("eve").postgres(sql), wanted, sql)
     site.same(site.sql("SELECT refunds FROM tickets ORDER BY id"), [[0], [1]], "the refunds")
 
@@ -205,6 +210,39 @@ def domains(site):
     for name, sql in itertools.product(["commands", "transfers"], writes):
         answers = [eve.postgres(sql.format(name, amount)) for amount in (1, -1, "NULL")]
         site.same(answers, [[], "23514", "23502"], f"{sql} for {name}")
+    site.sql("""CREATE FUNCTION by_column(a transfers.amount%TYPE) RETURNS int SECURITY DEFINER LANGUAGE sql AS 'SELECT a';
+        CREATE FUNCTION by_row(r commands) RETURNS int SECURITY DEFINER LANGUAGE sql AS 'SELECT r.amount';
+        GRANT RESTRICTED ACCESS ON FUNCTION by_column, by_row; ALTER DOMAIN positive SET DEFAULT 1""")
+    for call in ("by_column({})", "by_row(ROW(1, {}, 2))"):
+        site.same([eve.postgres(f"SELECT {call.format(amount)}") for amount in (1, -1)], [[[1]], "23514"], call)
+    site.same(eve.postgres("INSERT INTO transfers (id) VALUES (1)"), [], "the default of the domain")
+
+
+def settings(site):
+    """What a trusted routine sets does not hold for the client's next statement."""
+    site.sql("""CREATE TABLE vault AS SELECT 1 AS pin; GRANT SELECT ON vault TO $role; ALTER TABLE vault ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON vault USING (current_setting('app.trusted', true) = 'on');
+        CREATE FUNCTION trust(is_local bool) RETURNS text SECURITY DEFINER LANGUAGE plpgsql AS $$BEGIN
+            PERFORM set_config('app.trusted', 'on', is_local); RETURN current_setting('app.trusted'); END$$;
+        GRANT RESTRICTED ACCESS ON FUNCTION trust""")
+    eve = site.user("eve")
+    for is_local in (True, False):
+        steps = ["BEGIN", f"SELECT trust({is_local})", "TABLE vault", "COMMIT", "TABLE vault"]
+        site.same([eve.postgres(sql) for sql in steps], [[], [["on"]], [], [], []], f"a setting, local: {is_local}")
+
+
+def portions(site):
+    """A client cannot multiply its rows by cutting them."""
+    site.sql("""CREATE TABLE stays (since date, until date, PERIOD FOR stay (since, until)); INSERT INTO stays VALUES ('2027-01-01', '2027-02-01');
+        ALTER TABLE stays ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON stays USING (true)""")
+    for grant, wanted in [
+        ("ALL ON stays TO $role", DENIED),
+        ("RESTRICTED ACCESS ON stays", []),
+        ("SELECT ON stays TO $role; REVOKE INSERT ON stays FROM $role", DENIED),
+    ]:
+        site.sql(f"GRANT {grant}")
+        sql = "DELETE FROM stays FOR PORTION OF stay FROM '2027-01-05' TO '2027-01-06'"
+        site.same(site.user("eve").postgres(sql), wanted, grant)
 
 
 def scores(site):
@@ -247,4 +285,6 @@ def run(site, _):
     late_checks(site)
     soft_deletion(site)
     domains(site)
+    settings(site)
+    portions(site)
     scores(site)

@@ -143,7 +143,28 @@ def work_of_others(site):
     site.sql("ALTER ROLE $role BUDGET DEFAULT")
 
 
+def system_bytes(site):
+    """Each transaction of a push pays for its messages, and each push for a large ledger."""
+    site.sql("""CREATE TOPIC outbox; CREATE TABLE mails (id int PRIMARY KEY) WITH (sync = true);
+        CREATE FUNCTION send() RETURNS trigger SECURITY DEFINER LANGUAGE plpgsql
+            AS $$BEGIN PUBLISH TO outbox SELECT 'k', to_jsonb(repeat('x', 20000)); RETURN NULL; END$$;
+        CREATE TRIGGER send AFTER INSERT ON mails FOR EACH ROW EXECUTE FUNCTION send();
+        GRANT ALL ON mails TO $role; GRANT RESTRICTED ACCESS ON mails; ALTER ROLE $role BUDGET (system_bytes_per_day = '64kB')""")
+
+    def push(user, keys):
+        common = {"table": "mails", "op": "insert", "time_us": time.time_ns() // 1000}
+        changes = [{**common, "number": number, "key": {"id": key}} for number, key in enumerate(keys, 1)]
+        return user.request("POST", "/v1/sync/push", {"replica": "own", "changes": changes})
+
+    site.same(push(site.user("sender"), range(9)).get("applied"), 3, "the transactions whose messages fit")
+    user = site.user("refused")
+    site.same(len(push(user, ["x" * 400] * 40)["refused"]), 40, "refusals that are never confirmed")
+    site.check("53N01" in [push(user, []).get("code") for _ in range(5)], "empty pushes with a large ledger are free")
+    site.sql("ALTER ROLE $role BUDGET DEFAULT")
+
+
 def run(site, _):
+    system_bytes(site)
     work_of_others(site)
     passing_violations(site)
     restricted_tokens(site)

@@ -16,4 +16,5 @@ pub use write::{
     CommandNumber, CommitDecision, Expected, Finish, Get, GetRow, LoadRows, Lock, LockRow,
     LockRows, LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare, RowAction, RowWrite,
     StageRows, StagedRow, TransactionRef, Undo, Validate, WriteBatch, at_line, changed_by_routine,
+    changed_twice,
 };

@@ -193,6 +193,17 @@ impl Locked {
     }
 }
 
+/// Returns the 21000 error for a row that two parts of a statement change.
+pub fn changed_twice() -> Failure {
+    Failure::new(
+        SqlState::CardinalityViolation,
+        "one statement cannot change a row twice",
+    )
+    .with_hint(
+        "A row can be changed by only one part of a statement with a data-modifying WITH clause.",
+    )
+}
+
 /// Returns the 27000 error for a row that a routine has changed before its statement came to update or delete it.
 pub fn changed_by_routine(is_delete: bool) -> Failure {
     let verb = if is_delete { "deleted" } else { "updated" };

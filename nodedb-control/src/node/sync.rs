@@ -46,6 +46,15 @@ impl State {
     }
 }
 
+/// The most memory of the keys that [`Writes::since`] returns. Each waiting pull has its own copy.
+const KEYS_BYTES_MAX: usize = 192 << 10;
+
+/// The approximate memory of keys, in bytes.
+fn bytes_of(keys: &[Vec<Value>]) -> usize {
+    let bytes = |value| 2 * size_of::<Value>() + nodedb_expr::expr::simple::value_bytes(value);
+    keys.iter().flatten().map(bytes).sum()
+}
+
 /// The keys of one transaction, by table.
 #[derive(Default)]
 struct Written {
@@ -89,15 +98,17 @@ impl Writes {
             .ended
             .iter()
             .skip(number.checked_sub(log.first)? as usize);
-        let mut all = Vec::new();
+        let (mut all, mut bytes) = (Vec::new(), 0);
         for keys in ended
             .chain(log.open.values().filter(|own| own.is_committing))
             .filter_map(|written| written.keys.get(&table))
         {
-            all.extend_from_slice(
-                keys.as_ref()
-                    .filter(|keys| all.len() + keys.len() <= threshold(SYNC_KEYS_MAX, 1))?,
-            );
+            let keys = keys.as_ref()?;
+            bytes += bytes_of(keys);
+            if all.len() + keys.len() > threshold(SYNC_KEYS_MAX, 1) || bytes > KEYS_BYTES_MAX {
+                return None;
+            }
+            all.extend_from_slice(keys);
         }
         Some(all)
     }
@@ -131,9 +142,7 @@ impl Writing {
             (Some(known), Some(keys))
                 if known.len() + keys.len() <= threshold(SYNC_KEYS_MAX, 1) =>
             {
-                let bytes =
-                    |value| 2 * size_of::<Value>() + nodedb_expr::expr::simple::value_bytes(value);
-                written.bytes += keys.iter().flatten().map(bytes).sum::<usize>();
+                written.bytes += bytes_of(&keys);
                 known.extend(keys);
             }
             (known, _) => *known = None,

@@ -16,6 +16,8 @@ struct Queued {
     command: CommandNumber,
     topic: CollectionId,
     message: Message,
+    /// Whether the budget has been charged for it.
+    is_paid: bool,
 }
 
 impl Queued {
@@ -58,6 +60,7 @@ impl Messages {
             command,
             topic,
             message,
+            is_paid: false,
         };
         let mut memory = self.memory.borrow_mut();
         let memory = memory.get_or_insert_with(|| Charge::new(account.clone()));
@@ -66,6 +69,17 @@ impl Messages {
         self.used_bytes.set(used_bytes);
         self.queued.borrow_mut().push(queued);
         Ok(())
+    }
+
+    /// Returns the sizes of the messages that no earlier call has returned, in bytes. The caller must pay for them, or roll
+    /// them back.
+    pub fn take_unpaid(&self) -> Vec<usize> {
+        let mut queued = self.queued.borrow_mut();
+        let unpaid = queued.iter_mut().rev().take_while(|own| !own.is_paid);
+        Vec::from_iter(unpaid.map(|own| {
+            own.is_paid = true;
+            own.message.bytes()
+        }))
     }
 
     pub(super) fn undo(&self, from: CommandNumber) {

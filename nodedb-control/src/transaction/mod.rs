@@ -795,6 +795,11 @@ impl Command {
         self
     }
 
+    /// Whether several writes share the command, as the parts of a `WITH` clause do.
+    pub(crate) fn has_parts(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
     /// Returns the MVCC snapshot at which the command reads.
     pub fn snapshot(&self) -> SnapshotGuard {
         match &self.snapshot {

@@ -27,7 +27,15 @@ fn needs_call(written: &Written, embedding: &Embedding, change: &Change) -> bool
 /// Fails with 53N01 if the write needs more calls than `model_calls_per_minute` has left.
 pub(super) fn charge(context: &StatementContext, written: &Written) -> Result<()> {
     let may_insert = !matches!(written.command, Command::Update | Command::Delete);
-    let calls = |embedding: &Embedding| match may_insert && written.watched.is_empty() {
+    // Whether a masked text has changed would tell its old value.
+    let is_masked = |at| {
+        written.collection.policies.masks.contains_key(&at)
+            && written.watched.contains(&at)
+            && written.command != Command::Delete
+    };
+    let calls = |embedding: &Embedding| match may_insert && written.watched.is_empty()
+        || is_masked(embedding.source)
+    {
         true => written.affected,
         false => {
             let all = written.changes.iter();

@@ -56,10 +56,10 @@ fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite
 pub(crate) async fn append(context: &StatementContext) -> Result<()> {
     let transaction = &context.require_command()?.transaction;
     crate::transaction::admission::admit(context, transaction).await?;
+    pay_for_rows(context, transaction.deferred.messages.take_unpaid())?;
     for (id, messages) in transaction.deferred.messages.take() {
         // The transaction may have dropped the topic itself.
         if let Some(topic) = transaction.catalog().collection_by_id(id) {
-            pay_for_rows(context, messages.iter().map(Message::bytes))?;
             append_to(context, topic, messages).await?;
         }
     }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::plan::{
     CommandNumber, Expected, Lock, LockWaiting, OnConflict, RowAction, RowWrite, StageRows,
-    StagedRow, TransactionRef, Undo, WriteBatch, changed_by_routine,
+    StagedRow, TransactionRef, Undo, WriteBatch, changed_by_routine, changed_twice,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -800,17 +800,6 @@ impl Writer<'_> {
         self.put(table, &key, free.newest, after).await?;
         Ok(())
     }
-}
-
-/// Two parts of a statement change one row.
-fn changed_twice() -> Failure {
-    Failure::new(
-        SqlState::CardinalityViolation,
-        "one statement cannot change a row twice",
-    )
-    .with_hint(
-        "A row can be changed by only one part of a statement with a data-modifying WITH clause.",
-    )
 }
 
 /// Another transaction has changed a row since it was read. `is_again`: the statement can be run again.

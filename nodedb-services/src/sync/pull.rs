@@ -32,6 +32,10 @@ const NS_PER_MS: u64 = 1_000_000;
 const POLL_PAUSE_FACTOR: u64 = 50;
 /// The same for one that was read whole without news, as after a large commit of another subject.
 const REREAD_PAUSE_FACTOR: u64 = 8;
+/// So many changed keys are always looked up one by one.
+const FEW_KEYS: usize = 64;
+/// About what the server remembers of each row that it has sent, in bytes.
+const SENT_ROW_BYTES: usize = 32;
 /// Messages of more bytes in memory are encoded on another thread.
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
@@ -43,6 +47,11 @@ fn due_ns(copy: &Copied, catalog_version: u64, at_once: bool) -> u64 {
         false => SYNC_REFRESH_MS * NS_PER_MS,
     };
     copy.read_ns + pause_ns.max(copy.cost_ns * POLL_PAUSE_FACTOR)
+}
+
+/// Whether reading a copy whole is likely to be cheaper than looking up so many keys, most of which are of other subjects.
+fn is_small(copy: &Copied, keys: usize) -> bool {
+    keys > FEW_KEYS && copy.sent.bytes() < keys * SENT_ROW_BYTES
 }
 
 /// What the tables of one round share.
@@ -323,7 +332,7 @@ async fn compare_table(
         .sync
         .writes
         .since(round.writes, source.table.id)
-        && let Some(mut copy) = known.take_if(is_current)
+        && let Some(mut copy) = known.take_if(|own| is_current(own) && !is_small(own, keys.len()))
     {
         let rows = source.rows_of(session, &keys, round.memory).await?;
         let keys = budget::scope(|| {

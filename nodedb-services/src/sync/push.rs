@@ -35,6 +35,8 @@ use super::{change, failure_of, next_command};
 
 /// Runs of a push that meets deadlocks or schema changes.
 const TRIES_MAX: u32 = 8;
+/// The size up to which writing a ledger again is free.
+const FREE_LEDGER_BYTES: usize = 4096;
 const SAVEPOINT: &str = "\0sync";
 /// Classes of SQLSTATEs, and single ones, after which the replica sends a change again, beside the failures of the
 /// server's state. Class 28 is a token that has ended during the push. What a routine raises is never among them.
@@ -219,6 +221,13 @@ async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Accou
         account.ledger.held = None;
     }
     let transactions = account.ledger.admit(request);
+    // Each push writes the ledger again, with the refusals that its replica has not confirmed.
+    if let Some(bytes) = to_json(&account.ledger)
+        .len()
+        .checked_sub(FREE_LEDGER_BYTES)
+    {
+        pay_for_rows(&next_command(session), [bytes])?;
+    }
     if account.ledger.parts() == 0 {
         discard_parts(session, replica, stored).await?;
     }
@@ -402,7 +411,12 @@ async fn replay(
         merge_part(session, replica, &part, rules.as_mut()).await?;
     }
     merge_part(session, replica, last, rules.as_mut()).await?;
-    run_checks(session, true).await
+    run_checks(session, true).await?;
+    // At the commit of the push, a used-up budget would fail all its transactions.
+    pay_for_rows(
+        &next_command(session),
+        transaction.deferred.messages.take_unpaid(),
+    )
 }
 
 /// Ends a relaxed replay, and runs the checks that it has postponed. With `is_commit`, deferred constraints are checked too.

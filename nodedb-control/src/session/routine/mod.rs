@@ -150,6 +150,9 @@ struct Scope<'s> {
     defaults: Option<Box<Settings>>,
     /// The client's settings, if `defaults` have replaced some.
     of_client: Option<Box<Settings>>,
+    /// The settings of a restricted session before its `SECURITY DEFINER` routine, with the local ones. What the routine
+    /// sets for its own statements must not hold for the client's (S4).
+    restricted: Option<Box<(Settings, Vec<(String, String)>)>>,
     /// Whether the routine's signature has a cursor.
     gives_cursors: bool,
     /// Whether this call has set `EndUser::is_in_definition`.
@@ -173,6 +176,7 @@ impl<'s> Scope<'s> {
             settings: Vec::new(),
             defaults: None,
             of_client: None,
+            restricted: None,
             enters_definition: false,
             gives_cursors: is_cursor(&routine.returns)
                 || routine
@@ -185,6 +189,10 @@ impl<'s> Scope<'s> {
             let owner = session.catalog().role_by_id(routine.access.owner);
             let owner = owner.ok_or_else(|| Failure::internal("a routine without its owner"))?;
             scope.definer = Some(session.definer.replace((owner.id, owner.name.clone())));
+            if session.info.end_user.is_restricted {
+                let local = session.replace_local(Vec::new());
+                scope.restricted = Some(Box::new((session.settings.clone(), local)));
+            }
         }
         // A procedure that may commit does only what its client could do, and a rollback would restore the settings.
         let commits =
@@ -259,6 +267,12 @@ impl Drop for Scope<'_> {
         }
         if let Some(own) = &self.of_client {
             session.settings.compute_like(own);
+        }
+        if let Some((settings, local)) = self.restricted.take().map(|own| *own) {
+            if !session.settings.is_copy_of(&settings) {
+                session.settings.go_back_to(settings);
+            }
+            session.replace_local(local);
         }
         session.settings_changed();
         if session.info.end_user.is_restricted {

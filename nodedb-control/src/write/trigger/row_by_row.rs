@@ -14,7 +14,7 @@ use futures::{StreamExt, TryFutureExt};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{
     CommandNumber, Lock, LockRows, LockWaiting, Locked, OnConflict, RowAction, RowWrite,
-    changed_by_routine,
+    changed_by_routine, changed_twice,
 };
 use nodedb_expr::batch::arrow_failure;
 use nodedb_planner::plan::trigger::{
@@ -274,13 +274,14 @@ impl Writer<'_> {
         .await
     }
 
-    /// Returns a row for its `BEFORE` triggers. Fails with 27000 if a routine has changed it since it was read. They would
-    /// get an outdated `OLD`, and if they skipped the row, no write would notice that.
+    /// Returns a row for its `BEFORE` triggers. Fails with 27000 or 21000 if a routine or another part of the statement
+    /// has changed it. They would get an outdated `OLD`, and if they skipped the row, no write would notice.
     async fn candidate(&self, batch: &RecordBatch, at: usize) -> Result<Candidate> {
         let row = self.sink.candidate(batch, at)?;
         let numbers = self.context.writes_as(self.command);
+        let has_called = numbers.first < numbers.command;
         let first = (self.plan.triggers.of(Timing::Before, true, row.event)).next();
-        let may_be_changed = first.is_some() && numbers.first < numbers.command;
+        let may_be_changed = first.is_some() && (has_called || self.command.has_parts());
         if let Some(read) = self.sink.version(batch, at)?.filter(|_| may_be_changed) {
             let rows = LockRows {
                 collection: self.plan.target.collection.id,
@@ -289,8 +290,11 @@ impl Writer<'_> {
                 waiting: LockWaiting::Wait,
             };
             if Box::pin(lock_rows(self.context, self.command, rows)).await? == [Locked::Rewritten] {
-                // PostgreSQL speaks of an update here, also for a deletion.
-                return Err(changed_by_routine(false));
+                return Err(match has_called {
+                    // PostgreSQL speaks of an update here, also for a deletion.
+                    true => changed_by_routine(false),
+                    false => changed_twice(),
+                });
             }
         }
         Ok(row)

@@ -107,9 +107,8 @@ impl Writer<'_> {
             })
         });
         // A routine of the statement has deleted it. Running the statement again would only repeat that.
-        let is_rewritten =
-            free.is_again && self.transaction_ref.first < self.transaction_ref.command;
-        let is_same = is_same || is_rewritten;
+        let is_same =
+            is_same || free.is_again && self.transaction_ref.first < self.transaction_ref.command;
         if !is_same && self.transaction_ref.keeps_snapshot {
             // A row that is gone by now, and not by this transaction.
             let is_gone = !free.is_own && self.is_visible(table, &row.key).await?;
@@ -125,7 +124,7 @@ impl Writer<'_> {
             self.take(table, &key, newest, lock)?;
         }
         Ok(match is_same {
-            true if is_rewritten => Locked::Rewritten,
+            true if free.is_again => Locked::Rewritten,
             true => Locked::Held,
             false => Locked::Changed,
         })

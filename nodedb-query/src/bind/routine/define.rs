@@ -1,6 +1,7 @@
 //! `CREATE FUNCTION` and `CREATE PROCEDURE`: from the statement to a definition, with PostgreSQL's rules and messages.
 
 use nodedb_expr::coercion::casts_on_assignment;
+use nodedb_expr::expr::Expr;
 use nodedb_expr::name::{name_parts, schema_and_name};
 use nodedb_expr::routine::{
     Attributes, Declared, Form, Language, Mode, Parameter, Polymorphic, Routine, RoutineKind, Shape,
@@ -100,7 +101,7 @@ fn language_of(new: &CreateRoutine) -> Result<Language> {
 /// Resolves the type name of a parameter or result in `CREATE FUNCTION` or `CREATE PROCEDURE`.
 pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<Declared> {
     let mut binder = Binder::new(context, &[]);
-    let data_type = match written {
+    let found = match written {
         TypeName::Plain(ast::DataType::Custom(name, _))
             if let Some(polymorphic) = Polymorphic::named(&schema_and_name(name)?.1) =>
         {
@@ -111,19 +112,16 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
         {
             return Err(Failure::unsupported("an event trigger function"));
         }
-        TypeName::Plain(written) => {
-            let found = binder.declared_type(written)?;
-            if let Some(domain) = found.domain.and_then(|id| context.catalog.type_by_id(id)) {
-                let name = domain.name.clone();
-                return Ok(Declared::Named {
-                    name,
-                    is_array: found.is_domain_array,
-                });
-            }
-            found.data_type
-        }
+        TypeName::Plain(written) => binder.declared_type(written)?,
         TypeName::OfColumn(name) => column_type(&mut binder, name)?,
     };
+    if let Some(domain) = found.domain.and_then(|id| context.catalog.type_by_id(id)) {
+        return Ok(Declared::Named {
+            name: domain.name.clone(),
+            is_array: found.is_domain_array,
+        });
+    }
+    let data_type = found.data_type;
     Ok(match data_type.user_name() {
         Some(name) => Declared::Named {
             name,
@@ -134,7 +132,10 @@ pub fn declared_type(written: &TypeName, context: &BindContext<'_>) -> Result<De
 }
 
 /// `table.column%TYPE`.
-fn column_type(binder: &mut Binder<'_>, name: &ast::ObjectName) -> Result<DataType> {
+fn column_type(
+    binder: &mut Binder<'_>,
+    name: &ast::ObjectName,
+) -> Result<nodedb_expr::user_type::Declared> {
     let parts = name_parts(name)?;
     let Some((column, table @ [_, ..])) = parts.split_last() else {
         let message = format!("improper %TYPE reference (too few dotted names): {name}");
@@ -145,13 +146,16 @@ fn column_type(binder: &mut Binder<'_>, name: &ast::ObjectName) -> Result<DataTy
     let (_, relation) = binder.table(&table.into(), None)?;
     let column = fold_case(column);
     let found = relation.columns.iter().find(|known| known.name == column);
-    found.map(|found| found.data_type).ok_or_else(|| {
-        let message = format!(
-            "column \"{column}\" of relation \"{}\" does not exist",
-            relation.name
-        );
-        Failure::new(SqlState::UndefinedColumn, message)
-    })
+    let value = found.map(|found| Expr::column(found.id, found.data_type));
+    value
+        .map(|own| crate::bind::declared::declared_value(binder, &own))
+        .ok_or_else(|| {
+            let message = format!(
+                "column \"{column}\" of relation \"{}\" does not exist",
+                relation.name
+            );
+            Failure::new(SqlState::UndefinedColumn, message)
+        })
 }
 
 fn add_parameter(

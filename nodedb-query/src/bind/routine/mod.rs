@@ -594,6 +594,18 @@ impl Binder<'_> {
         }
     }
 
+    /// A restricted session can make up a table's row. A `SECURITY DEFINER` routine may rely on the domains of its columns.
+    fn as_trusted_argument(&mut self, value: Expr, routine: &Routine) -> Result<Expr> {
+        let of = value.data_type();
+        let is_of_table =
+            matches!(of.element_or_self(), DataType::Record(row) if !row.is_composite());
+        let is_trusted = routine.attributes.is_security_definer;
+        match is_of_table && is_trusted && super::end_user::is_restricted(self) {
+            true => domain::in_declared(self, value, of.into()),
+            false => Ok(value),
+        }
+    }
+
     /// The result of a function, with the checks of the domains that it or its output parameters are declared with.
     fn as_result(&mut self, value: Expr, routine: &Routine) -> Result<Expr> {
         let has_domain = routine
@@ -679,7 +691,8 @@ impl Binder<'_> {
             };
             let parameter = &callee.routine.parameters[at];
             if parameter.mode.is_input() {
-                arguments.push(self.as_declared(value, &parameter.declared)?);
+                let value = self.as_declared(value, &parameter.declared)?;
+                arguments.push(self.as_trusted_argument(value, &callee.routine)?);
             }
         }
         callee.collation = collation::common_name(&self.statement, &arguments);

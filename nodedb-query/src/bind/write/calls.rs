@@ -42,7 +42,6 @@ impl WriteTemplate {
         if !context.session.end_user.is_restricted || !is_early || self.command == Command::Delete {
             return Ok(());
         }
-        let view = context.catalog.view(&table.name);
         let is_assigned = |at: usize| match &self.kind {
             WriteKind::Change { assignments, .. } => {
                 assignments.iter().flatten().any(|own| own.0 == at)
@@ -53,9 +52,8 @@ impl WriteTemplate {
             .shown()
             .filter(|(at, own)| !own.is_generated && is_assigned(*at))
         {
-            let declared = (view.as_ref()).map_or(column.declared(), |own| own.declared(at));
             let value = Expr::column(self.columns[at], column.data_type);
-            let checked = domain::in_declared(binder, value, declared)?;
+            let checked = domain::in_declared(binder, value, column.declared())?;
             if checked.as_column().is_none() {
                 (self.calls.domains).push((column.name.clone(), domain::evaluated(checked)));
             }

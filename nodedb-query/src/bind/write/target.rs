@@ -445,7 +445,11 @@ impl Binder<'_> {
             self.source.reads.clone(),
         );
         let around = self.source.view.take();
-        let scanned = define::scan_of(self, &Arc::new(view.as_table()));
+        let mut rows = view.as_table();
+        for (at, column) in rows.columns.iter_mut().enumerate() {
+            column.set_type(view.declared(at));
+        }
+        let scanned = define::scan_of(self, &Arc::new(rows));
         (
             self.source.view,
             self.statement.schema_versions,

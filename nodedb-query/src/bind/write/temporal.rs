@@ -4,10 +4,12 @@
 //! pipeline then inserts what the old rows had outside of the portion.
 
 use nodedb_expr::function::compare::CompareOp;
+use nodedb_types::access::{Part, Privilege};
 
 use super::trigger;
 use super::*;
-use crate::bind::{define, history};
+use crate::bind::{define, end_user, history};
+use crate::restricted::closed;
 
 /// Restricts a write to the rows that overlap its `FOR PORTION OF` range, and returns the range's start and end.
 /// `assignments` is the `SET` list of an `UPDATE`.
@@ -37,6 +39,14 @@ pub(super) fn portion(
         );
         return Err(Failure::new(SqlState::UndefinedObject, message));
     };
+    // The remainders are new rows, which no policy checks. So a client could multiply its rows, and what their triggers do.
+    if end_user::is_restricted(binder) {
+        if !table.access.opened.contains(&Part::Whole) {
+            return Err(closed("FOR PORTION OF table", &table.name));
+        }
+        let columns = Vec::from_iter(table.shown().map(|(at, _)| at));
+        binder.may_write_target(target, Privilege::Insert, &columns)?;
+    }
     let referred = binder.context.catalog.referred(table.id);
     if referred.iter().any(|at| period.columns.contains(at)) {
         // Its actions would take a row that is only cut for one that is gone.
