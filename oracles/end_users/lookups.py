@@ -146,6 +146,7 @@ def late_checks(site):
         CREATE FUNCTION texts() RETURNS SETOF text LANGUAGE plpgsql AS 'BEGIN RETURN QUERY SELECT body FROM papers; END';
         CREATE FUNCTION first_text() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT min(body) FROM papers); END';
         CREATE FUNCTION stable_text() RETURNS text STABLE LANGUAGE plpgsql AS 'BEGIN RETURN first_text(); END';
+        CREATE FUNCTION keep() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
         CREATE FUNCTION next_team() RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN (SELECT max(team) + 1 FROM members); END';
         CREATE FUNCTION is_member(t int) RETURNS bool SECURITY DEFINER LANGUAGE plpgsql
             AS 'BEGIN RETURN EXISTS (SELECT FROM members WHERE team = t AND who = auth.uid()); END'""")
@@ -172,6 +173,15 @@ def late_checks(site):
             site.same(eve.postgres(sql.format(by_policy)), refusal, f"{gate}: {sql}, by the policy")
         sql = "INSERT INTO members SELECT coalesce(first_text()::int, g) FROM generate_series(7, 8) g"
         site.same(eve.postgres(sql), DENIED, f"{gate}: a later row")
+        site.sql("""ALTER TABLE papers ADD id int DEFAULT 1 UNIQUE;
+            CREATE TRIGGER own BEFORE INSERT OR UPDATE ON papers FOR EACH ROW EXECUTE FUNCTION keep()""")
+        for policy, write in itertools.product(
+            ["team IN (SELECT team FROM members WHERE who = auth.uid())", "is_member(team)"],
+            ["1, '', 1 FROM m ON CONFLICT (id) DO UPDATE SET team = papers.body::int", "7, 'x', 2 FROM m"],
+        ):
+            site.sql(f"ALTER POLICY own ON papers USING ({policy})")
+            sql = f"WITH m AS (INSERT INTO members VALUES (7) RETURNING team) INSERT INTO papers SELECT {write}"
+            site.same(eve.postgres(sql), DENIED, f"{gate}: {policy}: {sql}")
         sql = "INSERT INTO members SELECT next_team() FROM generate_series(1, 2) RETURNING team"
         site.same(eve.postgres(sql), [[8], [9]], f"{gate}: a function that no policy serves")
         site.same(eve.postgres("INSERT INTO members SELECT count(*) FROM texts()"), [], f"{gate}: a call before the write")
@@ -272,6 +282,9 @@ def scores(site):
         known, other = (site.user("eve").postgres(f"SELECT search('{word}')") for word in ("known", "other"))
         site.check(known == other == wanted, f"{query}: {known} {other}, not {wanted}")
         site.sql("DROP FUNCTION search")
+    site.sql(f"""CREATE VIEW ranked AS SELECT bm25_score(body, 'known') FROM memos WHERE {own} AND text_match(body, 'known');
+        GRANT SELECT ON ranked TO $role; GRANT RESTRICTED ACCESS ON ranked""")
+    site.same(site.user("eve").postgres("TABLE ranked"), wanted, "the score of an opened view")
 
 
 def run(site, _):

@@ -147,8 +147,11 @@ pub(crate) struct Shared {
 
 /// The rows that a statement of a restricted session has written, and that an `AFTER` trigger or an exclusion constraint
 /// can still refuse. They must not grant access to the routines that the statement calls (S1).
-#[derive(Default)]
 pub(crate) struct UncheckedRows {
+    /// The command of the statement, which sees none of them.
+    pub command: Command,
+    /// Whether the policies for new rows are being checked. These must not see them either.
+    pub is_checking: Cell<bool>,
     /// The tables with such a trigger or constraint that the statement has begun to write.
     pub tables: RefCell<Vec<Arc<Collection>>>,
     /// Whether a row has been written since then.
@@ -391,14 +394,30 @@ impl RoutineCalls {
 
     /// Notes that the statement begins to write a table whose rows are checked at its end. The note holds until all results
     /// of this method are dropped.
-    pub(crate) fn check_later(&self, table: &Arc<Collection>) -> Rc<UncheckedRows> {
+    pub(crate) fn check_later(
+        &self,
+        command: &Command,
+        table: &Arc<Collection>,
+    ) -> Rc<UncheckedRows> {
         let mut known = self.shared.unchecked.borrow_mut();
-        let rows = known.upgrade().unwrap_or_default();
+        let rows = known.upgrade().unwrap_or_else(|| {
+            Rc::new(UncheckedRows {
+                command: command.clone(),
+                is_checking: Cell::new(false),
+                tables: RefCell::default(),
+                exist: Cell::new(false),
+                grants_access: RefCell::default(),
+            })
+        });
         *known = Rc::downgrade(&rows);
         if rows.tables.borrow().iter().all(|own| own.id != table.id) {
             rows.tables.borrow_mut().push(table.clone());
         }
         rows
+    }
+
+    pub(crate) fn unchecked_rows(&self) -> Option<Rc<UncheckedRows>> {
+        self.shared.unchecked_rows()
     }
 
     /// Notes that the statement has written a row. See [`RoutineCalls::check_later`].

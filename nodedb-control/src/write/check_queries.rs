@@ -9,6 +9,7 @@ use nodedb_types::{Result, Value, budget, threshold};
 
 use crate::execute::read;
 use crate::transaction::StatementContext;
+use crate::transaction::routine_calls::RoutineCalls;
 
 /// Bytes of rows that one query checks, about. They are copied for it.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -104,6 +105,14 @@ async fn run(
     kind: Checked,
     rows: CheckedRows,
 ) -> Result<()> {
-    let found = Box::pin(read::collect(context.clone(), checks.plan(kind, rows)?)).await?;
-    checks.verify(kind, &found)
+    let (plan, mut context) = (checks.plan(kind, rows)?, context.clone());
+    // Rows that can still be refused must not satisfy a policy (S1).
+    let unchecked = (context.routines.as_ref()).and_then(RoutineCalls::unchecked_rows);
+    if let Some(rows) = &unchecked {
+        context.command = Some(rows.command.clone());
+        rows.is_checking.set(true);
+    }
+    let found = Box::pin(read::collect(context, plan)).await;
+    unchecked.inspect(|rows| rows.is_checking.set(false));
+    checks.verify(kind, &found?)
 }

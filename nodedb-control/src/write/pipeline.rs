@@ -258,7 +258,7 @@ impl Pipeline {
                     .any(|index| index.properties.exclusion.is_some())
         };
         if context.info.end_user.is_restricted && is_checked_later() {
-            self.unchecked = Some(routines.check_later(table));
+            self.unchecked = Some(routines.check_later(command, table));
         }
     }
 

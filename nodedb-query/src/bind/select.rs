@@ -394,7 +394,9 @@ impl Binder<'_> {
     fn where_clause(&mut self, rows: Rel, condition: Option<&ast::Expr>) -> Result<Rel> {
         let predicate = condition.map(|own| self.clause_condition(own, "WHERE", "WHERE"));
         let predicate = predicate.transpose()?;
-        if self.context.session.end_user.is_in_trusted_routine() {
+        let end_user = &self.context.session.end_user;
+        let view = self.source.view.as_ref().filter(|_| end_user.is_restricted);
+        if end_user.is_in_trusted_routine() || view.is_some_and(|own| !own.options.is_invoker()) {
             self.statement.note_trusted_query(&rows, predicate.as_ref());
         }
         Ok(match predicate {

@@ -101,6 +101,10 @@ impl Session {
             return called.await;
         }
         let Visibility { is_stable, hidden } = Visibility::of(session, &call.callee, written)?;
+        let calling_command = match &hidden {
+            Some(rows) => Some(rows.hidden_from(calling_command)),
+            None => calling_command,
+        };
         let _nested =
             session.enter_routine(deadline, calling_command.clone().filter(|_| is_stable))?;
         session.inner.hide_rows(hidden);

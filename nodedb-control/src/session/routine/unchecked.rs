@@ -11,6 +11,7 @@ use nodedb_query::{BindContext, may_grant_access};
 use nodedb_types::{Failure, RelationName, Result, SqlState, budget};
 
 use crate::session::Session;
+use crate::transaction::Command;
 use crate::transaction::routine_calls::UncheckedRows;
 
 /// Which snapshot a call has.
@@ -29,7 +30,8 @@ impl Visibility {
         written: Option<Rc<UncheckedRows>>,
     ) -> Result<Visibility> {
         let routine = &callee.routine;
-        let written = written.filter(|_| callee.origin != CallOrigin::Definition);
+        let written =
+            written.filter(|own| callee.origin != CallOrigin::Definition || own.is_checking.get());
         let is_direct = written.is_some() && callee.origin == CallOrigin::Statement;
         let rows = written.or_else(|| session.inner.hidden_rows());
         let granting = match &rows {
@@ -44,6 +46,17 @@ impl Visibility {
             is_stable,
             hidden: rows.filter(|_| is_stable),
         })
+    }
+}
+
+impl UncheckedRows {
+    /// Returns `command` if it sees none of the rows, and otherwise the command of their statement.
+    pub(super) fn hidden_from(&self, command: Option<Command>) -> Command {
+        let is_early =
+            |own: &Command| own.transaction_ref.first <= self.command.transaction_ref.first;
+        command
+            .filter(is_early)
+            .unwrap_or_else(|| self.command.clone())
     }
 }
 

@@ -1,4 +1,4 @@
-//! The rows that a text score counts in a routine that a restricted session runs as another role (S1).
+//! The rows that a text score counts in a routine or a view that a restricted session uses with its owner's rights (S1).
 //!
 //! The conditions of such a query may be all that hides the rows of other subjects, and the statistics of the whole table would
 //! tell about their words. So a score counts only the rows that satisfy the conditions of `WHERE` and of inner joins. Searches
@@ -84,7 +84,7 @@ impl Searches {
 }
 
 impl Statement {
-    /// Records the `FROM` clause and the `WHERE` condition of a query in such a routine.
+    /// Records the `FROM` clause and the `WHERE` condition of such a query.
     pub(in crate::bind) fn note_trusted_query(&mut self, from: &Rel, condition: Option<&Expr>) {
         let scans = searchable(from);
         if scans.is_empty() {

@@ -39,7 +39,9 @@ impl WriteTemplate {
             .triggers
             .as_deref()
             .is_some_and(Triggers::is_row_by_row);
-        if !context.session.end_user.is_restricted || !is_early || self.command == Command::Delete {
+        let end_user = &context.session.end_user;
+        let is_guarded = end_user.is_restricted || end_user.is_in_trusted_routine();
+        if !is_guarded || !is_early || self.command == Command::Delete {
             return Ok(());
         }
         let is_assigned = |at: usize| match &self.kind {
