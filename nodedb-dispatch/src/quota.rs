@@ -86,7 +86,7 @@ struct State {
     limit: Arc<Limit>,
     measured: Option<Measured>,
     /// The bytes that each open transaction has written. No measurement includes them.
-    open: HashMap<TxnId, Open>,
+    open: HashMap<TxnId, Uncommitted>,
     /// The written collections that the catalog lacks. `CREATE TABLE AS` and rewrites commit their rows before their table.
     unlisted: BTreeSet<CollectionId>,
     /// The tables with a `fulltext` or `gin` index. Budgets need them, so they are known without a quota too.
@@ -97,7 +97,7 @@ struct State {
 
 /// The bytes that an open transaction has written.
 #[derive(Debug, Default)]
-struct Open {
+struct Uncommitted {
     bytes: Arc<AtomicU64>,
     /// What `bytes` was before the first write of each statement.
     before: BTreeMap<CommandNumber, u64>,

@@ -169,7 +169,9 @@ def late_checks(site):
         by_function, by_policy = (f"(SELECT max(body) FROM {own})::int" for own in ("texts() body", "papers"))
         for sql in writes:
             site.same(eve.postgres(sql.format(by_function)), DENIED, f"{gate}: {sql}")
-            site.same(eve.postgres(sql.format("stable_text()::int")), refusal, f"{gate}: {sql}, below a stable function")
+            site.same(
+                eve.postgres(sql.format("stable_text()::int")), refusal, f"{gate}: {sql}, below a stable function"
+            )
             site.same(eve.postgres(sql.format(by_policy)), refusal, f"{gate}: {sql}, by the policy")
         sql = "INSERT INTO members SELECT coalesce(first_text()::int, g) FROM generate_series(7, 8) g"
         site.same(eve.postgres(sql), DENIED, f"{gate}: a later row")
@@ -184,7 +186,9 @@ def late_checks(site):
             site.same(eve.postgres(sql), DENIED, f"{gate}: {policy}: {sql}")
         sql = "INSERT INTO members SELECT next_team() FROM generate_series(1, 2) RETURNING team"
         site.same(eve.postgres(sql), [[8], [9]], f"{gate}: a function that no policy serves")
-        site.same(eve.postgres("INSERT INTO members SELECT count(*) FROM texts()"), [], f"{gate}: a call before the write")
+        site.same(
+            eve.postgres("INSERT INTO members SELECT count(*) FROM texts()"), [], f"{gate}: a call before the write"
+        )
         site.sql("DROP TABLE members, papers")
 
 

@@ -64,7 +64,9 @@ def documents(site):
     site.same(site.sql(covered), [[0]], "a line around the world")
     for latitude, wanted in [(6, "0A000"), (12, [])]:
         cap = ",".join(f"{longitude} {latitude}" for longitude in (0, 90, 180, -90, 0))
-        site.same(eve.http(f"INSERT INTO docs (place) VALUES ('POLYGON(({cap}))')"), wanted, f"an area above {latitude}°")
+        site.same(
+            eve.http(f"INSERT INTO docs (place) VALUES ('POLYGON(({cap}))')"), wanted, f"an area above {latitude}°"
+        )
     covering = "SELECT count(*) FROM docs WHERE ST_Covers(place, 'LINESTRING(0 60,1 61)'::geography)"
     site.same(site.sql(covering), [[1]], "a wide area")
     site.sql("CREATE TOPIC chat")

@@ -11,8 +11,6 @@ use nodedb_types::geo::prepared::Prepared;
 use nodedb_types::geo::sphere::Spherical;
 use nodedb_types::{Failure, Result, SqlState, Value, budget, json};
 
-use crate::spatial::{self, projection::Local};
-
 /// The most values in one JSON document, and the most elements in the arrays of a row.
 const VALUES_MAX: usize = 250_000;
 /// The most levels of a JSON document. Queries can put it into further objects and arrays.
@@ -53,15 +51,6 @@ pub fn check_row(row: &[Value]) -> Result<()> {
         ))),
         false => Ok(()),
     }
-}
-
-fn check_geography(geography: &Geometry) -> Result<()> {
-    Spherical::new(geography)?;
-    // `ST_Covers` projects an area onto a plane.
-    if spatial::dimension(geography.shape()) == 2 {
-        Local::around(&[geography], 0.0)?;
-    }
-    Ok(())
 }
 
 /// The commas and opening brackets outside of strings count as the values of a document.
@@ -105,7 +94,7 @@ impl Size {
             Value::Text(text) => self.add_text(text),
             // A shape that cannot be measured would fail every search that meets it.
             Value::Geometry(ewkb) => drop(Prepared::new(&Geometry::from_ewkb(ewkb)?)?),
-            Value::Geography(ewkb) => check_geography(&Geometry::from_ewkb(ewkb)?)?,
+            Value::Geography(ewkb) => drop(Spherical::new(&Geometry::from_ewkb(ewkb)?)?),
             Value::Logical(own) => match own.datum() {
                 Datum::Text(text) if own.data_type().is_json() => self.add_document(text)?,
                 Datum::Text(text) => self.add_text(text),

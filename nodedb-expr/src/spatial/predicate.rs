@@ -7,7 +7,7 @@ use nodedb_types::geo::prepared::Prepared;
 use nodedb_types::geo::relate::Relation;
 use nodedb_types::geo::sphere::Spherical;
 use nodedb_types::geo::{Geometry, bbox, planar};
-use nodedb_types::{Failure, Result, budget};
+use nodedb_types::{Failure, Result, Value, budget};
 
 use super::projection::{Local, gnomonic};
 
@@ -137,6 +137,18 @@ impl Predicate {
             _ => Err(Failure::unsupported("this relation of geographies")
                 .with_hint("Use ST_Intersects, or cast to geometry to compare on the plane.")),
         }
+    }
+}
+
+/// Fails with 0A000 if a value is a `geography` area that approaches a hemisphere. `ST_Covers` cannot test such an area.
+pub fn check_area(value: &Value) -> Result<()> {
+    let Value::Geography(ewkb) = value else {
+        return Ok(());
+    };
+    let geography = Geometry::from_ewkb(ewkb)?;
+    match super::dimension(geography.shape()) {
+        2 => Local::around(&[&geography], 0.0).map(drop),
+        _ => Ok(()),
     }
 }
 

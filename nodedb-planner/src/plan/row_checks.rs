@@ -413,6 +413,9 @@ impl Checks {
         if self.is_restricted {
             nodedb_expr::size::encoded::check_returnable(values.iter().zip(types))?;
             nodedb_expr::size::shared::check_row(values)?;
+            values
+                .iter()
+                .try_for_each(nodedb_expr::spatial::predicate::check_area)?;
         }
         for (at, enums) in &self.enums {
             values

@@ -30,7 +30,7 @@ use super::values::Format;
 const NS_PER_MS: u64 = 1_000_000;
 /// A subscription that is polled pauses this many times as long as its last read took.
 const POLL_PAUSE_FACTOR: u64 = 50;
-/// The same for one that was read whole without news, as after a large commit of another subject.
+/// A pull that has read a subscription whole without news pauses this many times as long as that took.
 const REREAD_PAUSE_FACTOR: u64 = 8;
 /// So many changed keys are always looked up one by one.
 const FEW_KEYS: usize = 64;
@@ -47,6 +47,16 @@ fn due_ns(copy: &Copied, catalog_version: u64, at_once: bool) -> u64 {
         false => SYNC_REFRESH_MS * NS_PER_MS,
     };
     copy.read_ns + pause_ns.max(copy.cost_ns * POLL_PAUSE_FACTOR)
+}
+
+/// How long a pull pauses after a round without news. So writes that do not concern the replica cost at most half of a
+/// worker's time, and less if they make it read a copy whole.
+fn pause_ns(position: &Position, began_ns: u64, ended_ns: u64) -> u64 {
+    let is_reread = |copy: &Copied| !copy.is_polled && copy.read_ns >= began_ns;
+    match position.copies.iter().any(is_reread) {
+        true => REREAD_PAUSE_FACTOR * (ended_ns - began_ns),
+        false => ended_ns - began_ns,
+    }
 }
 
 /// Whether reading a copy whole is likely to be cheaper than looking up so many keys, most of which are of other subjects.
@@ -204,13 +214,7 @@ async fn poll(
             break reply;
         }
         drop(read);
-        // Writes that do not concern the replica cost at most half of a worker's time, and less if it was read whole.
-        let is_reread = |copy: &Copied| !copy.is_polled && copy.read_ns >= began_ns;
-        let factor = match position.copies.iter().any(is_reread) {
-            true => REREAD_PAUSE_FACTOR,
-            false => 1,
-        };
-        let pause = runtime.sleep_until(now_ns + factor * (now_ns - began_ns));
+        let pause = runtime.sleep_until(now_ns + pause_ns(&position, began_ns, now_ns));
         let written = pause.then(|()| {
             select_all(wakeups.iter_mut().map(|one| one.changed().boxed_local())).map(drop)
         });

@@ -156,12 +156,15 @@ struct Scope<'s> {
     of_client: Option<Box<Settings>>,
     /// The settings of a restricted session before its `SECURITY DEFINER` routine, with the local ones. What the routine
     /// sets for its own statements must not hold for the client's (S4).
-    restricted: Option<Box<(Settings, Vec<(String, String)>)>>,
+    restricted: Option<Box<(Settings, LocalSettings)>>,
     /// Whether the routine's signature has a cursor.
     gives_cursors: bool,
     /// Whether this call has set `EndUser::is_in_definition`.
     enters_definition: bool,
 }
+
+/// The names of the settings that `SET LOCAL` has changed, each with the value to go back to.
+type LocalSettings = Vec<(String, String)>;
 
 /// A setting as it was before the call.
 struct Saved {

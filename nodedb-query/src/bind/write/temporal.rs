@@ -11,6 +11,20 @@ use super::*;
 use crate::bind::{define, end_user, history};
 use crate::restricted::closed;
 
+/// Fails with 42501 in a restricted session, unless the table is opened and the role may insert into it. The remainders are
+/// new rows that no policy checks, so a client could multiply its rows and what their triggers do.
+fn check_restricted(binder: &mut Binder<'_>, target: &Target) -> Result<()> {
+    let table = &target.scan.collection;
+    if !end_user::is_restricted(binder) {
+        return Ok(());
+    }
+    if !table.access.opened.contains(&Part::Whole) {
+        return Err(closed("FOR PORTION OF table", &table.name));
+    }
+    let columns = Vec::from_iter(table.shown().map(|(at, _)| at));
+    binder.may_write_target(target, Privilege::Insert, &columns)
+}
+
 /// Restricts a write to the rows that overlap its `FOR PORTION OF` range, and returns the range's start and end.
 /// `assignments` is the `SET` list of an `UPDATE`.
 pub(super) fn portion(
@@ -39,14 +53,7 @@ pub(super) fn portion(
         );
         return Err(Failure::new(SqlState::UndefinedObject, message));
     };
-    // The remainders are new rows, which no policy checks. So a client could multiply its rows, and what their triggers do.
-    if end_user::is_restricted(binder) {
-        if !table.access.opened.contains(&Part::Whole) {
-            return Err(closed("FOR PORTION OF table", &table.name));
-        }
-        let columns = Vec::from_iter(table.shown().map(|(at, _)| at));
-        binder.may_write_target(target, Privilege::Insert, &columns)?;
-    }
+    check_restricted(binder, target)?;
     let referred = binder.context.catalog.referred(table.id);
     if referred.iter().any(|at| period.columns.contains(at)) {
         // Its actions would take a row that is only cut for one that is gone.
