@@ -160,6 +160,8 @@ def system_bytes(site):
     user = site.user("refused")
     site.same(len(push(user, ["x" * 400] * 40)["refused"]), 40, "refusals that are never confirmed")
     site.check("53N01" in [push(user, []).get("code") for _ in range(5)], "empty pushes with a large ledger are free")
+    site.sql("ALTER ROLE $role BUDGET (system_bytes_per_day = DEFAULT, transaction_bytes = '64kB')")
+    site.same(push(site.user("writer"), range(10, 19)).get("applied"), 3, "the messages that fit into one commit")
     site.sql("ALTER ROLE $role BUDGET DEFAULT")
 
 

@@ -47,6 +47,11 @@ impl Messages {
         self.used_bytes.get()
     }
 
+    /// Estimates the size of the queued messages as rows, in bytes.
+    pub fn stored_bytes(&self) -> usize {
+        self.used_bytes.get() / 2
+    }
+
     /// Queues a message for a topic. Fails with 53200 if the queued messages together exceed the memory limit of a
     /// statement.
     pub fn push(

@@ -53,9 +53,11 @@ fn due_ns(copy: &Copied, catalog_version: u64, at_once: bool) -> u64 {
 /// worker's time, and less if they make it read a copy whole.
 fn pause_ns(position: &Position, began_ns: u64, ended_ns: u64) -> u64 {
     let is_reread = |copy: &Copied| !copy.is_polled && copy.read_ns >= began_ns;
+    let round_ns = ended_ns - began_ns;
     match position.copies.iter().any(is_reread) {
-        true => REREAD_PAUSE_FACTOR * (ended_ns - began_ns),
-        false => ended_ns - began_ns,
+        // On a busy worker a round takes long, and a multiple of that would delay real changes.
+        true => round_ns.max((REREAD_PAUSE_FACTOR * round_ns).min(SYNC_POLL_MS * NS_PER_MS)),
+        false => round_ns,
     }
 }
 

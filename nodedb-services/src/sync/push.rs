@@ -412,11 +412,13 @@ async fn replay(
     }
     merge_part(session, replica, last, rules.as_mut()).await?;
     run_checks(session, true).await?;
-    // At the commit of the push, a used-up budget would fail all its transactions.
-    pay_for_rows(
-        &next_command(session),
-        transaction.deferred.messages.take_unpaid(),
-    )
+    // Messages are written at the commit of the push, where a used-up budget would fail all its transactions.
+    let (messages, dispatcher) = (&transaction.deferred.messages, &session.worker().dispatcher);
+    let bytes = dispatcher.written_bytes(transaction.id) + messages.stored_bytes() as u64;
+    match budget::limit(session, Limit::TransactionBytes) {
+        Some(most) if bytes > most => Err(Limit::TransactionBytes.exceeded(most)),
+        _ => pay_for_rows(&next_command(session), messages.take_unpaid()),
+    }
 }
 
 /// Ends a relaxed replay, and runs the checks that it has postponed. With `is_commit`, deferred constraints are checked too.
