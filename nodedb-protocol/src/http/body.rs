@@ -187,6 +187,13 @@ impl Body {
 
     /// Writes the result of a statement as JSON or NDJSON. A JSON document is buffered until it is complete.
     pub async fn result(&mut self, execution: &mut Execution, notices: &Notices) -> Result<()> {
+        // The earlier results of a list can be large without any row.
+        self.counted.resize(self.text.len())?;
+        match self.shape {
+            Shape::Json if self.text.len() > self.most => return Err(too_long(self.most)),
+            Shape::Lines if self.text.len() >= PIECE_BYTES => self.flush().await,
+            _ => {}
+        }
         let columns = execution.columns.clone().unwrap_or_else(|| [].into());
         let names = columns_json(&columns);
         match self.shape {
@@ -385,8 +392,8 @@ fn notices_json(notices: &Notices) -> Option<Json> {
 
 /// Converts a failure to the JSON object that HTTP problem documents and NDJSON `error` lines carry.
 pub fn failure_json(failure: &Failure) -> Json {
-    /// A text can quote a value of any size.
-    const TEXT_BYTES_MAX: usize = 256 << 10;
+    /// A text can quote a value of any size, and an unread error reply is not charged.
+    const TEXT_BYTES_MAX: usize = 16 << 10;
     let cut = |text: &str| Json::from(&text[..text.floor_char_boundary(TEXT_BYTES_MAX)]);
     let mut json = json!({
         "code": failure.sqlstate(),
@@ -394,7 +401,7 @@ pub fn failure_json(failure: &Failure) -> Json {
     });
     let optional = [
         ("detail", failure.detail().map(cut)),
-        ("hint", failure.hint().map(Json::from)),
+        ("hint", failure.hint().map(cut)),
         ("position", failure.position().map(Json::from)),
         ("table", failure.table_name().map(Json::from)),
         ("context", failure.context().map(cut)),

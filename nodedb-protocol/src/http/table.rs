@@ -5,10 +5,9 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch, RecordBatchOptions};
+use arrow::array::{Array, ArrayRef, AsArray, ListArray, RecordBatch};
 use arrow::buffer::{NullBuffer, OffsetBuffer};
-use arrow::datatypes::{DataType as Arrow, Decimal128Type, Field, Schema, SchemaRef};
-use arrow_ipc::writer::StreamWriter;
+use arrow::datatypes::{DataType as Arrow, Decimal128Type, Field};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_types::arrow_map::{self, BatchBuilder};
 use nodedb_types::delimited::Dialect;
@@ -16,6 +15,7 @@ use nodedb_types::numeric::DECIMAL_NAN;
 use nodedb_types::text::{self, Style};
 use nodedb_types::{DataType, Failure, Result, Value};
 
+use crate::arrow_stream::{ArrowStream, encoding_failure};
 use crate::pgwire::value::shown;
 
 const TEXT: DataType = DataType::Text(None);
@@ -29,11 +29,7 @@ pub(super) struct TableWriter {
 
 enum Format {
     Csv(Dialect, Style, Vec<u8>),
-    Arrow(SchemaRef, Box<StreamWriter<Vec<u8>>>),
-}
-
-fn internal(error: impl std::fmt::Display) -> Failure {
-    Failure::internal(format!("rows could not be encoded: {error}"))
+    Arrow(Box<ArrowStream>),
 }
 
 impl TableWriter {
@@ -54,9 +50,7 @@ impl TableWriter {
         let fields = columns
             .iter()
             .map(|column| standard_field(&column.name, column.data_type));
-        let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let stream = StreamWriter::try_new(Vec::new(), &schema).map_err(internal)?;
-        let format = Format::Arrow(schema, Box::new(stream));
+        let format = Format::Arrow(Box::new(ArrowStream::new(fields.collect())?));
         Ok(TableWriter { columns, format })
     }
 
@@ -72,12 +66,9 @@ impl TableWriter {
                 }
                 Ok(())
             }
-            Format::Arrow(schema, stream) => {
+            Format::Arrow(stream) => {
                 let arrays = columns().map(|(array, of)| standard_array(array, of.data_type));
-                let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));
-                let arrays = arrays.collect::<Result<_>>()?;
-                let batch = RecordBatch::try_new_with_options(schema.clone(), arrays, &options);
-                stream.write(&batch.map_err(internal)?).map_err(internal)
+                stream.write(arrays, batch.num_rows())
             }
         }
     }
@@ -85,7 +76,7 @@ impl TableWriter {
     pub(super) fn finish(&mut self) -> Result<()> {
         match &mut self.format {
             Format::Csv(..) => Ok(()),
-            Format::Arrow(_, stream) => stream.finish().map_err(internal),
+            Format::Arrow(stream) => stream.finish(),
         }
     }
 
@@ -93,7 +84,7 @@ impl TableWriter {
     pub(super) fn written(&mut self) -> &mut Vec<u8> {
         match &mut self.format {
             Format::Csv(.., out) => out,
-            Format::Arrow(_, stream) => stream.get_mut(),
+            Format::Arrow(stream) => stream.written(),
         }
     }
 }
@@ -160,7 +151,7 @@ pub fn standard_array(array: &ArrayRef, data_type: DataType) -> Result<ArrayRef>
         OffsetBuffer::from_lengths(lengths),
     );
     let list = ListArray::try_new(item, ends, items, Some(NullBuffer::from(valid)));
-    Ok(Arc::new(list.map_err(internal)?))
+    Ok(Arc::new(list.map_err(encoding_failure)?))
 }
 
 fn built(values: impl Iterator<Item = Result<Value>>, data_type: DataType) -> Result<ArrayRef> {

@@ -11,6 +11,7 @@
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -27,6 +28,8 @@ use nodedb_types::role_budget::Limit;
 use super::login::lock;
 use crate::shared::Listening;
 
+const RESTRICTED_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// Counts a node's client connections, before and after their login, to enforce its connection limits.
 #[derive(Default)]
 pub struct Connections {
@@ -39,7 +42,14 @@ pub struct Connections {
 /// A permit that counts one connection against the node's connection limits. Clones share the permit. The default
 /// value is not counted, and is for in-process connections to an embedded node.
 #[derive(Clone, Default)]
-pub struct Admission(Arc<Mutex<State>>);
+pub struct Admission(Arc<Shared>);
+
+#[derive(Default)]
+struct Shared {
+    state: Mutex<State>,
+    /// Whether the latest HTTP request was that of a restricted login.
+    is_restricted: AtomicBool,
+}
 
 #[derive(Default)]
 enum State {
@@ -71,12 +81,22 @@ impl Admission {
         let by_memory = (node.memory.limit() / OPENING_BYTES).clamp(OPENINGS_MIN, OPENINGS_MAX);
         let most = by_memory.min(capacity(node).saturating_sub(all.known.total()));
         let (opening, eviction) = all.openings.enter(claimant_of(client), most);
-        let state = Mutex::new(State::Opening(opening));
-        (Admission(Arc::new(state)), eviction)
+        let admission = Admission::default();
+        *admission.state() = State::Opening(opening);
+        (admission, eviction)
+    }
+
+    /// How long a write to the connection may wait for its client. An HTTP reply outlasts its session and its token, so
+    /// nothing else frees the memory of one that is never read.
+    pub(crate) fn write_timeout(&self) -> Option<Duration> {
+        self.0
+            .is_restricted
+            .load(Ordering::Relaxed)
+            .then_some(RESTRICTED_WRITE_TIMEOUT)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Counts the connection against a role's share of connections. Only the connection's first login is counted. Fails
@@ -93,7 +113,8 @@ impl Admission {
     /// Like [`Admission::count_for`], for an HTTP connection, which has no session while it is idle. An end user keeps as many
     /// as its budget has sessions. Further ones stay openings: they may be those of a proxy, so they are not refused.
     pub(crate) fn count_http(&self, node: &Node, principal: &Principal) -> Result<()> {
-        let claimant = principal.claimant();
+        let (claimant, is_restricted) = (principal.claimant(), principal.is_restricted());
+        self.0.is_restricted.store(is_restricted, Ordering::Relaxed);
         let is_new = matches!(*self.state(), State::Opening(_));
         let most = principal.role.budget.of_each(Limit::Sessions, true);
         let Some(most) = most.filter(|_| is_new && principal.subject().is_some()) else {

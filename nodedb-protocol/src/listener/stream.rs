@@ -47,6 +47,8 @@ pub struct Stream {
     /// The leader whose lease it checks.
     lease: Option<Arc<Replica>>,
     has_read: bool,
+    /// The timer of a write that waits for the client, if that wait is limited.
+    stalled: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The address of a TCP client. It is read once, because a socket that was reset no longer has it.
     peer: Option<SocketAddr>,
     pub(crate) admission: Admission,
@@ -98,6 +100,7 @@ impl Stream {
             unread: Bytes::new(),
             lease: None,
             has_read: false,
+            stalled: None,
             peer: None,
             admission: Admission::default(),
         }
@@ -380,6 +383,24 @@ impl AsyncRead for Stream {
     }
 }
 
+impl Stream {
+    /// Passes on the outcome of a write, but fails one that has waited for longer than [`Admission::write_timeout`].
+    fn limit_wait(
+        &mut self,
+        cx: &mut Context<'_>,
+        written: Poll<io::Result<usize>>,
+    ) -> Poll<io::Result<usize>> {
+        let (Poll::Pending, Some(timeout)) = (&written, self.admission.write_timeout()) else {
+            self.stalled = None;
+            return written;
+        };
+        // reason: a client that does not read holds the memory of its reply.
+        let start = || Box::pin(tokio::time::sleep(timeout));
+        let timer = self.stalled.get_or_insert_with(start).as_mut();
+        timer.poll(cx).map(|()| Err(io::ErrorKind::TimedOut.into()))
+    }
+}
+
 impl AsyncWrite for Stream {
     fn poll_write(
         self: Pin<&mut Self>,
@@ -387,11 +408,13 @@ impl AsyncWrite for Stream {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         self.check_tenure()?;
-        on_transport!(
-            self.get_mut(),
+        let stream = self.get_mut();
+        let written = on_transport!(
+            stream,
             poll_write(cx, bytes),
             Err(io::ErrorKind::BrokenPipe.into())
-        )
+        );
+        stream.limit_wait(cx, written)
     }
 
     fn poll_write_vectored(
@@ -400,11 +423,13 @@ impl AsyncWrite for Stream {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         self.check_tenure()?;
-        on_transport!(
-            self.get_mut(),
+        let stream = self.get_mut();
+        let written = on_transport!(
+            stream,
             poll_write_vectored(cx, pieces),
             Err(io::ErrorKind::BrokenPipe.into())
-        )
+        );
+        stream.limit_wait(cx, written)
     }
 
     fn is_write_vectored(&self) -> bool {

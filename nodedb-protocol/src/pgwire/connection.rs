@@ -403,6 +403,9 @@ struct Connection<'a> {
 impl Connection<'_> {
     async fn run(&mut self) -> Result<(), End> {
         loop {
+            if self.extended.is_full() {
+                Box::pin(self.extended.make_room(&mut self.socket, &mut self.session)).await?;
+            }
             self.idle.set(true);
             let session = &self.session;
             let socket = &mut self.socket;
@@ -536,6 +539,7 @@ impl Connection<'_> {
             // Statements that never wait must not keep the worker from other sessions.
             if parsed.offset > 0 {
                 tokio::task::coop::consume_budget().await;
+                self.socket.flush_if_full().await?;
             }
             if are_together {
                 self.session.begin_implicit();

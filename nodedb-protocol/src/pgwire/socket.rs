@@ -176,6 +176,8 @@ impl Socket {
 
     /// Reads the next message. The output is flushed before it waits for input.
     pub async fn frame(&mut self) -> Result<Frame, End> {
+        // The input may hold many more messages, and each can have a large answer.
+        self.flush_if_full().await?;
         loop {
             let held = self.input.len();
             if let Some(frame) = frame::frame(&mut self.input).map_err(End::Broken)? {

@@ -29,6 +29,8 @@ use tools::Tool;
 
 /// The revisions of the protocol, the newest first. Clients of later ones fall back to these.
 const VERSIONS: [&str; 3] = ["2025-11-25", "2025-06-18", "2025-03-26"];
+/// The longest id of a request. The reply repeats it, and is not charged while it is unread.
+const ID_BYTES_MAX: usize = 1024;
 const VERSION_HEADER: &str = "mcp-protocol-version";
 /// Largest message, bytes.
 const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -94,7 +96,9 @@ pub(super) async fn post(
     let message: Json = serde_json::from_str(body.get()).unwrap_or_default();
     let id = message.get("id");
     let is_valid = message["jsonrpc"] == "2.0"
-        && id.is_none_or(|id| id.is_string() || id.is_number())
+        && id.is_none_or(|id| {
+            (id.is_string() || id.is_number()) && id.to_string().len() <= ID_BYTES_MAX
+        })
         && message.get("params").is_none_or(Json::is_object);
     let Some(method) = message["method"].as_str().filter(|_| is_valid) else {
         let why = "the body must be one JSON-RPC 2.0 request or notification";

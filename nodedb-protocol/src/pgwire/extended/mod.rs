@@ -43,6 +43,8 @@ const UNKNOWN_OIDS: [u32; 2] = [0, 705];
 
 /// Messages that wait for their Sync, at the most.
 const DEFERRED_MAX: usize = 256;
+/// The most bytes of statements, parameters and answers that wait behind a deferred write. They are not charged.
+const DEFERRED_BYTES_MAX: usize = 1 << 20;
 
 /// By name, of which the empty one is the most used.
 struct Named<T> {
@@ -131,6 +133,8 @@ pub struct Extended {
     /// Skipping up to the Sync.
     failed: Cell<bool>,
     deferred: Vec<Deferred>,
+    /// The size of `deferred` without its first entry. It has no meaning while that is empty.
+    deferred_bytes: usize,
 }
 
 impl Extended {
@@ -323,10 +327,15 @@ impl Extended {
     fn answer(&mut self, socket: &mut Socket, write: impl FnOnce(&mut BytesMut)) {
         match self.deferred.last_mut() {
             None => write(&mut socket.out),
-            Some(Deferred::Output(bytes)) => write(bytes),
+            Some(Deferred::Output(bytes)) => {
+                let before = bytes.len();
+                write(bytes);
+                self.deferred_bytes += bytes.len() - before;
+            }
             Some(Deferred::Execute { .. }) => {
                 let mut bytes = BytesMut::new();
                 write(&mut bytes);
+                self.deferred_bytes += bytes.len();
                 self.deferred.push(Deferred::Output(bytes));
             }
         }
@@ -719,12 +728,29 @@ impl Extended {
                 return Box::pin(copy_to(socket, session, rows)).await;
             }
         }
+        self.deferred_bytes = match self.deferred.is_empty() {
+            true => 0,
+            false => self.deferred_bytes + portal.bytes(),
+        };
         self.deferred.push(Deferred::Execute { portal, rows_max });
-        if self.deferred.len() >= DEFERRED_MAX {
-            // A long pipeline: its client may wait for answers before it sends the rest.
-            self.run_deferred(socket, session, 0).await?;
-        }
         Ok(())
+    }
+
+    /// Whether the caller must call [`Extended::make_room`] before it reads another message.
+    pub fn is_full(&self) -> bool {
+        self.deferred.len() >= DEFERRED_MAX
+            || !self.deferred.is_empty() && self.deferred_bytes >= DEFERRED_BYTES_MAX
+    }
+
+    /// Runs the deferred statements of a long pipeline, in a transaction that lasts until the Sync. Its client may wait for
+    /// answers before it sends the rest.
+    pub async fn make_room(
+        &mut self,
+        socket: &mut Socket,
+        session: &mut Session,
+    ) -> Result<(), End> {
+        let run = self.run_deferred(socket, session, 0).await;
+        self.ran(run, socket, session)
     }
 }
 

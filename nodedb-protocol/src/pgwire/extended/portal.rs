@@ -11,6 +11,7 @@ use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::kept::Paused;
 use nodedb_control::session::portal::{self, Remaining};
+use nodedb_expr::size::heap_bytes;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse;
 use nodedb_types::{Result, Value};
@@ -112,6 +113,15 @@ impl Portal {
             _buffer: None,
             listing: Cell::new(None),
         }
+    }
+
+    /// The approximate memory that the portal keeps alive.
+    pub(super) fn bytes(&self) -> usize {
+        let values = self
+            .parameters
+            .iter()
+            .map(|own| size_of::<Value>() + heap_bytes(own));
+        values.sum::<usize>() + self.statement.as_ref().map_or(0, |own| own.kept_bytes())
     }
 
     /// Whether it matters which transaction the portal runs in.
