@@ -282,6 +282,8 @@ COUNTS = {
     "INDEX_COLUMNS_MAX": lambda n: [f"CREATE TABLE t ({listed('c# int DEFAULT 1', n)}, PRIMARY KEY ({listed('c#', n)}))",
                                     f"CREATE INDEX ON t ({listed('(c# + 1)', n)})", "INSERT INTO t DEFAULT VALUES"],
     "ROW_DEPTH_MAX": nested_types,
+    "NESTED_FIELDS_MAX": lambda n: [f"CREATE TYPE r AS ({listed('c# int', 99)})",
+        f"CREATE TYPE s AS ({listed('r# r', n // 100)}, {listed('c# int', n % 100)})", "ALTER TYPE r ADD ATTRIBUTE z int"],
     "TOKEN_DICTIONARIES_MAX": lambda n: ["CREATE TEXT SEARCH CONFIGURATION c (COPY = simple)",
         f"ALTER TEXT SEARCH CONFIGURATION c ALTER MAPPING FOR word WITH {listed('simple', n)}", "SELECT to_tsvector('c', 'Été')"],
     "ENUM_LABELS_MAX": lambda n: [f"CREATE TYPE e AS ENUM ({listed(repr('#' + 'l' * 58), n - 1)})", "ALTER TYPE e ADD VALUE 'last'",

@@ -2,13 +2,13 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions};
+use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
 use arrow::compute;
 use arrow::datatypes::{Schema, SchemaRef};
 use nodedb_types::arrow_map::{array_of_values, value_at};
 use nodedb_types::{DataType, Failure, Result, Value, budget};
 
-use crate::size::heap_bytes;
+use crate::size::{heap_bytes, null_bytes};
 
 /// Builds an Arrow array of `data_type` from one value per row.
 pub fn array_of<'a>(
@@ -84,9 +84,19 @@ impl Evaluated {
         }
         let bytes = self.array.to_data().get_slice_memory_size();
         budget::reserve(bytes.map_err(arrow_failure)?.saturating_mul(rows));
-        let zeros = arrow::array::UInt32Array::from(vec![0; rows]);
+        let zeros = UInt32Array::from(vec![0; rows]);
         compute::take(&self.array, &zeros, None).map_err(arrow_failure)
     }
+}
+
+/// Puts `values`, in their order, into the rows that `mask` selects. The other rows are NULL.
+pub(crate) fn spread(values: &dyn Array, mask: &BooleanArray) -> Result<ArrayRef> {
+    // `take` builds a position for each element of a vector.
+    budget::reserve(2 * null_bytes(values.data_type()) * mask.len());
+    let mut positions = 0u32..;
+    let place = |is_selected| if is_selected { positions.next() } else { None };
+    let places: UInt32Array = mask.values().iter().map(place).collect();
+    compute::take(values, &places, None).map_err(arrow_failure)
 }
 
 pub fn arrow_failure(error: arrow::error::ArrowError) -> Failure {

@@ -3,6 +3,7 @@
 pub mod encoded;
 pub mod shared;
 
+use arrow::datatypes::DataType as Arrow;
 use nodedb_types::{Failure, Result, SqlState, Value, budget, limits};
 
 /// Checks the size of a value that is about to be built, and charges its memory. A function whose result can be much longer
@@ -35,5 +36,13 @@ pub fn heap_bytes(value: &Value) -> usize {
         Value::Record(row) => row.bytes().len(),
         Value::Numeric(number) => number.heap_bytes(),
         _ => 0,
+    }
+}
+
+/// Returns the approximate bytes of a NULL in an Arrow array. A vector of a fixed size takes its full width.
+pub fn null_bytes(of: &Arrow) -> usize {
+    match of {
+        Arrow::FixedSizeList(_, length) => *length as usize * size_of::<f32>(),
+        other => other.primitive_width().unwrap_or(size_of::<u64>()),
     }
 }

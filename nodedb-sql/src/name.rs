@@ -2,7 +2,7 @@
 
 use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::quote::quoted;
-use nodedb_types::{Failure, RelationName, Result, SqlState};
+use nodedb_types::{Failure, RelationName, Result, SqlState, budget};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
 /// Returns an identifier's name, in lower case unless it is quoted. As in PostgreSQL, it is truncated to
@@ -15,6 +15,8 @@ pub fn lowered(ident: &Ident) -> String {
 
 /// Returns the name of a document field, in lower case unless it is quoted. Unlike other names, it is not truncated.
 pub fn field(ident: &Ident) -> String {
+    // So every loop over the names of a statement can be interrupted (P5).
+    budget::scan(ident.value.len());
     match ident.quote_style {
         Some(_) => ident.value.clone(),
         None => ident.value.to_lowercase(),

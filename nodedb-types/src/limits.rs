@@ -151,6 +151,9 @@ pub const SELECT_LIST_MAX: usize = 1664;
 /// The maximum nesting depth of composite values (`ROW(…)`) and arrays. It bounds the recursion that reads a value. It
 /// also bounds the value's text form, in which each level doubles the number of quote characters.
 pub const ROW_DEPTH_MAX: usize = 16;
+/// The maximum number of fields of a row type or of a select list, over all levels. Many fields can have the same row type,
+/// so a short statement could otherwise define a type that takes hours to traverse.
+pub const NESTED_FIELDS_MAX: usize = 16_384;
 /// The maximum number of labels of an enum. All labels must fit one catalog row.
 pub const ENUM_LABELS_MAX: usize = 4096;
 /// How often the in-memory registry of row types and enums frees unused definitions: once per this many bytes of newly

@@ -1,11 +1,13 @@
 """Short requests whose parameters, work or results are huge. Each has once escaped the limits of a statement."""
 
 import contextlib
+import os
+import socket
 import struct
 from pathlib import Path
 
 from .budgets import limit
-from .site import EXCEEDED, counted
+from .site import EXCEEDED, counted, until
 
 TOO_LARGE, NO_MEMORY = "54000", (EXCEEDED, "53200")
 BUDGET = "memory = '8MB', statement_timeout = '60s'"
@@ -83,6 +85,81 @@ def copying_operators(site):
             site.check(eve.postgres(sql) in NO_MEMORY, f"no refusal of {sql[:70]}")
 
 
+def listed(item, count):
+    return ", ".join(item.replace("#", str(at)) for at in range(count))
+
+
+def repeated_references(site):
+    """Many short references to one large expression, value or type."""
+    eve, _ = limit(site, BUDGET)
+    literal, ones = repr("x" * 200_000), listed("1", 1000)
+    texts = "(SELECT repeat(g::text, 400000) v FROM generate_series(1, 2) g OFFSET 0) t"
+    vectors = "(SELECT id, nullif(body, body)::vector(16000) v FROM notes WHERE id < 0) t"
+    for sql in [
+        f"SELECT body || {literal} FROM notes ORDER BY {ones}",
+        f"SELECT DISTINCT ON ({ones}) body || {literal} FROM notes",
+        f"SELECT 1 WINDOW w AS (PARTITION BY {literal}), {listed('w# AS (w)', 1000)}",
+        f"SELECT array_agg(1 ORDER BY {listed('v', 400)}) FROM {texts}",
+        f"SELECT {listed('array_agg(# ORDER BY v)', 400)} FROM {texts}",
+        f"SELECT count(x) FROM (SELECT first(ARRAY[v], g) x FROM {texts}, generate_series(1, 500) g GROUP BY g) u",
+        f"SELECT count(v) FROM generate_series(1, 9000) g ASOF LEFT JOIN {vectors} ON g <= id",
+        "SELECT count(CASE g WHEN 1 THEN nullif(g, g)::text::vector(16000) END) FROM generate_series(1, 9000) g",
+    ]:
+        with little_memory(site, sql[:70]):
+            site.check(isinstance(answer := eve.postgres(sql), list) or answer in NO_MEMORY, f"{sql[:70]}: {answer}")
+    nested = "SELECT 1 r"
+    for _ in range(3):
+        nested = f"SELECT ROW({listed('r', 30)}) r FROM ({nested}) t"
+    site.same(eve.postgres(f"{nested} LIMIT 0"), "54011", "a row type with 27,000 fields")
+
+
+def long_loops(site):
+    """The work of a statement ends with its timeout."""
+    eve, _ = limit(site, "statement_timeout = '500ms'")
+    numbers = "(SELECT g, CASE g % 2 WHEN 0 THEN 1e65000 ELSE 1e-8000 END a FROM generate_series(1, 200) g OFFSET 0) t"
+
+    def is_idle():
+        before = site.server.cpu_seconds()
+        return not until(lambda: site.server.cpu_seconds() - before > 0.05, 0.5)
+
+    start = site.server.cpu_seconds()
+    site.same(
+        eve.postgres(f"SELECT {listed('stddev(a) FILTER (WHERE g > -#)', 20)} FROM {numbers}"), EXCEEDED, "stddev"
+    )
+    until(lambda: is_idle() or site.server.cpu_seconds() - start > 5)
+    site.check(site.server.cpu_seconds() - start < 5, "stddev goes on after its timeout")
+
+
+def unsent_answers(site):
+    """Answers are sent before they pile up, and those that cannot be charged are short."""
+    eve, _ = limit(site, "statement_timeout = '60s'")
+
+    def message(kind, body):
+        return kind + struct.pack("!I", len(body) + 4) + body
+
+    def execution(size):
+        return message(b"B", struct.pack("!IHI", 0, 1, size) + b"x" * size + bytes(2)) + message(b"E", bytes(5))
+
+    write = message(b"P", b"\0DELETE FROM notes WHERE body = $1" + bytes(3)) + execution(1)
+    wide = message(b"P", f"w\0SELECT {listed('1 AS ' + 'c' * 60, 200)}".encode() + bytes(3))
+    for name, more in {"answers": wide + message(b"D", b"Sw\0") * 100, "parameters": execution(200_000) * 6}.items():
+        with contextlib.closing(eve.connect()) as own, socket.socket(fileno=os.dup(own.fileno())) as raw:
+            raw.settimeout(20)
+            raw.sendall(write + more)
+            heard = b""
+            with contextlib.suppress(TimeoutError):
+                while b"DELETE 0" not in heard and (piece := raw.recv(1 << 16)):
+                    heard += piece
+            site.check(b"DELETE 0" in heard, f"{name} pile up behind a write without Sync")
+    statements = [{"sql": f"SELECT {listed('1 AS ' + 'c' * 60, 200)} LIMIT 0"}] * 20 + [{"sql": "TABLE not_reached"}]
+    reply = eve.request("POST", "/v1/query", {"statements": statements}, Idempotency_Key="wide")
+    site.same(reply.get("code"), TOO_LARGE, "the column lists of a reply count")
+    eve.http("SELECT repeat(chr(1), 300000)::int")
+    site.check(len(eve.heard) < 200_000, f"an error of {len(eve.heard)} bytes")
+    eve.request("POST", "/mcp", {"jsonrpc": "2.0", "id": "x" * 5000, "method": "ping"})
+    site.same(eve.response.status, 400, "a long id")
+
+
 def combining_marks(site):
     before = site.server.cpu_seconds()
     answer = site.user("eve").postgres("SELECT 'a' COLLATE \"und-x-icu\" < repeat(chr(3953), 40000)")
@@ -125,6 +202,9 @@ def run(site, _):
         repeated_columns,
         repeated_percentiles,
         copying_operators,
+        repeated_references,
+        long_loops,
+        unsent_answers,
         combining_marks,
         growing_parameters,
         repeated_tables,

@@ -2,7 +2,7 @@
 
 import itertools
 
-from .site import DENIED
+from .site import DENIED, counted
 
 SCHEMA = """
 CREATE TABLE accounts (id int PRIMARY KEY, owner text, balance int, UNIQUE (owner, id));
@@ -184,12 +184,70 @@ def late_checks(site):
             site.sql(f"ALTER POLICY own ON papers USING ({policy})")
             sql = f"WITH m AS (INSERT INTO members VALUES (7) RETURNING team) INSERT INTO papers SELECT {write}"
             site.same(eve.postgres(sql), DENIED, f"{gate}: {policy}: {sql}")
+        site.sql("""ALTER POLICY own ON papers USING (team IN (SELECT team FROM members WHERE who = auth.uid()));
+            INSERT INTO papers VALUES (1, '0', 3)""")
+        for update in (f"body = {by_policy}", f"body = '' WHERE {by_policy} > 0"):
+            sql = f"""WITH m AS (INSERT INTO members VALUES (7) RETURNING team)
+                INSERT INTO papers SELECT 1, '', 3 FROM m ON CONFLICT (id) DO UPDATE SET {update}"""
+            site.same(eve.postgres(sql), refusal, f"{gate}: an upsert that sets {update}")
+        site.sql("DELETE FROM papers WHERE id = 3; ALTER POLICY own ON papers USING (is_member(team))")
         sql = "INSERT INTO members SELECT next_team() FROM generate_series(1, 2) RETURNING team"
         site.same(eve.postgres(sql), [[8], [9]], f"{gate}: a function that no policy serves")
         site.same(
             eve.postgres("INSERT INTO members SELECT count(*) FROM texts()"), [], f"{gate}: a call before the write"
         )
         site.sql("DROP TABLE members, papers")
+
+
+def counting_policies(site):
+    """A volatile function of a policy counts the earlier rows of its statement, and can write."""
+    site.sql("""CREATE TABLE expenses (amount int); CREATE TABLE calls (); GRANT ALL ON expenses TO $role;
+        CREATE FUNCTION spent() RETURNS int SECURITY DEFINER LANGUAGE sql AS 'SELECT coalesce(sum(amount), 0) FROM expenses';
+        CREATE FUNCTION logged() RETURNS int SECURITY DEFINER LANGUAGE sql AS 'INSERT INTO calls DEFAULT VALUES; SELECT spent()';
+        ALTER TABLE expenses ENABLE ROW LEVEL SECURITY;
+        CREATE POLICY own ON expenses USING (logged() > amount) WITH CHECK (spent() + amount <= 3)""")
+    eve = site.user("eve")
+    # An AFTER trigger could refuse a deletion, so USING does not see it then.
+    for left in (1, 0):
+        answers = [eve.postgres(f"INSERT INTO expenses SELECT 1 FROM generate_series(1, {rows})") for rows in (4, 3)]
+        site.same(answers, [DENIED, []], "a limit on the sum")
+        site.same(
+            (eve.postgres("DELETE FROM expenses"), site.sql("SELECT spent()")), ([], [[left]]), "the remaining rows"
+        )
+        site.sql("""TRUNCATE expenses;
+            CREATE OR REPLACE TRIGGER own AFTER INSERT OR DELETE ON expenses FOR EACH ROW EXECUTE FUNCTION keep()""")
+
+
+def slots_of_nulls(site):
+    """The Arrow buffers of a result have no hidden value below a NULL."""
+    site.sql("""CREATE TABLE invitations (account int PRIMARY KEY, code uuid DEFAULT gen_random_uuid());
+        CREATE TABLE holders (id int PRIMARY KEY, owner text); INSERT INTO invitations SELECT generate_series(1, 20);
+        INSERT INTO holders SELECT account, CASE account WHEN 20 THEN 'eve' END FROM invitations; ANALYZE invitations, holders;
+        CREATE VIEW own_codes AS SELECT id, (SELECT code FROM invitations WHERE account = id AND owner = auth.uid()) FROM holders;
+        GRANT SELECT ON own_codes TO $role; GRANT RESTRICTED ACCESS ON own_codes""")
+    eve, sent = site.user("eve"), b""
+    for sql in (f"SELECT * FROM own_codes WHERE id IN ({key}, 20)" for key in range(1, 6)):
+        sent += eve.begin_request(
+            "POST", "/v1/query", {"sql": sql}, Accept="application/vnd.apache.arrow.stream"
+        ).read()
+        eve.channel.send(2, b"\0" + counted(sql) + bytes(4))
+        while (frame := eve.channel.receive())[0] not in (17, 18):
+            sent += frame[1]
+    site.same(
+        [key for key, code in site.sql("TABLE invitations") if code.bytes in sent],
+        [20],
+        "the invitations that were sent",
+    )
+
+
+def searched_fields(site):
+    """A search of a whole table needs the privilege for the documents that its index reads."""
+    site.sql("""CREATE TABLE patients (id int PRIMARY KEY, name text) WITH (engine = 'document');
+        INSERT INTO patients (id, name, diagnosis) VALUES (1, 'Ada', 'gout'); GRANT RESTRICTED ACCESS ON patients;
+        CREATE INDEX ON patients USING fulltext (name, (document ->> 'diagnosis'))""")
+    for columns, wanted in [("(id, name)", DENIED), ("", [[1]])]:
+        site.sql(f"GRANT SELECT {columns} ON patients TO $role")
+        site.same(site.user("eve").http("SELECT id FROM patients WHERE text_match(patients, 'go*')"), wanted, columns)
 
 
 def soft_deletion(site):
@@ -268,23 +326,36 @@ def scores(site):
         CREATE FUNCTION own_accounts() RETURNS SETOF int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN NEXT 1; END'""")
     wanted = site.sql("SELECT bm25_score(body, 'known') FROM visible WHERE id = 1")
     score, match, own = "bm25_score(body, q)", "text_match(body, q)", "memos.owner = auth.uid()"
-    for query in [
+    counting = [
         f"SELECT {score} FROM memos WHERE {own} AND {match} ORDER BY 1 DESC LIMIT 5",
         f"SELECT {score} FROM memos WHERE {own} AND {score} > 0",
         f"SELECT {score} FROM memos JOIN accounts a ON a.id = account AND a.owner = auth.uid() WHERE {match}",
         f"SELECT {score} FROM memos JOIN own_accounts() a ON a = account WHERE {match}",
         f"SELECT {score} FROM memos, websearch_to_tsquery(q) z WHERE {own} AND {match}",
-        f"SELECT {score} FROM memos JOIN (SELECT id a FROM accounts ORDER BY 1 LIMIT 5) a ON a = account WHERE {own} AND {match}",
         f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match} AND body IS NOT NULL) memos WHERE {own}",
         f"SELECT {score} FROM memos WHERE {match} AND account IN (SELECT id FROM accounts WHERE owner = auth.uid())",
         f"SELECT {score} FROM memos JOIN accounts a ON a.id = account WHERE a.owner = auth.uid() AND {match}",
         f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match}) memos WHERE {own}",
         f"WITH own AS (SELECT {score} s FROM memos WHERE {own} AND {match}) SELECT s FROM own WHERE s > 0",
-    ]:
-        site.sql(f"""CREATE FUNCTION search(q text) RETURNS SETOF float8 STABLE SECURITY DEFINER LANGUAGE sql AS '{query}';
+        f"SELECT {score} FROM accounts a LEFT JOIN memos ON a.id = account AND {own} AND {match} WHERE account > 0",
+        f"WITH me AS (SELECT auth.uid() u) SELECT {score} FROM memos JOIN me ON u = owner WHERE {match}",
+        f"UPDATE memos SET account = 1 WHERE {own} AND {match} AND {score} BETWEEN 0.6 AND 0.7 RETURNING {wanted[0][0]}",
+    ]
+    # The rows of these cannot all be counted, so they have other scores.
+    others = [
+        f"SELECT {score} FROM memos JOIN (SELECT id a FROM accounts ORDER BY 1 LIMIT 5) a ON a = account WHERE {own} AND {match}",
+        f"SELECT s FROM (SELECT account id, {score} s FROM memos WHERE {match}) m JOIN accounts memos USING (id) WHERE {own}",
+        f"SELECT {score} FROM accounts a JOIN memos ON a.id = account AND {match} WHERE a.owner = auth.uid()",
+        f"SELECT s FROM accounts memos, LATERAL (SELECT {score} s FROM memos m WHERE account = memos.id AND {match}) m WHERE {own}",
+        f"SELECT {score} FROM memos WHERE {match} AND ({own} OR random() < 0)",
+        f"SELECT {score} FROM memos WHERE {match} AND {own} AND 1 / (id - 2) < 0",
+    ]
+    for query in counting + others:
+        site.sql(f"""CREATE FUNCTION search(q text) RETURNS SETOF float8 SECURITY DEFINER LANGUAGE sql AS '{query}';
             GRANT RESTRICTED ACCESS ON FUNCTION search""")
         known, other = (site.user("eve").postgres(f"SELECT search('{word}')") for word in ("known", "other"))
-        site.check(known == other == wanted, f"{query}: {known} {other}, not {wanted}")
+        is_right = known == wanted if query in counting else len(known) == 1 and known[0][0] > 0
+        site.check(known == other and is_right, f"{query}: {known} {other}, not {wanted}")
         site.sql("DROP FUNCTION search")
     site.sql(f"""CREATE VIEW ranked AS SELECT bm25_score(body, 'known') FROM memos WHERE {own} AND text_match(body, 'known');
         GRANT SELECT ON ranked TO $role; GRANT RESTRICTED ACCESS ON ranked""")
@@ -300,6 +371,9 @@ def run(site, _):
     refused_rows(site)
     random_defaults(site)
     late_checks(site)
+    counting_policies(site)
+    slots_of_nulls(site)
+    searched_fields(site)
     soft_deletion(site)
     domains(site)
     settings(site)

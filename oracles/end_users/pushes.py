@@ -139,6 +139,11 @@ def work_of_others(site):
     with psycopg.connect(site.server.url(site.database)) as holder:
         holder.execute("SELECT FROM replies WHERE id = 5 FOR UPDATE")
         site.same(refusals(site, ("replies", "delete", 1, {})), "55P03", "a cascade that waits for a lock")
+        with ThreadPoolExecutor() as pool:
+            waiting = pool.submit(refusals, site, ("replies", "delete", 1, {}))
+            until(lambda: waiting.done() or site.sql("SELECT 1 FROM pg_locks WHERE NOT granted"))
+            holder.rollback()
+        site.check(waiting.result() in ("53N01", "55P03"), f"a timeout after a lock wait: {waiting.result()}")
     site.same(refusals(site, ("replies", "delete", 1, {})), {"53N01"}, "a cascade beyond the timeout")
     site.sql("ALTER ROLE $role BUDGET DEFAULT")
 

@@ -17,13 +17,7 @@ pub const BYTES: usize = 32 << 10;
 pub fn is_large(parameters: &[Value]) -> bool {
     let mut bytes = std::mem::size_of_val(parameters);
     parameters.iter().any(|value| {
-        bytes += match value {
-            Value::Text(v) | Value::Jsonb(v) => v.len(),
-            Value::Logical(v) => v.byte_length(),
-            Value::Bytea(v) | Value::Geometry(v) | Value::Geography(v) => v.len(),
-            Value::Vector(v) => v.len() * 4,
-            _ => 0,
-        };
+        bytes += nodedb_expr::size::heap_bytes(value);
         bytes >= BYTES
     })
 }

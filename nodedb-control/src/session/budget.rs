@@ -122,8 +122,7 @@ pub fn limit(session: &Session, limit: Limit) -> Option<u64> {
     of_client(session)?.allowance.limit(limit)
 }
 
-/// In a restricted session, makes a lock wait fail with 55P03 after half of the budget's `statement_timeout`. A statement that
-/// times out has then not merely waited.
+/// In a restricted session, makes a lock wait fail with 55P03 after half of the budget's `statement_timeout`.
 pub fn shorten_lock_waits(session: &mut Session) -> Result<()> {
     let most_ms = limit(session, Limit::StatementTimeout);
     let own_ns = session.settings.lock_timeouts().lock_timeout_ns;

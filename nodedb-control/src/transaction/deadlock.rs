@@ -97,6 +97,11 @@ async fn cycle(
     shown: &mut Option<RowLockWait>,
 ) -> Result<Option<BTreeSet<TxnId>>> {
     let first = lock_waits(context).await?;
+    if let Some(command) = &context.command
+        && first.iter().any(|(_, wait)| wait.waiter == txn)
+    {
+        command.transaction.deferred.replay.has_waited.set(true);
+    }
     let of_rows = first
         .iter()
         .filter(|(place, wait)| *place < ADVISORY && wait.waiter == txn);

@@ -25,6 +25,8 @@ pub struct Replay {
     pub is_relaxed: Cell<bool>,
     /// Whether a referential action has begun in the replica's present transaction.
     pub has_cascaded: Cell<bool>,
+    /// Whether that transaction has waited for a lock for longer than `deadlock_timeout`.
+    pub has_waited: Cell<bool>,
     /// What that transaction has paid to `system_bytes_per_day`, or has tried to.
     pub system_bytes: Cell<u64>,
     postponed: RefCell<BTreeMap<Entry, Steps>>,

@@ -152,6 +152,8 @@ pub(crate) struct UncheckedRows {
     pub command: Command,
     /// Whether the policies for new rows are being checked. These must not see them either.
     pub is_checking: Cell<bool>,
+    /// Whether the rows were hidden from a volatile routine since the last such check began.
+    pub were_hidden: Cell<bool>,
     /// The tables with such a trigger or constraint that the statement has begun to write.
     pub tables: RefCell<Vec<Arc<Collection>>>,
     /// Whether a row has been written since then.
@@ -404,6 +406,7 @@ impl RoutineCalls {
             Rc::new(UncheckedRows {
                 command: command.clone(),
                 is_checking: Cell::new(false),
+                were_hidden: Cell::new(false),
                 tables: RefCell::default(),
                 exist: Cell::new(false),
                 grants_access: RefCell::default(),

@@ -13,6 +13,8 @@ use crate::transaction::routine_calls::RoutineCalls;
 
 /// Bytes of rows that one query checks, about. They are copied for it.
 const CHUNK_BYTES: usize = 4 << 20;
+const HIDDEN_ROWS_HINT: &str = "If this row depends on an earlier row of the statement, write it in a later statement. \
+    In a restricted session, a row grants nothing until it has passed its AFTER triggers and exclusion constraints.";
 
 /// Checks the rows that an `INSERT` proposes against row policies and the check options of views.
 pub(super) async fn proposed(
@@ -105,14 +107,22 @@ async fn run(
     kind: Checked,
     rows: CheckedRows,
 ) -> Result<()> {
-    let (plan, mut context) = (checks.plan(kind, rows)?, context.clone());
-    // Rows that can still be refused must not satisfy a policy (S1).
-    let unchecked = (context.routines.as_ref()).and_then(RoutineCalls::unchecked_rows);
-    if let Some(rows) = &unchecked {
-        context.command = Some(rows.command.clone());
-        rows.is_checking.set(true);
+    let mut context = context.clone();
+    if let Some(unchecked) = (context.routines.as_ref()).and_then(RoutineCalls::unchecked_rows) {
+        // Rows that can still be refused must not satisfy a policy (S1).
+        let plan = checks.plan(kind, rows.clone())?;
+        context.command = Some(unchecked.command.clone());
+        unchecked.were_hidden.set(false);
+        unchecked.is_checking.set(true);
+        let found = Box::pin(read::collect(context.clone(), plan)).await;
+        unchecked.is_checking.set(false);
+        let verdict = checks.verify(kind, &found?);
+        if !unchecked.were_hidden.get() {
+            return verdict;
+        }
+        verdict.map_err(|failure| failure.with_hint(HIDDEN_ROWS_HINT))?;
+        // They can violate a policy, such as one that limits a sum. So it must also hold with them.
     }
-    let found = Box::pin(read::collect(context, plan)).await;
-    unchecked.inspect(|rows| rows.is_checking.set(false));
-    checks.verify(kind, &found?)
+    let found = Box::pin(read::collect(context, checks.plan(kind, rows)?)).await?;
+    checks.verify(kind, &found)
 }

@@ -252,8 +252,7 @@ impl Pipeline {
         let entry = self.in_use.entry(table.id);
         entry.or_insert_with(|| command.transaction.use_tables([table.id]));
         let is_checked_later = || {
-            let mut triggers = plan.triggers.iter().flat_map(|own| &own.all);
-            triggers.any(|own| own.definition.timing == Timing::After)
+            plan.triggers.iter().any(|own| own.any_is_after())
                 || (command.transaction.catalog().indexes_of(table.id))
                     .any(|index| index.properties.exclusion.is_some())
         };

@@ -164,7 +164,9 @@ pub(super) async fn write(
             if let Some(checks) = checks {
                 Box::pin(check_queries::proposed(context, checks, &writes)).await?;
             }
-            let staged = decided(context, &target, &watched, plan.arbiters, checks, writes).await?;
+            let queries = Queries { context, checks };
+            let staged =
+                decided(context, &target, &watched, plan.arbiters, queries, writes).await?;
             lock_read(
                 context,
                 command,
@@ -229,6 +231,13 @@ pub(super) async fn lock_read(
     }
 }
 
+/// How an upsert runs its subqueries and those of its policies.
+pub(super) struct Queries<'a> {
+    /// The statement's own context, which does not see what the statement has written.
+    pub context: &'a StatementContext,
+    pub checks: Option<&'a CheckQueries>,
+}
+
 /// Computes the rows that result from a list of writes by key, ready to be sent to the cores. It first reads the existing
 /// rows with those keys.
 pub(super) async fn decided(
@@ -236,7 +245,7 @@ pub(super) async fn decided(
     target: &Target,
     watched: &[usize],
     arbiters: Option<Arbiters>,
-    checks: Option<&CheckQueries>,
+    queries: Queries<'_>,
     writes: Vec<RowWrite>,
 ) -> Result<Staged> {
     check_size(context, writes.iter().map(write_bytes).sum())?;
@@ -270,8 +279,13 @@ pub(super) async fn decided(
     let place = |key: &[u8]| context.shard_of(&target.collection, key);
     let others = others.into_iter().map(|key| (place(&key), key));
     let existing = existing(context, &statement, target, &writes, others.collect()).await?;
-    if let Some(checks) = checks {
-        Box::pin(check_queries::conflicting(context, checks, &existing)).await?;
+    if let Some(checks) = queries.checks {
+        Box::pin(check_queries::conflicting(
+            queries.context,
+            checks,
+            &existing,
+        ))
+        .await?;
     }
     let arbiters = taken.map(|(arbiters, taken)| (arbiters.clone(), taken));
     if let Some((all, taken)) = &arbiters
@@ -285,7 +299,7 @@ pub(super) async fn decided(
             arbiters: Some((all, taken.clone())),
         };
         Box::pin(compute_updates(
-            context,
+            queries.context,
             update,
             staging.conflicts(&writes, &existing)?,
         ))

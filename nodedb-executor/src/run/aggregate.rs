@@ -23,7 +23,7 @@ use nodedb_expr::batch::array_of;
 use nodedb_expr::function::compare::order;
 use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, open_numerics, value_at};
 use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
-use nodedb_types::{DataType, Value};
+use nodedb_types::{DataType, Value, budget};
 
 use super::distinct::Distinct;
 use super::error::wrap;
@@ -294,6 +294,7 @@ impl AggregateUDFImpl for Exact {
             of: arguments.expr_fields[0].data_type().clone(),
             returns: arguments.return_field.data_type().clone(),
             sums: Vec::new(),
+            open_bytes: 0,
         }))
     }
 
@@ -315,6 +316,11 @@ impl AggregateUDFImpl for Exact {
             Arc::new(Field::new(format!("{name}[count]"), Arrow::Int64, true)),
         ])
     }
+}
+
+/// Runs the work of an accumulator so that a timeout can interrupt it. One batch of long numerics can take minutes.
+pub(super) fn interruptible<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
+    budget::scope(|| Ok(work())).map_err(wrap)?
 }
 
 /// The running sum and count of integers or numerics of one Arrow type.
@@ -427,10 +433,7 @@ struct Running {
 
 impl Accumulator for Running {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for row in 0..values[0].len() {
-            self.sum.add(&values[0], row)?;
-        }
-        Ok(())
+        interruptible(|| (0..values[0].len()).try_for_each(|row| self.sum.add(&values[0], row)))
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -438,7 +441,7 @@ impl Accumulator for Running {
     }
 
     fn size(&self) -> usize {
-        size_of::<Running>()
+        size_of::<Running>() + self.sum.open.heap_bytes()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -460,9 +463,40 @@ struct RunningGroups {
     of: Arrow,
     returns: Arrow,
     sums: Vec<ExactSum>,
+    /// The heap memory of the open numerics in `sums`.
+    open_bytes: usize,
 }
 
 impl RunningGroups {
+    /// Calls `add` with each row's number and the sum of its group. There are `count` groups.
+    fn add_rows(
+        &mut self,
+        groups: &[usize],
+        count: usize,
+        add: impl Fn(&mut ExactSum, usize) -> Result<()>,
+    ) -> Result<()> {
+        self.sums.resize(count, ExactSum::default());
+        let mut rows = groups.iter().enumerate();
+        if self.of != OPEN_NUMERIC {
+            return rows.try_for_each(|(row, group)| add(&mut self.sums[*group], row));
+        }
+        interruptible(|| {
+            for (row, group) in budget::ticking(rows) {
+                let sum = &mut self.sums[*group];
+                let before = sum.open.heap_bytes();
+                add(sum, row)?;
+                self.open_bytes = self.open_bytes + sum.open.heap_bytes() - before;
+            }
+            Ok(())
+        })
+    }
+
+    fn take(&mut self, emit_to: EmitTo) -> Vec<ExactSum> {
+        let sums = emit_to.take_needed(&mut self.sums);
+        self.open_bytes -= sums.iter().map(|own| own.open.heap_bytes()).sum::<usize>();
+        sums
+    }
+
     /// Sums that have the scale of their values, if all of them fit.
     fn as_decimals(&self, sums: &[ExactSum]) -> Option<Decimal128Array> {
         if self.average || self.returns != Arrow::Decimal128(38, scale_of(&self.of) as i8) {
@@ -504,22 +538,18 @@ impl GroupsAccumulator for RunningGroups {
         filter: Option<&BooleanArray>,
         count: usize,
     ) -> Result<()> {
-        self.sums.resize(count, ExactSum::default());
-        for (row, group) in groups.iter().enumerate() {
-            if counts(filter, row) {
-                self.sums[*group].add(&values[0], row)?;
-            }
-        }
-        Ok(())
+        self.add_rows(groups, count, |sum, row| match counts(filter, row) {
+            true => sum.add(&values[0], row),
+            false => Ok(()),
+        })
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
-        self.sums.resize(count, ExactSum::default());
-        (0..groups.len()).try_for_each(|row| self.sums[groups[row]].merge_state(states, row))
+        self.add_rows(groups, count, |sum, row| sum.merge_state(states, row))
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
-        let sums = emit_to.take_needed(&mut self.sums);
+        let sums = self.take(emit_to);
         if let Some(array) = self.as_decimals(&sums) {
             return Ok(Arc::new(array));
         }
@@ -533,7 +563,7 @@ impl GroupsAccumulator for RunningGroups {
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
-        states(&emit_to.take_needed(&mut self.sums), &self.of)
+        states(&self.take(emit_to), &self.of)
     }
 
     fn convert_to_state(
@@ -551,11 +581,6 @@ impl GroupsAccumulator for RunningGroups {
     }
 
     fn size(&self) -> usize {
-        let open = self.sums.iter().take_while(|_| self.of == OPEN_NUMERIC);
-        // A sample is enough: this is called for each batch.
-        let sampled: usize = open.step_by(64).map(|sum| sum.open.heap_bytes()).sum();
-        size_of::<RunningGroups>()
-            + self.sums.capacity() * size_of::<ExactSum>()
-            + sampled * self.sums.len().min(64)
+        size_of::<RunningGroups>() + self.sums.capacity() * size_of::<ExactSum>() + self.open_bytes
     }
 }

@@ -17,6 +17,7 @@ use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare;
 use nodedb_expr::rel::{AggregateCall, AggregateKind};
+use nodedb_expr::size::heap_bytes;
 use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::{DataType, Failure, Value};
 
@@ -143,18 +144,10 @@ impl Accumulator for Extreme {
     }
 
     fn size(&self) -> usize {
-        let text = |value: &Value| match value {
-            Value::Text(text) | Value::Jsonb(text) => text.capacity(),
-            Value::Record(row) => row.bytes().len(),
-            Value::Logical(value) => value.byte_length(),
-            Value::Bytea(bytes) | Value::Geometry(bytes) | Value::Geography(bytes) => bytes.len(),
-            Value::Vector(elements) => elements.len() * size_of::<f32>(),
-            _ => 0,
-        };
         let held = self
             .best
             .as_ref()
-            .map_or(0, |(time, value)| text(time) + text(value));
+            .map_or(0, |(time, value)| heap_bytes(time) + heap_bytes(value));
         size_of::<Extreme>() + held
     }
 

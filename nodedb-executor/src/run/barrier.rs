@@ -27,6 +27,8 @@ struct Cutter {
     rest: RecordBatch,
     /// The rows of the next batch.
     rows_max: usize,
+    /// The factor by which batches grow.
+    growth: usize,
 }
 
 impl Cutter {
@@ -49,7 +51,7 @@ impl Cutter {
             self.rest = self.rest.slice(taken, self.rest.num_rows() - taken);
             rows += taken;
         }
-        self.rows_max = ROWS_MAX.min(2 * self.rows_max);
+        self.rows_max = ROWS_MAX.min(self.growth * self.rows_max);
         match &parts[..] {
             [first, _, ..] => Ok(Some(concat_batches(first.schema_ref(), &parts)?)),
             _ => Ok(parts.pop()),
@@ -58,9 +60,11 @@ impl Cutter {
 }
 
 /// Gives `rows`, the input of the operator `limit`, new batches if that is a barrier of a restricted session.
-pub(super) fn above_barrier(limit: &Rel, rows: Input) -> Input {
+/// With `is_row_by_row`, a row is returned before the routines of a policy are called for the next one.
+pub(super) fn above_barrier(limit: &Rel, rows: Input, is_row_by_row: bool) -> Input {
     let hides = |own: &Rel| matches!(own, Rel::Scan(scan) if scan.hints.is_oblivious);
     match limit.is_barrier() && limit.any_operator(&hides) {
+        true if is_row_by_row && !limit.routines().is_empty() => cut(rows, 1),
         true => with_new_batches(rows),
         false => rows,
     }
@@ -76,12 +80,17 @@ pub(super) fn can_fail_in_view(e: &Expr) -> bool {
 
 /// Creates an operator that returns the rows of `input` in batches that do not depend on the batches of `input`.
 pub(super) fn with_new_batches(input: Input) -> Input {
+    cut(input, 2)
+}
+
+fn cut(input: Input, growth: usize) -> Input {
     let schema = input.schema();
-    operator("Barrier", vec![input], schema, |inputs, context| {
+    operator("Barrier", vec![input], schema, move |inputs, context| {
         let cutter = Cutter {
             input: inputs[0].execute(0, context)?.fuse(),
             rest: RecordBatch::new_empty(inputs[0].schema()),
             rows_max: 1,
+            growth,
         };
         let next = |mut own: Cutter| async move { Ok(own.next().await?.map(|batch| (batch, own))) };
         Ok(stream::try_unfold(cutter, next).boxed())

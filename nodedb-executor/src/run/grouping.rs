@@ -185,7 +185,11 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
     let long = Vec::from_iter(
         calls
             .iter()
-            .flat_map(|call| &call.arguments)
+            .flat_map(|call| {
+                call.arguments
+                    .iter()
+                    .chain(call.order.iter().map(|key| &key.expr))
+            })
             .filter(|e| is_long(e)),
     );
     let uses = long

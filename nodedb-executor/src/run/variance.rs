@@ -19,7 +19,7 @@ use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{Failure, SqlState};
 
-use super::aggregate::open_numeric;
+use super::aggregate::{interruptible, open_numeric};
 use super::distinct::Distinct;
 use super::error::wrap;
 
@@ -331,14 +331,11 @@ impl Exact {
 
 impl Accumulator for Exact {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for row in 0..values[0].len() {
-            self.add(&values[0], row)?;
-        }
-        Ok(())
+        interruptible(|| (0..values[0].len()).try_for_each(|row| self.add(&values[0], row)))
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let value = self.value()?;
+        let value = interruptible(|| self.value())?;
         Ok(open_numeric(value))
     }
 

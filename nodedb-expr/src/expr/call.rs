@@ -9,8 +9,8 @@ use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt32Array};
-use arrow::compute::{concat, filter_record_batch, take};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
+use arrow::compute::{concat, filter_record_batch};
 use arrow::datatypes::{Field, Fields, Schema};
 use arrow::row::{RowConverter, SortField};
 use futures::FutureExt;
@@ -21,7 +21,7 @@ use nodedb_types::{Result, Value, budget};
 use super::eval::true_only;
 use super::fold::may_be_long;
 use super::{ColumnId, Expr};
-use crate::batch::{array_of, arrow_failure, batch_of};
+use crate::batch::{array_of, arrow_failure, batch_of, spread};
 use crate::function::caught::{REDACTED, redact};
 use crate::routine::{Callee, Pieces};
 use crate::size::{check_length, heap_bytes};
@@ -227,10 +227,7 @@ pub async fn evaluate_where(
     }
     let rows = filter_record_batch(batch, mask).map_err(arrow_failure)?;
     let values = evaluate(e, &rows, routines).await?;
-    let mut positions = 0u32..;
-    let place = |is_reached| if is_reached { positions.next() } else { None };
-    let places: UInt32Array = mask.values().iter().map(place).collect();
-    take(&values, &places, None).map_err(arrow_failure)
+    budget::scope(|| spread(&values, mask))
 }
 
 /// The node with a column in place of each operand. Constants stay, because some kernels require them.

@@ -21,13 +21,14 @@ use nodedb_types::{DataType, Failure, Result, Value, budget};
 use super::Expr;
 use super::fold::may_be_long;
 use super::list::ConstantSet;
-use crate::batch::{Evaluated, array_of, arrow_failure, batch_of};
+use crate::batch::{Evaluated, array_of, arrow_failure, batch_of, spread};
 use crate::function::caught::{self, ERROR_OF};
 use crate::function::compare::{CompareOp, with_one_nan};
 use crate::function::mask::MASK;
 use crate::function::user_type::EACH_ELEMENT;
 use crate::function::{Kernel, cast, decimal};
 use crate::routine::not_callable;
+use crate::size::null_bytes;
 use crate::size::{check_length, heap_bytes};
 
 /// Rows of an operation over whole arrays that count as one unit of work.
@@ -526,17 +527,7 @@ fn where_true(
     f: &mut dyn FnMut(&RecordBatch) -> Result<ArrayRef>,
 ) -> Result<ArrayRef> {
     let part = compute::filter_record_batch(batch, mask).map_err(arrow_failure)?;
-    let values = f(&part)?;
-    let mut next = 0u32;
-    let indices: arrow::array::UInt32Array = (0..batch.num_rows())
-        .map(|row| {
-            mask.value(row).then(|| {
-                next += 1;
-                next - 1
-            })
-        })
-        .collect();
-    compute::take(&values, &indices, None).map_err(arrow_failure)
+    spread(&f(&part)?, mask)
 }
 
 fn in_list(e: &Expr, list: &[Expr], batch: &RecordBatch) -> Result<Evaluated> {
@@ -689,6 +680,7 @@ impl Parts {
 
     fn finish(self) -> Result<ArrayRef> {
         let arrays: Vec<&dyn Array> = self.arrays.iter().map(|a| a.as_ref()).collect();
+        budget::reserve(null_bytes(arrays[0].data_type()) * self.choice.len());
         compute::interleave(&arrays, &self.choice).map_err(arrow_failure)
     }
 }

@@ -6,6 +6,7 @@
 //! an expression has one meaning everywhere.
 
 pub mod call;
+mod clone;
 pub mod compiled;
 pub(crate) mod equivalence;
 pub mod eval;
@@ -66,7 +67,6 @@ pub struct State {
 
 /// A typed expression. The operands of comparisons, the branches of `CASE` and the arguments of calls are already cast to
 /// the required types.
-#[derive(Clone)]
 pub enum Expr {
     Column {
         id: ColumnId,

@@ -52,10 +52,15 @@ impl Expr {
 
     /// Returns the routines that the expression or its subqueries call, without those that are inlined.
     pub fn routines(&self) -> Vec<Arc<Routine>> {
+        Vec::from_iter(self.callees().iter().map(|own| own.routine.clone()))
+    }
+
+    /// Returns the calls of routines at any depth, without those that are inlined.
+    pub fn callees(&self) -> Vec<Arc<Callee>> {
         let mut all = Vec::new();
         self.visit(&mut |e| match e {
-            Expr::Routine { callee, .. } => all.push(callee.routine.clone()),
-            Expr::Subquery(subquery) => all.extend(subquery.rel.routines()),
+            Expr::Routine { callee, .. } => all.push(callee.clone()),
+            Expr::Subquery(subquery) => all.extend(subquery.rel.callees()),
             _ => {}
         });
         all
@@ -127,11 +132,16 @@ impl Rel {
 
     /// Returns the routines that this query tree calls, without those that are inlined.
     pub fn routines(&self) -> Vec<Arc<Routine>> {
-        let mut all = Vec::from_iter(self.expressions().into_iter().flat_map(Expr::routines));
-        all.extend(self.inputs().into_iter().flat_map(Rel::routines));
+        Vec::from_iter(self.callees().iter().map(|own| own.routine.clone()))
+    }
+
+    /// Returns the calls of routines at any depth, without those that are inlined.
+    pub fn callees(&self) -> Vec<Arc<Callee>> {
+        let mut all = Vec::from_iter(self.expressions().into_iter().flat_map(Expr::callees));
+        all.extend(self.inputs().into_iter().flat_map(Rel::callees));
         if let Rel::Expand { calls, .. } = self {
             all.extend(calls.iter().filter_map(|(_, call)| match &call.kind {
-                SetCallKind::Routine(callee) => Some(callee.routine.clone()),
+                SetCallKind::Routine(callee) => Some(callee.clone()),
                 _ => None,
             }));
         }

@@ -91,6 +91,7 @@ pub struct CheckQueries {
 }
 
 /// The written rows to check against row policies and `WITH CHECK OPTION`, either encoded or as an Arrow batch.
+#[derive(Clone)]
 pub enum CheckedRows {
     Encoded(Vec<Box<[u8]>>),
     /// The rows as an Arrow batch, whose last columns are the table's columns.

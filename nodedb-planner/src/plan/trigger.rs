@@ -48,6 +48,13 @@ pub struct Condition {
 }
 
 impl Triggers {
+    /// Whether the write has an `AFTER` trigger, for rows or for the statement.
+    pub fn any_is_after(&self) -> bool {
+        self.all
+            .iter()
+            .any(|own| own.definition.timing == Timing::After)
+    }
+
     /// Returns the triggers with the given timing, level (row or statement) and event, in firing order.
     pub fn of(
         &self,

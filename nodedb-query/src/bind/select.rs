@@ -23,6 +23,7 @@ use nodedb_expr::rel::{
 };
 use nodedb_expr::user_type::Declared;
 use nodedb_sql::extension::clauses::has_row_keys;
+use nodedb_types::datatype::RowType;
 use nodedb_types::limits::SELECT_LIST_MAX;
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -393,19 +394,23 @@ impl Binder<'_> {
 
     fn where_clause(&mut self, rows: Rel, condition: Option<&ast::Expr>) -> Result<Rel> {
         let predicate = condition.map(|own| self.clause_condition(own, "WHERE", "WHERE"));
-        let predicate = predicate.transpose()?;
+        Ok(self.filtered_by_where(rows, predicate.transpose()?))
+    }
+
+    /// Applies the bound `WHERE` condition of a query or a write to its `rows`.
+    pub(super) fn filtered_by_where(&mut self, rows: Rel, predicate: Option<Expr>) -> Rel {
         let end_user = &self.context.session.end_user;
         let view = self.source.view.as_ref().filter(|_| end_user.is_restricted);
         if end_user.is_in_trusted_routine() || view.is_some_and(|own| !own.options.is_invoker()) {
             self.statement.note_trusted_query(&rows, predicate.as_ref());
         }
-        Ok(match predicate {
+        match predicate {
             Some(predicate) => Rel::Filter {
                 input: Box::new(rows),
                 predicate,
             },
             None => rows,
-        })
+        }
     }
 
     fn select_body(&mut self, select: &ast::Select, tail: &Tail<'_>) -> Result<Query> {
@@ -576,6 +581,7 @@ impl Binder<'_> {
                 });
             }
         }
+        RowType::count_fields(list.iter().map(|(_, own)| own.data_type()))?;
         Ok((list, declared))
     }
 

@@ -362,7 +362,15 @@ impl Search {
     ) -> Result<ColumnId> {
         let index = index_within(scan, shown).ok_or_else(|| self.missing_index(scan, shown))?;
         callers::need_index(binder, &scan.collection, Some(index.id));
-        let statement = &mut binder.statement;
+        let (statement, table) = (&mut binder.statement, &scan.collection);
+        // The name of a table stands for its declared columns, but an expression can also read its documents.
+        let has_expression = index
+            .columns
+            .iter()
+            .any(|at| table.shown().all(|(own, _)| own != *at));
+        if let Some(document) = table.document().filter(|_| has_expression) {
+            statement.permissions.names(scan.columns[document]);
+        }
         let counted = statement
             .searches
             .counted

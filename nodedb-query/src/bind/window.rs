@@ -7,7 +7,7 @@ use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::{WindowCall, WindowKind};
 use nodedb_expr::spatial::cluster::Clustering;
 use nodedb_sql::extension::{window_base, without_base};
-use nodedb_types::{DataType, Failure, Result, SqlState};
+use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 use sqlparser::ast::{self, Spanned};
 
 use super::frame::{self, exclusion};
@@ -68,6 +68,7 @@ impl Binder<'_> {
         let around = std::mem::take(&mut self.levels.current.named_windows);
         for ast::NamedWindowDefinition(name, definition) in definitions {
             let name = fold_case(name);
+            budget::spend(self.levels.current.named_windows.len());
             if self
                 .levels
                 .current
@@ -91,6 +92,7 @@ impl Binder<'_> {
 
     fn named_window(&self, name: &ast::Ident) -> Result<&ast::WindowSpec> {
         let wanted = fold_case(name);
+        budget::spend(self.levels.current.named_windows.len());
         let found = self
             .levels
             .current

@@ -47,7 +47,7 @@ use nodedb_types::access::{PolicyCommand, Privilege};
 use nodedb_types::limits::COLUMNS_MAX;
 use nodedb_types::schema::DOCUMENT;
 use nodedb_types::trigger::Event;
-use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, DataType, Failure, Result, SqlState, budget};
 use sqlparser::ast;
 
 use super::name::{Scope, fold_case};
@@ -462,6 +462,7 @@ impl Binder<'_> {
             let field = last
                 .filter(|_| field.is_some() && name != DOCUMENT)
                 .map(nodedb_sql::name::field);
+            budget::spend(targets.len());
             let mut before = targets.iter().zip(&fields);
             if before.any(|(known, other)| *known == position && *other == field) {
                 let failure = Failure::new(

@@ -403,6 +403,7 @@ async fn replay(
     let transaction = next_command(session).require_command()?.transaction.clone();
     transaction.deferred.replay.is_relaxed.set(is_relaxed);
     transaction.deferred.replay.has_cascaded.set(false);
+    transaction.deferred.replay.has_waited.set(false);
     transaction.deferred.replay.system_bytes.set(0);
     let mut rules = is_relaxed.then(KnownRules::new);
     for number in 0..held {
@@ -533,7 +534,7 @@ fn is_due_to_others(session: &Session, part: &Part<'_>, failure: &Failure) -> bo
     let is_much = |most| replay.system_bytes.get() > most / 2;
     session.info().end_user.is_restricted
         && replay.has_cascaded.get()
-        && (Limit::StatementTimeout.has_caused(failure)
+        && (Limit::StatementTimeout.has_caused(failure) && !replay.has_waited.get()
             || Limit::SystemBytesPerDay.has_caused(failure)
                 && budget::limit(session, Limit::SystemBytesPerDay).is_some_and(is_much))
 }

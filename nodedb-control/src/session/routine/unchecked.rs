@@ -41,6 +41,9 @@ impl Visibility {
         if let Some(table) = granting.as_ref().filter(|_| is_direct) {
             return Err(refused(routine, table));
         }
+        if let Some(rows) = rows.as_ref().filter(|_| granting.is_some()) {
+            rows.were_hidden.set(true);
+        }
         let is_stable = !routine.is_volatile() || granting.is_some();
         Ok(Visibility {
             is_stable,
@@ -94,7 +97,7 @@ fn refused(routine: &Routine, table: &RelationName) -> Failure {
             "They could grant access before an AFTER trigger or an exclusion constraint refuses them.",
         )
         .with_hint(
-            "Write one row at a time, or call it from a column default or in a statement of its own. \
-             If it need not see the new rows, declare it STABLE.",
+            "Declare it STABLE if it need not see the new rows. \
+             Otherwise call it from a column default or in a statement of its own.",
         )
 }

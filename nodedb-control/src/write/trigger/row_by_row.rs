@@ -34,7 +34,7 @@ use crate::execute::read;
 use crate::transaction::routine_calls::Paced;
 use crate::transaction::{Command, StatementContext};
 use crate::write::row_locks::lock_rows;
-use crate::write::tracked::{decided, lock_read};
+use crate::write::tracked::{Queries, decided, lock_read};
 use crate::write::{
     Done, Target, check_queries, check_size, exclusion, foreign_key, staged, sync, unique,
 };
@@ -425,7 +425,7 @@ impl Writer<'_> {
         let generated = self.sink.fill_generated(&mut new, &routines);
         context.deadline.guard(generated).await??;
         if let Some(checks) = self.plan.checks {
-            check_queries::unwritten(&context, checks, event, &new).await?;
+            check_queries::unwritten(self.context, checks, event, &new).await?;
         }
         foreign_key::check_unwritten(&context, table, new).await
     }
@@ -461,7 +461,15 @@ impl Writer<'_> {
             collection: table.clone(),
             returning: None,
         };
-        let inserted = decided(context, &target, &[], arbiters, None, vec![write]).await?;
+        let inserted = decided(
+            context,
+            &target,
+            &[],
+            arbiters,
+            self.queries(None),
+            vec![write],
+        )
+        .await?;
         let may_be_excluded = self
             .plan
             .arbiters
@@ -471,6 +479,11 @@ impl Writer<'_> {
             true => foreign_key::check_unwritten(context, table, values).await,
             false => Ok(()),
         }
+    }
+
+    fn queries<'q>(&'q self, checks: Option<&'q CheckQueries>) -> Queries<'q> {
+        let context = self.context;
+        Queries { context, checks }
     }
 
     /// A context that sees all that the statement and its triggers have written.
@@ -486,7 +499,7 @@ impl Writer<'_> {
         let (context, table) = (self.next_command(), &self.plan.target.collection);
         let (is_unchecked, checks) = (self.sink.leaves_upserts_unchecked(), self.plan.checks);
         if let Some(checks) = checks {
-            check_queries::proposed(&context, checks, &writes).await?;
+            check_queries::proposed(self.context, checks, &writes).await?;
         }
         if !table.references.is_empty() && self.looks_up() {
             for write in &writes {
@@ -504,7 +517,7 @@ impl Writer<'_> {
             &first,
             self.plan.watched,
             self.plan.arbiters.clone(),
-            checks,
+            self.queries(checks),
             writes.clone(),
         )
         .await?;
@@ -621,7 +634,15 @@ impl Writer<'_> {
     ) -> Result<()> {
         let arbiters = self.plan.arbiters.as_ref().map(Arbiters::resolved);
         let (target, watched) = (&self.plan.target, self.plan.watched);
-        let staged = decided(reader, target, watched, arbiters, None, writes).await?;
+        let staged = decided(
+            reader,
+            target,
+            watched,
+            arbiters,
+            self.queries(None),
+            writes,
+        )
+        .await?;
         self.stage(writer, staged).await
     }
 
@@ -629,7 +650,7 @@ impl Writer<'_> {
     async fn stage(&mut self, context: &StatementContext, staged: Staged) -> Result<()> {
         let command = context.require_command()?;
         if let Some(checks) = self.plan.checks {
-            check_queries::staged(context, checks, self.plan.kind, &staged.rows).await?;
+            check_queries::staged(self.context, checks, self.plan.kind, &staged.rows).await?;
         }
         command.check_seen(&staged.rows)?;
         let table = &self.plan.target.collection;

@@ -72,10 +72,10 @@ impl Gather<'_> {
     ) -> (usize, usize) {
         let rest = (pairs.len() - from).min(sizes.rows);
         let widest = sources.iter().map(|source| match source.side {
-            Side::Left => self
-                .left
-                .map_or(1, |b| size::of_widest(&b.rows.columns[source.at])),
-            Side::Right => self.right.widest[source.at],
+            Side::Left => self.left.map_or(self.null_bytes(source), |b| {
+                size::of_widest(&b.rows.columns[source.at])
+            }),
+            Side::Right => self.right.widest[source.at].max(self.null_bytes(source)),
         });
         let widest: usize = widest.sum::<usize>().max(1);
         if rest * widest <= sizes.bytes {
@@ -92,6 +92,14 @@ impl Gather<'_> {
         (rest, bytes)
     }
 
+    fn null_bytes(&self, source: &Source) -> usize {
+        let schema = match source.side {
+            Side::Left => &self.program.left.schema,
+            Side::Right => &self.program.right.schema,
+        };
+        nodedb_expr::size::null_bytes(schema.field(source.at).data_type())
+    }
+
     fn bytes(&self, sources: &[Source], left: u32, right: u32) -> usize {
         let value = |source: &Source| match (source.side, self.left) {
             (Side::Left, Some(block)) => {
@@ -101,7 +109,7 @@ impl Gather<'_> {
                 let (block, row) = place(right);
                 size::of_value(&self.right.columns[source.at][block], row)
             }
-            _ => 1,
+            _ => self.null_bytes(source),
         };
         sources.iter().map(value).sum()
     }

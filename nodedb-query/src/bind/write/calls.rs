@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
-use nodedb_expr::routine::Routine;
+use nodedb_expr::routine::{CallOrigin, Routine};
 use nodedb_planner::plan::Command;
 use nodedb_planner::plan::trigger::Triggers;
 use nodedb_types::Result;
@@ -76,7 +76,7 @@ impl WriteTemplate {
             _ => None,
         };
         let is_upsert = conflict.is_some_and(|own| matches!(own.action, Action::Update { .. }));
-        let is_paced = is_paced || sees(self.called_by_input());
+        let is_paced = is_paced || sees(self.called_by_input(binder));
         // Policies and references must refuse a row before a constraint tells what was looked up for it (S1).
         let is_guarded = binder.context.session.end_user.is_restricted
             && (self.check_queries.is_some() || !self.collection.references.is_empty());
@@ -97,17 +97,26 @@ impl WriteTemplate {
         }
     }
 
-    fn called_by_input(&self) -> Vec<Arc<Routine>> {
-        match &self.kind {
+    /// The routines of the input that may see the rows which the statement has written.
+    fn called_by_input(&self, binder: &Binder<'_>) -> Vec<Arc<Routine>> {
+        let mut all = match &self.kind {
             WriteKind::Rows { .. } => Vec::new(),
-            WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => query.rel.routines(),
+            WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => query.rel.callees(),
             WriteKind::Change {
                 rel, assignments, ..
             } => {
-                let values = assignments.iter().flatten().flat_map(|(_, e)| e.routines());
-                values.chain(rel.routines()).collect()
+                let values = assignments.iter().flatten().flat_map(|(_, e)| e.callees());
+                values.chain(rel.callees()).collect()
             }
+        };
+        // The policies of a restricted session do not see rows that can still be refused. So they run before the first one.
+        let indexes = binder.context.catalog.indexes(self.collection.id);
+        if self.triggers.as_deref().is_some_and(Triggers::any_is_after)
+            || indexes.iter().any(|own| own.properties.exclusion.is_some())
+        {
+            all.retain(|own| own.origin != CallOrigin::HidingCondition);
         }
+        all.iter().map(|own| own.routine.clone()).collect()
     }
 
     /// The routines that constraints, row policies, `ON CONFLICT` and `RETURNING` call.

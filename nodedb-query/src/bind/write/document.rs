@@ -6,7 +6,7 @@ use nodedb_expr::function::document::{CHECKED, REST, SET, UNSET};
 use nodedb_expr::name::name_parts;
 use nodedb_sql::extension::is_unset;
 use nodedb_types::schema::{DOCUMENT, Identity};
-use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
 
@@ -86,6 +86,7 @@ pub(super) struct AssignedPath {
 impl AssignedPath {
     /// Fails where the result of both assignments would depend on their order.
     fn check_beside(&self, other: &AssignedPath) -> Result<()> {
+        budget::tick();
         if self.column != other.column {
             return Ok(());
         }

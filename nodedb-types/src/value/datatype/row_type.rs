@@ -7,7 +7,7 @@ use super::registry::{self, Body, Handle, Pin};
 use super::{Comparison, DataType, Declared, oid};
 use crate::CollectionId;
 use crate::failure::{Failure, Result};
-use crate::limits::{ROW_DEPTH_MAX, SELECT_LIST_MAX};
+use crate::limits::{NESTED_FIELDS_MAX, ROW_DEPTH_MAX, SELECT_LIST_MAX};
 use crate::name::RelationName;
 use crate::sqlstate::SqlState;
 
@@ -86,6 +86,8 @@ pub(super) struct Fields {
     has_collation: bool,
     /// Levels of rows and arrays, at least 1. `None` if it has a field of type `record`, whose values may differ in this.
     depth: Option<usize>,
+    /// The number of fields over all levels.
+    total: usize,
 }
 
 impl PartialEq for Fields {
@@ -121,6 +123,7 @@ impl Fields {
                 .iter()
                 .any(|own| own.collation.is_some() || own.data_type.has_collated_field()),
             depth,
+            total: RowType::count_fields(types())?,
             all: all.into(),
         })
     }
@@ -163,6 +166,21 @@ impl RowType {
         handle: Handle::NONE,
         is_composite: false,
     };
+
+    /// Counts the fields of a row with these `types`, over all levels. Fails with 54011 above [`NESTED_FIELDS_MAX`].
+    pub fn count_fields(types: impl Iterator<Item = DataType>) -> Result<usize> {
+        let nested = |of: DataType| match of.element_or_self() {
+            DataType::Record(row) => row.read(|fields| fields.total),
+            _ => None,
+        };
+        let total = types.map(|of| 1 + nested(of).unwrap_or(0)).sum();
+        if total > NESTED_FIELDS_MAX {
+            let message =
+                format!("nested rows can have at most {NESTED_FIELDS_MAX} fields in total");
+            return Err(Failure::new(SqlState::TooManyColumns, message));
+        }
+        Ok(total)
+    }
 
     fn identity(&self) -> (u32, Handle) {
         match self.is_composite {
@@ -259,7 +277,9 @@ impl RowType {
 
     /// Returns the fields of the row type. `None` if they are not known, as for the pseudo-type `record`.
     pub fn fields(self) -> Option<Arc<[Field]>> {
-        self.read(|fields| fields.all.clone())
+        let all = self.read(|fields| fields.all.clone())?;
+        crate::budget::spend(all.len());
+        Some(all)
     }
 
     fn read<T>(self, read: impl FnOnce(&Fields) -> T) -> Option<T> {
