@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, new_null_array};
+use arrow::array::{Array, ArrayRef, FixedSizeListArray, Float32Array, new_null_array};
 use arrow::compute::interleave;
 use arrow::datatypes::{DataType, Fields, Schema, SchemaRef};
 use arrow_ipc::writer::StreamWriter;
@@ -55,7 +55,19 @@ fn without_unused_bytes(array: ArrayRef) -> Result<ArrayRef> {
     if array.nulls().is_none() && *array.data_type() != DataType::Boolean {
         return Ok(array);
     }
-    let null = new_null_array(array.data_type(), 1);
+    let null: ArrayRef = match array.data_type() {
+        // The elements of a vector are declared as not NULL.
+        DataType::FixedSizeList(item, length) => {
+            let zeros = Arc::new(Float32Array::from_value(0.0, *length as usize));
+            Arc::new(FixedSizeListArray::new(
+                item.clone(),
+                *length,
+                zeros,
+                Some(vec![false].into()),
+            ))
+        }
+        other => new_null_array(other, 1),
+    };
     let source = |row| {
         if array.is_valid(row) {
             (0, row)

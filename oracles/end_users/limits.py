@@ -95,7 +95,15 @@ def repeated_references(site):
     literal, ones = repr("x" * 200_000), listed("1", 1000)
     texts = "(SELECT repeat(g::text, 400000) v FROM generate_series(1, 2) g OFFSET 0) t"
     vectors = "(SELECT id, nullif(body, body)::vector(16000) v FROM notes WHERE id < 0) t"
+    skewed = "(SELECT generate_series(1, 8000), unnest(ARRAY[array_fill(1, ARRAY[16000])::vector]) v) t"
+    site.sql("""CREATE TABLE many AS SELECT generate_series(1, 4000) id, 'a1' word; CREATE INDEX ON many USING fulltext (word);
+        GRANT SELECT ON many TO $role; GRANT RESTRICTED ACCESS ON many""")
     for sql in [
+        "SELECT repeat('x', 200000) FROM many",
+        "SELECT repeat('x', 200000), id, count(*) FROM many GROUP BY GROUPING SETS ((1, 2), (2))",
+        f"SELECT v, id FROM {texts} JOIN many ON text_match(word, 'a' || left(v, 1))",
+        f"SELECT first(v, id) FROM {vectors} GROUP BY GROUPING SETS ((id), {listed('()', 4000)})",
+        f"SELECT first_value(v) OVER () FROM {skewed}",
         f"SELECT body || {literal} FROM notes ORDER BY {ones}",
         f"SELECT DISTINCT ON ({ones}) body || {literal} FROM notes",
         f"SELECT 1 WINDOW w AS (PARTITION BY {literal}), {listed('w# AS (w)', 1000)}",
@@ -122,12 +130,15 @@ def long_loops(site):
         before = site.server.cpu_seconds()
         return not until(lambda: site.server.cpu_seconds() - before > 0.05, 0.5)
 
-    start = site.server.cpu_seconds()
-    site.same(
-        eve.postgres(f"SELECT {listed('stddev(a) FILTER (WHERE g > -#)', 20)} FROM {numbers}"), EXCEEDED, "stddev"
-    )
-    until(lambda: is_idle() or site.server.cpu_seconds() - start > 5)
-    site.check(site.server.cpu_seconds() - start < 5, "stddev goes on after its timeout")
+    for sql in [
+        f"SELECT {listed('stddev(a) FILTER (WHERE g > -#)', 20)} FROM {numbers}",
+        f"SELECT stddev(a) OVER (ORDER BY g) FROM {numbers}",
+        f"SELECT {listed('array_agg(g + #)', 4)} FROM generate_series(1, 8000) g GROUP BY g, CUBE ({listed('g > #', 8)})",
+    ]:
+        end = site.server.cpu_seconds() + 5
+        site.check(eve.postgres(sql) in (EXCEEDED, "57014"), f"{sql[:70]}: {eve.heard}")
+        until(lambda end=end: is_idle() or site.server.cpu_seconds() > end)
+        site.check(site.server.cpu_seconds() < end, f"{sql[:70]} goes on after its timeout")
 
 
 def unsent_answers(site):

@@ -336,6 +336,10 @@ pub(super) struct ExactSum {
 const NAN: i256 = i256::MAX;
 
 impl ExactSum {
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.open.heap_bytes()
+    }
+
     /// Adds the value of a row, unless it is NULL.
     pub(super) fn add(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
         if values.is_valid(row) {
@@ -441,7 +445,7 @@ impl Accumulator for Running {
     }
 
     fn size(&self) -> usize {
-        size_of::<Running>() + self.sum.open.heap_bytes()
+        size_of::<Running>() + self.sum.heap_bytes()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -483,9 +487,9 @@ impl RunningGroups {
         interruptible(|| {
             for (row, group) in budget::ticking(rows) {
                 let sum = &mut self.sums[*group];
-                let before = sum.open.heap_bytes();
+                let before = sum.heap_bytes();
                 add(sum, row)?;
-                self.open_bytes = self.open_bytes + sum.open.heap_bytes() - before;
+                self.open_bytes = self.open_bytes + sum.heap_bytes() - before;
             }
             Ok(())
         })
@@ -493,7 +497,7 @@ impl RunningGroups {
 
     fn take(&mut self, emit_to: EmitTo) -> Vec<ExactSum> {
         let sums = emit_to.take_needed(&mut self.sums);
-        self.open_bytes -= sums.iter().map(|own| own.open.heap_bytes()).sum::<usize>();
+        self.open_bytes -= sums.iter().map(|own| own.heap_bytes()).sum::<usize>();
         sums
     }
 

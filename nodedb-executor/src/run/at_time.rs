@@ -148,7 +148,7 @@ impl Accumulator for Extreme {
             .best
             .as_ref()
             .map_or(0, |(time, value)| heap_bytes(time) + heap_bytes(value));
-        size_of::<Extreme>() + held
+        size_of::<Extreme>() + super::size::with_result(held, self.types.0)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

@@ -15,6 +15,7 @@ use nodedb_expr::rel::Rel;
 use nodedb_expr::routine::CallOrigin;
 use nodedb_expr::size::encoded::row_bytes;
 
+use super::RunContext;
 use super::operator::{Input, operator};
 
 /// The most rows of a batch, and the most bytes of one with several rows.
@@ -60,8 +61,9 @@ impl Cutter {
 }
 
 /// Gives `rows`, the input of the operator `limit`, new batches if that is a barrier of a restricted session.
-/// With `is_row_by_row`, a row is returned before the routines of a policy are called for the next one.
-pub(super) fn above_barrier(limit: &Rel, rows: Input, is_row_by_row: bool) -> Input {
+/// If the query feeds a write row by row, a row is returned before the routines of a policy are called for the next one.
+pub(super) fn above_barrier(limit: &Rel, rows: Input, context: &RunContext) -> Input {
+    let is_row_by_row = context.routines.iter().any(|port| port.is_row_by_row());
     let hides = |own: &Rel| matches!(own, Rel::Scan(scan) if scan.hints.is_oblivious);
     match limit.is_barrier() && limit.any_operator(&hides) {
         true if is_row_by_row && !limit.routines().is_empty() => cut(rows, 1),

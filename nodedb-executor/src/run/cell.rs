@@ -18,6 +18,7 @@ use nodedb_types::{DataType, budget};
 use super::error::wrap;
 use super::key;
 use super::operator::{Input, operator};
+use super::size::Kept;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Form {
@@ -166,23 +167,23 @@ pub(super) fn single_rows(input: Input) -> Input {
     })
 }
 
-/// Creates an operator that cuts large batches into parts, for a reader that keeps `copies` copies of each row.
-pub(super) fn parts_to_copy(input: Input, copies: usize) -> Input {
+/// Creates an operator that cuts large batches into parts, for a reader that keeps much for each row.
+pub(super) fn parts_to_copy(input: Input, kept: Kept) -> Input {
     let schema = input.schema();
     operator("Parts", vec![input], schema, move |inputs, context| {
         let rows = inputs[0].execute(0, context)?.flat_map(move |batch| {
-            let parts: Vec<Result<RecordBatch>> = match batch.and_then(|own| cut(&own, copies)) {
+            let parts: Vec<Result<RecordBatch>> = match batch.and_then(|own| cut(&own, kept)) {
                 Ok(parts) => parts.into_iter().map(Ok).collect(),
                 Err(error) => vec![Err(error)],
             };
-            stream::iter(parts)
+            stream::iter(parts).map(|part| super::stop::check().map_err(wrap).and(part))
         });
         Ok(rows.boxed())
     })
 }
 
-fn cut(batch: &RecordBatch, copies: usize) -> Result<Vec<RecordBatch>> {
-    let step = super::size::rows_to_copy(batch.columns(), copies).map_err(wrap)?;
+fn cut(batch: &RecordBatch, kept: Kept) -> Result<Vec<RecordBatch>> {
+    let step = super::size::rows_to_copy(batch, kept).map_err(wrap)?;
     let part = |from: usize| batch.slice(from, step.min(batch.num_rows() - from));
     Ok((0..batch.num_rows()).step_by(step).map(part).collect())
 }

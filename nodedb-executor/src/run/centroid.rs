@@ -162,7 +162,7 @@ impl Accumulator for Total {
     }
 
     fn size(&self) -> usize {
-        size_of::<Total>() + self.bytes()
+        size_of::<Total>() + super::size::with_result(self.bytes(), self.of)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Int64Array, RecordBatch, new_null_array};
+use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::AggregateUDF;
 use datafusion_functions_aggregate as aggregates;
@@ -19,13 +19,20 @@ use futures::{StreamExt, stream};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::{has_canonical, is_compared_by_key, is_its_key};
 use nodedb_expr::rel::{AggregateCall, AggregateKind, OnError};
+use nodedb_expr::size::null_bytes;
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Value};
 
 use super::cell::{Cell, Computed, Form, compute, parts_to_copy, schema_of_cells};
 use super::operator::{Input, operator};
+use super::size::{Kept, nulls};
 use super::variance::{self, Statistic};
 use super::{aggregate, at_time, caught, centroid, collect, fold, key, sketch};
+
+/// The approximate memory of a new group's key, or of its state for one aggregate.
+const STATE_BYTES: usize = 256;
+/// With at most this many states for each row, an aggregation takes whole batches.
+const UNCOUNTED_STATES_MAX: usize = 16;
 
 /// The columns that are computed as the input of an aggregation, without duplicates.
 #[derive(Default)]
@@ -195,9 +202,32 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
     let uses = long
         .iter()
         .map(|e| long.iter().filter(|other| *other == e).count());
-    let copies = sets.as_ref().map_or(1, Vec::len) * uses.max().unwrap_or(1);
-    let input = match copies > 1 {
-        true => parts_to_copy(input, copies),
+    let groups_per_row = sets.as_ref().map_or(1, Vec::len);
+    let states = groups_per_row * (1 + functions.len());
+    let returned = calls.iter().map(|call| call.returns);
+    let operands = calls
+        .iter()
+        .flat_map(|call| &call.arguments)
+        .chain(&keys.keys);
+    let types = returned.chain(operands.map(Expr::data_type));
+    let null_row_bytes: usize = types.map(|of| null_bytes(&arrow_type(&of))).sum();
+    // Without input, the library builds a row of NULLs for each empty set, and does not charge them.
+    aggregate::interruptible(|| {
+        nodedb_types::budget::reserve(
+            empty_sets * (null_row_bytes + functions.len() * STATE_BYTES),
+        );
+        Ok(())
+    })?;
+    let kept = Kept {
+        copies: groups_per_row * uses.max().unwrap_or(1),
+        state_bytes: if count == 0 {
+            0
+        } else {
+            states * STATE_BYTES + groups_per_row * null_row_bytes
+        },
+    };
+    let input = match kept.copies > 1 || states > UNCOUNTED_STATES_MAX {
+        true => parts_to_copy(input, kept),
         false => input,
     };
     let by = match sets {
@@ -306,11 +336,11 @@ pub(super) fn or_totals(
                 let arrays = fields.map(|(i, field)| -> ArrayRef {
                     match counts.contains(&i) {
                         true => Arc::new(Int64Array::from(vec![0; rows])),
-                        false => new_null_array(field.data_type(), rows),
+                        false => nulls(field.data_type(), rows),
                     }
                 });
-                let batch = RecordBatch::try_new(schema.clone(), arrays.collect());
-                Some((batch.map_err(Into::into), (input, true)))
+                let batch = || Ok(RecordBatch::try_new(schema.clone(), arrays.collect())?);
+                Some((aggregate::interruptible(batch), (input, true)))
             }
         });
         Ok(rows.boxed())

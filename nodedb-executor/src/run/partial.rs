@@ -10,9 +10,7 @@
 use std::sync::Arc;
 
 use arrow::array::types::{Decimal256Type, Int32Type, Int64Type};
-use arrow::array::{
-    Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt64Array, new_null_array,
-};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt64Array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::Result;
 use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
@@ -22,7 +20,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{AggregateCall, AggregateKind};
 use nodedb_planner::access::grouped::{Grouped, States, varying};
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::{DataType, Failure, Value};
+use nodedb_types::{DataType, Failure, Value, budget};
 
 use super::cell::{Cell, Computed, Form, compute};
 use super::grouping::{Prepared, key_form, or_totals, output, results};
@@ -102,7 +100,7 @@ fn merge_by(
         let layout = layout.clone();
         scan::groups(query.clone(), filters.clone(), scan_id, context.clone())
             .map(move |batch| match &layout.sets {
-                Some(sets) => layout.states(&sets.widened(&batch?)?),
+                Some(sets) => layout.states(&budget::scope(|| sets.widened(&batch?))?),
                 None => layout.states(&batch?),
             })
             .boxed()
@@ -180,7 +178,7 @@ impl SetLayout {
                     (None, Some(value)) if set.contains(&at) => {
                         array_of(&key.data_type(), std::iter::repeat_n(value, rows))?
                     }
-                    (None, _) => new_null_array(&arrow_type(&key.data_type()), rows),
+                    (None, _) => super::size::nulls(&arrow_type(&key.data_type()), rows),
                 },
             );
         }

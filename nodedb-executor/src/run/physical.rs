@@ -288,12 +288,7 @@ impl Physical {
                     }
                     _ => self.input(rel, wanted, filters)?,
                 };
-                let is_row_by_row = self
-                    .context
-                    .routines
-                    .iter()
-                    .any(|port| port.is_row_by_row());
-                input.rows = super::barrier::above_barrier(rel, input.rows, is_row_by_row);
+                input.rows = super::barrier::above_barrier(rel, input.rows, &self.context);
                 Ok(Built {
                     rows: Arc::new(GlobalLimitExec::new(input.rows, offset, limit)),
                     columns: input.columns,

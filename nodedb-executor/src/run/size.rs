@@ -1,9 +1,12 @@
 //! The size of rows in bytes.
 
-use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, make_array};
+use arrow::array::{
+    Array, ArrayRef, AsArray, MutableArrayData, RecordBatch, make_array, new_null_array,
+};
 use arrow::datatypes::DataType as Arrow;
 use datafusion_common::Result;
-use nodedb_types::budget;
+use nodedb_expr::size::null_bytes;
+use nodedb_types::{DataType, budget};
 
 /// The bytes that an operator may copy from one batch before it charges them.
 const UNCHARGED_BYTES: usize = 16 << 20;
@@ -22,17 +25,24 @@ pub(super) fn reserve_shared(input: &[ArrayRef], output: &[ArrayRef]) {
     }
 }
 
-/// Returns how many rows an operator may take at a time if it keeps `copies` copies of each. Fails with 53200 if the
-/// statement has no room for the copies of one row.
-pub(super) fn rows_to_copy(columns: &[ArrayRef], copies: usize) -> nodedb_types::Result<usize> {
-    if is_small(columns, copies) {
+/// What an operator keeps for each row of its input.
+#[derive(Clone, Copy)]
+pub(super) struct Kept {
+    /// The number of copies of the row.
+    pub copies: usize,
+    /// The memory beside the copies.
+    pub state_bytes: usize,
+}
+
+/// Returns how many rows of `batch` an operator may take at a time. Fails with 53200 if the statement has no room for what
+/// the operator keeps of one row.
+pub(super) fn rows_to_copy(batch: &RecordBatch, kept: Kept) -> nodedb_types::Result<usize> {
+    let columns = batch.columns();
+    if is_small(columns, kept.copies) && kept.state_bytes * batch.num_rows() <= UNCHARGED_BYTES {
         return Ok(usize::MAX);
     }
-    let bytes = columns
-        .iter()
-        .map(|array| of_widest(&**array))
-        .sum::<usize>()
-        * copies;
+    let widest = columns.iter().map(|array| of_widest(&**array));
+    let bytes = widest.sum::<usize>() * kept.copies + kept.state_bytes;
     budget::scope(|| {
         budget::reserve(bytes);
         Ok((UNCHARGED_BYTES / bytes.max(1)).max(1))
@@ -63,6 +73,21 @@ pub(super) fn compact(columns: Vec<ArrayRef>) -> Result<Vec<ArrayRef>> {
     columns.into_iter().map(compact).collect()
 }
 
+/// Returns an array of NULLs, if the running budget scope has room for it.
+pub(super) fn nulls(of: &Arrow, rows: usize) -> ArrayRef {
+    budget::reserve(null_bytes(of) * rows);
+    new_null_array(of, rows)
+}
+
+/// Returns the bytes to charge for an aggregate's state that holds `bytes`. Its result takes the full width of a vector of
+/// the type `of`, even if it is NULL.
+pub(super) fn with_result(bytes: usize, of: DataType) -> usize {
+    match of {
+        DataType::Vector(Some(dimensions)) => bytes.max(usize::from(dimensions) * size_of::<f32>()),
+        _ => bytes,
+    }
+}
+
 /// Concatenates arrays of the same type.
 pub(super) fn concat(arrays: &[ArrayRef]) -> Result<ArrayRef> {
     let arrays: Vec<&dyn Array> = arrays.iter().map(|a| &**a).collect();
@@ -75,6 +100,9 @@ pub(super) fn of_value(array: &dyn Array, row: usize) -> usize {
         Arrow::Utf8 => array.as_string::<i32>().value_length(row) as usize,
         Arrow::Binary => array.as_binary::<i32>().value_length(row) as usize,
         Arrow::LargeBinary => array.as_binary::<i64>().value_length(row) as usize,
+        Arrow::List(item) if let Some(width) = item.data_type().primitive_width() => {
+            width * array.as_list::<i32>().value_length(row) as usize
+        }
         _ => of_widest(array),
     }
 }
@@ -93,7 +121,11 @@ pub(super) fn of_widest(array: &dyn Array) -> usize {
             .map(|row| of_value(array, row))
             .max()
             .unwrap_or(0),
+        Arrow::List(item) if let Some(width) = item.data_type().primitive_width() => {
+            width * longest(array.as_list::<i32>().value_offsets())
+        }
         Arrow::Boolean => 1,
+        vector @ Arrow::FixedSizeList(..) => null_bytes(vector),
         Arrow::FixedSizeBinary(bytes) => *bytes as usize,
         other => other
             .primitive_width()

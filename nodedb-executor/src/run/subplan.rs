@@ -19,7 +19,7 @@ use super::cell::single_rows;
 use super::error::wrap;
 use super::operator::{Input, Rows, operator};
 use super::temporary::TemporaryFiles;
-use super::{RunContext, session};
+use super::{RunContext, session, size};
 
 /// A subplan with everything that its runs need.
 pub(super) struct Runs {
@@ -70,6 +70,7 @@ impl Runs {
         })?;
         let plan = RelationalPlan::new(query, self.environment.clone());
         let kept = Vec::from_iter(self.kept.iter().map(|at| row.column(*at).clone()));
+        let kept_bytes: usize = kept.iter().map(|cell| size::of_value(cell, 0)).sum();
         let schema = self.schema.clone();
         let rows = session::run(plan, self.context.clone(), files.cloned()).map(move |found| {
             let found = found?;
@@ -78,11 +79,14 @@ impl Runs {
                 .iter()
                 .map(|cell| take(cell, &first, None).map_err(arrow_failure));
             let arrays = repeated.chain(found.columns().iter().cloned().map(Ok));
-            batch_of(
-                schema.clone(),
-                arrays.collect::<Result<_>>()?,
-                found.num_rows(),
-            )
+            budget::scope(|| {
+                budget::reserve(kept_bytes * found.num_rows());
+                batch_of(
+                    schema.clone(),
+                    arrays.collect::<Result<_>>()?,
+                    found.num_rows(),
+                )
+            })
         });
         let is_tried = self.plan.is_tried;
         let is_kept = move |found: &Result<_>| {

@@ -297,6 +297,10 @@ impl Exact {
         Ok(())
     }
 
+    pub(super) fn heap_bytes(&self) -> usize {
+        self.sum.heap_bytes() + self.squares.heap_bytes()
+    }
+
     pub(super) fn merge(&mut self, other: &Exact) -> Result<()> {
         self.add_sums(other.count, &other.sum, &other.squares)
             .map_err(wrap)
@@ -340,7 +344,7 @@ impl Accumulator for Exact {
     }
 
     fn size(&self) -> usize {
-        size_of::<Exact>() + self.sum.heap_bytes() + self.squares.heap_bytes()
+        size_of::<Exact>() + self.heap_bytes()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

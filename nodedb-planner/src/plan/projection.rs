@@ -10,7 +10,8 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr, call, eval};
-use nodedb_types::{Result, SqlState, budget};
+use nodedb_expr::size::heap_bytes;
+use nodedb_types::{DataType, Result, SqlState, budget};
 
 /// The cost class of a list of expressions. It decides on which thread they are evaluated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,24 +28,41 @@ pub enum Cost {
 
 /// Nodes of expressions with effects up to which they count as small.
 const SMALL_NODES_MAX: usize = 64;
+/// Bytes of constants and NULL vectors up to which expressions count as small. They are repeated for each row.
+const SMALL_BYTES_MAX: usize = 1024;
+
+/// The bytes of each value of a vector type with a fixed size, even of a NULL. 0 for other types.
+fn vector_bytes(of: DataType) -> usize {
+    match of {
+        DataType::Vector(Some(dimensions)) => usize::from(dimensions) * size_of::<f32>(),
+        _ => 0,
+    }
+}
 
 impl Cost {
     pub fn of<'e>(expressions: impl IntoIterator<Item = &'e Expr>) -> Cost {
         let (mut nodes, mut has_effects, mut has_kernels) = (0, false, false);
+        let mut bytes = 0;
         for e in expressions {
             e.visit(&mut |node| match node {
-                Expr::Column { .. } | Expr::Constant(..) => {}
+                Expr::Column { .. } => {}
+                Expr::Constant(value, of) => bytes += heap_bytes(value).max(vector_bytes(*of)),
                 node => {
+                    bytes += vector_bytes(node.data_type());
                     nodes += 1;
                     has_effects |= matches!(node, Expr::Volatile { function, .. } if function.is_of_sequences());
                     has_kernels |= !matches!(node, Expr::Volatile { .. } | Expr::Cast { .. });
                 }
             });
         }
-        match (has_effects, has_kernels || nodes > SMALL_NODES_MAX) {
+        let is_wide = bytes > SMALL_BYTES_MAX;
+        match (
+            has_effects,
+            has_kernels || is_wide || nodes > SMALL_NODES_MAX,
+        ) {
             (true, true) => Cost::UnknownWithEffects,
             (true, false) => Cost::Small,
-            (false, _) if nodes == 0 => Cost::Small,
+            (false, _) if nodes == 0 && !is_wide => Cost::Small,
             (false, _) => Cost::Unknown,
         }
     }
@@ -73,7 +91,7 @@ impl Projection {
     }
 
     /// Creates an identity projection, which returns its input columns of the given types unchanged.
-    pub fn of_input(types: impl Iterator<Item = nodedb_types::DataType>) -> Projection {
+    pub fn of_input(types: impl Iterator<Item = DataType>) -> Projection {
         let column = |(data_type, at)| {
             let column = ResultColumn::plain(String::new(), data_type);
             (column, Expr::column(ColumnId(at), data_type))

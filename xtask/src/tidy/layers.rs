@@ -65,7 +65,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-protocol",
-        "buffers client_certificate client_schema network text_file tls listener outbound line otlp \
+        "arrow_stream buffers client_certificate client_schema network text_file tls listener outbound line otlp \
          pgwire resp http native relayed sql_ports",
     ),
     (

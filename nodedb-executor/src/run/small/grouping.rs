@@ -1,17 +1,19 @@
 //! Aggregates and windows over rows in memory, with the accumulators and window functions of the general executor.
 
 use std::sync::Arc;
+use std::task::Context;
 
 use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::compute::filter;
 use datafusion_common::ScalarValue;
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{AggregateCall, WindowCall};
 use nodedb_types::DataType;
+use nodedb_types::arrow_map::{OPEN_NUMERIC, arrow_type};
 
 use super::rows::{Inputs, Rows, Scope, batch};
-use super::{BYTES_MAX, Outcome, Run, attempt, direct, within};
+use super::{Abort, BYTES_MAX, Outcome, Run, attempt, direct, within};
 use crate::run::grouping::{Prepared, output, result};
 use crate::run::memory::AccountPool;
 use crate::run::{size, window};
@@ -173,7 +175,17 @@ impl Run<'_> {
             let pool = Arc::new(AccountPool::new(self.context.account.clone()));
             Ok(window::over_sorted(program, sorted, pool))
         })?;
-        let batches: Vec<RecordBatch> = results.try_collect().await?;
+        // A step of a window is short, unless it computes with long numerics.
+        let mut operands = calls.iter().flat_map(|(_, call)| call.expressions());
+        let may_be_slow = operands.any(|e| arrow_type(&e.data_type()) == OPEN_NUMERIC);
+        let mut all = results
+            .try_collect::<Vec<RecordBatch>>()
+            .err_into::<Abort>();
+        let step = |cx: &mut Context<'_>| match may_be_slow {
+            true => attempt(|| Ok(all.poll_unpin(cx)))?,
+            false => all.poll_unpin(cx),
+        };
+        let batches = std::future::poll_fn(step).await?;
         for (at, (id, _)) in calls.iter().enumerate() {
             let parts: Vec<ArrayRef> = batches
                 .iter()

@@ -204,6 +204,10 @@ impl Accumulator for Exact {
         Ok(Outcome::Value(value.map_or(Value::Null, Value::Numeric)))
     }
 
+    fn held(&self, state: &ExactSum) -> usize {
+        state.heap_bytes()
+    }
+
     fn result_work(&self, _: &ExactSum) -> usize {
         20
     }
@@ -289,6 +293,10 @@ impl Accumulator for ExactSpread {
     fn result(&self, state: &variance::Exact) -> Result<Outcome> {
         let value = state.value()?.map_or(Value::Null, Value::Numeric);
         Ok(Outcome::Value(value))
+    }
+
+    fn held(&self, state: &variance::Exact) -> usize {
+        state.heap_bytes()
     }
 
     fn result_work(&self, _: &variance::Exact) -> usize {

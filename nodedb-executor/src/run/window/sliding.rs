@@ -21,6 +21,8 @@ use super::store::{Block, Partition};
 pub(super) struct Sliding<S> {
     /// The states of the rows from each row to the split. The row next to the split comes first.
     before: Vec<S>,
+    /// The heap memory of the states in `before`.
+    before_bytes: usize,
     split: usize,
     /// The state of the rows from the split to `end`.
     after: S,
@@ -33,6 +35,7 @@ impl<S: Clone> Sliding<S> {
     pub(super) fn new(empty: S) -> Sliding<S> {
         Sliding {
             before: Vec::new(),
+            before_bytes: 0,
             split: 0,
             after: empty,
             end: 0,
@@ -43,6 +46,7 @@ impl<S: Clone> Sliding<S> {
     /// Removes all rows.
     fn restart(&mut self, empty: S, split: usize) {
         self.before.clear();
+        self.before_bytes = 0;
         self.split = split;
         self.after = empty;
         self.end = split;
@@ -81,6 +85,7 @@ impl<S: Clone> Sliding<S> {
             if let Some(next) = self.before.last() {
                 accumulator.merge(&mut state, next, partition)?;
             }
+            self.before_bytes += accumulator.held(&state);
             self.before.push(state);
         }
         while self.end < rows.end {
@@ -125,11 +130,7 @@ impl<S: Clone> Sliding<S> {
 
     /// The memory that the sliding aggregate uses, in bytes.
     pub(super) fn held<A: Accumulator<State = S>>(&self, accumulator: &A) -> usize {
-        let one = self
-            .before
-            .last()
-            .map_or(0, |state| accumulator.held(state));
-        let before = self.before.capacity() * size_of::<S>() + self.before.len() * one;
+        let before = self.before.capacity() * size_of::<S>() + self.before_bytes;
         before + accumulator.held(&self.after)
     }
 }

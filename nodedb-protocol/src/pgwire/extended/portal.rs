@@ -58,6 +58,11 @@ pub(super) enum Run {
     Cursor(String),
 }
 
+/// The memory of parameters. It can be far more than their size in a message, as for `1e100000`.
+fn decoded_bytes(parameters: &[Value]) -> usize {
+    size_of_val(parameters) + parameters.iter().map(heap_bytes).sum::<usize>()
+}
+
 impl Portal {
     /// Creates the portal of a Bind message, and takes the message's result formats. Fails with 53200 if it does not fit.
     pub(super) fn new(
@@ -66,18 +71,13 @@ impl Portal {
         parameters: Vec<Value>,
         session: &Session,
     ) -> Result<Portal> {
-        let given: usize = bind
-            .parameters
-            .iter()
-            .flatten()
-            .map(|bytes| bytes.len())
-            .sum();
+        let given = decoded_bytes(&parameters);
         let is_named = !bind.portal.is_empty();
         let unnamed_bytes = if is_named { 0 } else { given };
         let buffers = &session.worker().node.shared().buffers;
         let buffer = buffers.of(session.claimant()).reserve(unnamed_bytes)?;
         let memory = is_named.then(|| {
-            let own = bind.portal.len() + given + size_of_val(&parameters[..]);
+            let own = bind.portal.len() + given;
             // It keeps its statement, also when that is closed.
             session.keep(own + statement.as_ref().map_or(0, |s| s.kept_bytes()))
         });
@@ -117,11 +117,7 @@ impl Portal {
 
     /// The approximate memory that the portal keeps alive.
     pub(super) fn bytes(&self) -> usize {
-        let values = self
-            .parameters
-            .iter()
-            .map(|own| size_of::<Value>() + heap_bytes(own));
-        values.sum::<usize>() + self.statement.as_ref().map_or(0, |own| own.kept_bytes())
+        decoded_bytes(&self.parameters) + self.statement.as_ref().map_or(0, |own| own.kept_bytes())
     }
 
     /// Whether it matters which transaction the portal runs in.
