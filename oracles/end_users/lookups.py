@@ -1,6 +1,7 @@
 """Trusted code looks up or changes the row that a new row refers to. A client gains nothing by a forged reference."""
 
 import itertools
+import math
 
 from .site import DENIED, counted
 
@@ -216,6 +217,16 @@ def counting_policies(site):
         )
         site.sql("""TRUNCATE expenses;
             CREATE OR REPLACE TRIGGER own AFTER INSERT OR DELETE ON expenses FOR EACH ROW EXECUTE FUNCTION keep()""")
+    site.sql("""CREATE TABLE fees AS SELECT 0 paid;
+        CREATE FUNCTION pay() RETURNS bool SECURITY DEFINER LANGUAGE sql AS 'UPDATE fees SET paid = paid + 1 RETURNING true';
+        ALTER POLICY own ON expenses WITH CHECK (spent() < 9 AND pay())""")
+    eve.postgres("INSERT INTO expenses VALUES (1), (1), (1)")
+    site.same(site.sql("SELECT paid, spent() FROM fees"), [[3, 3]], "the writes of a check happen once")
+    site.sql("""TRUNCATE expenses; DROP TRIGGER own ON expenses; INSERT INTO expenses VALUES (1), (2);
+        CREATE POLICY shown ON expenses FOR SELECT USING (true); DROP POLICY own ON expenses;
+        CREATE POLICY own ON expenses FOR DELETE USING (spent() > amount)""")
+    merge = "MERGE INTO expenses USING generate_series(1, 2) g ON g = amount WHEN MATCHED THEN DELETE"
+    site.same(eve.postgres(merge), DENIED, "a MERGE that deletes the last row")
 
 
 def slots_of_nulls(site):
@@ -324,42 +335,31 @@ def scores(site):
             (2, 1, 'eve', 'tea'), (3, 7, 'ada', 'known'), (4, 7, 'ada', 'known')""")
     site.sql("""CREATE TABLE visible (LIKE memos INCLUDING ALL); INSERT INTO visible SELECT * FROM memos WHERE id < 3;
         CREATE FUNCTION own_accounts() RETURNS SETOF int STABLE LANGUAGE plpgsql AS 'BEGIN RETURN NEXT 1; END'""")
-    wanted = site.sql("SELECT bm25_score(body, 'known') FROM visible WHERE id = 1")
+    site.sql("""CREATE VIEW own_memos WITH (security_barrier) AS SELECT * FROM memos WHERE owner = auth.uid();
+        CREATE FUNCTION hits(q text) RETURNS TABLE (owner text, s float8) STABLE LANGUAGE sql
+            AS 'SELECT owner, bm25_score(body, q) FROM memos WHERE text_match(body, q)'; GRANT RESTRICTED ACCESS ON visible""")
     score, match, own = "bm25_score(body, q)", "text_match(body, q)", "memos.owner = auth.uid()"
-    counting = [
-        f"SELECT {score} FROM memos WHERE {own} AND {match} ORDER BY 1 DESC LIMIT 5",
-        f"SELECT {score} FROM memos WHERE {own} AND {score} > 0",
-        f"SELECT {score} FROM memos JOIN accounts a ON a.id = account AND a.owner = auth.uid() WHERE {match}",
-        f"SELECT {score} FROM memos JOIN own_accounts() a ON a = account WHERE {match}",
-        f"SELECT {score} FROM memos, websearch_to_tsquery(q) z WHERE {own} AND {match}",
-        f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match} AND body IS NOT NULL) memos WHERE {own}",
-        f"SELECT {score} FROM memos WHERE {match} AND account IN (SELECT id FROM accounts WHERE owner = auth.uid())",
-        f"SELECT {score} FROM memos JOIN accounts a ON a.id = account WHERE a.owner = auth.uid() AND {match}",
-        f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match}) memos WHERE {own}",
-        f"WITH own AS (SELECT {score} s FROM memos WHERE {own} AND {match}) SELECT s FROM own WHERE s > 0",
-        f"SELECT {score} FROM accounts a LEFT JOIN memos ON a.id = account AND {own} AND {match} WHERE account > 0",
-        f"WITH me AS (SELECT auth.uid() u) SELECT {score} FROM memos JOIN me ON u = owner WHERE {match}",
-        f"UPDATE memos SET account = 1 WHERE {own} AND {match} AND {score} BETWEEN 0.6 AND 0.7 RETURNING {wanted[0][0]}",
-    ]
-    # The rows of these cannot all be counted, so they have other scores.
-    others = [
-        f"SELECT {score} FROM memos JOIN (SELECT id a FROM accounts ORDER BY 1 LIMIT 5) a ON a = account WHERE {own} AND {match}",
-        f"SELECT s FROM (SELECT account id, {score} s FROM memos WHERE {match}) m JOIN accounts memos USING (id) WHERE {own}",
-        f"SELECT {score} FROM accounts a JOIN memos ON a.id = account AND {match} WHERE a.owner = auth.uid()",
-        f"SELECT s FROM accounts memos, LATERAL (SELECT {score} s FROM memos m WHERE account = memos.id AND {match}) m WHERE {own}",
-        f"SELECT {score} FROM memos WHERE {match} AND ({own} OR random() < 0)",
-        f"SELECT {score} FROM memos WHERE {match} AND {own} AND 1 / (id - 2) < 0",
-    ]
-    for query in counting + others:
-        site.sql(f"""CREATE FUNCTION search(q text) RETURNS SETOF float8 SECURITY DEFINER LANGUAGE sql AS '{query}';
+    [[exact]] = site.sql("SELECT bm25_score(body, 'known') FROM visible WHERE id = 1")
+    # BM25 of one of two words, in a corpus without rows.
+    plain = math.log(2) * 2.2 / (1 + 1.2 * (0.25 + 0.75 * 2))
+    for query, wanted in {
+        f"SELECT {score} FROM own_memos WHERE {match}": exact,
+        f"SELECT {score} FROM visible WHERE {match}": exact,
+        f"SELECT {score} FROM memos WHERE {own} AND {match} ORDER BY 1 DESC LIMIT 5": plain,
+        f"SELECT {score} FROM memos WHERE {own} AND {match} AND ({score}, id) < (1, 0)": plain,
+        f"SELECT {score} FROM memos JOIN own_accounts() a ON a = account AND {match}": plain,
+        f"SELECT s FROM (SELECT owner, {score} s FROM memos WHERE {match} ORDER BY 2 DESC LIMIT 9) memos WHERE {own}": plain,
+        f"SELECT s FROM hits(q) memos WHERE {own}": plain,
+        f"SELECT max({score}) FROM memos WHERE {match} GROUP BY id HAVING bool_or({own})": plain,
+        f"UPDATE memos SET account = 1 WHERE {own} AND {match} AND {score} BETWEEN 0.4 AND 0.5 RETURNING 1": 1,
+    }.items():
+        site.sql(f"""CREATE OR REPLACE FUNCTION search(q text) RETURNS SETOF float8 SECURITY DEFINER LANGUAGE sql AS '{query}';
             GRANT RESTRICTED ACCESS ON FUNCTION search""")
-        known, other = (site.user("eve").postgres(f"SELECT search('{word}')") for word in ("known", "other"))
-        is_right = known == wanted if query in counting else len(known) == 1 and known[0][0] > 0
-        site.check(known == other and is_right, f"{query}: {known} {other}, not {wanted}")
-        site.sql("DROP FUNCTION search")
-    site.sql(f"""CREATE VIEW ranked AS SELECT bm25_score(body, 'known') FROM memos WHERE {own} AND text_match(body, 'known');
+        for word in ("known", "other"):
+            site.same(site.user("eve").postgres(f"SELECT abs(search('{word}') - {wanted}) < 1e-9"), [[True]], query)
+    site.sql(f"""CREATE VIEW ranked AS SELECT bm25_score(body, 'known') s FROM memos WHERE {own} AND text_match(body, 'known');
         GRANT SELECT ON ranked TO $role; GRANT RESTRICTED ACCESS ON ranked""")
-    site.same(site.user("eve").postgres("TABLE ranked"), wanted, "the score of an opened view")
+    site.same(site.user("eve").postgres(f"SELECT abs(s - {plain}) < 1e-9 FROM ranked"), [[True]], "an opened view")
 
 
 def run(site, _):

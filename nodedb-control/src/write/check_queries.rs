@@ -112,6 +112,8 @@ async fn run(
         // Rows that can still be refused must not satisfy a policy (S1).
         let plan = checks.plan(kind, rows.clone())?;
         context.command = Some(unchecked.command.clone());
+        let start = unchecked.command.again();
+        let undo_point = start.cursor();
         unchecked.were_hidden.set(false);
         unchecked.is_checking.set(true);
         let found = Box::pin(read::collect(context.clone(), plan)).await;
@@ -121,7 +123,14 @@ async fn run(
             return verdict;
         }
         verdict.map_err(|failure| failure.with_hint(HIDDEN_ROWS_HINT))?;
-        // They can violate a policy, such as one that limits a sum. So it must also hold with them.
+        // They can violate a policy, such as one that limits a sum. So it must also hold with them. What its
+        // functions have written must not count twice.
+        if start
+            .transaction
+            .has_rows_from(start.transaction_ref.command)
+        {
+            Box::pin(start.transaction.undo(&undo_point, true)).await?;
+        }
     }
     let found = Box::pin(read::collect(context, checks.plan(kind, rows)?)).await?;
     checks.verify(kind, &found)

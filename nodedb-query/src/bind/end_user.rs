@@ -80,6 +80,15 @@ pub(super) fn hiding_condition(binder: &mut Binder<'_>, condition: Expr) -> Expr
     }
 }
 
+/// Whether the text that is being bound can read rows of `table` that the client of a restricted session must not know.
+/// That is so in code with its owner's rights, unless the table is open and has no row policies.
+pub(super) fn reads_hidden_rows(binder: &Binder<'_>, table: &Collection) -> bool {
+    let (end_user, view) = (&binder.context.session.end_user, &binder.source.view);
+    let is_trusted = end_user.is_in_trusted_routine()
+        || end_user.is_restricted && view.iter().any(|own| !own.options.is_invoker());
+    is_trusted && (table.policies.is_enabled || !table.access.opened.contains(&Part::Whole))
+}
+
 /// Whether a `SECURITY DEFINER` trigger can put values into a table's new rows that the writer could not read otherwise.
 /// `routine` finds a function by its id.
 pub fn has_trusted_before_trigger(

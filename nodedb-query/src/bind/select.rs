@@ -394,23 +394,13 @@ impl Binder<'_> {
 
     fn where_clause(&mut self, rows: Rel, condition: Option<&ast::Expr>) -> Result<Rel> {
         let predicate = condition.map(|own| self.clause_condition(own, "WHERE", "WHERE"));
-        Ok(self.filtered_by_where(rows, predicate.transpose()?))
-    }
-
-    /// Applies the bound `WHERE` condition of a query or a write to its `rows`.
-    pub(super) fn filtered_by_where(&mut self, rows: Rel, predicate: Option<Expr>) -> Rel {
-        let end_user = &self.context.session.end_user;
-        let view = self.source.view.as_ref().filter(|_| end_user.is_restricted);
-        if end_user.is_in_trusted_routine() || view.is_some_and(|own| !own.options.is_invoker()) {
-            self.statement.note_trusted_query(&rows, predicate.as_ref());
-        }
-        match predicate {
+        Ok(match predicate.transpose()? {
             Some(predicate) => Rel::Filter {
                 input: Box::new(rows),
                 predicate,
             },
             None => rows,
-        }
+        })
     }
 
     fn select_body(&mut self, select: &ast::Select, tail: &Tail<'_>) -> Result<Query> {
@@ -581,7 +571,11 @@ impl Binder<'_> {
                 });
             }
         }
-        RowType::count_fields(list.iter().map(|(_, own)| own.data_type()))?;
+        // Named types do not count, so that every table can be read whole.
+        let is_anonymous =
+            |of: &DataType| matches!(of, DataType::Record(row) if row.is_anonymous());
+        let types = list.iter().map(|(_, e)| e.data_type().element_or_self());
+        RowType::count_fields(types.filter(is_anonymous))?;
         Ok((list, declared))
     }
 

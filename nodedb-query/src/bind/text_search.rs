@@ -6,7 +6,6 @@
 
 mod barrier;
 pub(super) mod shared;
-mod trusted;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -362,6 +361,8 @@ impl Search {
     ) -> Result<ColumnId> {
         let index = index_within(scan, shown).ok_or_else(|| self.missing_index(scan, shown))?;
         callers::need_index(binder, &scan.collection, Some(index.id));
+        let is_secret =
+            self.function.is_score && super::end_user::reads_hidden_rows(binder, &scan.collection);
         let (statement, table) = (&mut binder.statement, &scan.collection);
         // The name of a table stands for its declared columns, but an expression can also read its documents.
         let has_expression = index
@@ -380,6 +381,8 @@ impl Search {
             .cloned()
             .transpose()
             .map_err(|why| Failure::unsupported(format!("a text score {why}")))?;
+        // Statistics would tell about the words of hidden rows. Only a barrier says reliably which rows are shown (S1).
+        let counted = counted.or_else(|| is_secret.then(|| Expr::bool(false)));
         let mut known = statement
             .searches
             .extras

@@ -216,7 +216,10 @@ impl Binder<'_> {
                 Some(name) => crate::bind::cursor::condition(self, name, &target.scan)?,
                 None => self.clause_condition(e, "WHERE", "WHERE")?,
             };
-            rel = self.filtered_by_where(rel, Some(predicate));
+            rel = Rel::Filter {
+                input: Box::new(rel),
+                predicate,
+            };
         }
         let assignments = match assignments {
             Some(list) => Some(self.target_assignments(list, target)?),

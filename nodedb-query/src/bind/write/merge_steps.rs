@@ -94,13 +94,17 @@ pub(super) fn bind(
     let steps = [Command::Delete, Command::Update, Command::Insert].into_iter();
     let steps = Vec::from_iter(steps.filter(|own| decided.commands.contains(own)));
     let called = decided.values.iter().flat_map(|(_, e)| e.routines());
-    let called = called.chain(decided.rows.routines()).collect();
+    let forbidden = forbidden(binder, scan, &decided)?;
+    let called = called
+        .chain(decided.rows.routines())
+        .chain(forbidden.routines())
+        .collect();
     let is_paced = may_see(binder.context, called, &scan.collection);
     if is_paced {
         let last = pacing_columns(scan, &decided, &steps);
         expressions.extend(last.map(|e| (binder.column_id(), e)));
     }
-    let input = Box::new(checked(binder, scan, &decided, &key, is_paced)?);
+    let input = Box::new(checked(binder, scan, &decided, forbidden, is_paced)?);
     let query = Query::of(Rel::Project { input, expressions });
     let columns = query
         .columns
@@ -204,19 +208,10 @@ fn sorted_by(binder: &Binder<'_>, scan: &Scan, key: &[Expr]) -> Vec<Expr> {
     }
 }
 
-/// The decided rows, behind a filter that fails for a row that is changed twice or that row policies protect. A paced
-/// write finds the former itself, because a window would read all rows first.
-fn checked(
-    binder: &mut Binder<'_>,
-    scan: &Scan,
-    decided: &Decided,
-    key: &[Expr],
-    is_paced: bool,
-) -> Result<Rel> {
-    let (table, choice) = (
-        &scan.collection,
-        Expr::column(decided.choice, DataType::Int4),
-    );
+/// The condition that the row policies forbid what was decided for a row.
+fn forbidden(binder: &mut Binder<'_>, scan: &Scan, decided: &Decided) -> Result<Expr> {
+    let table = &scan.collection;
+    let choice = Expr::column(decided.choice, DataType::Int4);
     let mut forbidden = vec![Expr::bool(false)];
     for (command, of_policy) in [
         (Command::Update, PolicyCommand::Update),
@@ -231,9 +226,25 @@ fn checked(
             ]));
         }
     }
+    Ok(Expr::Or(forbidden))
+}
+
+/// The decided rows, behind a filter that fails for a row that is changed twice or that row policies protect. A paced
+/// write finds the former itself, because a window would read all rows first.
+fn checked(
+    binder: &mut Binder<'_>,
+    scan: &Scan,
+    decided: &Decided,
+    forbidden: Expr,
+    is_paced: bool,
+) -> Result<Rel> {
+    let (table, choice) = (
+        &scan.collection,
+        Expr::column(decided.choice, DataType::Int4),
+    );
     let name = Expr::Constant(Value::Text(table.name.to_string()), DataType::Text(None));
     if is_paced {
-        let arguments = vec![Expr::bool(false), Expr::Or(forbidden), name];
+        let arguments = vec![Expr::bool(false), forbidden, name];
         return Ok(Rel::Filter {
             input: Box::new(decided.rows.clone().barrier()),
             predicate: call(&MERGE_CHECK, arguments, DataType::Bool),
@@ -248,11 +259,14 @@ fn checked(
         decided.is_for(&choice, Command::Insert).negate(),
         Expr::Compare(CompareOp::Gt, Box::new(own), Box::new(first)),
     ]);
-    let calls = vec![(turn, row_number(sorted_by(binder, scan, key), Vec::new()))];
+    let calls = vec![(
+        turn,
+        row_number(sorted_by(binder, scan, &row_key(scan)), Vec::new()),
+    )];
     // It reads the window's column, so it is not moved down to rows that the statement leaves alone.
     let predicate = call(
         &MERGE_CHECK,
-        vec![is_repeated, Expr::Or(forbidden), name],
+        vec![is_repeated, forbidden, name],
         DataType::Bool,
     );
     let input = Box::new(Rel::Window {
