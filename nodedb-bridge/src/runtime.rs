@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use futures::future::{Either, LocalBoxFuture, select};
 
+use crate::account::MemoryPool;
 use crate::share::Claimant;
-use crate::throttle::Throttle;
 
 /// Spawns tasks and provides timers. Each worker has its own, which is never shared between threads.
 pub trait Runtime {
@@ -21,9 +21,9 @@ pub trait Runtime {
     /// the claimant.
     fn work_for(&self, _claimant: Claimant) {}
 
-    /// Charges the calling task's CPU time to `throttle` from now on, for as long as that throttle exists. Tasks that it
-    /// spawns later inherit the throttle.
-    fn charge_to(&self, _throttle: Option<&Arc<Throttle>>) {}
+    /// Charges the memory of the calling task's computations to `pool`, and its CPU time to the pool's throttle. That holds
+    /// from now on, for as long as the pool exists. Tasks that it spawns later inherit the pool.
+    fn charge_to(&self, _pool: &Arc<MemoryPool>) {}
 
     /// Returns a future that completes when the monotonic clock (`TimeSource::monotonic_ns`) reaches `ns`.
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()>;

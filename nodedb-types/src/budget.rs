@@ -11,7 +11,8 @@
 //! scope must not hold a lock, initialize a `LazyLock` or leave shared state half changed while it calls into this
 //! module.
 //!
-//! Outside of a scope all calls do nothing. All state belongs to the calling thread.
+//! The operators of a query run under [`supervise`], so these calls also interrupt the code between their scopes. Elsewhere
+//! they do nothing outside of a scope. All state belongs to the calling thread.
 
 use std::cell::{Cell, RefCell};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -55,6 +56,8 @@ pub trait Governor {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Mode {
     Outside,
+    /// Inside [`supervise`], but in no scope.
+    Supervised,
     Scope,
     Attempt,
     Unwinding,
@@ -64,8 +67,12 @@ struct State {
     mode: Cell<Mode>,
     /// Units until the next review.
     fuel: Cell<isize>,
-    /// Bytes allocated minus bytes freed since the scope began.
-    held: Cell<isize>,
+    /// See [`allocated`].
+    allocated: Cell<isize>,
+    /// The value of `allocated` when the scope began.
+    base: Cell<isize>,
+    /// What reviews the thread in [`Mode::Supervised`].
+    check: Cell<fn(usize) -> Result<()>>,
     /// Bytes that the last review has granted; `None` before the first one.
     granted: Cell<Option<usize>>,
 }
@@ -76,7 +83,9 @@ thread_local! {
         State {
             mode: Cell::new(Mode::Outside),
             fuel: Cell::new(0),
-            held: Cell::new(0),
+            allocated: Cell::new(0),
+            base: Cell::new(0),
+            check: Cell::new(|_| Ok(())),
             granted: Cell::new(None),
         }
     };
@@ -145,12 +154,22 @@ pub fn optional<T>(work: impl FnOnce() -> T) -> Option<T> {
     result
 }
 
+/// Runs `work` so that [`tick`] and [`reserve`] can interrupt it even outside of a [`scope`]. `check` is called at intervals,
+/// with the bytes that are about to be allocated. Its error ends the work and is returned.
+///
+/// A scope inside `work` still has its own limits and returns its own error. The caller must not be in a scope.
+pub fn supervise<T>(check: fn(usize) -> Result<()>, work: impl FnOnce() -> T) -> Result<T> {
+    STATE.with(|state| state.check.set(check));
+    run(Mode::Supervised, || Ok(work()))
+        .unwrap_or_else(|| Err(Failure::internal("supervised work was given up")))
+}
+
 fn run<T>(mode: Mode, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
-    if !enter(mode) {
+    let Some(outer) = enter(mode) else {
         return Some(work());
-    }
+    };
     let outcome = catch_unwind(AssertUnwindSafe(work));
-    leave();
+    leave(outer);
     match outcome.map_err(|payload| payload.downcast::<Interrupt>()) {
         Ok(result) => Some(result),
         Err(Ok(interrupt)) => interrupt.0.map(Err),
@@ -158,22 +177,38 @@ fn run<T>(mode: Mode, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
     }
 }
 
-/// False inside another scope.
-fn enter(mode: Mode) -> bool {
+/// The state of the code around a scope.
+#[derive(Clone, Copy)]
+struct Outer {
+    mode: Mode,
+    fuel: isize,
+}
+
+/// Returns `None` inside another scope.
+fn enter(mode: Mode) -> Option<Outer> {
     STATE.with(|state| {
-        let is_outermost = state.mode.get() == Mode::Outside;
-        if is_outermost {
-            state.mode.set(mode);
-            state.fuel.set(UNITS_PER_REVIEW);
-            state.held.set(0);
+        match state.mode.get() {
+            Mode::Outside => {}
+            // Otherwise a loop of short scopes would never be reviewed.
+            Mode::Supervised => tick(),
+            Mode::Scope | Mode::Attempt | Mode::Unwinding => return None,
         }
-        is_outermost
+        state.base.set(state.allocated.get());
+        Some(Outer {
+            mode: state.mode.replace(mode),
+            fuel: state.fuel.replace(UNITS_PER_REVIEW),
+        })
     })
 }
 
-fn leave() {
+fn leave(outer: Outer) {
     let granted = STATE.with(|state| {
-        state.mode.set(Mode::Outside);
+        state.mode.set(outer.mode);
+        let spent = match state.granted.get() {
+            Some(_) => UNITS_PER_REVIEW,
+            None => UNITS_PER_REVIEW.saturating_sub(state.fuel.get()),
+        };
+        state.fuel.set(outer.fuel.saturating_sub(spent));
         state.granted.take()
     });
     if granted.is_some()
@@ -228,15 +263,27 @@ pub fn reserve(bytes: usize) {
 /// outside a scope, and in a program whose global allocator does not call `note_allocation`.
 pub fn held() -> usize {
     STATE.with(|state| match state.mode.get() {
-        Mode::Scope | Mode::Attempt => state.held.get().max(0).unsigned_abs(),
-        Mode::Outside | Mode::Unwinding => 0,
+        Mode::Scope | Mode::Attempt => {
+            let held = state.allocated.get().wrapping_sub(state.base.get());
+            held.max(0).unsigned_abs()
+        }
+        Mode::Outside | Mode::Supervised | Mode::Unwinding => 0,
     })
 }
 
+/// Returns the bytes that the calling thread has allocated minus those that it has freed. Only differences mean something,
+/// because threads free each other's memory. The number wraps around.
+pub fn allocated() -> isize {
+    STATE.with(|state| state.allocated.get())
+}
+
 /// Aborts the running computation by unwinding the stack, so that the outermost [`scope`] call returns `failure`. It is
-/// for code that cannot return a `Result`. Outside a scope it does nothing.
+/// for code that cannot return a `Result`. Outside of a scope and of [`supervise`] it does nothing.
 pub fn fail(failure: Failure) {
-    if matches!(STATE.with(|s| s.mode.get()), Mode::Scope | Mode::Attempt) {
+    if !matches!(
+        STATE.with(|s| s.mode.get()),
+        Mode::Outside | Mode::Unwinding
+    ) {
         interrupt(Some(failure));
     }
 }
@@ -254,7 +301,9 @@ pub fn before_effect() {
 #[inline]
 pub fn note_allocation(bytes: isize) {
     STATE.with(|state| {
-        state.held.set(state.held.get().wrapping_add(bytes));
+        state
+            .allocated
+            .set(state.allocated.get().wrapping_add(bytes));
         let units = 1 + bytes.max(0) / ALLOCATED_BYTES_PER_UNIT;
         state.fuel.set(state.fuel.get().saturating_sub(units));
     });
@@ -266,8 +315,12 @@ fn review(units: usize, more_bytes: usize) {
         state.fuel.set(UNITS_PER_REVIEW);
         state.mode.get()
     });
-    if !matches!(mode, Mode::Scope | Mode::Attempt) {
+    // Unwinding from a destructor during a panic would abort the process.
+    if matches!(mode, Mode::Outside | Mode::Unwinding) || std::thread::panicking() {
         return;
+    }
+    if mode == Mode::Supervised {
+        return STATE.with(|state| state.check.get())(more_bytes).unwrap_or_else(fail);
     }
     let Some(governor) = GOVERNOR.with_borrow(Clone::clone) else {
         return;
@@ -332,6 +385,19 @@ mod tests {
         assert_eq!(scope(large).unwrap_err().code(), SqlState::OutOfMemory);
         assert_eq!(scope(|| Ok(1)), Ok(1));
         assert_eq!(large(), Ok(()), "there is no limit outside of a scope");
+    }
+
+    #[test]
+    fn supervised_work_is_interrupted_between_its_scopes() {
+        let _governed = govern(Rc::new(Strict::default()));
+        let refuse = |bytes| Err(Failure::new(SqlState::OutOfMemory, format!("{bytes}")));
+        let short_scopes = || while scope(|| Ok(())).is_ok() {};
+        assert_eq!(supervise(refuse, short_scopes), refuse(0));
+        assert_eq!(supervise(refuse, || drop(endless())), refuse(0));
+        assert_eq!(supervise(refuse, || reserve(2 << 20)), refuse(2 << 20));
+        let inner = supervise(|_| Ok(()), || (scope(endless), attempt(endless)));
+        assert!(matches!(inner, Ok((Err(_), None))));
+        reserve(2 << 20);
     }
 
     #[test]

@@ -17,6 +17,7 @@ from . import (
     exhaustion,
     failures,
     floods,
+    growth,
     hidden,
     jobs,
     lasting,
@@ -39,6 +40,7 @@ PARTS = {
     "attacks": attacks.run,
     "costs": costs.run,
     "limits": limits.run,
+    "growth": growth.run,
     "definitions": definitions.run,
     "hidden": hidden.run,
     "failures": failures.run,
@@ -70,6 +72,7 @@ parser.add_argument("--cores", type=int, default=2)
 parser.add_argument("--requests", type=int, default=5000)
 parser.add_argument("--detours", type=int, help="the ways in which each forbidden statement is tried; by default all")
 parser.add_argument("--policies", type=int, help="the failing policies that are tried; by default all")
+parser.add_argument("--growths", type=int, default=500, help="the cases of the part growth that are tried")
 parser.add_argument("--flood-seconds", type=float, default=0, help="for each flood; 0 leaves them out")
 parser.add_argument("--floods", nargs="+", choices=floods.FLOODS, default=list(floods.FLOODS))
 options = parser.parse_args()

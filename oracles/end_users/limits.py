@@ -25,6 +25,20 @@ def little_memory(site, what):
     site.check(grown < 100_000, f"{what} took {grown} kB")
 
 
+@contextlib.contextmanager
+def little_time(site, what):
+    """Checks that the server uses less than 5 seconds of CPU time meanwhile, and afterwards until it is idle."""
+
+    def is_idle():
+        before = site.server.cpu_seconds()
+        return not until(lambda: site.server.cpu_seconds() - before > 0.025, 0.2)
+
+    end = site.server.cpu_seconds() + 5
+    yield
+    until(lambda: is_idle() or site.server.cpu_seconds() > end)
+    site.check(site.server.cpu_seconds() < end, f"{what} goes on after its timeout")
+
+
 def encoded_results(site):
     eve, _ = limit(site, BUDGET)
     for value in [
@@ -126,19 +140,13 @@ def long_loops(site):
     eve, _ = limit(site, "statement_timeout = '500ms'")
     numbers = "(SELECT g, CASE g % 2 WHEN 0 THEN 1e65000 ELSE 1e-8000 END a FROM generate_series(1, 200) g OFFSET 0) t"
 
-    def is_idle():
-        before = site.server.cpu_seconds()
-        return not until(lambda: site.server.cpu_seconds() - before > 0.05, 0.5)
-
     for sql in [
         f"SELECT {listed('stddev(a) FILTER (WHERE g > -#)', 20)} FROM {numbers}",
         f"SELECT stddev(a) OVER (ORDER BY g) FROM {numbers}",
         f"SELECT {listed('array_agg(g + #)', 4)} FROM generate_series(1, 8000) g GROUP BY g, CUBE ({listed('g > #', 8)})",
     ]:
-        end = site.server.cpu_seconds() + 5
-        site.check(eve.postgres(sql) in (EXCEEDED, "57014"), f"{sql[:70]}: {eve.heard}")
-        until(lambda end=end: is_idle() or site.server.cpu_seconds() > end)
-        site.check(site.server.cpu_seconds() < end, f"{sql[:70]} goes on after its timeout")
+        with little_time(site, sql[:70]):
+            site.check(eve.postgres(sql) in (EXCEEDED, "57014"), f"{sql[:70]}: {eve.heard}")
 
 
 def unsent_answers(site):

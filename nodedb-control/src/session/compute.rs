@@ -70,8 +70,7 @@ impl Session {
             return deadline;
         }
         self.registered.cancel.clear();
-        let throttle = self.kept.statements.throttle();
-        self.worker.runtime.charge_to(throttle);
+        self.worker.runtime.charge_to(&self.kept.statements);
         let timeout = self.timeout_ns.or(self.settings.statement_timeout_ns());
         let timeout = super::budget::timeout_ns(self, timeout);
         let left = timeout.map(|ns| ns.saturating_sub(self.preparing.ns.get()));

@@ -224,7 +224,7 @@ impl Session {
             inner: Rc::default(),
             is_pausing: false,
         };
-        worker.runtime.charge_to(session.kept.statements.throttle());
+        worker.runtime.charge_to(&session.kept.statements);
         session.charge_settings(0)?;
         session.settings_changed();
         session.check_role()?;

@@ -9,7 +9,7 @@ mod fairness;
 pub mod pool;
 mod pump;
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::{Arc, Weak};
@@ -17,10 +17,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::account::MemoryPool;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
-use nodedb_bridge::throttle::Throttle;
 
 use self::cpu_meter::CpuMeter;
 use self::fairness::Fairness;
@@ -34,6 +34,11 @@ pub use nodedb_types::limits::STACK_BYTES;
 const KEPT_TIMER_NS: u64 = 50_000_000;
 /// A worker is busy if it sets two timers within this time.
 const BUSY_TIMERS_NS: u64 = 2_000_000;
+
+thread_local! {
+    /// The pool that pays for the budget scopes of the running task. If it is gone, the node pays.
+    static TASK_MEMORY: RefCell<Weak<MemoryPool>> = const { RefCell::new(Weak::new()) };
+}
 
 /// An implementation of [`Runtime`] that uses the current thread's local Tokio runtime.
 pub struct TokioRuntime {
@@ -79,6 +84,7 @@ impl Runtime for TokioRuntime {
         let cpu = self.cpu.clone();
         // A task may outlive the session that it has served.
         let mut payer = cpu.payer().as_ref().map(Arc::downgrade);
+        let mut memory = TASK_MEMORY.with_borrow(Weak::clone);
         tokio::task::spawn_local(poll_fn(move |cx| {
             if role.is_some_and(|role| fairness.holds(role, cx.waker())) {
                 return Poll::Pending;
@@ -86,7 +92,9 @@ impl Runtime for TokioRuntime {
             fairness.work_for(role);
             let from_ns = time.monotonic_ns();
             cpu.switch(payer.as_ref().and_then(Weak::upgrade));
+            TASK_MEMORY.set(std::mem::take(&mut memory));
             let polled = task.as_mut().poll(cx);
+            memory = TASK_MEMORY.take();
             payer = cpu.switch(None).as_ref().map(Arc::downgrade);
             let until_ns = time.monotonic_ns();
             polls.record(until_ns.saturating_sub(from_ns));
@@ -112,8 +120,11 @@ impl Runtime for TokioRuntime {
         });
     }
 
-    fn charge_to(&self, throttle: Option<&Arc<Throttle>>) {
-        self.cpu.switch(throttle.cloned());
+    fn charge_to(&self, pool: &Arc<MemoryPool>) {
+        self.cpu.switch(pool.throttle().cloned());
+        if TASK_MEMORY.with_borrow(Weak::as_ptr) != Arc::as_ptr(pool) {
+            TASK_MEMORY.set(Arc::downgrade(pool));
+        }
     }
 
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()> {

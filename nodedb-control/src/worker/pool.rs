@@ -233,8 +233,11 @@ fn run(
     }
     let of_node = node.clone();
     let offloads = node.offload.get().is_some();
-    let _governed = offloads
-        .then(|| Supervisor::of_shared_thread(move || of_node.account(Claimant::Superuser)));
+    let account = move || match super::TASK_MEMORY.with_borrow(std::sync::Weak::upgrade) {
+        Some(pool) => Arc::new(of_node.account_in(&pool)),
+        None => of_node.account(Claimant::Superuser),
+    };
+    let _governed = offloads.then(|| Supervisor::of_shared_thread(account));
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build_local(LocalOptions::default())

@@ -318,11 +318,6 @@ impl AggregateUDFImpl for Exact {
     }
 }
 
-/// Runs the work of an accumulator so that a timeout can interrupt it. One batch of long numerics can take minutes.
-pub(super) fn interruptible<T>(work: impl FnOnce() -> Result<T>) -> Result<T> {
-    budget::scope(|| Ok(work())).map_err(wrap)?
-}
-
 /// The running sum and count of integers or numerics of one Arrow type.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExactSum {
@@ -437,7 +432,7 @@ struct Running {
 
 impl Accumulator for Running {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        interruptible(|| (0..values[0].len()).try_for_each(|row| self.sum.add(&values[0], row)))
+        (0..values[0].len()).try_for_each(|row| self.sum.add(&values[0], row))
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -484,15 +479,13 @@ impl RunningGroups {
         if self.of != OPEN_NUMERIC {
             return rows.try_for_each(|(row, group)| add(&mut self.sums[*group], row));
         }
-        interruptible(|| {
-            for (row, group) in budget::ticking(rows) {
-                let sum = &mut self.sums[*group];
-                let before = sum.heap_bytes();
-                add(sum, row)?;
-                self.open_bytes = self.open_bytes + sum.heap_bytes() - before;
-            }
-            Ok(())
-        })
+        for (row, group) in budget::ticking(rows) {
+            let sum = &mut self.sums[*group];
+            let before = sum.heap_bytes();
+            add(sum, row)?;
+            self.open_bytes = self.open_bytes + sum.heap_bytes() - before;
+        }
+        Ok(())
     }
 
     fn take(&mut self, emit_to: EmitTo) -> Vec<ExactSum> {

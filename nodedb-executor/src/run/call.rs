@@ -17,7 +17,7 @@ use nodedb_types::{Failure, Value};
 use super::cell::Computed;
 use super::error::wrap;
 use super::operator::{Input, operator};
-use super::threads;
+use super::{heap, threads};
 
 /// The interface through which operators ask the session to run routines. It is stored as an extension of the query's task
 /// context.
@@ -38,6 +38,7 @@ impl Routines for Port {
         callee: &Arc<Callee>,
         arguments: Vec<Vec<Value>>,
     ) -> BoxFuture<'static, nodedb_types::Result<Vec<Value>>> {
+        heap::restart();
         let results = self.0.call(callee, arguments);
         async move {
             let _calling = threads::calling()?;
@@ -51,6 +52,7 @@ impl Routines for Port {
         callee: &Arc<Callee>,
         arguments: Vec<Value>,
     ) -> BoxFuture<'static, nodedb_types::Result<Pieces>> {
+        heap::restart();
         let pieces = self.0.open(callee, arguments);
         async move {
             let _calling = threads::calling()?;

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
-use arrow::compute::take;
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::{DataFusionError, Result};
 use futures::{StreamExt, TryStreamExt, stream};
@@ -18,6 +17,7 @@ use nodedb_types::{DataType, Value, budget};
 
 use super::call::Port;
 use super::cell::single_rows;
+use super::copy::take;
 use super::error::wrap;
 use super::operator::{Input, operator};
 use super::series::Series;
@@ -236,7 +236,7 @@ impl Iterator for Expansion {
         let make = || -> Result<RecordBatch> {
             let kept = self.batch.columns().iter();
             let mut arrays = kept
-                .map(|array| Ok(take(array, &rows, None)?))
+                .map(|array| Ok(take(array, &rows)?))
                 .collect::<Result<Vec<ArrayRef>>>()?;
             for (call, values) in self.calls.iter().zip(&columns) {
                 arrays.push(budget::scope(|| array_of(&call.returns, values)).map_err(wrap)?);

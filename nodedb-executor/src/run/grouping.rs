@@ -24,8 +24,9 @@ use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Value};
 
 use super::cell::{Cell, Computed, Form, compute, parts_to_copy, schema_of_cells};
+use super::copy::nulls;
 use super::operator::{Input, operator};
-use super::size::{Kept, nulls};
+use super::size::Kept;
 use super::variance::{self, Statistic};
 use super::{aggregate, at_time, caught, centroid, collect, fold, key, sketch};
 
@@ -212,12 +213,7 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
     let types = returned.chain(operands.map(Expr::data_type));
     let null_row_bytes: usize = types.map(|of| null_bytes(&arrow_type(&of))).sum();
     // Without input, the library builds a row of NULLs for each empty set, and does not charge them.
-    aggregate::interruptible(|| {
-        nodedb_types::budget::reserve(
-            empty_sets * (null_row_bytes + functions.len() * STATE_BYTES),
-        );
-        Ok(())
-    })?;
+    nodedb_types::budget::reserve(empty_sets * (null_row_bytes + functions.len() * STATE_BYTES));
     let kept = Kept {
         copies: groups_per_row * uses.max().unwrap_or(1),
         state_bytes: if count == 0 {
@@ -339,8 +335,8 @@ pub(super) fn or_totals(
                         false => nulls(field.data_type(), rows),
                     }
                 });
-                let batch = || Ok(RecordBatch::try_new(schema.clone(), arrays.collect())?);
-                Some((aggregate::interruptible(batch), (input, true)))
+                let batch = RecordBatch::try_new(schema.clone(), arrays.collect());
+                Some((batch.map_err(Into::into), (input, true)))
             }
         });
         Ok(rows.boxed())

@@ -15,7 +15,7 @@ use datafusion_execution::memory_pool::{
 use nodedb_bridge::account::MemoryAccount;
 
 use super::error::wrap;
-use super::stop;
+use super::{heap, stop};
 
 /// Whether an error means that memory is exhausted. A request for memory can also fail because the query was cancelled.
 pub(super) fn is_exhausted(error: &DataFusionError) -> bool {
@@ -78,11 +78,13 @@ impl MemoryPool for AccountPool {
     }
 
     fn shrink(&self, _: &MemoryReservation, shrink: usize) {
+        heap::release();
         self.account.release(shrink.min(self.account.used()));
     }
 
     fn try_grow(&self, reservation: &MemoryReservation, additional: usize) -> Result<()> {
         stop::check().map_err(wrap)?;
+        heap::release();
         if reservation.consumer().can_spill() {
             let others = self.left_to_others(reservation.size() + additional);
             if self.account.free() < additional.saturating_add(others) {

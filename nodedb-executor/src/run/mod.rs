@@ -19,6 +19,7 @@ mod centroid;
 mod collect;
 mod column;
 mod constants;
+mod copy;
 mod cores;
 mod distinct;
 mod emitter;
@@ -26,6 +27,7 @@ mod error;
 mod expand;
 mod fold;
 mod grouping;
+mod heap;
 mod join;
 mod key;
 mod key_filter;
@@ -46,6 +48,10 @@ mod session;
 mod shared;
 mod size;
 mod sketch;
+#[allow(
+    clippy::disallowed_methods,
+    reason = "it has its own limit on copied bytes"
+)]
 mod small;
 mod sort;
 mod stop;

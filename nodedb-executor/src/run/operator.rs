@@ -132,6 +132,7 @@ impl Stream for Paced {
         let next = std::task::ready!(self.rows.poll_next_unpin(cx));
         if let Some(Ok(batch)) = &next {
             self.taken += batch.num_rows() + ROWS_PER_BATCH;
+            nodedb_types::budget::spend(batch.num_rows() + ROWS_PER_BATCH);
         }
         Poll::Ready(next)
     }

@@ -20,7 +20,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{AggregateCall, AggregateKind};
 use nodedb_planner::access::grouped::{Grouped, States, varying};
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::{DataType, Failure, Value, budget};
+use nodedb_types::{DataType, Failure, Value};
 
 use super::cell::{Cell, Computed, Form, compute};
 use super::grouping::{Prepared, key_form, or_totals, output, results};
@@ -100,7 +100,7 @@ fn merge_by(
         let layout = layout.clone();
         scan::groups(query.clone(), filters.clone(), scan_id, context.clone())
             .map(move |batch| match &layout.sets {
-                Some(sets) => layout.states(&budget::scope(|| sets.widened(&batch?))?),
+                Some(sets) => layout.states(&sets.widened(&batch?)?),
                 None => layout.states(&batch?),
             })
             .boxed()
@@ -178,7 +178,7 @@ impl SetLayout {
                     (None, Some(value)) if set.contains(&at) => {
                         array_of(&key.data_type(), std::iter::repeat_n(value, rows))?
                     }
-                    (None, _) => super::size::nulls(&arrow_type(&key.data_type()), rows),
+                    (None, _) => super::copy::nulls(&arrow_type(&key.data_type()), rows),
                 },
             );
         }

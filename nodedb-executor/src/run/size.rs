@@ -1,8 +1,6 @@
 //! The size of rows in bytes.
 
-use arrow::array::{
-    Array, ArrayRef, AsArray, MutableArrayData, RecordBatch, make_array, new_null_array,
-};
+use arrow::array::{Array, ArrayRef, AsArray, MutableArrayData, RecordBatch, make_array};
 use arrow::datatypes::DataType as Arrow;
 use datafusion_common::Result;
 use nodedb_expr::size::null_bytes;
@@ -71,12 +69,6 @@ pub(super) fn compact(columns: Vec<ArrayRef>) -> Result<Vec<ArrayRef>> {
         Ok(make_array(copy.freeze()))
     };
     columns.into_iter().map(compact).collect()
-}
-
-/// Returns an array of NULLs, if the running budget scope has room for it.
-pub(super) fn nulls(of: &Arrow, rows: usize) -> ArrayRef {
-    budget::reserve(null_bytes(of) * rows);
-    new_null_array(of, rows)
 }
 
 /// Returns the bytes to charge for an aggregate's state that holds `bytes`. Its result takes the full width of a vector of

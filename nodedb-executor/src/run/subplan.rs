@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use arrow::array::{RecordBatch, UInt32Array};
-use arrow::compute::take;
 use arrow::datatypes::SchemaRef;
 use futures::future::ready;
 use futures::{StreamExt, TryStreamExt};
@@ -16,10 +15,11 @@ use nodedb_planner::relational::{Columns, search};
 use nodedb_types::{Result, budget};
 
 use super::cell::single_rows;
+use super::copy::take;
 use super::error::wrap;
 use super::operator::{Input, Rows, operator};
 use super::temporary::TemporaryFiles;
-use super::{RunContext, session, size};
+use super::{RunContext, session};
 
 /// A subplan with everything that its runs need.
 pub(super) struct Runs {
@@ -70,23 +70,19 @@ impl Runs {
         })?;
         let plan = RelationalPlan::new(query, self.environment.clone());
         let kept = Vec::from_iter(self.kept.iter().map(|at| row.column(*at).clone()));
-        let kept_bytes: usize = kept.iter().map(|cell| size::of_value(cell, 0)).sum();
         let schema = self.schema.clone();
         let rows = session::run(plan, self.context.clone(), files.cloned()).map(move |found| {
             let found = found?;
             let first = UInt32Array::from_value(0, found.num_rows());
             let repeated = kept
                 .iter()
-                .map(|cell| take(cell, &first, None).map_err(arrow_failure));
+                .map(|cell| take(cell, &first).map_err(arrow_failure));
             let arrays = repeated.chain(found.columns().iter().cloned().map(Ok));
-            budget::scope(|| {
-                budget::reserve(kept_bytes * found.num_rows());
-                batch_of(
-                    schema.clone(),
-                    arrays.collect::<Result<_>>()?,
-                    found.num_rows(),
-                )
-            })
+            batch_of(
+                schema.clone(),
+                arrays.collect::<Result<_>>()?,
+                found.num_rows(),
+            )
         });
         let is_tried = self.plan.is_tried;
         let is_kept = move |found: &Result<_>| {

@@ -31,7 +31,7 @@ use tokio::sync::mpsc;
 
 use super::stop::{self, Stop};
 use super::temporary::TemporaryFiles;
-use super::{RunContext, session};
+use super::{RunContext, heap, session};
 
 /// Batches that wait between a query and its reader.
 const RESULT_BATCHES: usize = 2;
@@ -297,12 +297,17 @@ fn compute(mut queue: mpsc::Receiver<(Work, Slot)>) {
 async fn run(job: Job, pool: &Pool, place: &Place) {
     let Job {
         plan,
-        context,
+        mut context,
         mut results,
         stop,
     } = job;
     let _watched = stop::watch(stop, context.account.clone());
-    let mut rows = session::run(plan, context, pool.files.clone());
+    let _measured = heap::measure(&mut context);
+    let mut operators = session::run(plan, context, pool.files.clone());
+    let mut rows = futures::stream::poll_fn(|cx| {
+        stop::supervised(|| operators.poll_next_unpin(cx))
+            .unwrap_or_else(|failure| Poll::Ready(Some(Err(failure))))
+    });
     let mut closed = results.clone();
     loop {
         // The reader may be dropped while the next batch is computed.
@@ -317,7 +322,7 @@ async fn run(job: Job, pool: &Pool, place: &Place) {
         };
         match next {
             Some(batch) => {
-                let failed = batch.is_err();
+                let failed = batch.as_ref().map(heap::hand_over).is_err();
                 let send = results.send(Message::Rows(batch));
                 if pool.hand_over(place, send).await.is_err() || failed {
                     break;

@@ -19,7 +19,7 @@ use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{Failure, SqlState};
 
-use super::aggregate::{interruptible, open_numeric};
+use super::aggregate::open_numeric;
 use super::distinct::Distinct;
 use super::error::wrap;
 
@@ -335,11 +335,11 @@ impl Exact {
 
 impl Accumulator for Exact {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        interruptible(|| (0..values[0].len()).try_for_each(|row| self.add(&values[0], row)))
+        (0..values[0].len()).try_for_each(|row| self.add(&values[0], row))
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let value = interruptible(|| self.value())?;
+        let value = self.value()?;
         Ok(open_numeric(value))
     }
 

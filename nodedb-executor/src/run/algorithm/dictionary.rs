@@ -7,7 +7,7 @@ use std::hash::{BuildHasher, RandomState};
 
 use arrow::array::types::Int64Type;
 use arrow::array::{Array, ArrayRef, AsArray, UInt32Array};
-use arrow::compute::{cast, take};
+use arrow::compute::cast;
 use arrow::datatypes::DataType as Arrow;
 use arrow::error::ArrowError;
 use arrow::row::{RowConverter, Rows, SortField};
@@ -16,6 +16,7 @@ use nodedb_expr::coercion::is_integer;
 use nodedb_types::{DataType, Failure, Result, budget};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use crate::run::copy::take;
 use crate::run::key;
 
 /// The array is used if it needs at most so many entries for each key.
@@ -76,7 +77,7 @@ impl Dictionary {
                 distinct_in_order(present.map(|at| (rows.row(at), at as u32)).collect())
             }
         };
-        let keys = take(keys, &UInt32Array::from(order), None).map_err(internal)?;
+        let keys = take(keys, &UInt32Array::from(order)).map_err(internal)?;
         let form = comparable(&keys, key_type)?;
         let array = is_integer(key_type).then(|| array_index(&form));
         let index = match array.flatten() {

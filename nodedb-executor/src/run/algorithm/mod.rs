@@ -11,7 +11,7 @@ use arrow::array::types::Float64Type;
 use arrow::array::{
     Array, ArrayRef, AsArray, Float64Array, Int64Array, RecordBatch, StringArray, UInt32Array,
 };
-use arrow::compute::{concat, concat_batches, take};
+use arrow::compute::{concat, concat_batches};
 use arrow::datatypes::SchemaRef;
 use datafusion_common::Result;
 use datafusion_common::utils::memory::get_record_batch_memory_size;
@@ -22,6 +22,7 @@ use nodedb_expr::algorithm::{Answer, Call, Chunk, Column, Edges, NO_VERTEX, Opti
 use nodedb_expr::batch::{batch_of, single};
 use nodedb_types::{Failure, SqlState, budget};
 
+use super::copy::take;
 use super::error::wrap;
 use super::operator::{Input, operator};
 use dictionary::{Dictionary, internal};
@@ -216,7 +217,7 @@ impl Output {
                         let names = vertices.clone().map(|at| Some(self.table_of(at?)));
                         tables.push(Arc::new(names.collect::<StringArray>()));
                     }
-                    take(&self.keys, &vertices.collect::<UInt32Array>(), None).map_err(internal)?
+                    take(&self.keys, &vertices.collect::<UInt32Array>()).map_err(internal)?
                 }
             });
         }

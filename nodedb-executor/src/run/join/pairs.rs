@@ -1,7 +1,6 @@
 //! Pairs of a left and a right row, and the columns that are made of them.
 
-use arrow::array::{Array, ArrayRef, UInt32Array, new_null_array};
-use arrow::compute;
+use arrow::array::{Array, ArrayRef, UInt32Array};
 use arrow::datatypes::Schema;
 use datafusion_common::Result;
 
@@ -9,6 +8,7 @@ use super::block::Block;
 use super::program::{Program, Side, Sizes, Source};
 use super::size;
 use super::store::{NONE, Store, place};
+use crate::run::copy::{interleave, nulls, take};
 
 /// A list of row pairs in a join. Each pair has the position of a row in the left block and the id of a right row. The id
 /// [`NONE`] stands for an all-NULL right row.
@@ -146,7 +146,7 @@ impl Gather<'_> {
 }
 
 fn null_column(schema: &Schema, at: usize, rows: usize) -> ArrayRef {
-    new_null_array(schema.field(at).data_type(), rows)
+    nulls(schema.field(at).data_type(), rows)
 }
 
 enum LeftRows {
@@ -167,7 +167,7 @@ impl LeftRows {
     fn of(&self, array: &ArrayRef) -> Result<ArrayRef> {
         Ok(match self {
             LeftRows::Range(first, count) => array.slice(*first, *count),
-            LeftRows::Any(rows) => compute::take(array, rows, None)?,
+            LeftRows::Any(rows) => take(array, rows)?,
         })
     }
 }
@@ -205,11 +205,11 @@ impl RightRows {
 
     fn of(&self, blocks: &[ArrayRef], schema: &Schema, at: usize) -> Result<ArrayRef> {
         let (positions, null) = match self {
-            RightRows::One(rows) => return Ok(compute::take(&blocks[0], rows, None)?),
+            RightRows::One(rows) => return Ok(take(&blocks[0], rows)?),
             RightRows::Many(positions) => (positions, None),
             RightRows::ManyOrNull(positions) => (positions, Some(null_column(schema, at, 1))),
         };
         let arrays: Vec<&dyn Array> = null.iter().chain(blocks).map(|array| &**array).collect();
-        Ok(compute::interleave(&arrays, positions)?)
+        Ok(interleave(&arrays, positions)?)
     }
 }

@@ -10,7 +10,6 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, UInt32Array};
 use arrow::buffer::NullBuffer;
-use arrow::compute;
 use datafusion_common::Result;
 
 use super::block::{Block, hashes, is_null};
@@ -20,6 +19,7 @@ use super::program::{Columns, Side};
 use super::run::{Inputs, Refused, Run};
 use super::store::Store;
 use super::{JoinMode, size};
+use crate::run::copy::take;
 use crate::run::error::wrap;
 use crate::run::row_file::RowFile;
 use crate::run::temporary::TemporaryFiles;
@@ -224,7 +224,7 @@ impl Run<'_> {
             }
             let count = chosen.len();
             let chosen = UInt32Array::from(chosen);
-            let columns = rows.columns.iter().map(|c| compute::take(c, &chosen, None));
+            let columns = rows.columns.iter().map(|c| take(c, &chosen));
             let columns = columns.collect::<std::result::Result<_, _>>()?;
             file.push(&Rows { columns, count }.batch(file.schema())?)?;
             let work = count * rows.columns.len() + (bytes >> bits) / 16;

@@ -7,7 +7,6 @@ use std::ops::Range;
 
 use arrow::array::types::Float64Type;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
-use arrow::compute::{interleave, take};
 use datafusion_common::Result;
 use futures::TryStreamExt;
 use nodedb_bridge::account::Charge;
@@ -15,6 +14,7 @@ use nodedb_types::{Failure, SqlState};
 
 use super::key_map::KeyMap;
 use super::{EdgeRead, NONE, Reader, WalkPlan, bytes_of, columns_at, hold};
+use crate::run::copy::{interleave, take};
 use crate::run::error::wrap;
 
 /// Values of [`Edges::start`] before the edges are known, and while they are read.
@@ -232,7 +232,7 @@ impl<'a, R: Reader> Adjacency<'a, R> {
         })?;
         if !rows.is_empty() {
             let rows = UInt32Array::from(rows);
-            let columns = keys.iter().map(|column| Ok(take(column, &rows, None)?));
+            let columns = keys.iter().map(|column| Ok(take(column, &rows)?));
             let columns: Vec<ArrayRef> = columns.collect::<Result<_>>()?;
             self.array_bytes += columns
                 .iter()

@@ -10,6 +10,7 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Value};
 
 use super::store::{Location, Store};
+use crate::run::copy::interleave;
 use crate::run::error::wrap;
 use crate::run::size;
 
@@ -227,5 +228,5 @@ fn copied(
             }
         });
     }
-    Ok(arrow::compute::interleave(&sources, &from)?)
+    Ok(interleave(&sources, &from)?)
 }

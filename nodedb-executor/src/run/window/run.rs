@@ -19,7 +19,6 @@ use super::function::{self, Function, Needs, Work};
 use super::output::Output;
 use super::program::Program;
 use super::store::{Groups, Keyed, Partition, Store};
-use crate::run::aggregate::interruptible;
 use crate::run::emitter::Emitter;
 use crate::run::error::wrap;
 use crate::run::operator::Rows;
@@ -209,10 +208,9 @@ impl Run<'_> {
                     done: 0,
                     limit: STEP_WORK,
                 };
-                let next = interruptible(|| {
-                    call.function
-                        .advance(&partition, rows, &mut work, &mut call.output)
-                })?;
+                let next = call
+                    .function
+                    .advance(&partition, rows, &mut work, &mut call.output)?;
                 if next == block.end {
                     // Picked values are paid for before they are copied.
                     call.charge()?;
