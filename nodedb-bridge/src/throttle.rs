@@ -23,7 +23,7 @@ const BACKLOG_NS_MAX: u64 = 60_000_000_000;
 const SHARED_BACKLOG_NS_MAX: u64 = 1_000_000_000;
 
 /// One limit on CPU time.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Rate {
     /// The milliseconds of CPU time for each second. It is not 0.
     pub ms_per_second: u64,
@@ -52,7 +52,8 @@ impl Rate {
     }
 }
 
-/// The limits on the CPU time of one login. It takes no lock, so a core can use it.
+/// The limits on the CPU time of one login. It takes no lock, so a core can use it. Clones share the limits.
+#[derive(Clone)]
 pub struct Throttle {
     /// The limits that apply. That of the subject comes before the total of its role.
     pub rates: Vec<Rate>,

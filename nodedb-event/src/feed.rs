@@ -105,7 +105,7 @@ async fn page(
     loop {
         let (page, _permit) = shared
             .log
-            .page(query.clone(), shared.permit().await)
+            .page(query.clone(), shared.permit().await, None)
             .await?;
         if !page.again {
             return Ok(FeedPage {

@@ -3,18 +3,21 @@
 //! The thread opens the WAL on first use and serves one page at a time, so readers share the disk fairly. After each page
 //! it sleeps to keep the rate. After a failure it reopens the WAL for the next page.
 
+use std::sync::Arc;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::channel::oneshot;
 use nodedb_bridge::port::{EventLog, LogPage, LogQuery, OpenEventLog};
+use nodedb_bridge::schedule::thread_cpu_ns;
+use nodedb_bridge::throttle::Throttle;
 use nodedb_types::limits::{STREAM_LOG_BYTES_PER_SECOND, STREAM_LOG_READERS_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::OwnedSemaphorePermit;
 
 type Answer = oneshot::Sender<Result<(LogPage, LogPermit)>>;
-type Job = (LogQuery, LogPermit, Answer);
+type Job = (LogQuery, LogPermit, Option<Arc<Throttle>>, Answer);
 /// Every permit has at most one page asked for: it goes with the question and returns with the page,
 /// so a reader that goes away meanwhile leaves none before its place in the queue is free.
 const QUEUE: usize = STREAM_LOG_READERS_MAX;
@@ -54,11 +57,16 @@ impl LogClient {
     }
 
     /// Reads one page of write events from the WAL. `permit` limits how many such pages are in memory at once. It is handed
-    /// back with the page, and the caller must keep it as long as it holds the page.
-    pub async fn page(&self, query: LogQuery, permit: LogPermit) -> Result<(LogPage, LogPermit)> {
+    /// back with the page, and the caller must keep it as long as it holds the page. The CPU time is charged to `payer`.
+    pub async fn page(
+        &self,
+        query: LogQuery,
+        permit: LogPermit,
+        payer: Option<Arc<Throttle>>,
+    ) -> Result<(LogPage, LogPermit)> {
         let (answer, answered) = oneshot::channel();
         self.jobs
-            .try_send((query, permit, answer))
+            .try_send((query, permit, payer, answer))
             .map_err(|_| Failure::internal("the thread that reads the logs back takes no more"))?;
         answered
             .await
@@ -91,11 +99,15 @@ impl LogServer {
     }
 
     /// Gives the bytes that were read.
-    fn answer(&mut self, (query, permit, answer): Job) -> u64 {
+    fn answer(&mut self, (query, permit, payer, answer): Job) -> u64 {
         if answer.is_canceled() {
             return 0;
         }
+        let payer = payer.map(|own| (own, thread_cpu_ns()));
         let page = self.read(&query);
+        if let Some((payer, from_ns)) = payer {
+            payer.charge(thread_cpu_ns() - from_ns);
+        }
         let read = page.as_ref().map_or(0, |page| page.bytes_read);
         // The reader may be gone.
         let _ = answer.send(page.map(|page| (page, permit)));

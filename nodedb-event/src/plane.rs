@@ -138,6 +138,7 @@ impl Plane {
                 news: Notify::new(),
                 log,
                 permits: Arc::new(Semaphore::new(STREAM_LOG_READERS_MAX)),
+                queues: RefCell::default(),
                 waiting: Cell::new(0),
                 wanted: Notify::new(),
                 feed_requests: Cell::new(0),

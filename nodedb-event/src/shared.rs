@@ -1,11 +1,16 @@
 //! The state that the tasks of the event plane share.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_types::CommitTs;
+use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::port::{LogPage, LogQuery};
+use nodedb_bridge::share::Claimant;
 use nodedb_types::limits::STREAM_LOG_STALL_MS_MAX;
+use nodedb_types::{CommitTs, Result};
 use tokio::sync::{Notify, Semaphore};
 
 use crate::bus::Bus;
@@ -44,6 +49,8 @@ pub struct Shared {
     pub log: LogClient,
     /// The permits that readers need in order to hold a page of the WAL in memory.
     pub(crate) permits: Arc<Semaphore>,
+    /// For each claimant, the queue in which its readers wait to ask for a page.
+    pub(crate) queues: RefCell<BTreeMap<Claimant, Weak<Semaphore>>>,
     /// The number of readers that are waiting for a permit to read the WAL.
     pub(crate) waiting: Cell<usize>,
     /// Notified when another reader starts to wait for a permit to read the WAL.
@@ -77,6 +84,44 @@ impl Shared {
         self.wanted.notify_waiters();
         let permit = self.permits.clone().acquire_owned().await;
         permit.expect("nobody closes the permits")
+    }
+
+    /// Reads a page of the WAL for a client, within the CPU time of its `account`. The readers of one end user ask one at a
+    /// time, so many of them delay others no more than one does (B2).
+    pub async fn page_for(
+        &self,
+        account: &MemoryAccount,
+        query: LogQuery,
+    ) -> Result<(LogPage, LogPermit)> {
+        let queue = self.queue_of(account.claimant());
+        let _turn = queue.acquire().await;
+        if let Some(throttle) = account.throttle()
+            && let Some(until_ns) = throttle.paused_until_ns()
+        {
+            let pause_ns = until_ns.saturating_sub(throttle.time.monotonic_ns());
+            // reason: the pause leaves the WAL to other clients.
+            tokio::time::sleep(Duration::from_nanos(pause_ns)).await;
+        }
+        let permit = self.permit().await;
+        self.log
+            .page(query, permit, account.throttle().cloned())
+            .await
+    }
+
+    fn queue_of(&self, claimant: Claimant) -> Rc<Semaphore> {
+        let mut queues = self.queues.borrow_mut();
+        queues
+            .get(&claimant)
+            .and_then(Weak::upgrade)
+            .unwrap_or_else(|| {
+                let queue = Rc::new(Semaphore::new(match claimant {
+                    Claimant::Subject(..) => 1,
+                    _ => Semaphore::MAX_PERMITS,
+                }));
+                queues.retain(|_, other| other.strong_count() > 0);
+                queues.insert(claimant, Rc::downgrade(&queue));
+                queue
+            })
     }
 
     /// Completes when change stream readers or consumers have waited too long for one of the limited permits to read the

@@ -10,9 +10,15 @@ pub const PG_CATALOG: &str = "pg_catalog";
 
 pub const INFORMATION_SCHEMA: &str = "information_schema";
 
+/// The longest text that [`names_in`] reads. Listeners call it where nothing could interrupt it.
+const NAMES_BYTES_MAX: usize = 256 << 10;
+
 /// Splits a text such as `public."T"` into names at `separator`. Unquoted names are folded to lower case. Returns `None` if
-/// the text is malformed.
+/// the text is malformed, or longer than 256 KiB.
 pub fn names_in(text: &str, separator: char) -> Option<Vec<String>> {
+    if text.len() > NAMES_BYTES_MAX {
+        return None;
+    }
     let mut parts = Vec::new();
     let mut rest = text.trim();
     loop {

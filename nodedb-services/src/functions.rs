@@ -1,6 +1,6 @@
 //! The built-in functions of change streams, topics and schedules: their arguments and results.
 
-use futures::channel::mpsc;
+use futures::channel::{mpsc, oneshot};
 use futures::{SinkExt, StreamExt};
 use nodedb_control::node::cancel::Deadline;
 use nodedb_control::session::Session;
@@ -161,7 +161,7 @@ fn send_changes(
         EventFunction::StreamJson => change.into_json_row(),
         _ => Ok(change.into_row().into()),
     };
-    session.worker().runtime.spawn(Box::pin(async move {
+    let send = async move {
         loop {
             let piece = match changes.next().await {
                 Some(piece) => {
@@ -179,9 +179,15 @@ fn send_changes(
         }
         // The query may have ended.
         let _ = sender.send(Ok(None)).await;
+    };
+    // If all events are hidden, nothing is sent that could fail.
+    let (reader, reader_gone) = oneshot::channel::<()>();
+    session.worker().runtime.spawn(Box::pin(async move {
+        futures::future::select(reader_gone, std::pin::pin!(send)).await;
     }));
     // Without the end mark, the task was dropped: that must not look like the end of the stream.
-    let pieces = pieces.chain(futures::stream::once(async {
+    let pieces = pieces.chain(futures::stream::once(async move {
+        drop(reader);
         Err(nodedb_control::shutdown::terminated())
     }));
     let pieces = pieces

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use nodedb_types::value::{Array, Dimension, Element, Record};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text, untrusted_json};
 use serde::Deserialize;
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
@@ -76,12 +76,13 @@ fn array(
     let of = DataType::from(element);
     let is_nested =
         |item: &&RawValue| item.get().starts_with('[') && !of.is_json() && !of.is_dense_vector();
+    budget::scan(json.len());
     let mut items: Vec<&RawValue> = decode(json)?;
     let mut shape = vec![Dimension::of_length(items.len())];
     while items.first().is_some_and(is_nested) {
         Dimension::check_count(shape.len() + 1)?;
         let mut length = None;
-        for part in std::mem::take(&mut items) {
+        for part in budget::ticking(std::mem::take(&mut items)) {
             match decode::<Vec<&RawValue>>(part.get()) {
                 Ok(part) if part.len() == *length.get_or_insert(part.len()) => items.extend(part),
                 _ => {
@@ -92,7 +93,7 @@ fn array(
         }
         shape.extend(length.map(Dimension::of_length));
     }
-    let items = items.into_iter().map(|item| read(item.get(), &of));
+    let items = budget::ticking(items).map(|item| read(item.get(), &of));
     Array::shaped(element, &shape, &items.collect::<Result<Vec<_>>>()?).map(Value::Array)
 }
 
@@ -100,9 +101,6 @@ fn array(
 pub fn validated(json: &str) -> Result<&str> {
     decode::<&RawValue>(json).map(RawValue::get)
 }
-
-/// How the names begin to which serde_json gives a meaning of its own.
-const RESERVED: &str = "$serde_json::private::";
 
 /// Checks that parsing a valid JSON text into [`Json`] loses nothing. Fails with 22003 if a number would be rounded,
 /// and with 22023 if an object has a key that the JSON parser reserves for its own use.
@@ -121,27 +119,14 @@ pub fn check_exact(json: &str) -> Result<()> {
                 .parse::<serde_json::Number>()
                 .is_ok_and(|parsed| digits(&parsed.to_string()) == digits(number))
     };
-    // The name may be written with escapes.
-    let is_reserved = |string: &str| {
-        string[1..].starts_with(['$', '\\'])
-            && decode::<String>(string).is_ok_and(|name| name.starts_with(RESERVED))
-    };
-    let (mut at, mut quote) = (0, None);
+    untrusted_json::check_names(json.as_bytes())
+        .map_err(|error| Failure::new(SqlState::InvalidParameterValue, error.to_string()))?;
+    let (mut at, mut is_quoted) = (0, false);
     while let Some(byte) = json.as_bytes().get(at) {
         match byte {
             b'\\' => at += 1,
-            b'"' => match quote.take() {
-                None => quote = Some(at),
-                Some(start)
-                    if is_reserved(&json[start..=at])
-                        && json[at + 1..].trim_start().starts_with(':') =>
-                {
-                    let message = format!("the name of a member begins with \"{RESERVED}\"");
-                    return Err(Failure::new(SqlState::InvalidParameterValue, message));
-                }
-                Some(_) => {}
-            },
-            b'-' | b'0'..=b'9' if quote.is_none() => {
+            b'"' => is_quoted = !is_quoted,
+            b'-' | b'0'..=b'9' if !is_quoted => {
                 let length = json[at..]
                     .bytes()
                     .take_while(|byte| b"0123456789+-.eE".contains(byte))

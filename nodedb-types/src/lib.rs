@@ -30,6 +30,7 @@ pub mod sequence;
 pub mod simd;
 pub mod sqlstate;
 mod threshold;
+pub mod untrusted_json;
 pub mod value;
 pub mod wire;
 pub mod yield_point;

@@ -6,6 +6,7 @@ attacks     planted plans, what routines leave behind, and ways around a budget
 costs       the limits on CPU time and large commits hold, and hidden large values cost a reader nothing
 limits      short requests whose parameters, work or results are huge
 growth      each kind of large value goes through each operator that can repeat it, under a small budget
+requests    hostile frames, JSON bodies, cursors, WebSockets, pushes and readers of streams
 definitions what policies, defaults and routines can do, and what a client cannot make them do
 hidden      serialization failures and the runs of live queries do not depend on the values of hidden rows
 failures    a policy or a view that fails shows nothing about hidden rows, and grants nothing

@@ -152,7 +152,7 @@ def native_parameters(site):
     eve, _ = limit(site, "statement_timeout = '300ms'")
     slow = counted("{" + "(1e998,1e998)," * 200000 + "empty}")
     answer = eve.channel.ask(b"\0" + counted("SELECT $1::nummultirange IS NULL") + b"\1\0\0\0\x08" + slow)
-    site.same(answer, "57014", "the conversion of a parameter times out")
+    site.same(answer, EXCEEDED, "the conversion of a parameter times out")
 
 
 def endless_input(site):

@@ -90,9 +90,22 @@ def create_tables(site, of):
         GRANT ALL ON one, many, sink TO $role; GRANT RESTRICTED ACCESS ON one, many, sink""")
 
 
+def expansions(site):
+    """A set-returning function over a long column needs little memory, even if each of its rows repeats the column."""
+    eve, _ = limit(site, "memory = '8MB', statement_timeout = '60s'")
+    create_tables(site, "int[]")
+    for sql in [
+        "SELECT sum(e) FROM (SELECT unnest(v) e FROM one) t",
+        "SELECT count(v) FROM (SELECT v, unnest(v) FROM one) t",
+        "SELECT count(e) FROM (SELECT jsonb_array_elements(to_jsonb(v)) e FROM one) t",
+    ]:
+        site.same(eve.postgres(sql), [[16000]], sql)
+
+
 def run(site, options):
     site.sql(f"""CREATE TYPE pair AS (a int, b text); CREATE TABLE sink (id int, v text);
         CREATE TABLE many (id int PRIMARY KEY, unit int DEFAULT 1); INSERT INTO many SELECT {SERIES}""")
+    expansions(site)
     eve, _ = limit(site, "memory = '8MB', statement_timeout = '1s', temporary_bytes = '100MB'")
     cases = list(itertools.product(VALUES, REPEATERS, CONSUMERS))
     cases = random.Random(options.seed).sample(cases, min(options.growths, len(cases)))

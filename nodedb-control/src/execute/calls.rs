@@ -46,6 +46,10 @@ impl Routines for Evaluator {
         port.call(callee, arguments)
     }
 
+    fn account(&self) -> Option<Arc<MemoryAccount>> {
+        Some(self.account.clone())
+    }
+
     fn compute(&self, e: &Expr, batch: &RecordBatch) -> BoxFuture<'static, Result<ArrayRef>> {
         let evaluate = || eval::evaluate(e, batch);
         let Some(offload) = &self.offload else {
@@ -89,7 +93,7 @@ impl StatementContext {
         self.routines.as_ref().map(|calls| calls.of_table(owner))
     }
 
-    fn evaluator(&self, port: Option<Arc<dyn Routines>>) -> Evaluator {
+    pub(crate) fn evaluator(&self, port: Option<Arc<dyn Routines>>) -> Evaluator {
         Evaluator {
             port,
             offload: self.worker.node.offload.get().cloned(),

@@ -447,6 +447,15 @@ impl Worker {
     /// Creates the `Statement` that requests to the cores must carry, for internal work that has no session and no timeout.
     /// The requests read at `snapshot`, and their memory is charged to `claimant`.
     pub fn statement_for(&self, claimant: Claimant, snapshot: CommitTs) -> Arc<Statement> {
+        self.statement_with(self.node.account(claimant), snapshot)
+    }
+
+    /// Like [`Worker::statement_for`], but the memory and the CPU time of the requests are charged to `account`.
+    pub fn statement_with(
+        &self,
+        account: Arc<MemoryAccount>,
+        snapshot: CommitTs,
+    ) -> Arc<Statement> {
         Arc::new(Statement {
             session: SessionId(0),
             actor: ActorId::SYSTEM,
@@ -454,7 +463,7 @@ impl Worker {
             deadline_ns: None,
             snapshot,
             schema_versions: [].into(),
-            account: self.node.account(claimant),
+            account,
             transaction_ref: None,
         })
     }

@@ -5,8 +5,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
+use std::sync::Arc;
 
 use nodedb_bridge::meter::{Allowance, Held};
+use nodedb_bridge::runtime::Runtime;
+use nodedb_bridge::throttle::Throttle;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::cursor::PreparedStatement;
@@ -80,6 +83,8 @@ impl Spending {
 pub struct StatementSlot {
     spending: Rc<Spending>,
     _held: Rc<Held>,
+    runtime: Rc<dyn Runtime>,
+    throttle: Option<Arc<Throttle>>,
 }
 
 impl StatementSlot {
@@ -96,6 +101,15 @@ impl StatementSlot {
         match self.spending.allowance.limit(Limit::Memory) {
             Some(most) if bytes as u64 > most => Err(Limit::Memory.exceeded(most)),
             _ => Ok(()),
+        }
+    }
+
+    /// Under a limit on CPU time, lets other tasks run, and waits while that time is used up.
+    pub(super) async fn pace(&self) {
+        match self.throttle.as_ref().map(|own| own.paused_until_ns()) {
+            Some(Some(until_ns)) => self.runtime.sleep_until(until_ns).await,
+            Some(None) => self.runtime.yield_now().await,
+            None => {}
         }
     }
 
@@ -182,7 +196,12 @@ pub fn take_slot(session: &Session) -> Result<Option<StatementSlot>> {
         None => Rc::new(spending.allowance.take(Limit::ConcurrentStatements)?),
     };
     spending.running.replace(Rc::downgrade(&_held));
-    Ok(Some(StatementSlot { spending, _held }))
+    Ok(Some(StatementSlot {
+        spending,
+        _held,
+        runtime: session.worker.runtime.clone(),
+        throttle: session.kept.statements.throttle().cloned(),
+    }))
 }
 
 /// Admits a statement of the client. Fails with 28000 if its login has ended, and with 53N01 beyond its budget.

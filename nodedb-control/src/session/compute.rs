@@ -101,7 +101,7 @@ impl Session {
         work: impl FnOnce() -> Result<T> + Send + 'static,
     ) -> Result<(T, Option<Charge>)> {
         let (deadline, runtime) = (self.deadline(), &self.worker.runtime);
-        let _slot = match super::budget::take_slot(self) {
+        let slot = match super::budget::take_slot(self) {
             Ok(slot) => slot,
             Err(failure) => return Err(super::budget::refusal(self, failure).await),
         };
@@ -109,7 +109,10 @@ impl Session {
         let measured = move || Ok((work()?, budget::held()));
         let result = offload(&self.worker, &deadline, measured).await;
         let spent_ns = self.preparing.ns.take() + (runtime.now_ns() - from_ns);
-        let (result, bytes) = result?;
+        let (result, bytes) = match &slot {
+            Some(slot) => result.map_err(|failure| slot.explain(failure))?,
+            None => result?,
+        };
         let mut memory = (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.account()));
         memory.as_mut().map_or(Ok(()), |memory| memory.add(bytes))?;
         self.preparing.ns.set(spent_ns);
@@ -178,7 +181,9 @@ impl Session {
     /// The result must be run with [`Session::run`].
     pub fn shared_statement(&self, text: &str) -> Option<Rc<Prepared>> {
         self.forget_preparing();
-        let find = || Ok(self.worker.plans.get_shared(text, self.client()));
+        let find = || {
+            parse::check_no_nul(text).map(|()| self.worker.plans.get_shared(text, self.client()))
+        };
         self.shares_plans().then(|| budget::attempt(find))??.ok()?
     }
 

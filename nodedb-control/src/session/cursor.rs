@@ -8,12 +8,16 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{RecordBatch, UInt32Array};
+use arrow::compute::take_record_batch;
+use futures::StreamExt;
+use futures::stream::LocalBoxStream;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::{CursorPosition, CursorRow, RowState};
+use nodedb_expr::size::encoded;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::extension::clauses;
 use nodedb_sql::name::fold;
@@ -38,7 +42,8 @@ const PASSED_BATCHES_MAX: usize = 128;
 
 struct Batch {
     rows: RecordBatch,
-    memory: Charge,
+    /// The result of a `FETCH` shares it, and may outlive the cursor.
+    memory: Rc<Charge>,
 }
 
 pub(super) struct Cursor {
@@ -103,7 +108,10 @@ impl Cursor {
                 }
             };
             self.read += rows.num_rows() as u64;
-            self.batches.push_back(Batch { rows, memory });
+            self.batches.push_back(Batch {
+                rows,
+                memory: Rc::new(memory),
+            });
         }
         Ok(())
     }
@@ -328,6 +336,32 @@ impl Named {
             )),
         }
     }
+}
+
+/// Returns the rows of `batches` from the last to the first. They are copied a part at a time, as they are read.
+fn reversed(
+    batches: Vec<RecordBatch>,
+    deadline: Deadline,
+) -> LocalBoxStream<'static, Result<RecordBatch>> {
+    const PART_ROWS: usize = 1024;
+    let parts = batches.into_iter().rev();
+    let parts = parts.flat_map(|batch| {
+        Vec::from_iter(encoded::parts(&batch, PART_ROWS))
+            .into_iter()
+            .rev()
+    });
+    let reverse = move |part: RecordBatch| {
+        let deadline = deadline.clone();
+        async move {
+            deadline.yield_now().await?;
+            if part.num_columns() == 0 || part.num_rows() == 1 {
+                return Ok(part);
+            }
+            let positions = UInt32Array::from_iter_values((0..part.num_rows() as u32).rev());
+            take_record_batch(&part, &positions).map_err(arrow_failure)
+        }
+    };
+    futures::stream::iter(parts).then(reverse).boxed_local()
 }
 
 fn no_cursor(name: &str) -> Failure {
@@ -637,22 +671,24 @@ impl Session {
         let gone = deadline.guard(cursor.go(direction, self)).await.flatten();
         let answer = gone.and_then(|span| {
             cursor.note_position()?;
-            let (count, rows) = match span {
-                Span::None => (0, Vec::new()),
-                Span::Up(from, to) => (to - from + 1, cursor.rows(from, to)),
-                Span::Down(from, to) => {
-                    let rows = (to..=from).rev().flat_map(|row| cursor.rows(row, row));
-                    (from - to + 1, rows.collect())
-                }
+            let (first, last) = match span {
+                Span::None => (1, 0),
+                Span::Up(first, last) | Span::Down(last, first) => (first, last),
             };
-            Ok(match moves {
-                true => Execution::done(Tag::Changed("MOVE", count)),
-                false => Execution::ready(
-                    cursor.columns.clone(),
-                    Tag::Rows("FETCH"),
-                    cursor.shown(rows)?,
-                ),
-            })
+            if moves {
+                return Ok(Execution::done(Tag::Changed("MOVE", last + 1 - first)));
+            }
+            let (columns, tag) = (cursor.columns.clone(), Tag::Rows("FETCH"));
+            let rows = cursor.shown(cursor.rows(first, last))?;
+            let execution = match span {
+                Span::Down(..) if first < last => {
+                    let rows = reversed(rows, deadline.clone());
+                    Execution::streaming(columns, tag, deadline.clone(), rows)
+                }
+                _ => Execution::ready(columns, tag, rows),
+            };
+            let memory = cursor.batches.iter().map(|batch| batch.memory.clone());
+            Ok(execution.sharing(memory.collect()))
         });
         cursor.forget();
         self.named.cursors.insert(name.to_owned(), cursor);

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nodedb_query::{Bound, restricted};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_types::role_budget::Limit;
-use nodedb_types::{RelationName, Result};
+use nodedb_types::{RelationName, Result, untrusted_json};
 
 use super::{Session, budget};
 
@@ -37,7 +37,7 @@ pub(super) fn refresh(session: &mut Session) {
             .as_ref()
             .map(|own| own.name.clone())
             .or_else(|| {
-                let claims: serde_json::Value = serde_json::from_str(claims?).ok()?;
+                let claims = untrusted_json::parse(claims?).ok()?;
                 claims["sub"]
                     .as_str()
                     .filter(|own| !own.contains('\0'))

@@ -187,6 +187,20 @@ impl Execution {
         self
     }
 
+    /// Keeps the charges of rows that also have another owner, until the last row has been read.
+    #[must_use]
+    pub(super) fn sharing(mut self, memory: Vec<Rc<Charge>>) -> Execution {
+        if let Rows::Stream(rows) = &mut self.rows {
+            let own = std::mem::replace(rows, futures::stream::empty().boxed_local());
+            *rows = own
+                .inspect(move |_| {
+                    let _memory = &memory;
+                })
+                .boxed_local();
+        }
+        self
+    }
+
     /// Returns `char(n)` values without their trailing blanks, as expressions need them.
     #[must_use]
     pub(super) fn unpadded(mut self) -> Execution {
@@ -278,6 +292,13 @@ impl Execution {
         };
         if let Some(cursor) = &self.cursor {
             cursor.check()?;
+        }
+        // Rows that are there already have no timeout, because their write may have committed. Encoding them takes time.
+        if let (None, Some(slot)) = (&self.deadline, &self.measured.slot)
+            && self.running.as_ref().is_some_and(|own| own.rows > 0)
+            && (self.rest.is_some() || futures::Stream::size_hint(rows).0 > 0)
+        {
+            slot.pace().await;
         }
         self.is_continued = self.rest.is_some();
         let next = match (self.rest.take(), &self.deadline) {

@@ -204,6 +204,8 @@ impl Session {
         text: &str,
         hints: &[Option<DataType>],
     ) -> Result<Option<Rc<Prepared>>> {
+        // The keys of internal plans contain a NUL.
+        parse::check_no_nul(text)?;
         let key: Arc<str> = text.into();
         let version = self.catalog_version();
         let (plans, declared) = (&self.worker.plans, Declared::types(hints));

@@ -71,9 +71,13 @@ async fn call_returning(
     let Some(calls) = &returning.calls else {
         return Ok(());
     };
-    let routines = context.require_routines()?.port(context.nested_role());
+    let port = context.require_routines()?.port(context.nested_role());
+    let routines = context.evaluator(Some(port));
     for rows in &mut done.returning {
-        *rows = calls.call(rows, &*routines).await?;
+        *rows = context
+            .deadline
+            .guard(Box::pin(calls.call(rows, &routines)))
+            .await??;
         if let Some(memory) = &mut done.memory {
             memory.add(rows.get_array_memory_size())?;
         }

@@ -21,6 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
+use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::event::EventBatch;
 use nodedb_bridge::port::{
     EventPosition, LogQuery, ReaderGone, StreamEvent, StreamRequest, StreamSender, TableVersion,
@@ -97,6 +98,7 @@ pub async fn serve(
 
 struct Reader<'a> {
     shared: &'a Shared,
+    account: &'a MemoryAccount,
     /// The version of the table that is being read, and the later ones.
     versions: &'a [TableVersion],
     /// For the version that is being read.
@@ -129,6 +131,7 @@ impl<'a> Reader<'a> {
         let now = shared.bus.borrow().now();
         Reader {
             shared,
+            account: &request.delegate.account,
             versions: &request.versions,
             render: Arc::new(Render::new(version)),
             table_event: render::table_event(version),
@@ -186,8 +189,10 @@ impl<'a> Reader<'a> {
                 self.at = Some(next);
             }
             Next::Log { before } => {
-                let permit = self.shared.permit().await;
-                let (page, permit) = self.shared.log.page(self.query(before), permit).await?;
+                let (page, permit) = self
+                    .shared
+                    .page_for(self.account, self.query(before))
+                    .await?;
                 self.permit = Some(permit);
                 if page.again {
                     return Ok(Some(Piece::new(&self.render, None)));

@@ -3,16 +3,16 @@
 
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, RecordBatch, RecordBatchOptions, UInt32Array};
-use arrow::datatypes::{Field, Schema, SchemaRef};
+use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
+use arrow::datatypes::SchemaRef;
 use datafusion_common::{DataFusionError, Result};
 use futures::{StreamExt, TryStreamExt, stream};
-use nodedb_expr::batch::array_of;
+use nodedb_expr::batch::{array_of, arrow_failure, batch_of};
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_expr::function::caught::redact;
 use nodedb_expr::rel::SetCallKind;
-use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Value, budget};
 
 use super::call::Port;
@@ -21,11 +21,14 @@ use super::copy::take;
 use super::error::wrap;
 use super::operator::{Input, operator};
 use super::series::Series;
+use super::size::of_widest;
 
 /// Most values that one call may give for one row, which are in memory at once.
 const VALUES_MAX: usize = 1 << 20;
-/// Rows that a batch has at least before it is given, if there are so many.
+/// Input rows are expanded until they give this many rows. An output batch has at most twice as many.
 const BATCH_ROWS: usize = 8192;
+/// The most bytes of repeated input columns in one batch, unless a single row has more.
+const REPEATED_BYTES_MAX: usize = 1 << 20;
 
 /// A call of a set-returning function. Its arguments refer to the input's columns by position.
 #[derive(Clone, Debug)]
@@ -57,21 +60,9 @@ pub(super) fn values_of(
     }
 }
 
-/// Creates the operator that expands set-returning calls. It outputs the input's columns, followed by one column for each
-/// call.
-pub(super) fn expand(input: Input, calls: Vec<Call>) -> Input {
-    let first = input.schema().fields().len();
-    let mut fields: Vec<Field> = input
-        .schema()
-        .fields()
-        .iter()
-        .map(|f| (**f).clone())
-        .collect();
-    for (i, call) in calls.iter().enumerate() {
-        let name = (first + i).to_string();
-        fields.push(Field::new(name, arrow_type(&call.returns), true));
-    }
-    let schema: SchemaRef = Arc::new(Schema::new(fields));
+/// Creates the operator that expands set-returning calls. It outputs the input's columns at the positions `kept`, followed
+/// by one column for each call.
+pub(super) fn expand(input: Input, kept: Vec<usize>, calls: Vec<Call>, schema: SchemaRef) -> Input {
     let (given, calls) = (schema.clone(), Arc::new(calls));
     let has_routines = calls
         .iter()
@@ -82,12 +73,12 @@ pub(super) fn expand(input: Input, calls: Vec<Call>) -> Input {
         input
     };
     operator("Expand", vec![input], schema, move |inputs, context| {
-        let (calls, schema) = (calls.clone(), given.clone());
+        let (kept, calls, schema) = (kept.clone(), calls.clone(), given.clone());
         let port = has_routines.then(|| Port::of(&context)).transpose()?;
         let rows = inputs[0].execute(0, context)?;
         let parts = rows.and_then(move |batch| {
             let (rows, port) = (
-                Expansion::new(batch, calls.clone(), schema.clone()),
+                Expansion::new(&batch, &kept, calls.clone(), schema.clone()),
                 port.clone(),
             );
             async move {
@@ -117,12 +108,24 @@ pub(super) fn expand(input: Input, calls: Vec<Call>) -> Input {
     })
 }
 
-/// Which row of the batch each row is of, and the calls' values beside it.
-type Piece = (Vec<u32>, Vec<Vec<Value>>);
+/// The results of the calls for some input rows.
+#[derive(Default)]
+struct Piece {
+    /// For each output row, the position of its input row.
+    rows: Vec<u32>,
+    /// For each call, its value in each output row.
+    columns: Vec<Vec<Value>>,
+    /// The number of rows that were output already.
+    emitted: usize,
+}
 
 /// The rows that one batch becomes, a piece at a time.
 struct Expansion {
+    /// The columns of the input that are repeated.
     batch: RecordBatch,
+    /// The most rows of an output batch.
+    rows_max: usize,
+    piece: Piece,
     calls: Arc<Vec<Call>>,
     /// Of each call.
     arguments: Vec<Vec<ArrayRef>>,
@@ -133,14 +136,23 @@ struct Expansion {
 }
 
 impl Expansion {
-    fn new(batch: RecordBatch, calls: Arc<Vec<Call>>, schema: SchemaRef) -> Result<Expansion> {
-        let evaluate = |e: &Expr| eval::evaluate(e, &batch);
+    fn new(
+        batch: &RecordBatch,
+        kept: &[usize],
+        calls: Arc<Vec<Call>>,
+        schema: SchemaRef,
+    ) -> Result<Expansion> {
+        let evaluate = |e: &Expr| eval::evaluate(e, batch);
         let arguments = calls
             .iter()
             .map(|call| call.arguments.iter().map(evaluate).collect());
         let arguments = budget::scope(|| arguments.collect()).map_err(wrap)?;
+        let batch = batch.project(kept)?;
+        let row_bytes: usize = batch.columns().iter().map(|own| of_widest(own)).sum();
         Ok(Expansion {
             batch,
+            rows_max: (REPEATED_BYTES_MAX / row_bytes.max(1)).clamp(1, 2 * BATCH_ROWS),
+            piece: Piece::default(),
             returned: vec![None; calls.len()],
             calls,
             arguments,
@@ -171,6 +183,8 @@ impl Expansion {
     fn with_piece(&self, piece: Vec<Value>) -> Expansion {
         Expansion {
             batch: self.batch.clone(),
+            rows_max: self.rows_max,
+            piece: Piece::default(),
             calls: self.calls.clone(),
             arguments: self.arguments.clone(),
             returned: vec![Some(piece)],
@@ -179,15 +193,9 @@ impl Expansion {
         }
     }
 
-    /// What each copy of an input row takes.
-    fn row_bytes(&self, at: usize) -> usize {
-        let cells = self.batch.columns().iter();
-        let sizes = cells.map(|cells| cells.slice(at, 1).to_data().get_slice_memory_size());
-        sizes.flatten().sum()
-    }
-
-    fn piece(&mut self) -> nodedb_types::Result<Option<Piece>> {
-        let (mut rows, mut copied_bytes) = (Vec::new(), 0);
+    /// Evaluates the calls for the next input rows. The piece is empty at the end of the batch.
+    fn next_piece(&mut self) -> nodedb_types::Result<Piece> {
+        let mut rows = Vec::new();
         let mut columns: Vec<Vec<Value>> = vec![Vec::new(); self.calls.len()];
         while self.next < self.batch.num_rows() && rows.len() < BATCH_ROWS {
             let at = self.next;
@@ -206,17 +214,43 @@ impl Expansion {
                     list.extend((1..=longest as i64).map(Value::Int8));
                 }
             }
-            if longest > 1 {
-                copied_bytes += longest * self.row_bytes(at);
-            }
-            budget::reserve(copied_bytes + longest * columns.len() * size_of::<Value>());
+            budget::reserve(longest * columns.len() * size_of::<Value>());
             rows.extend(std::iter::repeat_n(at as u32, longest));
             for (column, mut list) in columns.iter_mut().zip(lists) {
                 list.resize(longest, Value::Null);
                 column.append(&mut list);
             }
         }
-        Ok((!rows.is_empty()).then_some((rows, columns)))
+        Ok(Piece {
+            rows,
+            columns,
+            emitted: 0,
+        })
+    }
+
+    /// Returns the next rows of the current piece, or of a new one.
+    fn next_batch(&mut self) -> nodedb_types::Result<Option<RecordBatch>> {
+        let mut piece = std::mem::take(&mut self.piece);
+        if piece.rows.is_empty() {
+            piece = budget::scope(|| self.next_piece())?;
+        }
+        let part = piece.emitted..piece.rows.len().min(piece.emitted + self.rows_max);
+        if part.is_empty() {
+            return Ok(None);
+        }
+        let rows = UInt32Array::from(piece.rows[part.clone()].to_vec());
+        let kept = self.batch.columns().iter();
+        let kept = kept.map(|array| take(array, &rows).map_err(arrow_failure));
+        let calls = self.calls.iter().zip(&piece.columns);
+        let results = calls.map(|(call, values)| array_of(&call.returns, &values[part.clone()]));
+        let arrays = budget::scope(|| kept.chain(results).collect())?;
+        if part.end < piece.rows.len() {
+            self.piece = Piece {
+                emitted: part.end,
+                ..piece
+            };
+        }
+        batch_of(self.schema.clone(), arrays, rows.len()).map(Some)
     }
 }
 
@@ -224,30 +258,10 @@ impl Iterator for Expansion {
     type Item = Result<RecordBatch>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        let (rows, columns) = match budget::scope(|| self.piece()).map_err(wrap) {
-            Ok(piece) => piece?,
-            Err(error) => {
-                self.next = self.batch.num_rows();
-                return Some(Err(error));
-            }
-        };
-        let count = rows.len();
-        let rows = UInt32Array::from(rows);
-        let make = || -> Result<RecordBatch> {
-            let kept = self.batch.columns().iter();
-            let mut arrays = kept
-                .map(|array| Ok(take(array, &rows)?))
-                .collect::<Result<Vec<ArrayRef>>>()?;
-            for (call, values) in self.calls.iter().zip(&columns) {
-                arrays.push(budget::scope(|| array_of(&call.returns, values)).map_err(wrap)?);
-            }
-            let options = RecordBatchOptions::new().with_row_count(Some(count));
-            Ok(RecordBatch::try_new_with_options(
-                self.schema.clone(),
-                arrays,
-                &options,
-            )?)
-        };
-        Some(make())
+        let batch = self.next_batch();
+        if batch.is_err() {
+            self.next = self.batch.num_rows();
+        }
+        batch.map_err(wrap).transpose()
     }
 }

@@ -4,7 +4,8 @@
 //! allocator's count for the thread with the statement's account, and charges the excess.
 //!
 //! The count is a lower bound. Another thread frees the results and requests of a query, so they are subtracted when they
-//! leave ([`hand_over`], [`restart`]). Without that, a long query would seem to grow.
+//! leave ([`hand_over`], [`restart`]). Without that, a long query would seem to grow. A client can cause a restart at will,
+//! so an operator must charge or [`retain`] what it keeps while it reads another input.
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -36,6 +37,8 @@ struct Meter {
     allocated: isize,
     /// The bytes that the query holds at least.
     held: usize,
+    /// The sum of the [`Retained`] guards.
+    retained: usize,
     /// The most bytes that others have charged to the account.
     peak: usize,
     /// The bytes that this meter has charged.
@@ -76,6 +79,7 @@ fn start(account: Arc<MemoryAccount>) -> Measured {
         account,
         allocated: budget::allocated(),
         held: 0,
+        retained: 0,
         peak: 0,
         charged: 0,
     }));
@@ -92,7 +96,11 @@ impl Drop for Measured {
 /// Charges the excess that the query has once it allocates `more_bytes`. Fails with 53200 if the account has no room for it.
 pub(super) fn check(more_bytes: usize) -> Result<()> {
     let charged = with_meter(|meter| {
-        let wanted = meter.held.saturating_add(more_bytes).min(usize::MAX / 4);
+        let wanted = meter
+            .held
+            .max(meter.retained)
+            .saturating_add(more_bytes)
+            .min(usize::MAX / 4);
         let excess = wanted.saturating_sub(UNCHARGED_BYTES + PEAK_FACTOR * meter.peak);
         if excess > 0 {
             meter.account.charge(excess)?;
@@ -106,6 +114,27 @@ pub(super) fn check(more_bytes: usize) -> Result<()> {
 /// Releases the excess until the next [`check`]. Call it before an operator's charge changes, which may cover the same memory.
 pub(super) fn release() {
     with_meter(|_| ());
+}
+
+/// The account of this thread's query, if it has one.
+pub(super) fn account() -> Option<Arc<MemoryAccount>> {
+    CURRENT.with_borrow(|meter| Some(meter.as_ref()?.account.clone()))
+}
+
+/// The guard that [`retain`] returns.
+pub(super) struct Retained(usize);
+
+/// Counts `bytes` as held until the guard is dropped, even across a [`restart`]. Fails as [`check`] does.
+pub(super) fn retain(bytes: usize) -> Result<Retained> {
+    with_meter(|meter| meter.retained += bytes);
+    let guard = Retained(bytes);
+    check(0).map(|()| guard)
+}
+
+impl Drop for Retained {
+    fn drop(&mut self) {
+        with_meter(|meter| meter.retained = meter.retained.saturating_sub(self.0));
+    }
 }
 
 /// Subtracts a batch that goes to another thread.

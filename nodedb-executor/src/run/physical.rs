@@ -383,7 +383,7 @@ impl Physical {
                         arguments: arguments.clone(),
                         returns: *data_type,
                     };
-                    return expanded(one_row()?, &[(*column, call)]);
+                    return expanded(one_row()?, &[(*column, call)], wanted);
                 };
                 let series = Series::new(*data_type, &constants).map_err(wrap)?;
                 let columns = vec![(*column, *data_type)];
@@ -429,11 +429,9 @@ impl Physical {
         wanted: &Wanted,
     ) -> Result<Built> {
         let Some(SetCallKind::Subplan(plan)) = calls.first().map(|(_, call)| &call.kind) else {
-            return expanded(input, calls);
+            return expanded(input, calls, wanted);
         };
-        let own = input.columns.iter().copied().enumerate();
-        let (kept, mut columns): (_, Columns) =
-            own.filter(|(_, own)| wanted.contains(&own.0)).unzip();
+        let (kept, mut columns) = kept_columns(&input, wanted);
         let found = calls
             .iter()
             .zip(&plan.columns)
@@ -678,8 +676,14 @@ fn ordered(input: Built, keys: &[SortKey], first: Option<usize>) -> Result<Built
     })
 }
 
-fn expanded(input: Built, calls: &[(ColumnId, SetCall)]) -> Result<Built> {
-    let mut columns = input.columns.clone();
+/// Returns the positions of the input's columns that are read above it, and those columns.
+fn kept_columns(input: &Built, wanted: &Wanted) -> (Vec<usize>, Columns) {
+    let all = input.columns.iter().copied().enumerate();
+    all.filter(|(_, own)| wanted.contains(&own.0)).unzip()
+}
+
+fn expanded(input: Built, calls: &[(ColumnId, SetCall)], wanted: &Wanted) -> Result<Built> {
+    let (kept, mut columns) = kept_columns(&input, wanted);
     let mut over = Vec::with_capacity(calls.len());
     for (id, call) in calls {
         columns.push((*id, call.returns));
@@ -690,7 +694,7 @@ fn expanded(input: Built, calls: &[(ColumnId, SetCall)]) -> Result<Built> {
         });
     }
     Ok(Built {
-        rows: expand(input.rows, over),
+        rows: expand(input.rows, kept, over, schema_of(&columns)),
         columns,
     })
 }

@@ -18,9 +18,20 @@ fn is_small(columns: &[ArrayRef], copies: usize) -> bool {
 /// array take no memory yet, but the next operator copies each of them.
 pub(super) fn reserve_shared(input: &[ArrayRef], output: &[ArrayRef]) {
     if !is_small(output, 1) {
-        let shared = used(output).saturating_sub(2 * used(input) + budget::held());
+        let shared = used(output).saturating_sub(2 * used(&distinct(input)) + budget::held());
         budget::reserve(shared);
     }
+}
+
+/// Returns one array of each set that shares its values.
+fn distinct(columns: &[ArrayRef]) -> Vec<ArrayRef> {
+    let mut seen = std::collections::HashSet::new();
+    let is_new = |array: &&ArrayRef| {
+        let data = array.to_data();
+        let values = data.child_data().first().unwrap_or(&data).buffers().last();
+        seen.insert(values.map(|own| own.as_ptr()))
+    };
+    columns.iter().filter(is_new).cloned().collect()
 }
 
 /// What an operator keeps for each row of its input.

@@ -15,7 +15,9 @@ use arrow::datatypes::{Field, Fields, Schema};
 use arrow::row::{RowConverter, SortField};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::{Result, Value, budget};
 
 use super::eval::true_only;
@@ -56,10 +58,56 @@ pub trait Routines: Send + Sync {
     fn is_row_by_row(&self) -> bool {
         false
     }
+
+    /// The account that pays for the values that an expression keeps during a call. With `None` they have no limit.
+    fn account(&self) -> Option<Arc<MemoryAccount>> {
+        None
+    }
+}
+
+/// Charges the values that one node keeps while it computes others. A budget scope cannot, because it ends at each await.
+struct Kept<'a> {
+    routines: &'a dyn Routines,
+    /// The bytes that may still be kept without a charge.
+    free_bytes: usize,
+    charge: Option<Charge>,
+}
+
+impl Kept<'_> {
+    fn new(routines: &dyn Routines, free_bytes: usize) -> Kept<'_> {
+        Kept {
+            routines,
+            free_bytes,
+            charge: None,
+        }
+    }
+
+    /// Fails with 53200 if the statement has no room.
+    fn add(&mut self, bytes: usize) -> Result<()> {
+        let excess = bytes.saturating_sub(self.free_bytes);
+        self.free_bytes -= bytes - excess;
+        if excess > 0 && self.charge.is_none() {
+            self.charge = self.routines.account().map(Charge::new);
+        }
+        self.charge.as_mut().map_or(Ok(()), |own| own.add(excess))
+    }
+
+    fn array(&mut self, array: ArrayRef) -> Result<ArrayRef> {
+        // A large buffer may belong to a batch of which this is a slice.
+        self.add(match array.get_buffer_memory_size() {
+            bytes @ ..=256 => bytes,
+            bytes => array.to_data().get_slice_memory_size().unwrap_or(bytes),
+        })?;
+        Ok(array)
+    }
 }
 
 /// Calls that are sent to the session at once.
 const CALLS_PER_REQUEST: usize = 64;
+/// A request ends early when its arguments have this many bytes.
+const REQUEST_BYTES: usize = 1 << 20;
+/// The bytes that the operands of one node may have without a charge.
+const OPERAND_FREE_BYTES: usize = 256 << 10;
 /// Most bytes of arguments that are searched for duplicates.
 const COMPARED_BYTES_MAX: usize = 1 << 20;
 
@@ -75,10 +123,11 @@ pub async fn evaluate_all(
         false => batch.num_rows().max(1),
     };
     let mut columns = vec![Vec::new(); expressions.len()];
+    let mut kept = Kept::new(routines, SCOPE_FREE_BYTES);
     for first in (0..batch.num_rows().max(1)).step_by(step) {
         let rows = batch.slice(first, step.min(batch.num_rows()));
         for (e, parts) in expressions.iter().zip(&mut columns) {
-            parts.push(evaluate(e, &rows, routines).await?);
+            parts.push(kept.array(evaluate(e, &rows, routines).await?)?);
         }
     }
     let whole = |parts: &Vec<ArrayRef>| match &parts[..] {
@@ -155,7 +204,8 @@ pub fn evaluate<'a>(
                 evaluate(inner, batch, routines).await.map_err(redact)
             }
             Expr::With(value, body) => {
-                let value = evaluate(value, batch, routines).await?;
+                let mut kept = Kept::new(routines, OPERAND_FREE_BYTES);
+                let value = kept.array(evaluate(value, batch, routines).await?)?;
                 let wider = unnamed([batch.columns(), &[value]].concat(), rows)?;
                 evaluate(body, &wider, routines).await
             }
@@ -193,6 +243,7 @@ async fn operands(e: &Expr, batch: &RecordBatch, routines: &dyn Routines) -> Res
     let children: Vec<&Expr> = e.children().collect();
     let mut open = vec![true; batch.num_rows()];
     let mut values: Vec<ArrayRef> = Vec::with_capacity(children.len());
+    let mut kept = Kept::new(routines, OPERAND_FREE_BYTES);
     for (at, child) in children.iter().enumerate() {
         let is_result = matches!(e, Expr::Case { .. }) && at % 2 == 1;
         let reached = match values.last().filter(|_| is_result) {
@@ -210,7 +261,7 @@ async fn operands(e: &Expr, batch: &RecordBatch, routines: &dyn Routines) -> Res
                 _ => false,
             };
         }
-        values.push(value);
+        values.push(kept.array(value)?);
     }
     Ok(values)
 }
@@ -269,6 +320,20 @@ fn first_equal_rows(columns: &[Option<ArrayRef>]) -> Option<Vec<usize>> {
     Some(keys.iter().enumerate().map(first).collect())
 }
 
+/// Takes the arguments of as many calls as one request may have.
+fn next_request(calls: impl Iterator<Item = Result<Vec<Value>>>) -> Result<Vec<Vec<Value>>> {
+    let (mut request, mut bytes) = (Vec::new(), 0);
+    for arguments in calls.take(CALLS_PER_REQUEST) {
+        let arguments = arguments?;
+        bytes += arguments.iter().map(heap_bytes).sum::<usize>();
+        request.push(arguments);
+        if bytes >= REQUEST_BYTES {
+            break;
+        }
+    }
+    Ok(request)
+}
+
 async fn call(
     callee: &Arc<Callee>,
     arguments: &[Expr],
@@ -277,10 +342,12 @@ async fn call(
     routines: &dyn Routines,
 ) -> Result<ArrayRef> {
     let mut columns = Vec::with_capacity(arguments.len());
+    let mut kept = Kept::new(routines, OPERAND_FREE_BYTES);
     for argument in arguments {
         columns.push(match argument {
             Expr::Constant(..) => None,
-            other => Some(evaluate(other, batch, routines).await?),
+            Expr::Column { .. } => Some(evaluate(argument, batch, routines).await?),
+            other => Some(kept.array(evaluate(other, batch, routines).await?)?),
         });
     }
     let row = |row: usize| -> Result<Vec<Value>> {
@@ -288,15 +355,21 @@ async fn call(
             Some(column) => value_at(column, row, &e.data_type()),
             None => Ok(e.constant().cloned().unwrap_or(Value::Null)),
         };
-        arguments.iter().zip(&columns).map(value).collect()
+        budget::ticking(arguments)
+            .zip(&columns)
+            .map(value)
+            .collect()
     };
     let firsts = (!is_volatile).then(|| first_equal_rows(&columns)).flatten();
     let first = |at: usize| firsts.as_ref().map_or(at, |firsts| firsts[at]);
     let (called, repeated): (Vec<usize>, Vec<usize>) =
         (0..batch.num_rows()).partition(|at| first(*at) == *at);
     let (mut results, mut size) = (vec![Value::Null; batch.num_rows()], 0);
-    for rows in called.chunks(CALLS_PER_REQUEST) {
-        let given = budget::scope(|| rows.iter().copied().map(row).collect())?;
+    let mut left = &called[..];
+    while !left.is_empty() {
+        let given = budget::scope(|| next_request(left.iter().copied().map(row)))?;
+        let rows;
+        (rows, left) = left.split_at(given.len());
         let values = routines.call(callee, given).await?;
         size += values.iter().map(heap_bytes).sum::<usize>();
         check_length(size)?;

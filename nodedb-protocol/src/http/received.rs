@@ -9,7 +9,7 @@ use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::StreamExt;
 use nodedb_control::node::principal::Principal;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use serde::de::DeserializeOwned;
 
 use super::decoded::BodyMemory;
@@ -87,6 +87,7 @@ pub(super) async fn json<T: DeserializeOwned>(
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(invalid(&"a JSON object was expected"));
     }
+    untrusted_json::check_names(&body).map_err(|error| invalid(&error))?;
     let decoded = serde_json::from_slice(&body).map_err(|error| invalid(&error))?;
     Ok((decoded, memory))
 }

@@ -16,7 +16,7 @@ use nodedb_services::json_value::parameter;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::setting::SettingStatement;
 use nodedb_types::limits::ROW_BYTES_MAX;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, untrusted_json};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
@@ -291,9 +291,11 @@ impl<'a> Members<'a> {
 
     /// Removes a member, and decodes it.
     fn value(&mut self, wanted: &str, memory: &mut BodyMemory) -> Result<Option<Json>> {
-        self.take(wanted)
-            .map(|text| decode(text, usize::MAX, memory))
-            .transpose()
+        let Some(text) = self.take(wanted) else {
+            return Ok(None);
+        };
+        untrusted_json::check_names(text).map_err(|error| invalid(error.to_string()))?;
+        decode(text, usize::MAX, memory).map(Some)
     }
 
     /// Takes `sql` and `params` out.

@@ -9,7 +9,7 @@ use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
 use nodedb_control::node::activity::Origin;
 use nodedb_control::node::principal::Principal;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use serde_json::{Value as Json, json};
 
 use super::decoded::BodyMemory;
@@ -46,7 +46,7 @@ fn check_members(object: &Json, known: &[&str]) -> Result<()> {
 fn as_query(path: &str, name: &str, body: &[u8]) -> Result<Json> {
     let text = std::str::from_utf8(body).map_err(|_| invalid("the body is not UTF-8"))?;
     let given: Json =
-        serde_json::from_str(text).map_err(|error| invalid(format!("invalid JSON: {error}")))?;
+        untrusted_json::parse(text).map_err(|error| invalid(format!("invalid JSON: {error}")))?;
     if path.ends_with("/messages") {
         let messages = given
             .as_array()

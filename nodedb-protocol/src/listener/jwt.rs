@@ -15,7 +15,7 @@ use nodedb_control::node::principal::{Basis, Principal, Restricted};
 use nodedb_sql::statement::end_user::Keys;
 use nodedb_types::limits::{JWT_BYTES_MAX, SUBJECT_BYTES_MAX};
 use nodedb_types::role::{Right, Role, Subject};
-use nodedb_types::{DatabaseId, Failure, Result, SqlState, budget, json};
+use nodedb_types::{DatabaseId, Failure, Result, SqlState, budget, json, untrusted_json};
 use ring::hmac;
 use serde_json::Value as Json;
 
@@ -40,7 +40,7 @@ impl Payload {
     fn parse(bytes: &[u8]) -> Option<Payload> {
         let written = std::str::from_utf8(bytes).ok()?;
         let text = budget::scope(|| json::canonical(written)).ok()?;
-        let json = serde_json::from_str(&text).ok().filter(Json::is_object)?;
+        let json = untrusted_json::parse(&text).ok().filter(Json::is_object)?;
         Some(Payload { json, text })
     }
 
@@ -90,7 +90,7 @@ impl Unverified<'_> {
             .filter(|_| text.len() <= JWT_BYTES_MAX)?;
         let (header, claims) = signed.split_once('.')?;
         // `crit` lists extensions that a reader must understand.
-        let header = serde_json::from_slice(&decode(header)?)
+        let header = untrusted_json::parse(decode(header)?)
             .ok()
             .filter(|own: &Json| own.get("crit").is_none())?;
         Some(Unverified {

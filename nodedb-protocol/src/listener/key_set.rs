@@ -14,7 +14,7 @@ use nodedb_bridge::outbound::{Request, undelivered};
 use nodedb_control::node::Node;
 use nodedb_control::node::registry::Registry;
 use nodedb_types::limits::KEY_SET_BYTES_MAX;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use ring::signature::{
     ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
 };
@@ -106,7 +106,7 @@ impl Key {
 
 /// Returns the usable keys of a JSON Web Key Set, or `None` if the text is not one.
 pub(super) fn parse(text: &[u8]) -> Option<Arc<[Key]>> {
-    let set: Json = serde_json::from_slice(text).ok()?;
+    let set = untrusted_json::parse(text).ok()?;
     let keys = set["keys"].as_array()?.iter().filter_map(Key::read);
     Some(keys.take(KEYS_MAX).collect())
 }

@@ -462,8 +462,11 @@ impl Connection {
     /// Sends the bytes that `rows` has encoded since the last call.
     async fn send_written(&mut self, number: u32, rows: &mut RowWriter) -> Result<(), End> {
         let bytes = Bytes::from(rows.take());
+        // The rows are held in their batch too, for as long as the client does not read.
+        let _counted = self.buffers.reserve(2 * bytes.len()).map_err(End::Broken)?;
         for piece in bytes.chunks(PIECE_BYTES) {
-            self.send(number, Kind::Rows, piece).await?;
+            let frame = wire::frame(number, Kind::Rows, piece).map_err(End::Broken)?;
+            self.write.write_all(&frame).await?;
         }
         Ok(())
     }

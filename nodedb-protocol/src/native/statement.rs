@@ -243,6 +243,7 @@ impl Builder {
         }
         // This text is never parsed. The NUL keeps it apart from the texts of clients.
         let shape = format!("\0{}", print::text(&statement));
+        nodedb_sql::parse::check_no_nul(&shape[1..])?;
         Ok(Native {
             shape,
             statement,

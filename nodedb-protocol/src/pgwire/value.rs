@@ -34,7 +34,7 @@ use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::text::{self, Style};
 use nodedb_types::value::{self, Dimension, Element};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, vector};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, budget, vector};
 
 use super::encoding::{Conversion, convert_row};
 use super::frame::Format;
@@ -202,7 +202,7 @@ fn decode_array(
         });
     }
     let mut items = Vec::new();
-    for _ in 0..Dimension::elements(&shape)? {
+    for _ in budget::ticking(0..Dimension::elements(&shape)?) {
         items.push(match usize::try_from(word(take(4)?)?) {
             Err(_) => Value::Null,
             Ok(length) => item(take(length)?)?,

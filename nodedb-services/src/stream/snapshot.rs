@@ -64,9 +64,18 @@ impl TableScan {
             output: Output::Rows(columns.chain([OutputColumn::Key]).collect()),
             ..SetQuery::count(table.id, Vec::new(), SetExpr::All)
         });
+        // The scan returns hidden rows too, and their size must not fail it. So it has the reader's fair share of memory
+        // instead of its budget.
+        let (node, reader) = (&self.worker.node, &self.delegate.account);
+        let throttle = reader.throttle().map(|own| (**own).clone());
+        let pool = node
+            .memory
+            .share_of(reader.claimant())
+            .with_limits(None, throttle, None);
+        let account = Arc::new(node.account_in(&pool));
         let statement = self
             .worker
-            .statement_for(self.delegate.account.claimant(), self.snapshot.snapshot());
+            .statement_with(account, self.snapshot.snapshot());
         self.worker
             .dispatcher
             .broadcast(&statement, |_| Op::Query(query.clone()))

@@ -7,7 +7,9 @@ use std::rc::Rc;
 
 use futures::future::{Either, select};
 use nodedb_control::session::Session;
+use nodedb_control::session::budget::{self, StatementSlot};
 use nodedb_control::shutdown;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{CommitTs, Result};
 
 use super::changes::{self, Change, Changes};
@@ -26,6 +28,8 @@ pub struct Subscription {
     /// The tables as the role saw them at the beginning.
     opened: Vec<Found>,
     state: State,
+    /// While a snapshot is read, which counts as a statement and a transaction: its slot, and when it began, nanoseconds.
+    snapshot: Option<(StatementSlot, u64)>,
 }
 
 impl Subscription {
@@ -36,10 +40,16 @@ impl Subscription {
     ) -> Result<Subscription> {
         let session = Rc::new(session);
         let opened = Found::all(&session, &session.worker().catalog.load(), name)?;
+        let has_snapshot =
+            since.is_none() && opened.iter().any(|own| own.stream.options.has_snapshot);
+        let snapshot = match has_snapshot {
+            true => budget::take_slot(&session)?.zip(Some(session.worker().runtime.now_ns())),
+            false => None,
+        };
         let state = match &opened[..] {
-            [only] if since.is_some() || !only.stream.options.has_snapshot => State::Following(
-                Box::new(Follower::open(session.clone(), name, since).await?),
-            ),
+            [_] if !has_snapshot => State::Following(Box::new(
+                Follower::open(session.clone(), name, since).await?,
+            )),
             _ => State::Reading(Changes::open(&session, name, since, None).await?),
         };
         Ok(Subscription {
@@ -47,6 +57,7 @@ impl Subscription {
             name: name.to_owned(),
             opened,
             state,
+            snapshot,
         })
     }
 
@@ -54,12 +65,19 @@ impl Subscription {
     /// stream is dropped, the session is terminated, or the role's access to the stream has changed.
     pub async fn next(&mut self, timeout: impl Future<Output = ()>) -> Result<Vec<Change>> {
         let (session, name) = (&self.session, &self.name);
+        if let Some((_, from_ns)) = &self.snapshot
+            && let Some(ms) = budget::limit(session, Limit::TransactionTimeout)
+            && (session.worker().runtime.now_ns() - from_ns) / 1_000_000 > ms
+        {
+            return Err(Limit::TransactionTimeout.exceeded(ms));
+        }
         let mut events = Vec::new();
         match &mut self.state {
             State::Following(follower) => return follower.next(timeout).await,
             State::Reading(changes) => match changes.next().await {
                 Some(piece) => events = piece?,
                 None => {
+                    self.snapshot = None;
                     let since = CommitTs(changes.until.0 + 1);
                     self.state = match changes.tables.len() {
                         1 => State::Following(Box::new(

@@ -14,7 +14,7 @@ use nodedb_control::execute::compute::offload;
 use nodedb_control::execute::nested::RunAs;
 use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::Session;
-use nodedb_control::session::budget::leaves_half;
+use nodedb_control::session::budget::{leaves_half, limit};
 use nodedb_control::session::execution::Tag;
 use nodedb_control::transaction::locks::table;
 use nodedb_control::transaction::payments::pay_for_rows;
@@ -28,9 +28,11 @@ use nodedb_types::role_budget::Limit;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};
 
 use super::values::{Format, row_at};
-use super::{column, failure_of, has_key, may_write, next_command, position_of, synced_table};
+use super::{
+    column, failure_of, has_key, may_read, may_write, next_command, position_of, synced_table,
+};
 
-/// The reason of a conflict whose value did not fit into the budget of the winner.
+/// The reason of a conflict whose value did not fit into the budget of the winner, or is hidden from it.
 const OMITTED: &str = "not kept";
 const OVERWRITTEN: &str = "overwritten";
 const DELETED: &str = "deleted";
@@ -176,8 +178,15 @@ struct Decided {
 }
 
 impl Typed {
-    /// Replaces its values that lose by the stored ones. `own`: the stamp of the change.
-    fn decide(&mut self, action: Action, stored: &[Value], own: &Stamp) -> Decided {
+    /// Replaces its values that lose by the stored ones. `own`: the stamp of the change. A value in one of the `hidden`
+    /// columns is a conflict even if it is NULL or equals the winner.
+    fn decide(
+        &mut self,
+        action: Action,
+        stored: &[Value],
+        own: &Stamp,
+        hidden: &[usize],
+    ) -> Decided {
         let (mut lost, mut won) = (Vec::<Lost>::new(), Vec::from_iter(self.columns()));
         let op = match action {
             Action::Refuse | Action::Nothing => None,
@@ -191,12 +200,14 @@ impl Typed {
                 let values = concurrent
                     .into_iter()
                     .filter_map(|(at, stamp)| Some((at, stored.get(at)?.clone(), stamp, DELETED)));
-                lost.extend(values.filter(|(_, value, ..)| !value.is_null()));
+                lost.extend(
+                    values.filter(|(at, value, ..)| hidden.contains(at) || !value.is_null()),
+                );
                 Some(Op::Delete)
             }
             Action::Update(outcomes) => {
                 for ((at, value), outcome) in self.set.iter_mut().zip(outcomes) {
-                    let differs = !write::is_identical(&stored[*at], value);
+                    let differs = hidden.contains(at) || !write::is_identical(&stored[*at], value);
                     let loser = match outcome {
                         Outcome::Replaces => continue,
                         Outcome::Wins(stamp) => (*at, stored[*at].clone(), stamp, OVERWRITTEN),
@@ -304,7 +315,8 @@ pub(super) async fn merge_change(
             .collect::<Result<_>>()?,
     };
     let stored = stored.unwrap_or_default();
-    let Decided { op, won, lost } = typed.decide(action, &stored, &own);
+    let hidden = hidden_columns(session, &table);
+    let Decided { op, won, lost } = typed.decide(action, &stored, &own, &hidden);
     // A trigger may skip an update that changes nothing, such as one whose values have all lost. Under row policies
     // that cannot be told from a hidden row.
     let may_be_skipped = op == Some(Op::Update)
@@ -320,7 +332,11 @@ pub(super) async fn merge_change(
     }
     session.release_savepoint(BEFORE_LOCK)?;
     let mut rows = Vec::new();
-    for lost in lost {
+    for mut lost in lost {
+        if hidden.contains(&lost.0) {
+            (lost.1, lost.3) = (Value::Null, OMITTED);
+            lost.2.pushed.clear();
+        }
         rows.push(Box::pin(conflict(session, &typed, replica, lost)).await?);
     }
     if let Some(op) = op {
@@ -352,6 +368,17 @@ pub(super) async fn merge_change(
     }
     let context = next_command(session);
     write::sync::put(&context, context.require_command()?, rows).await
+}
+
+/// Returns the columns whose values must not decide the price of a conflict, because the session pays and may not read them
+/// (S1). Their conflicts have no value.
+fn hidden_columns(session: &Session, table: &Collection) -> Vec<usize> {
+    if limit(session, Limit::SystemBytesPerDay).is_none() {
+        return Vec::new();
+    }
+    let who = session.who();
+    let is_hidden = |at: &usize| !may_read(&who, table, *at) || table.masks_column(*at, &who);
+    table.kept().filter(is_hidden).collect()
 }
 
 /// A synced table whose definition stays until the transaction ends.

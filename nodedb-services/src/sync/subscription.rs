@@ -19,7 +19,7 @@ use nodedb_control::persist::sync::now_us;
 use nodedb_control::shutdown::Stage;
 use nodedb_sync::{Difference, PullReply, PullRequest, PushReply, PushRequest, to_json};
 use nodedb_types::limits::SYNC_REPLY_BYTES_MAX;
-use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, untrusted_json};
 use serde::de::DeserializeOwned;
 
 use super::local::{Local, tables_of};
@@ -197,9 +197,10 @@ impl Connection {
                     "the server's answer is malformed",
                 )
             };
+            untrusted_json::check_names(&answer.body).map_err(malformed)?;
             return serde_json::from_slice(&answer.body).map_err(malformed);
         }
-        let problem: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        let problem = untrusted_json::parse(&answer.body).unwrap_or_default();
         Err(
             match (problem["code"].as_str(), problem["message"].as_str()) {
                 (Some(code), Some(message)) => {

@@ -221,15 +221,21 @@ fn statement_length(tokens: &[TokenWithSpan]) -> Option<usize> {
     Some(end + tokens[end..].iter().position(is_end)?)
 }
 
-/// Tokenizes a text, and fails if the tokens exceed the limits on nesting and operator chains.
-pub(crate) fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
-    budget::spend(text.len());
+/// Fails with 22021 if a client's SQL text contains a NUL. Internal names and plans use it to stay out of a client's reach.
+pub fn check_no_nul(text: &str) -> Result<()> {
     if text.contains('\0') {
         return Err(Failure::new(
             SqlState::CharacterNotInRepertoire,
             "invalid byte sequence for encoding \"UTF8\": 0x00",
         ));
     }
+    Ok(())
+}
+
+/// Tokenizes a text, and fails if the tokens exceed the limits on nesting and operator chains.
+pub(crate) fn tokens(text: &str) -> Result<Vec<TokenWithSpan>> {
+    budget::spend(text.len());
+    check_no_nul(text)?;
     let tokens =
         tokenize(text).map_err(|e| syntax(text, &e.message, position(text, e.location), None))?;
     limits::check_shape(&tokens)?;

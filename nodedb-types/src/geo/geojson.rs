@@ -28,7 +28,7 @@ pub fn parse(text: &str) -> Result<Geometry> {
     // Two bytes of text can be an element of an array.
     budget::reserve(text.len().saturating_mul(size_of::<Json>() / 2));
     budget::spend(text.len());
-    let json: Json = serde_json::from_str(text).map_err(|e| bad(e.to_string()))?;
+    let json = crate::untrusted_json::parse(text).map_err(|e| bad(e.to_string()))?;
     let srid = reference_system(&json)?;
     let mut reader = Reader::default();
     let shape = reader.shape(&json, GEOMETRY_DEPTH_MAX)?;

@@ -9,7 +9,7 @@ use nodedb_types::access::{Access, Part};
 use nodedb_types::limits::KEY_SET_BYTES_MAX;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::role_budget::Limit;
-use nodedb_types::{Failure, RelationName, Result, SqlState};
+use nodedb_types::{Failure, RelationName, Result, SqlState, untrusted_json};
 use serde_json::Value as Json;
 
 use super::{owned, routine};
@@ -156,7 +156,7 @@ async fn configured(
 /// Every role can read a key set in `ndb_auth_providers`, so it must have no private or symmetric key.
 fn check_key_set(text: &str) -> Result<()> {
     let is_public = |key: &Json| key.get("d").or(key.get("k")).is_none();
-    let set: Json = serde_json::from_str(text).unwrap_or_default();
+    let set: Json = untrusted_json::parse(text).unwrap_or_default();
     match set["keys"].as_array() {
         Some(keys) if text.len() <= KEY_SET_BYTES_MAX && keys.iter().all(is_public) => Ok(()),
         _ => Err(invalid(

@@ -11,6 +11,7 @@ use super::emitter::Emitter;
 use super::program::{Columns, Sizes, steps};
 use super::size;
 use crate::run::error::wrap;
+use crate::run::heap::{self, Retained};
 
 /// Some rows of a join input, with only the columns that the join needs.
 pub(super) struct Rows {
@@ -40,6 +41,8 @@ pub(super) struct Input<'a> {
     batch: Option<(RecordBatch, usize)>,
     /// Read already, and the next to be given.
     waiting: Option<Rows>,
+    /// The memory of the rows that [`Input::has_rows`] has read ahead.
+    read_ahead: Option<Retained>,
 }
 
 impl<'a> Input<'a> {
@@ -56,6 +59,7 @@ impl<'a> Input<'a> {
             emitter,
             batch: None,
             waiting: None,
+            read_ahead: None,
         }
     }
 
@@ -63,6 +67,9 @@ impl<'a> Input<'a> {
     pub(super) async fn has_rows(&mut self) -> Result<bool> {
         if self.waiting.is_none() {
             self.waiting = self.next().await?;
+            let first = self.waiting.iter().map(|rows| &rows.columns[..]);
+            let all = first.chain(self.batch.iter().map(|(rest, _)| rest.columns()));
+            self.read_ahead = Some(heap::retain(all.map(size::used).sum()).map_err(wrap)?);
         }
         Ok(self.waiting.is_some())
     }
@@ -70,6 +77,7 @@ impl<'a> Input<'a> {
     /// Returns the next non-empty group of rows, or `None` at the end of the input.
     pub(super) async fn next(&mut self) -> Result<Option<Rows>> {
         if let Some(rows) = self.waiting.take() {
+            self.read_ahead.take();
             return Ok(Some(rows));
         }
         loop {

@@ -139,10 +139,16 @@ impl Run<'_> {
         goal: Option<usize>,
     ) -> Outcome<(Rows, Vec<u32>)> {
         let mut used = Rows::new(vec![0; rows.len()]);
+        let mut repeated_bytes = 0;
         for id in &plan.uses {
             // A column that only an unused expression refers to is not computed.
             if rows.get(*id).or(scope.outer.get(*id)).is_some() {
-                used.columns.push((*id, scope.column(rows, *id)?));
+                let column = scope.column(rows, *id)?;
+                if rows.get(*id).is_none() {
+                    repeated_bytes += column.get_buffer_memory_size();
+                    within(repeated_bytes, BYTES_MAX)?;
+                }
+                used.columns.push((*id, column));
             }
         }
         let groups = Groups::of(&used.arrays(), rows.len())?;

@@ -293,7 +293,7 @@ impl Inputs {
     }
 
     pub(super) fn batch(&self, scope: Scope<'_>, rows: &Rows) -> Outcome<RecordBatch> {
-        let arrays = self.0.iter().map(|(id, _)| scope.column(rows, *id));
+        let arrays = nodedb_types::budget::ticking(&self.0).map(|(id, _)| scope.column(rows, *id));
         batch(arrays.collect::<Outcome<_>>()?, rows.len())
     }
 }

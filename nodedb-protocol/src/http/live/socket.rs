@@ -22,14 +22,14 @@ use nodedb_control::session::Session;
 use nodedb_control::session::budget;
 use nodedb_control::shutdown::{FAREWELL, Stage, stopping, terminated};
 use nodedb_services::live::{LiveQueries, Update};
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
-use serde_json::Value as Json;
 use serde_json::value::RawValue;
 use tokio_tungstenite::WebSocketStream;
-use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::Frame;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::{CloseCode, Data, OpCode};
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
-use tokio_tungstenite::tungstenite::{Message, Utf8Bytes};
 
 use super::message::Framing;
 use super::{heartbeat, subscribe};
@@ -47,8 +47,14 @@ const VERSION: &str = "13";
 const NAME_BYTES_MAX: usize = 256;
 /// Small, because most connections are idle.
 const BUFFER_BYTES: usize = 8 << 10;
+/// The library copies a frame into a buffer that is not charged and never shrinks. So a longer message is fragmented (B2).
+const FRAME_BYTES_MAX: usize = 64 << 10;
 
-type Socket = WebSocketStream<TokioIo<Upgraded>>;
+struct Socket {
+    stream: WebSocketStream<TokioIo<Upgraded>>,
+    /// Whether only a part of a message was sent. No other message may follow then.
+    is_in_message: bool,
+}
 
 /// The value of `Sec-WebSocket-Accept`.
 fn accept_key(headers: &HeaderMap) -> Result<String> {
@@ -104,7 +110,10 @@ async fn serve(mut session: Session, login: &Admitted, upgraded: Upgraded) {
         .max_frame_size(Some(UNCOUNTED_BYTES_MAX))
         .max_message_size(Some(UNCOUNTED_BYTES_MAX));
     let io = TokioIo::new(upgraded);
-    let mut socket = WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await;
+    let mut socket = Socket {
+        stream: WebSocketStream::from_raw_socket(io, Role::Server, Some(config)).await,
+        is_in_message: false,
+    };
     let (node, cancel) = (session.worker().node.clone(), session.cancel().clone());
     let served = async {
         let mut connection = Connection {
@@ -126,14 +135,14 @@ async fn serve(mut session: Session, login: &Admitted, upgraded: Upgraded) {
     let farewell = async {
         let Err(failure) = served else {
             // The reply to the client's close frame waits in the buffer.
-            return socket.flush().await;
+            return socket.stream.flush().await;
         };
         let _ = feed(&mut socket, Framing::Socket("null").error(&failure)).await;
         let frame = CloseFrame {
             code: CloseCode::Error,
             reason: failure.sqlstate().to_owned().into(),
         };
-        socket.close(Some(frame)).await
+        socket.stream.close(Some(frame)).await
     };
     // reason: a client that does not read is not waited for. It may be gone already.
     let _ = tokio::time::timeout(FAREWELL, farewell).await;
@@ -145,8 +154,25 @@ fn broken(error: impl std::fmt::Display) -> Failure {
 
 /// Adds a message to the socket's buffer. Waits if that is full.
 async fn feed(socket: &mut Socket, text: Bytes) -> Result<()> {
-    let text = Utf8Bytes::try_from(text).map_err(broken)?;
-    socket.feed(Message::Text(text)).await.map_err(broken)
+    if std::mem::replace(&mut socket.is_in_message, true) {
+        return Err(broken("a message was cut off"));
+    }
+    for from in (0..text.len()).step_by(FRAME_BYTES_MAX) {
+        let end = text.len().min(from + FRAME_BYTES_MAX);
+        let kind = if from == 0 {
+            Data::Text
+        } else {
+            Data::Continue
+        };
+        let frame = Frame::message(text.slice(from..end), OpCode::Data(kind), end == text.len());
+        socket
+            .stream
+            .feed(Message::Frame(frame))
+            .await
+            .map_err(broken)?;
+    }
+    socket.is_in_message = false;
+    Ok(())
 }
 
 /// What a client asks for. Names are JSON texts.
@@ -165,7 +191,7 @@ impl Command {
         let mut members: HashMap<String, &RawValue> =
             serde_json::from_str(text).map_err(|_| wrong())?;
         let name_of = |name: &RawValue| {
-            let name: Json = serde_json::from_str(name.get()).map_err(|_| wrong())?;
+            let name = untrusted_json::parse(name.get()).map_err(|_| wrong())?;
             let name = (name.is_string() || name.is_number()).then(|| name.to_string());
             name.filter(|name| name.len() <= NAME_BYTES_MAX)
                 .ok_or_else(wrong)
@@ -204,12 +230,12 @@ impl Connection<'_> {
         loop {
             let message = tokio::select! {
                 waited = self.live.wait() => waited.map(|()| None)?,
-                message = paced(throttle.as_deref(), self.socket.next()) => match message {
+                message = paced(throttle.as_deref(), self.socket.stream.next()) => match message {
                     None | Some(Ok(Message::Close(_))) => return Ok(()),
                     Some(message) => Some(message.map_err(broken)?),
                 },
                 _ = heartbeat.tick() => {
-                    self.socket.feed(Message::Ping(Bytes::new())).await.map_err(broken)?;
+                    self.socket.stream.feed(Message::Ping(Bytes::new())).await.map_err(broken)?;
                     None
                 }
             };
@@ -223,7 +249,7 @@ impl Connection<'_> {
             while let Some((id, update)) = self.live.next().await {
                 self.send(id, update).await?;
             }
-            self.socket.flush().await.map_err(broken)?;
+            self.socket.stream.flush().await.map_err(broken)?;
         }
     }
 

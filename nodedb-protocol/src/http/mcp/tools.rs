@@ -273,9 +273,9 @@ async fn rows(
 
 /// What serde cannot hold stays text: a very deep document, or one with a number that it would round.
 fn cell(json: &str) -> Json {
-    let parsed = serde_json::from_str(json).ok();
-    parsed
-        .filter(|_| check_exact(json).is_ok())
+    check_exact(json)
+        .ok()
+        .and_then(|()| serde_json::from_str(json).ok())
         .unwrap_or_else(|| json.into())
 }
 

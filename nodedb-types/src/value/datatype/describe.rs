@@ -191,6 +191,8 @@ impl DataType {
     /// For an enum or a row type, the result has only the OID. [`DataType::linked`] adds its labels or fields.
     pub fn from_spelling(text: &str) -> Option<DataType> {
         if let Some(element) = text.strip_suffix("[]") {
+            // The text may come from a client, so the recursion must be bounded.
+            let element = Some(element).filter(|own| !own.ends_with(']'))?;
             let element = Element::of(DataType::from_spelling(element)?)?;
             return Some(DataType::Array(element));
         }
