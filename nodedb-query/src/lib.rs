@@ -14,6 +14,7 @@ mod bind;
 mod catalog_tables;
 mod context;
 pub mod copy;
+pub mod padding;
 pub mod plans;
 pub mod restricted;
 pub mod settings;

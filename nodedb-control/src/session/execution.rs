@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use arrow::array::{Array, RecordBatch, StringBuilder};
+use arrow::array::RecordBatch;
 use futures::StreamExt;
 use futures::channel::oneshot;
 use futures::stream::LocalBoxStream;
@@ -13,10 +13,11 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::trace::Span;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::size::encoded::{self, Expanding};
-use nodedb_types::arrow_map::{BatchBuilder, text};
+use nodedb_query::padding::{PADDED_COPIES, padded, padded_row_bytes};
+use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
-use nodedb_types::{DataType, Failure, Result, budget};
+use nodedb_types::{Failure, Result, budget};
 
 use super::budget::StatementSlot;
 use super::statistics::Measurement;
@@ -467,18 +468,6 @@ fn until_timeout(
     .boxed_local()
 }
 
-/// Padding holds a value twice: by itself and in its array.
-const PADDED_COPIES: usize = 2;
-
-/// The sum of the lengths of the `CHAR(n)` columns.
-fn padded_row_bytes(columns: &[ResultColumn]) -> usize {
-    let length = |column: &ResultColumn| match column.data_type {
-        DataType::Char(length) => length as usize,
-        _ => 0,
-    };
-    columns.iter().map(length).sum()
-}
-
 /// Reserves the memory for padding the `CHAR(n)` values in one row that a write returns. Call it before the write runs. The
 /// padding happens after the commit, when it is too late for the statement to fail.
 pub(super) fn reserve_padding(
@@ -492,33 +481,6 @@ pub(super) fn reserve_padding(
     let mut charge = Charge::new(session.account());
     charge.add(PADDED_COPIES * bytes)?;
     Ok(Some(charge))
-}
-
-/// Returns the batch with its `CHAR(n)` values padded to n characters.
-pub fn padded(batch: &RecordBatch, columns: &[ResultColumn]) -> Result<RecordBatch> {
-    let mut arrays = batch.columns().to_vec();
-    for (array, column) in arrays.iter_mut().zip(columns) {
-        if let DataType::Char(length) = column.data_type {
-            budget::reserve(PADDED_COPIES * array.len() * length as usize);
-            let mut values = StringBuilder::with_capacity(
-                array.len(),
-                (array.len() - array.null_count()) * length as usize,
-            );
-            let blanks = " ".repeat(length as usize);
-            for row in 0..array.len() {
-                if array.is_null(row) {
-                    values.append_null();
-                    continue;
-                }
-                let text = text(&**array, row)?;
-                std::fmt::Write::write_str(&mut values, text).expect("a builder takes all");
-                values.append_value(blanks.get(text.chars().count()..).unwrap_or_default());
-            }
-            *array = Arc::new(values.finish());
-        }
-    }
-    RecordBatch::try_new(batch.schema(), arrays)
-        .map_err(|error| Failure::internal(error.to_string()))
 }
 
 /// An encoded row as a batch.

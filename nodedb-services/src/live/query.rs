@@ -21,7 +21,7 @@ use nodedb_control::execute::read;
 use nodedb_control::node::{Counters, Node};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget;
-use nodedb_control::session::execution::{self, Execution, Tag};
+use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::size::encoded::{Expanding, check_paced};
 use nodedb_planner::live::{LivePlan, RowQuery};
@@ -397,7 +397,7 @@ fn tested(query: &RowQuery, hasher: &Hasher, changes: &[RowChange]) -> Result<Te
         }
     }
     let matches = query.test(&stored)?;
-    let batch = execution::padded(&matches.batch, &hasher.columns)?;
+    let batch = nodedb_query::padding::padded(&matches.batch, &hasher.columns)?;
     let mut rows = Vec::new();
     for (at, key) in keys.into_iter().enumerate() {
         match matches.positions.binary_search(&at) {

@@ -16,7 +16,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
         "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside share space \
-         throttle runtime time_budget write_meter upcall account meter descriptors op threads trace wake event live offload plan port reply request wiring",
+         throttle time_budget write_meter upcall account runtime meter descriptors op threads trace wake event live offload plan port reply request wiring",
     ),
     (
         "nodedb-cli",
@@ -70,7 +70,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-query",
-        "copy restricted settings context catalog_tables bind plans",
+        "copy padding restricted settings context catalog_tables bind plans",
     ),
     (
         "nodedb-server",
