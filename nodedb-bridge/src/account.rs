@@ -15,6 +15,7 @@ use std::thread::Thread;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::examined::Examined;
+use crate::heap_limit::HeapLimit;
 use crate::share::{Claimant, allowance, lock};
 use crate::throttle::Throttle;
 use crate::write_meter::WriteMeter;
@@ -50,6 +51,8 @@ pub struct MemoryPool {
     throttle: Option<Arc<Throttle>>,
     /// Limits the bytes that those statements write.
     write_meter: Option<Arc<WriteMeter>>,
+    /// Limits all that is allocated for the session of those statements.
+    heap_limit: Weak<HeapLimit>,
     /// The shares of this pool that are in use.
     shares: Mutex<BTreeMap<Claimant, Weak<MemoryPool>>>,
 }
@@ -67,6 +70,10 @@ impl MemoryPool {
             temporary_bytes_max: parent.as_ref().and_then(|all| all.temporary_bytes_max),
             throttle: parent.as_ref().and_then(|all| all.throttle.clone()),
             write_meter: parent.as_ref().and_then(|all| all.write_meter.clone()),
+            heap_limit: parent
+                .as_ref()
+                .map(|all| all.heap_limit.clone())
+                .unwrap_or_default(),
             parent,
             claimant,
             shares: Mutex::default(),
@@ -91,6 +98,17 @@ impl MemoryPool {
         own.throttle = throttle.map(Arc::new);
         own.write_meter = write_meter.map(Arc::new);
         part
+    }
+
+    /// Creates a sub-pool of the same size. What threads allocate for its statements counts against `limit`.
+    pub fn with_heap_limit(self: &Arc<Self>, limit: &Arc<HeapLimit>) -> Arc<MemoryPool> {
+        let mut part = self.part(self.limit);
+        Arc::get_mut(&mut part).expect("it is new").heap_limit = Arc::downgrade(limit);
+        part
+    }
+
+    pub(crate) fn heap_limit(&self) -> &Weak<HeapLimit> {
+        &self.heap_limit
     }
 
     /// The limits on the CPU time of the statements that use this pool, if there are any.
@@ -352,6 +370,10 @@ impl MemoryAccount {
     /// The limit on CPU time in the budget of the account's role, if it has one.
     pub fn throttle(&self) -> Option<&Arc<Throttle>> {
         self.pool.as_ref()?.throttle.as_ref()
+    }
+
+    pub(crate) fn heap_limit(&self) -> Option<Arc<HeapLimit>> {
+        self.pool.as_ref()?.heap_limit.upgrade()
     }
 
     /// The limit on written bytes in the budget of the account's role, if it has one.

@@ -20,6 +20,11 @@ pub trait BatchExpression: Send + Sync + Debug {
 
     fn output(&self) -> DataType;
 
+    /// The approximate memory of the expression with its constants, in bytes.
+    fn bytes(&self) -> usize {
+        size_of_val(self)
+    }
+
     /// Whether evaluating one row takes only a few nanoseconds, as for comparisons and sums of numbers. Cores then use
     /// larger batches.
     fn is_light(&self) -> bool {

@@ -18,7 +18,9 @@
 //! * [`trace`]: the spans that follow a statement across the planes.
 //! * [`latency`], [`reloadable`]: histograms for the metrics, and the values of settings that reload.
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
-//! * [`share`], [`threads`], [`descriptors`]: fair shares of what all clients use.
+//! * [`share`], [`threads`], [`descriptors`], [`fairness`]: fair shares of what all clients use.
+//! * [`meter`], [`payer`], [`heap_limit`]: what roles and subjects use of their budgets.
+//! * [`recall`]: the measured recall of vector indexes.
 //! * [`time_budget`]: a bound on the time that background work loses to one cause.
 
 pub mod account;
@@ -28,8 +30,10 @@ pub mod descriptors;
 pub mod event;
 pub mod examined;
 pub mod expression;
+pub mod fairness;
 mod ffi;
 mod flag;
+pub mod heap_limit;
 pub mod key_operation;
 pub mod latency;
 pub mod live;
@@ -37,8 +41,10 @@ pub mod meter;
 pub mod offload;
 pub mod op;
 pub mod outbound;
+pub mod payer;
 pub mod plan;
 pub mod port;
+pub mod recall;
 pub mod reloadable;
 pub mod reply;
 pub mod report;

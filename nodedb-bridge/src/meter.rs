@@ -11,10 +11,11 @@ use std::sync::{Arc, Mutex, Weak};
 use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
 use nodedb_types::role::{Role, Subject};
 use nodedb_types::role_budget::Limit;
-use nodedb_types::{Result, RoleId};
+use nodedb_types::{Failure, Result, RoleId};
 
 use crate::account::MemoryPool;
 use crate::clock::TimeSource;
+use crate::heap_limit::{self, HeapLimit};
 use crate::share::{Claimant, lock};
 use crate::throttle::{Rate, Throttle};
 use crate::write_meter::{DAY_NS, DailyBytes, WriteMeter, Written};
@@ -58,6 +59,7 @@ pub struct Use {
     /// For a rate, the time at which all of it is available again. For any other limit, the units that are held.
     counts: BTreeMap<Limit, u64>,
     memory: Weak<MemoryPool>,
+    heaps: heap_limit::Sessions,
     /// See [`Rate::reserved_ns`].
     cpu_reserved_ns: Arc<AtomicU64>,
     written: Arc<Written>,
@@ -390,6 +392,17 @@ impl Allowance {
             limits,
             time: time.clone(),
         })
+    }
+
+    /// Returns the limit on the measured memory of a new session, if it is restricted. `pool` is from
+    /// [`Allowance::memory`]. Any thread may call `terminate` to end the session.
+    pub fn heap_limit(
+        &self,
+        pool: &MemoryPool,
+        terminate: impl Fn(Failure) + Send + Sync + 'static,
+    ) -> Option<Arc<HeapLimit>> {
+        self.is_restricted
+            .then(|| HeapLimit::new(&lock(&self.meters[0]).heaps, pool.limit(), terminate))
     }
 
     /// Returns the pool for the statements of the login. `node` is the pool of all statements. A subject gets a fair

@@ -26,6 +26,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use crate::account::{Charge, MemoryAccount};
 pub use crate::ffi::return_free_stack;
+use crate::heap_limit::{self, Entered, HeapLimit};
 use crate::share::Claimant;
 use crate::threads::{self, Threads, Ticket};
 use crate::throttle::{QUANTUM_NS, Throttle};
@@ -164,6 +165,7 @@ pub struct Supervisor {
     started_ns: Cell<Option<u64>>,
     /// Where the stack stood when the thread got this supervisor.
     stack_base: usize,
+    _heap: Option<Entered>,
 }
 
 /// An address near the top of the calling thread's stack, which grows downwards.
@@ -176,23 +178,29 @@ impl Supervisor {
     /// Supervises the computations of the calling thread, which works for a single statement. Their memory is charged to
     /// `account`, and `pacer` stops and throttles them.
     pub fn of_statement(pacer: Rc<Pacer>, account: Arc<MemoryAccount>) -> Governed {
-        Supervisor::govern(Some(pacer), Box::new(move || account.clone()))
+        let heap = account.heap_limit().map(HeapLimit::enter);
+        Supervisor::govern(Some(pacer), heap, Box::new(move || account.clone()))
     }
 
     /// Enforces time and memory limits on computations that run on the calling thread. It is for threads that many
     /// statements share: control workers and cores. `account` supplies the memory account to charge when a computation
     /// grows large.
     pub fn of_shared_thread(account: impl Fn() -> Arc<MemoryAccount> + 'static) -> Governed {
-        Supervisor::govern(None, Box::new(account))
+        Supervisor::govern(None, None, Box::new(account))
     }
 
-    fn govern(pacer: Option<Rc<Pacer>>, account: Box<dyn Fn() -> Arc<MemoryAccount>>) -> Governed {
+    fn govern(
+        pacer: Option<Rc<Pacer>>,
+        _heap: Option<Entered>,
+        account: Box<dyn Fn() -> Arc<MemoryAccount>>,
+    ) -> Governed {
         budget::govern(Rc::new(Supervisor {
             pacer,
             account,
             charge: RefCell::new(None),
             started_ns: Cell::new(None),
             stack_base: stack_position(),
+            _heap,
         }))
     }
 
@@ -234,13 +242,14 @@ impl Governor for Supervisor {
             None => self.check_time(demand)?,
         }
         let Some(wanted) = demand.bytes.checked_sub(SCOPE_FREE_BYTES) else {
-            return Ok(SCOPE_FREE_BYTES);
+            return heap_limit::check().map(|()| SCOPE_FREE_BYTES);
         };
         let mut charge = self.charge.borrow_mut();
         let charge = charge.get_or_insert_with(|| Charge::new((self.account)()));
         let more = wanted.saturating_sub(charge.bytes()).min(usize::MAX / 4);
         let was_small = charge.bytes() < TRIMMED_BYTES_MIN;
         charge.add(more.next_multiple_of(STEP_BYTES))?;
+        heap_limit::check()?;
         if was_small && charge.bytes() >= TRIMMED_BYTES_MIN {
             ffi::return_free_memory();
         }

@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
-use nodedb_types::budget::note_allocation;
+use nodedb_types::heap;
 
 /// What one thread allocates another frees here, request by request: glibc's allocator pays for that
 /// with locks, and for a large block it merges all its small free ones at once, within one turn of a
@@ -32,37 +32,29 @@ struct Counting;
 // SAFETY: every call is passed on to `INNER` unchanged. Counting neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note_allocation(footprint(layout.size()));
         note_size(layout.size());
         // SAFETY: the caller keeps the contract of this method.
-        unsafe { INNER.alloc(layout) }
+        heap::allocated(unsafe { INNER.alloc(layout) }, layout.size())
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note_allocation(footprint(layout.size()));
         note_size(layout.size());
         // SAFETY: the caller keeps the contract of this method.
-        unsafe { INNER.alloc_zeroed(layout) }
+        heap::allocated(unsafe { INNER.alloc_zeroed(layout) }, layout.size())
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        note_allocation(-footprint(layout.size()));
+        heap::freeing(block, layout.size());
         // SAFETY: the block is one of `INNER`, with this layout.
         unsafe { INNER.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        note_allocation(footprint(size) - footprint(layout.size()));
         note_size(size);
         // SAFETY: the block is one of `INNER`, with this layout.
-        unsafe { INNER.realloc(block, layout, size) }
+        let resize = || unsafe { INNER.realloc(block, layout, size) };
+        heap::resized(block, layout.size(), size, &resize)
     }
-}
-
-/// What a block takes with glibc's header, alignment and minimum size. For short strings that is many times their length.
-#[inline]
-fn footprint(bytes: usize) -> isize {
-    (bytes.wrapping_add(8 + 15) & !15).max(32) as isize
 }
 
 /// A block of this size cannot reuse small free blocks, so it adds to the resident memory.

@@ -211,7 +211,8 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             crate::type_name::array_type(element)?
         }
         (name, modifiers) => match DataType::from_spelling(name) {
-            Some(data_type) if modifiers.is_empty() => data_type,
+            // The catalog's spellings of modifiers and arrays are not SQL.
+            Some(data_type) if modifiers.is_empty() && !name.contains(['(', '[']) => data_type,
             _ => {
                 return Err(Failure::new(
                     SqlState::UndefinedObject,

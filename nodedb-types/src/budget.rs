@@ -2,7 +2,7 @@
 //!
 //! Parsing, binding, planning and function kernels run inside a [`scope`]. Their loops call [`tick`] or
 //! [`spend`], and they call [`reserve`] before a large allocation. The global allocator reports every
-//! allocation to [`note_allocation`], so a scope knows how much memory it holds. At intervals the thread's
+//! allocation to [`crate::heap`], so a scope knows how much memory it holds. At intervals the thread's
 //! [`Governor`] reviews the scope. If the review fails, the stack unwinds to the outermost scope, which
 //! returns the failure.
 //!
@@ -67,7 +67,7 @@ struct State {
     mode: Cell<Mode>,
     /// Units until the next review.
     fuel: Cell<isize>,
-    /// See [`allocated`].
+    /// The bytes that the thread has allocated minus those that it has freed. The number wraps around.
     allocated: Cell<isize>,
     /// The value of `allocated` when the scope began.
     base: Cell<isize>,
@@ -260,7 +260,7 @@ pub fn reserve(bytes: usize) {
 }
 
 /// Returns the bytes that the running computation (the enclosing `scope` call) has allocated and not freed. It is 0
-/// outside a scope, and in a program whose global allocator does not call `note_allocation`.
+/// outside a scope, and in a program whose global allocator does not report to [`crate::heap`].
 pub fn held() -> usize {
     STATE.with(|state| match state.mode.get() {
         Mode::Scope | Mode::Attempt => {
@@ -269,12 +269,6 @@ pub fn held() -> usize {
         }
         Mode::Outside | Mode::Supervised | Mode::Unwinding => 0,
     })
-}
-
-/// Returns the bytes that the calling thread has allocated minus those that it has freed. Only differences mean something,
-/// because threads free each other's memory. The number wraps around.
-pub fn allocated() -> isize {
-    STATE.with(|state| state.allocated.get())
 }
 
 /// Aborts the running computation by unwinding the stack, so that the outermost [`scope`] call returns `failure`. It is
@@ -296,10 +290,9 @@ pub fn before_effect() {
     }
 }
 
-/// Records that the calling thread has allocated `bytes`. A negative number records freed memory. The global allocator
-/// calls this.
+/// Records that the calling thread has allocated `bytes`. A negative number records freed memory.
 #[inline]
-pub fn note_allocation(bytes: isize) {
+pub(crate) fn note_allocation(bytes: isize) {
     STATE.with(|state| {
         state
             .allocated

@@ -16,6 +16,7 @@ pub mod datetime;
 pub mod delimited;
 pub mod failure;
 pub mod geo;
+pub mod heap;
 pub mod id;
 pub mod limits;
 pub mod name;

@@ -54,10 +54,23 @@ impl SetQuery {
 
     /// Whether a condition or an aggregated value [is observable](BatchExpression::is_observable).
     pub fn is_observable(&self) -> bool {
-        let tests = |own: &Source| matches!(own, Source::Expression(e) if e.is_observable());
-        let computes = |own: &Operand| matches!(own, Operand::Expression(e) if e.is_observable());
-        self.sources.iter().any(tests)
-            || matches!(&self.output, Output::Groups(own) if own.values.iter().any(computes))
+        self.expressions().any(|own| own.is_observable())
+    }
+
+    /// The expressions of the query's output and of its sources.
+    pub fn expressions(&self) -> impl Iterator<Item = &Arc<dyn BatchExpression>> {
+        let operands = match &self.output {
+            Output::Groups(grouping) => &grouping.values[..],
+            Output::Rows(_) | Output::Count => &[],
+        };
+        let computed = operands.iter().filter_map(|operand| match operand {
+            Operand::Expression(own) => Some(own),
+            Operand::Column(_) => None,
+        });
+        computed.chain(self.sources.iter().filter_map(|source| match source {
+            Source::Expression(own) => Some(own),
+            _ => None,
+        }))
     }
 
     /// If the query's filter is a plain `a AND b AND …`, returns the positions of those predicates in `sources`. Returns
@@ -128,7 +141,6 @@ impl SetQuery {
     /// values, such as the row id or a score.
     pub fn columns_read(&self) -> Option<Vec<usize>> {
         let mut columns = Vec::new();
-        let mut expressions = Vec::new();
         match &self.output {
             Output::Count => {}
             Output::Rows(output) => {
@@ -141,19 +153,13 @@ impl SetQuery {
             }
             Output::Groups(grouping) => {
                 for value in &grouping.values {
-                    match value {
-                        Operand::Column(at) => columns.push(*at),
-                        Operand::Expression(expression) => expressions.push(expression),
+                    if let Operand::Column(at) = value {
+                        columns.push(*at);
                     }
                 }
             }
         }
-        for source in &self.sources {
-            if let Source::Expression(expression) = source {
-                expressions.push(expression);
-            }
-        }
-        for input in expressions.iter().flat_map(|e| e.inputs()) {
+        for input in self.expressions().flat_map(|e| e.inputs()) {
             columns.push(input.path.is_none().then_some(input.column)?);
         }
         Some(columns)

@@ -1,6 +1,6 @@
 //! Gives a nearest-neighbour search the effort that the session's settings ask for.
 //!
-//! For `vector_recall` the effort comes from samples ([`crate::node::recall`]). A sample is one more round of a real
+//! For `vector_recall` the effort comes from samples ([`nodedb_bridge::recall`]). A sample is one more round of a real
 //! query before its own. It belongs to the statement, so it has the same snapshot, row policies, time limit and memory
 //! account. Only numbers are kept of it.
 
@@ -15,8 +15,8 @@ use nodedb_query::settings::accuracy::Accuracy;
 use nodedb_types::limits::VECTOR_WALK_ROWS_MAX;
 use nodedb_types::{IndexId, Result};
 
-use crate::node::recall::Kind;
 use crate::transaction::StatementContext;
+use nodedb_bridge::recall::Kind;
 
 /// Sets how much effort a nearest-neighbour query spends on searching the vector index `index`, and returns the updated
 /// query. The effort follows from the session's settings.

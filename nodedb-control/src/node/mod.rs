@@ -18,7 +18,6 @@ pub mod monitor;
 pub mod notifications;
 pub mod polls;
 pub mod principal;
-pub mod recall;
 mod recall_table;
 pub mod registry;
 pub mod restored;

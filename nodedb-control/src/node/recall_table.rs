@@ -9,9 +9,9 @@ use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Result, Value};
 
-use super::recall::Line;
 use super::registry::Registry;
 use crate::catalog::Snapshot;
+use nodedb_bridge::recall::Line;
 
 const COLUMNS: [(&str, DataType); 8] = [
     ("schema_name", DataType::Text(None)),

@@ -16,8 +16,8 @@ use super::activity::Activity;
 use super::cancel::Cancel;
 use super::consumers::Consumers;
 use super::notifications::{Listener, Queue};
-use super::recall::Recalls;
 use crate::catalog::Snapshot;
+use nodedb_bridge::recall::Recalls;
 
 /// Every session that is open.
 #[derive(Default)]

@@ -109,12 +109,15 @@ impl Session {
         let measured = move || Ok((work()?, budget::held()));
         let result = offload(&self.worker, &deadline, measured).await;
         let spent_ns = self.preparing.ns.take() + (runtime.now_ns() - from_ns);
-        let (result, bytes) = match &slot {
-            Some(slot) => result.map_err(|failure| slot.explain(failure))?,
-            None => result?,
+        let charged = result.and_then(|(result, bytes)| {
+            let mut memory = (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.account()));
+            memory.as_mut().map_or(Ok(()), |memory| memory.add(bytes))?;
+            Ok((result, memory))
+        });
+        let (result, memory) = match &slot {
+            Some(slot) => charged.map_err(|failure| slot.explain(failure))?,
+            None => charged?,
         };
-        let mut memory = (bytes > SCOPE_FREE_BYTES).then(|| Charge::new(self.account()));
-        memory.as_mut().map_or(Ok(()), |memory| memory.add(bytes))?;
         self.preparing.ns.set(spent_ns);
         Ok((result, memory))
     }

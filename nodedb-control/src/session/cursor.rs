@@ -685,7 +685,8 @@ impl Session {
                     let rows = reversed(rows, deadline.clone());
                     Execution::streaming(columns, tag, deadline.clone(), rows)
                 }
-                _ => Execution::ready(columns, tag, rows),
+                _ => Execution::ready(columns, tag, rows)
+                    .until(self.principal().is_restricted().then(|| deadline.clone())),
             };
             let memory = cursor.batches.iter().map(|batch| batch.memory.clone());
             Ok(execution.sharing(memory.collect()))

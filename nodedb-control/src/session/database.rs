@@ -208,6 +208,7 @@ impl Session {
                 is_confined: false,
                 event_depth: 0,
             },
+            kept: kept::Kept::new(node, claimant, counted, spending, registered.cancel.clone()),
             registered,
             timeout_ns: None,
             block: transaction::Block::default(),
@@ -220,7 +221,6 @@ impl Session {
                 policies: Cell::new(node.policy_changes.epoch()),
                 is_export: false,
             },
-            kept: kept::Kept::new(node, claimant, counted, spending),
             inner: Rc::default(),
             is_pausing: false,
         };

@@ -202,6 +202,13 @@ impl Execution {
         self
     }
 
+    /// Gives computed rows a timeout. They have none otherwise, because their statement may have committed a write.
+    #[must_use]
+    pub(super) fn until(mut self, deadline: Option<Deadline>) -> Execution {
+        self.deadline = deadline;
+        self
+    }
+
     /// Returns `char(n)` values without their trailing blanks, as expressions need them.
     #[must_use]
     pub(super) fn unpadded(mut self) -> Execution {
@@ -294,10 +301,9 @@ impl Execution {
         if let Some(cursor) = &self.cursor {
             cursor.check()?;
         }
-        // Rows that are there already have no timeout, because their write may have committed. Encoding them takes time.
-        if let (None, Some(slot)) = (&self.deadline, &self.measured.slot)
-            && self.running.as_ref().is_some_and(|own| own.rows > 0)
-            && (self.rest.is_some() || futures::Stream::size_hint(rows).0 > 0)
+        // Rows that are there already still take time to encode.
+        if let (Some(slot), Some(running)) = (&self.measured.slot, &self.running)
+            && (1..self.measured.ready_rows).contains(&running.rows)
         {
             slot.pace().await;
         }

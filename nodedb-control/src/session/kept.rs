@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool};
+use nodedb_bridge::heap_limit::HeapLimit;
 use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::share::Claimant;
 use nodedb_expr::catalog::ResultColumn;
@@ -26,6 +27,7 @@ use super::Session;
 use super::budget::Spending;
 use super::statistics::Counted;
 use crate::node::Node;
+use crate::node::cancel::Cancel;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,
@@ -42,6 +44,7 @@ pub(super) struct Kept {
     settings: Charge,
     pub counted: Counted,
     pub spending: Option<Rc<Spending>>,
+    _heap: Option<Arc<HeapLimit>>,
 }
 
 /// A guard for a query that is paused in a cursor or a portal. The query counts against the session's limit of paused
@@ -107,6 +110,7 @@ impl Kept {
         claimant: Claimant,
         counted: Counted,
         spending: Option<Rc<Spending>>,
+        cancel: Arc<Cancel>,
     ) -> Kept {
         let all = node.memory.limit();
         let statements = match &spending {
@@ -116,6 +120,14 @@ impl Kept {
             }
             None => node.memory.share_of(claimant),
         };
+        let terminate = move |reason| cancel.terminate_for(reason);
+        let heap = spending
+            .as_ref()
+            .and_then(|own| own.allowance.heap_limit(&statements, terminate));
+        let statements = heap
+            .as_ref()
+            .map(|own| statements.with_heap_limit(own))
+            .unwrap_or(statements);
         let cursors = statements.part(all / CURSOR_SHARE_OF_SESSION);
         let is_limited = spending
             .as_ref()
@@ -134,6 +146,7 @@ impl Kept {
             statements,
             counted,
             spending,
+            _heap: heap,
         }
     }
 }

@@ -18,22 +18,30 @@ const READS_MAX: usize = 10_000;
 /// Keys in the lists of a query that count as one more read.
 const KEYS_PER_READ: usize = 16;
 /// A query above this size counts as a read of its whole collection, bytes.
-const QUERY_BYTES_MAX: usize = 1 << 20;
+const QUERY_BYTES_MAX: usize = 8 << 20;
+/// The most memory of an index condition for each byte of its debug text, which has all its constants.
+const BYTES_PER_TEXT_BYTE: usize = 8;
 
 /// About how much memory a query takes. `None` above [`QUERY_BYTES_MAX`].
 fn bytes_of(query: &SetQuery) -> Option<usize> {
-    /// Expressions are opaque here, but their debug text has all their constants.
     struct Length(usize);
     impl Write for Length {
         fn write_str(&mut self, text: &str) -> std::fmt::Result {
-            self.0 += text.len();
+            self.0 += BYTES_PER_TEXT_BYTE * text.len();
             (self.0 <= QUERY_BYTES_MAX)
                 .then_some(())
                 .ok_or(std::fmt::Error)
         }
     }
-    let mut length = Length(size_of::<SetQuery>());
-    write!(length, "{query:?}").ok()?;
+    let expressions = query.expressions().chain(&query.hints.policy);
+    let mut length =
+        Length(size_of::<SetQuery>() + expressions.map(|own| own.bytes()).sum::<usize>());
+    write!(
+        length,
+        "{:?}",
+        (&query.sources, &query.set, &query.order, &query.output)
+    )
+    .ok()?;
     Some(length.0)
 }
 
@@ -107,7 +115,12 @@ impl Reads {
         };
         all.count += query.sources.iter().map(Source::key_count).sum::<usize>() / KEYS_PER_READ;
         if all.count(query.collection, bytes) {
-            all.sets.push(query.clone());
+            let mut kept = query.clone();
+            // That cache holds the ids of the matching rows.
+            if kept.hints.shared.is_some() {
+                Arc::make_mut(&mut kept).hints.shared = None;
+            }
+            all.sets.push(kept);
         }
     }
 

@@ -4,26 +4,24 @@
 //! first worker only), and serves the sessions handed to it. Sessions never move between workers.
 //! An idle worker sleeps in epoll on its eventfd and its sockets.
 
-mod cpu_meter;
-mod fairness;
 pub mod pool;
 mod pump;
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::MemoryPool;
 use nodedb_bridge::clock::TimeSource;
+use nodedb_bridge::fairness::Fairness;
+use nodedb_bridge::payer::{self, Payer};
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
 
-use self::cpu_meter::CpuMeter;
-use self::fairness::Fairness;
 use crate::node::polls::Polls;
 
 pub use pump::pump;
@@ -35,9 +33,14 @@ const KEPT_TIMER_NS: u64 = 50_000_000;
 /// A worker is busy if it sets two timers within this time.
 const BUSY_TIMERS_NS: u64 = 2_000_000;
 
-thread_local! {
-    /// The pool that pays for the budget scopes of the running task. If it is gone, the node pays.
-    static TASK_MEMORY: RefCell<Weak<MemoryPool>> = const { RefCell::new(Weak::new()) };
+/// Lets the worker's other tasks run, and waits while the login that the calling task serves has used up its CPU time. It is
+/// for long work outside of a statement.
+pub async fn pace() {
+    match Payer::current().pause_ns() {
+        // reason: the pause leaves the worker to other clients.
+        Some(ns) => tokio::time::sleep(Duration::from_nanos(ns)).await,
+        None => tokio::task::yield_now().await,
+    }
 }
 
 /// An implementation of [`Runtime`] that uses the current thread's local Tokio runtime.
@@ -45,7 +48,6 @@ pub struct TokioRuntime {
     time: Arc<dyn TimeSource>,
     polls: Arc<Polls>,
     fairness: Rc<Fairness>,
-    cpu: Rc<CpuMeter>,
     /// When the timer of [`TokioRuntime::keep_timer`] expires.
     kept_until_ns: Cell<u64>,
     /// When a task last set a timer.
@@ -59,7 +61,6 @@ impl TokioRuntime {
             time,
             polls,
             fairness,
-            cpu: Rc::default(),
             kept_until_ns: Cell::new(0),
             last_timer_ns: Cell::new(0),
         })
@@ -81,21 +82,14 @@ impl Runtime for TokioRuntime {
         let (time, polls) = (self.time.clone(), self.polls.clone());
         let fairness = self.fairness.clone();
         let mut role = fairness.role.get();
-        let cpu = self.cpu.clone();
-        // A task may outlive the session that it has served.
-        let mut payer = cpu.payer().as_ref().map(Arc::downgrade);
-        let mut memory = TASK_MEMORY.with_borrow(Weak::clone);
+        let mut payer = Payer::current();
         tokio::task::spawn_local(poll_fn(move |cx| {
             if role.is_some_and(|role| fairness.holds(role, cx.waker())) {
                 return Poll::Pending;
             }
             fairness.work_for(role);
             let from_ns = time.monotonic_ns();
-            cpu.switch(payer.as_ref().and_then(Weak::upgrade));
-            TASK_MEMORY.set(std::mem::take(&mut memory));
-            let polled = task.as_mut().poll(cx);
-            memory = TASK_MEMORY.take();
-            payer = cpu.switch(None).as_ref().map(Arc::downgrade);
+            let polled = payer.pay_for(|| task.as_mut().poll(cx));
             let until_ns = time.monotonic_ns();
             polls.record(until_ns.saturating_sub(from_ns));
             role = fairness.work_for(None);
@@ -121,10 +115,7 @@ impl Runtime for TokioRuntime {
     }
 
     fn charge_to(&self, pool: &Arc<MemoryPool>) {
-        self.cpu.switch(pool.throttle().cloned());
-        if TASK_MEMORY.with_borrow(Weak::as_ptr) != Arc::as_ptr(pool) {
-            TASK_MEMORY.set(Arc::downgrade(pool));
-        }
+        payer::charge_to(pool);
     }
 
     fn sleep_until(&self, ns: u64) -> LocalBoxFuture<'static, ()> {

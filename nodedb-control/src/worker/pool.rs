@@ -15,6 +15,7 @@ use std::thread::JoinHandle;
 use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::clock::Snapshots;
 use nodedb_bridge::offload::Supervisor;
+use nodedb_bridge::payer::Payer;
 use nodedb_bridge::schedule;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::wiring::WorkerEnds;
@@ -233,7 +234,7 @@ fn run(
     }
     let of_node = node.clone();
     let offloads = node.offload.get().is_some();
-    let account = move || match super::TASK_MEMORY.with_borrow(std::sync::Weak::upgrade) {
+    let account = move || match Payer::current().pool() {
         Some(pool) => Arc::new(of_node.account_in(&pool)),
         None => of_node.account(Claimant::Superuser),
     };

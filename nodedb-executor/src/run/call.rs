@@ -43,7 +43,6 @@ impl Routines for Port {
         callee: &Arc<Callee>,
         arguments: Vec<Vec<Value>>,
     ) -> BoxFuture<'static, nodedb_types::Result<Vec<Value>>> {
-        heap::restart();
         let results = self.0.call(callee, arguments);
         async move {
             let _calling = threads::calling()?;
@@ -57,7 +56,6 @@ impl Routines for Port {
         callee: &Arc<Callee>,
         arguments: Vec<Value>,
     ) -> BoxFuture<'static, nodedb_types::Result<Pieces>> {
-        heap::restart();
         let pieces = self.0.open(callee, arguments);
         async move {
             let _calling = threads::calling()?;

@@ -1,31 +1,25 @@
 //! Bounds the memory that a query's thread allocates and no operator charges (P5).
 //!
 //! Operators charge what they keep, so that they can spill. This module is the backstop for what they miss. It compares the
-//! allocator's count for the thread with the statement's account, and charges the excess.
+//! allocator's count for the query ([`nodedb_types::heap`]) with the statement's account, and charges the excess.
 //!
-//! The count is a lower bound. Another thread frees the results and requests of a query, so they are subtracted when they
-//! leave ([`hand_over`], [`restart`]). Without that, a long query would seem to grow. A client can cause a restart at will,
-//! so an operator must charge or [`retain`] what it keeps while it reads another input.
+//! The count has only what the query's thread has allocated. An operator that keeps the batches of a scan must charge or
+//! [`retain`] them.
 
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
-use futures::future::BoxFuture;
+use arrow::array::{ArrayData, RecordBatch};
 use nodedb_bridge::account::MemoryAccount;
-use nodedb_bridge::plan::{Get, SetQuery};
-use nodedb_expr::statistics::ScanStatistics;
-use nodedb_types::{Result, budget};
-
-use super::{RunContext, ScanStream, Scans};
+use nodedb_bridge::heap_limit;
+use nodedb_types::Result;
+use nodedb_types::heap::{self, Counter, Counting};
 
 /// Memory that is never charged here. It is for the plan, and for batches on their way between operators.
 const UNCHARGED_BYTES: usize = 32 << 20;
 /// A query may hold this multiple of the most that its operators have charged. A hash table doubles before it asks, and
 /// spilling copies its rows.
 const PEAK_FACTOR: usize = 3;
-/// An upper bound of what an array or a batch allocates beside its buffers.
-const HEADER_BYTES: usize = 1024;
 
 thread_local! {
     static CURRENT: RefCell<Option<Meter>> = const { RefCell::new(None) };
@@ -33,10 +27,7 @@ thread_local! {
 
 struct Meter {
     account: Arc<MemoryAccount>,
-    /// The value of [`budget::allocated`] at the last update.
-    allocated: isize,
-    /// The bytes that the query holds at least.
-    held: usize,
+    counter: Arc<Counter>,
     /// The sum of the [`Retained`] guards.
     retained: usize,
     /// The most bytes that others have charged to the account.
@@ -46,13 +37,11 @@ struct Meter {
 }
 
 impl Meter {
-    /// Releases the meter's charge, and reads the allocator and the account.
+    /// Releases the meter's charge, and reads the account.
     fn update(&mut self) {
         if self.charged > 0 {
             self.account.release(std::mem::take(&mut self.charged));
         }
-        let before = std::mem::replace(&mut self.allocated, budget::allocated());
-        self.held = (self.held).saturating_add_signed(self.allocated.wrapping_sub(before));
         self.peak = self.peak.max(self.account.used());
     }
 }
@@ -66,24 +55,22 @@ fn with_meter<T>(work: impl FnOnce(&mut Meter) -> T) -> Option<T> {
 }
 
 /// The guard that [`measure`] returns.
-pub(super) struct Measured;
-
-/// Measures this thread for the query that runs in `context`, until the guard is dropped.
-pub(super) fn measure(context: &mut RunContext) -> Measured {
-    context.scans = Arc::new(MeasuredScans(context.scans.clone()));
-    start(context.account.clone())
+pub(super) struct Measured {
+    _counting: Counting,
 }
 
-fn start(account: Arc<MemoryAccount>) -> Measured {
+/// Measures this thread for the query that is charged to `account`, until the guard is dropped.
+pub(super) fn measure(account: Arc<MemoryAccount>) -> Measured {
+    let counter = Counter::nested();
+    let _counting = heap::count_for(Some(counter.clone()));
     CURRENT.set(Some(Meter {
         account,
-        allocated: budget::allocated(),
-        held: 0,
+        counter,
         retained: 0,
         peak: 0,
         charged: 0,
     }));
-    Measured
+    Measured { _counting }
 }
 
 impl Drop for Measured {
@@ -93,11 +80,13 @@ impl Drop for Measured {
     }
 }
 
-/// Charges the excess that the query has once it allocates `more_bytes`. Fails with 53200 if the account has no room for it.
+/// Charges the excess that the query has once it allocates `more_bytes`. Fails with 53200 if the account has no room for it,
+/// and as [`heap_limit::check`] does.
 pub(super) fn check(more_bytes: usize) -> Result<()> {
     let charged = with_meter(|meter| {
         let wanted = meter
-            .held
+            .counter
+            .bytes()
             .max(meter.retained)
             .saturating_add(more_bytes)
             .min(usize::MAX / 4);
@@ -108,7 +97,8 @@ pub(super) fn check(more_bytes: usize) -> Result<()> {
         }
         Ok(())
     });
-    charged.unwrap_or(Ok(()))
+    charged.transpose()?;
+    heap_limit::check()
 }
 
 /// Releases the excess until the next [`check`]. Call it before an operator's charge changes, which may cover the same memory.
@@ -124,7 +114,7 @@ pub(super) fn account() -> Option<Arc<MemoryAccount>> {
 /// The guard that [`retain`] returns.
 pub(super) struct Retained(usize);
 
-/// Counts `bytes` as held until the guard is dropped, even across a [`restart`]. Fails as [`check`] does.
+/// Counts `bytes` as held until the guard is dropped, even if a core has allocated them. Fails as [`check`] does.
 pub(super) fn retain(bytes: usize) -> Result<Retained> {
     with_meter(|meter| meter.retained += bytes);
     let guard = Retained(bytes);
@@ -137,35 +127,23 @@ impl Drop for Retained {
     }
 }
 
-/// Subtracts a batch that goes to another thread.
+/// Subtracts a batch of the result. Its reader charges what it keeps.
 pub(super) fn hand_over(batch: &RecordBatch) {
-    let bytes = batch.get_array_memory_size() + HEADER_BYTES * (1 + batch.num_columns());
-    with_meter(|meter| meter.held = meter.held.saturating_sub(bytes));
-}
-
-/// Counts from zero again, because memory of an unknown size goes to another thread.
-pub(super) fn restart() {
-    with_meter(|meter| meter.held = 0);
-}
-
-/// Restarts the count for each request to the cores.
-struct MeasuredScans(Arc<dyn Scans>);
-
-impl Scans for MeasuredScans {
-    fn query(&self, query: SetQuery) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
-        restart();
-        self.0.query(query)
+    fn pass_on(array: &ArrayData, counter: &Arc<Counter>) {
+        let nulls = array.nulls().map(|nulls| nulls.buffer());
+        for buffer in array.buffers().iter().chain(nulls) {
+            counter.pass_on(buffer.data_ptr().addr().get());
+        }
+        array
+            .child_data()
+            .iter()
+            .for_each(|child| pass_on(child, counter));
     }
-
-    fn get(&self, get: Get) -> BoxFuture<'static, Result<Vec<ScanStream>>> {
-        restart();
-        self.0.get(get)
-    }
-
-    fn count(&self, tables: Vec<ScanStatistics>) -> BoxFuture<'static, Result<()>> {
-        restart();
-        self.0.count(tables)
-    }
+    with_meter(|meter| {
+        for column in batch.columns() {
+            pass_on(&column.to_data(), &meter.counter);
+        }
+    });
 }
 
 #[cfg(test)]
@@ -177,17 +155,12 @@ mod tests {
 
     const MB: usize = 1 << 20;
 
-    fn allocate(megabytes: isize) -> Result<()> {
-        budget::note_allocation(megabytes << 20);
-        check(0)
-    }
-
     #[test]
     fn memory_that_no_operator_charges_is_limited() {
         let account = Arc::new(MemoryAccount::new(10 * MB));
-        let measured = start(account.clone());
-        allocate(-500).expect("the query frees what the cores have sent");
-        allocate(40).expect("the excess fits");
+        let measured = measure(account.clone());
+        heap::allocated(std::ptr::without_provenance_mut(16), 40 * MB);
+        check(0).expect("the excess fits");
         assert_eq!(account.used(), 8 * MB);
         assert_eq!(check(3 * MB).unwrap_err().code(), SqlState::OutOfMemory);
         assert_eq!(check(usize::MAX).unwrap_err().code(), SqlState::OutOfMemory);
@@ -199,15 +172,13 @@ mod tests {
     }
 
     #[test]
-    fn results_and_requests_do_not_add_up() {
-        let _measured = start(Arc::new(MemoryAccount::new(0)));
-        let column: ArrayRef = Arc::new(Int8Array::from(vec![0; MB]));
-        let batch = RecordBatch::try_from_iter([("a", column)]).expect("a batch");
-        for leave in [&restart as &dyn Fn(), &|| hand_over(&batch)] {
-            for _ in 0..100 {
-                allocate(1).expect("one at a time fits");
-                leave();
-            }
-        }
+    fn results_do_not_add_up() {
+        let _measured = measure(Arc::new(MemoryAccount::new(0)));
+        let mut values = vec![0i8; 40 * MB];
+        heap::allocated(values.as_mut_ptr().cast(), values.len());
+        assert!(check(0).is_err());
+        let column: ArrayRef = Arc::new(Int8Array::from(values).slice(1, 2));
+        hand_over(&RecordBatch::try_from_iter([("a", column)]).expect("a batch"));
+        check(0).expect("the reader has it");
     }
 }

@@ -253,7 +253,9 @@ impl Executor {
     ) -> Result<T> {
         let worker = least_busy(&self.computations)?;
         let (done, result) = oneshot::channel();
+        let counter = nodedb_types::heap::current();
         let work: Work = Box::new(move || {
+            let _counting = nodedb_types::heap::count_for(counter);
             // The receiver may have been dropped.
             let _ = done.send(work());
         });
@@ -297,12 +299,12 @@ fn compute(mut queue: mpsc::Receiver<(Work, Slot)>) {
 async fn run(job: Job, pool: &Pool, place: &Place) {
     let Job {
         plan,
-        mut context,
+        context,
         mut results,
         stop,
     } = job;
     let _watched = stop::watch(stop, context.account.clone());
-    let _measured = heap::measure(&mut context);
+    let _measured = heap::measure(context.account.clone());
     let mut operators = session::run(plan, context, pool.files.clone());
     let mut rows = futures::stream::poll_fn(|cx| {
         stop::supervised(|| operators.poll_next_unpin(cx))

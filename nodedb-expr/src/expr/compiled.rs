@@ -17,6 +17,7 @@ use crate::function::Kernel;
 use crate::function::caught::is_caught;
 use crate::function::compare::CompareOp;
 use crate::function::document::FIELD;
+use crate::size::heap_bytes;
 
 /// An expression prepared for evaluation on the cores. It refers to columns by their positions in the input batch.
 #[derive(Clone)]
@@ -246,6 +247,19 @@ impl BatchExpression for Compiled {
 
     fn output(&self) -> DataType {
         self.expr.data_type()
+    }
+
+    fn bytes(&self) -> usize {
+        let mut bytes = size_of::<Compiled>() + self.shown.len();
+        self.expr.visit(&mut |part| {
+            bytes += size_of::<Expr>()
+                + match part {
+                    Expr::Constant(value, _) => heap_bytes(value),
+                    Expr::InSet(_, set) => set.memory_bytes(),
+                    _ => 0,
+                };
+        });
+        bytes
     }
 
     fn is_light(&self) -> bool {

@@ -163,6 +163,16 @@ impl ConstantSet {
         self.values.is_empty() && !self.has_null
     }
 
+    /// The approximate memory of the constants and of their lookup table, in bytes.
+    pub(super) fn memory_bytes(&self) -> usize {
+        2 * (size_of_val(&self.values[..])
+            + self
+                .values
+                .iter()
+                .map(crate::size::heap_bytes)
+                .sum::<usize>())
+    }
+
     pub fn has_null(&self) -> bool {
         self.has_null
     }

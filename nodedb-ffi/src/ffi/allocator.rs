@@ -3,41 +3,34 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
-use nodedb_types::budget::note_allocation;
+use nodedb_types::heap;
 
 #[global_allocator]
 static ALLOCATOR: Counting = Counting;
 
 struct Counting;
 
-/// What a block takes with glibc's header, alignment and minimum size.
-fn footprint(bytes: usize) -> isize {
-    (bytes.wrapping_add(8 + 15) & !15).max(32) as isize
-}
-
 // SAFETY: every call is passed on to `System` unchanged. Counting neither allocates nor unwinds.
 unsafe impl GlobalAlloc for Counting {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        note_allocation(footprint(layout.size()));
         // SAFETY: the caller keeps the contract of this method.
-        unsafe { System.alloc(layout) }
+        heap::allocated(unsafe { System.alloc(layout) }, layout.size())
     }
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        note_allocation(footprint(layout.size()));
         // SAFETY: the caller keeps the contract of this method.
-        unsafe { System.alloc_zeroed(layout) }
+        heap::allocated(unsafe { System.alloc_zeroed(layout) }, layout.size())
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        note_allocation(-footprint(layout.size()));
+        heap::freeing(block, layout.size());
         // SAFETY: the block is one of `System`, with this layout.
         unsafe { System.dealloc(block, layout) }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        note_allocation(footprint(size) - footprint(layout.size()));
         // SAFETY: the block is one of `System`, with this layout.
-        unsafe { System.realloc(block, layout, size) }
+        let resize = || unsafe { System.realloc(block, layout, size) };
+        heap::resized(block, layout.size(), size, &resize)
     }
 }

@@ -160,7 +160,7 @@ impl Connection {
                     sent.map_err(Stop::Connection)?;
                 }
                 if more {
-                    tokio::task::yield_now().await;
+                    nodedb_control::worker::pace().await;
                 }
             }
         }

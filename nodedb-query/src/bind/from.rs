@@ -136,7 +136,8 @@ impl Binder<'_> {
                 match_condition,
                 constraint: constraint @ ast::JoinConstraint::On(_),
             } => (super::asof::kind(match_condition)?, constraint),
-            other => return Err(Failure::unsupported(format!("the join {other:?}"))),
+            J::AsOf { .. } => return Err(Failure::unsupported("an ASOF JOIN without ON")),
+            _ => return Err(Failure::unsupported("this kind of join")),
         };
         // What is on the left of a join is in sight of what is LATERAL on its right.
         self.levels.scopes.push(left_scope.clone());

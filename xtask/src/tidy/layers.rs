@@ -16,7 +16,8 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
         "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside share space \
-         throttle time_budget write_meter upcall account runtime meter descriptors op threads trace wake event live offload plan port reply request wiring",
+         throttle time_budget write_meter upcall heap_limit account payer runtime meter descriptors op recall threads trace wake \
+         event live offload fairness plan port reply request wiring",
     ),
     (
         "nodedb-cli",
@@ -91,7 +92,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-types",
         "comment id limits name quote simd sqlstate threshold untrusted_json yield_point access failure acl \
-         budget database datetime delimited notice scram access_token geo numeric role_budget role value \
+         budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
          arrow_map audit schema sequence wire",
     ),
     ("xtask", "dist header soak tidy"),

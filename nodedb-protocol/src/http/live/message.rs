@@ -54,7 +54,7 @@ impl Framing<'_> {
             counted.resize(text.len())?;
             if text.len() > turn_end {
                 turn_end = text.len() + TURN_BYTES;
-                tokio::task::yield_now().await;
+                nodedb_control::worker::pace().await;
             }
         }
         text.push(']');
@@ -83,7 +83,7 @@ impl Framing<'_> {
         let mut counted = Counted::new(buffers);
         counted.resize(text.len())?;
         if text.len() > TURN_BYTES {
-            tokio::task::yield_now().await;
+            nodedb_control::worker::pace().await;
         }
         Ok(counted.attach(text.into_bytes()))
     }

@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-use nodedb_bridge::share::Claimant;
+use crate::share::Claimant;
 
 /// Shorter polls are not counted, nanoseconds. The steps of ordinary statements are shorter.
 const LONG_POLL_NS: u64 = 250_000;
@@ -26,7 +26,7 @@ const DEBT_PER_PAUSE: u64 = 8;
 /// The fair scheduling state of one worker. It tracks how much worker time each role has overused, and holds the tasks of
 /// roles that are paused for it.
 #[derive(Default)]
-pub(super) struct Fairness {
+pub struct Fairness {
     /// The database role that is charged for the worker time of the task now running. `None` if that task works for a
     /// superuser, for the node itself, or for a client that has not logged in.
     pub role: Cell<Option<Claimant>>,
@@ -39,7 +39,7 @@ pub(super) struct Fairness {
 impl Fairness {
     /// Sets the role of the running task, and returns the previous one.
     pub fn work_for(&self, role: Option<Claimant>) -> Option<Claimant> {
-        nodedb_bridge::offload::attempt_for(role);
+        crate::offload::attempt_for(role);
         self.role.replace(role)
     }
 

@@ -10,9 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::op::vector::{
-    EFFORT_STEPS, Effort, FILTER_CLASSES, RecallSample, Search, ef_of_step,
-};
+use crate::op::vector::{EFFORT_STEPS, Effort, FILTER_CLASSES, RecallSample, Search, ef_of_step};
 use nodedb_types::IndexId;
 use nodedb_types::limits::VECTOR_RECALL_KINDS_MAX;
 
@@ -130,7 +128,7 @@ struct Kinds {
 }
 
 /// A row of `ndb_vector_recall`.
-pub(super) struct Line {
+pub struct Line {
     pub index: IndexId,
     pub k: u64,
     pub class: usize,
@@ -240,7 +238,7 @@ impl Recalls {
 
     /// Returns the rows of `ndb_vector_recall`. The samples are grouped by kind of query and by filter selectivity, and
     /// each group gives one row. The row shows the search effort for the most recent query of its kind.
-    pub(super) fn lines(&self) -> Vec<Line> {
+    pub fn lines(&self) -> Vec<Line> {
         let mut lines = Vec::new();
         for (kind, of) in &self.kinds().measured {
             let (k, target) = of.last;
