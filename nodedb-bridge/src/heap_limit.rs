@@ -97,9 +97,11 @@ pub(crate) struct Entered {
 
 impl Drop for Entered {
     fn drop(&mut self) {
-        // The client learns of a failure from the termination.
-        let _ = check();
-        CURRENT.set(self.outer.take());
+        // At the end of a thread, `CURRENT` may be gone.
+        if let Ok(Some(limit)) = CURRENT.try_with(|own| own.replace(self.outer.take())) {
+            // The client learns of a failure from the termination.
+            let _ = limit.check();
+        }
     }
 }
 

@@ -1,4 +1,4 @@
-//! Caps on a statement before it is parsed: length, depth, and operators in one run.
+//! Caps on a statement before it is parsed: length, depth, operators in one run, and the height of its tree.
 //!
 //! A parser and a planner recurse with the text, so a text that is too deep or too long a chain
 //! would overflow a stack, which kills the process. The tokens are counted first; what passes
@@ -9,9 +9,15 @@ use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{Token, TokenWithSpan};
 
+use crate::grammar::is;
+
 /// The binder limits the depth of expressions. A text may nest a little deeper, because a dump puts a definition into more
 /// parentheses than the statement that made it.
 const LEVELS_MAX: usize = STATEMENT_DEPTH_MAX + 4;
+/// The most operators on a path through the tree. Cloning and dropping it recurse, and cannot be interrupted.
+const HEIGHT_MAX: usize = STATEMENT_TERMS_MAX / 2 * 3;
+/// A set operator counts as this many others, because its stack frames are larger.
+const SET_OPERATOR_HEIGHT: usize = 2;
 
 /// Fails with 54000 if the text exceeds the maximum length of a statement.
 pub fn check_length(text: &str) -> Result<()> {
@@ -29,9 +35,13 @@ pub fn check_length(text: &str) -> Result<()> {
 pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
     let mut levels = vec![Level::default()];
     let (mut expects_name, mut is_qualified) = (false, false);
+    let (mut previous, mut follows_operand) = (&Token::EOF, false);
     // Each pair of brackets in `int[][3][]` makes the type one level deeper.
     let mut brackets = 0;
-    for token in tokens {
+    for token in tokens
+        .iter()
+        .filter(|own| !matches!(own.token, Token::Whitespace(_)))
+    {
         brackets = match token.token {
             Token::RBracket => brackets + 1,
             Token::LBracket | Token::Number(..) => brackets,
@@ -48,54 +58,106 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
             }
             other => other,
         };
-        if !matches!(token.token, Token::Whitespace(_)) {
-            // `at` is a common name of a column.
-            let is_at = matches!(&token.token, Token::Word(word) if word.keyword == Keyword::AT);
-            expects_name = shape == Shape::Operator && !is_at;
-            is_qualified = token.token == Token::Period;
-        }
+        let mut ends_operand = shape == Shape::Leaf && is_operand(&token.token);
         match shape {
             Shape::Open | Shape::Case => {
-                // `CASE` may be a name, so the run goes on until a `WHEN`.
-                let is_case = shape == Shape::Case;
-                let operators = if is_case {
-                    innermost(&mut levels).operators
-                } else {
-                    0
-                };
-                levels.push(Level { is_case, operators });
+                levels.push(Level {
+                    is_case: shape == Shape::Case,
+                    is_operator: is(previous, "operator"),
+                    ..Level::default()
+                });
                 if levels.len() > LEVELS_MAX {
                     return Err(too_complex("is nested too deeply"));
                 }
             }
             Shape::Close => {
-                let opened = levels.iter().rposition(|level| !level.is_case);
-                levels.truncate(opened.unwrap_or(0).max(1));
+                let opened = levels.iter().rposition(|level| !level.is_case).unwrap_or(0);
+                ends_operand = !levels[opened].is_operator;
+                close(&mut levels, opened);
             }
             Shape::End => {
-                levels.pop();
-            }
-            Shape::Comma | Shape::Branch => innermost(&mut levels).operators = 0,
-            Shape::StatementEnd => levels = vec![Level::default()],
-            Shape::Operator => {
-                let level = innermost(&mut levels);
-                level.operators += 1;
-                if level.operators > STATEMENT_TERMS_MAX {
-                    return Err(too_complex("has too many terms"));
+                let case = levels.len() - 1;
+                // `CASE` and `END` may both be names in one chain of operators.
+                if !follows_operand {
+                    levels[case - 1].operators += std::mem::take(&mut levels[case].operators);
                 }
+                close(&mut levels, case);
+            }
+            Shape::Branch if !follows_operand => {}
+            Shape::Comma | Shape::Branch => innermost(&mut levels).end_run(),
+            Shape::StatementEnd => end_statement(&mut levels)?,
+            Shape::Operator | Shape::OperatorOrName => innermost(&mut levels).operators += 1,
+            Shape::SetOperator => {
+                let query = levels.iter().rposition(|level| !level.is_case).unwrap_or(0);
+                levels[query].set_operators += 1;
             }
             Shape::Leaf => {}
         }
+        if innermost(&mut levels).operators > STATEMENT_TERMS_MAX {
+            return Err(too_complex("has too many terms"));
+        }
+        (previous, follows_operand) = (&token.token, ends_operand);
+        expects_name = shape == Shape::Operator;
+        is_qualified = token.token == Token::Period;
     }
-    Ok(())
+    end_statement(&mut levels)
 }
 
-/// A statement, or a parenthesis or `CASE` in it that is open.
+/// Whether a token is certainly a name or a constant, so that no further operand can follow it.
+fn is_operand(token: &Token) -> bool {
+    match token {
+        Token::Word(word) => {
+            matches!(
+                word.keyword,
+                Keyword::NoKeyword | Keyword::NULL | Keyword::TRUE | Keyword::FALSE
+            ) && !is(token, "variadic")
+        }
+        other => *other != Token::Period,
+    }
+}
+
+/// A statement, or a parenthesis or `CASE` in it that is open. A **run** is its part between two commas or branches.
 #[derive(Default)]
 struct Level {
     is_case: bool,
-    /// Operators since the last comma or branch.
+    /// Whether it is the parenthesis of `OPERATOR(+)`.
+    is_operator: bool,
+    /// The operators of the current run.
     operators: usize,
+    /// The greatest height of a closed level in the current run.
+    inner_height: usize,
+    /// The greatest height of an earlier run.
+    run_height: usize,
+    set_operators: usize,
+}
+
+impl Level {
+    fn end_run(&mut self) {
+        self.run_height = self.run_height.max(self.operators + self.inner_height);
+        (self.operators, self.inner_height) = (0, 0);
+    }
+
+    fn height(mut self) -> usize {
+        self.end_run();
+        self.run_height + SET_OPERATOR_HEIGHT * self.set_operators
+    }
+}
+
+/// Closes the levels from position `first` on, but not that of the statement.
+fn close(levels: &mut Vec<Level>, first: usize) {
+    while levels.len() > first.max(1) {
+        let height = levels.pop().map_or(0, Level::height);
+        let outer = innermost(levels);
+        outer.inner_height = outer.inner_height.max(height);
+    }
+}
+
+fn end_statement(levels: &mut Vec<Level>) -> Result<()> {
+    close(levels, 1);
+    match std::mem::take(innermost(levels)).height() {
+        ..=HEIGHT_MAX => Ok(()),
+        _ => Err(too_complex("has too many terms")),
+    }
 }
 
 fn innermost(levels: &mut [Level]) -> &mut Level {
@@ -122,6 +184,9 @@ enum Shape {
     Comma,
     StatementEnd,
     Operator,
+    /// An operator that may end an expression, because it is postfix or a common name, such as `at`.
+    OperatorOrName,
+    SetOperator,
     Leaf,
 }
 
@@ -138,9 +203,6 @@ fn shape(token: &Token) -> Shape {
             Keyword::AND
             | Keyword::OR
             | Keyword::NOT
-            | Keyword::UNION
-            | Keyword::INTERSECT
-            | Keyword::EXCEPT
             | Keyword::JOIN
             | Keyword::LIKE
             | Keyword::ILIKE
@@ -148,10 +210,16 @@ fn shape(token: &Token) -> Shape {
             | Keyword::IN
             | Keyword::BETWEEN
             | Keyword::COLLATE
-            | Keyword::AT
             | Keyword::SELECT
             | Keyword::EXPLAIN
             | Keyword::WITH => Shape::Operator,
+            Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT => Shape::SetOperator,
+            Keyword::AT
+            | Keyword::NOTNULL
+            | Keyword::OPERATOR
+            | Keyword::OVERLAPS
+            | Keyword::SIMILAR => Shape::OperatorOrName,
+            _ if is(token, "isnull") => Shape::OperatorOrName,
             _ => Shape::Leaf,
         },
         Token::EOF
@@ -223,6 +291,44 @@ mod tests {
         }
         let cases = "CASE WHEN true THEN ".repeat(LEVELS_MAX);
         check(&format!("SELECT {cases}")).expect_err("too deep");
+    }
+
+    #[test]
+    fn the_chains_on_one_path_add_up() {
+        let run = " + 1".repeat(9000);
+        check(&format!("SELECT (1{run}) + (1{run})")).expect("they are side by side");
+        check(&format!(
+            "SELECT CASE {} END",
+            "WHEN id = 1 THEN name ".repeat(20_000)
+        ))
+        .expect("a list");
+        for text in [
+            format!("SELECT (1{run}){run}"),
+            format!("SELECT f(1{run}, 2){run}"),
+            format!("SELECT CASE WHEN 1{run} THEN 1 END{run}; SELECT 1"),
+            format!("SELECT CASE WHEN 1{run} OPERATOR(+) then{run}"),
+            format!("SELECT case{run} AT TIME ZONE end + case{run}"),
+            "SELECT 1, 1 UNION ".repeat(9000),
+        ] {
+            assert!(check(&text).is_err(), "{}", text.replace(&run, " + …"));
+        }
+    }
+
+    #[test]
+    fn each_word_that_continues_an_expression_is_counted() {
+        for word in sqlparser::keywords::ALL_KEYWORDS.iter().chain(&["isnull"]) {
+            for rest in ["(", "TIME ZONE", "IN"] {
+                let parser = sqlparser::parser::Parser::new(crate::dialect::DIALECT);
+                let parser = parser
+                    .try_with_sql(&format!("{word} {rest}"))
+                    .expect("tokens");
+                let is_infix = parser.get_next_precedence().is_ok_and(|own| own > 0);
+                assert!(
+                    !is_infix || shape(&parser.peek_token().token) != Shape::Leaf,
+                    "{word}"
+                );
+            }
+        }
     }
 
     #[test]

@@ -5,7 +5,7 @@ import struct
 
 from .budgets import limit
 from .limits import BUDGET, NO_MEMORY, listed, little_memory
-from .site import EXCEEDED, counted
+from .site import EXCEEDED, counted, until
 
 HAS_NUL, INVALID = "22021", "22023"
 
@@ -117,6 +117,45 @@ def hidden_streams(site):
     site.check(any(EXCEEDED.encode() in first.readline() for _ in range(4)), "a long snapshot")
 
 
+def unread_snapshots(site):
+    site.sql("INSERT INTO notes SELECT g, 'slow', repeat('x', 50000) FROM generate_series(30000, 30400) g")
+    limit(site, "transaction_timeout = '3s'")
+    slow = site.user("slow")
+    slow.begin_request("GET", "/v1/streams/s/events")
+    running = "SELECT 1 FROM ndb_budget_use WHERE subject = 'slow' AND concurrent_statements > 0"
+    site.check(until(lambda: not site.sql(running), 30), "a snapshot that is not read")
+
+
+def skipped_updates(site):
+    site.sql("""CREATE TABLE frozen (id int PRIMARY KEY, pin text) WITH (sync = true);
+        GRANT SELECT (id), UPDATE (pin) ON frozen TO $role; GRANT RESTRICTED ACCESS ON frozen;
+        CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
+        CREATE TRIGGER skip BEFORE UPDATE ON frozen FOR EACH ROW EXECUTE FUNCTION skip()""")
+    site.sql("INSERT INTO frozen VALUES (1, '4711')")
+    wrong, right = (site.user("eve").push(pin, 1, "update", 1, "frozen", pin=pin) for pin in ("1111", "4711"))
+    site.same(right, wrong, "a guess of a value that a trigger protects")
+
+
+def high_trees(site):
+    eve, _ = limit(site, "statement_timeout = '60s'")
+    for rest in [
+        "(" * 8 + "1" + ("+1" * 9900 + ")") * 8,
+        "1" + " NOTNULL" * 60_000,
+        "1" + " OPERATOR(+)1" * 60_000,
+        "1,1" + " UNION SELECT 1,1" * 19_000,
+    ]:
+        site.same(eve.postgres(f"PREPARE p AS SELECT {rest}"), "54001", rest[:40])
+
+
+def cached_plans(site):
+    """The plan cache outlives the sessions that fill it."""
+    eve, _ = limit(site, "statement_timeout = '60s'")
+    site.same(eve.postgres(f"SET TIME ZONE '<{'A' * 1000}>+1'"), INVALID, "a long time zone")
+    with little_memory(site, "plans with large constants"):
+        for number in range(90):
+            eve.http(f"DELETE FROM notes a{number // 2} WHERE id = 0 RETURNING {listed('1e131071', 26)}")
+
+
 def run(site, _):
     for attack in [
         long_names,
@@ -127,5 +166,9 @@ def run(site, _):
         backward_fetches,
         guessed_values,
         hidden_streams,
+        unread_snapshots,
+        skipped_updates,
+        high_trees,
+        cached_plans,
     ]:
         attack(site)

@@ -6,18 +6,20 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use arrow::array::RecordBatch;
-use futures::StreamExt;
 use futures::channel::oneshot;
 use futures::stream::LocalBoxStream;
+use futures::{StreamExt, TryStreamExt};
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::trace::Span;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::size::encoded::{self, Expanding};
 use nodedb_query::padding::{PADDED_COPIES, padded, padded_row_bytes};
+use nodedb_query::plans::{Kind, Prepared};
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::datatype::Pin;
 use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
 use nodedb_types::row::RowView;
-use nodedb_types::{Failure, Result, budget};
+use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::budget::StatementSlot;
 use super::statistics::Measurement;
@@ -76,6 +78,10 @@ pub struct Execution {
     padding: Option<Charge>,
     /// Whether `char(n)` values get their trailing blanks.
     is_padded: bool,
+    /// Whether the statement's writes have committed already.
+    is_committed: bool,
+    /// The row types of the statement, whose plan may be evicted before its last row.
+    types: Vec<Pin>,
     measured: Measured,
 }
 
@@ -127,6 +133,8 @@ impl Execution {
             is_continued: false,
             padding: None,
             is_padded: true,
+            is_committed: false,
+            types: Vec::new(),
             measured: Measured::default(),
         }
     }
@@ -135,18 +143,8 @@ impl Execution {
     pub fn row(columns: Arc<[ResultColumn]>, tag: Tag, row: Option<Box<[u8]>>) -> Execution {
         Execution {
             columns: Some(columns),
-            tag,
-            notices: Vec::new(),
             rows: row.map_or(Rows::None, Rows::Row),
-            deadline: None,
-            running: None,
-            memory: None,
-            cursor: None,
-            rest: None,
-            is_continued: false,
-            padding: None,
-            is_padded: true,
-            measured: Measured::default(),
+            ..Execution::done(tag)
         }
     }
 
@@ -167,18 +165,9 @@ impl Execution {
     ) -> Execution {
         Execution {
             columns: Some(columns),
-            tag,
-            notices: Vec::new(),
             rows: Rows::Stream(rows),
             deadline: Some(deadline),
-            running: None,
-            memory: None,
-            cursor: None,
-            rest: None,
-            is_continued: false,
-            padding: None,
-            is_padded: true,
-            measured: Measured::default(),
+            ..Execution::done(tag)
         }
     }
 
@@ -207,6 +196,53 @@ impl Execution {
     pub(super) fn until(mut self, deadline: Option<Deadline>) -> Execution {
         self.deadline = deadline;
         self
+    }
+
+    #[must_use]
+    pub(super) fn with_types_of(mut self, statement: &Prepared) -> Execution {
+        if let Kind::Bound(bound) = &statement.kind
+            && self.columns.is_some()
+        {
+            self.types.clone_from(&bound.types);
+        }
+        self
+    }
+
+    /// Records that the statement's transaction has ended, and whether it may have written.
+    #[must_use]
+    pub(super) fn committed(mut self, has_written: bool) -> Execution {
+        self.is_committed = has_written;
+        self
+    }
+
+    /// Returns the error for the client if `cause` keeps it from getting the rows. After a commit that is 40003, because any
+    /// other error says that the statement had no effect, and invites a retry.
+    pub fn undelivered(&self, cause: Failure) -> Failure {
+        if !self.is_committed || cause.code() == SqlState::StatementCompletionUnknown {
+            return cause;
+        }
+        let message = format!(
+            "the statement has committed, but its rows cannot be sent: {}",
+            cause.message()
+        );
+        Failure::new(SqlState::StatementCompletionUnknown, message)
+            .with_hint("Do not repeat it. Read the rows with a query.")
+    }
+
+    /// Fails if the budget would refuse a row that is computed already. Call it before the statement commits.
+    pub(super) async fn check_ready(&mut self) -> Result<()> {
+        let (Rows::Stream(rows), 1..) = (&mut self.rows, self.measured.ready_rows) else {
+            return Ok(());
+        };
+        let batches: Vec<_> = rows.try_collect().await?;
+        *rows = futures::stream::iter(batches.clone()).map(Ok).boxed_local();
+        for (at, batch) in batches.into_iter().enumerate() {
+            if let Some(slot) = self.measured.slot.as_ref().filter(|_| at > 0) {
+                slot.pace().await;
+            }
+            self.checked(batch)?;
+        }
+        Ok(())
     }
 
     /// Returns `char(n)` values without their trailing blanks, as expressions need them.
@@ -290,6 +326,11 @@ impl Execution {
 
     /// Returns the next batch of rows, or `None` at the end. No more rows follow after an error.
     pub async fn next(&mut self) -> Result<Option<RecordBatch>> {
+        let next = self.next_batch().await;
+        next.map_err(|cause| self.undelivered(cause))
+    }
+
+    async fn next_batch(&mut self) -> Result<Option<RecordBatch>> {
         if let Some(row) = self.take_row() {
             let columns = self.columns.as_deref().unwrap_or_default();
             let batch = batch_of(columns, &row)?;

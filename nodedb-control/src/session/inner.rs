@@ -51,6 +51,7 @@ pub(super) struct Inner {
     /// The seed of `random()` in the next statement, once the session has called `setseed`.
     pub random_seed: Cell<Option<u64>>,
     pub model_calls: Cell<super::routine::embed::Calls>,
+    pub returned_types: super::routine::ReturnedTypes,
 }
 
 struct RoutineLevel {

@@ -363,12 +363,11 @@ impl Session {
             || budget::needs_transaction(self, prepared)
         {
             self.begin_implicit();
-            let run = Box::pin(self.run(prepared, parameters)).await;
-            match &run {
-                Ok(_) => self.end_implicit().await?,
-                Err(_) => self.fail(),
-            }
-            return run;
+            let run = Box::pin(self.run_checked(prepared, parameters)).await;
+            let execution = run.inspect_err(|_| self.fail())?;
+            let has_written = self.transaction().is_some_and(|own| own.has_row_locks());
+            self.end_implicit().await?;
+            return Ok(execution.committed(has_written || prepared.writes()));
         }
         let counters = &self.worker.node.counters;
         Counters::add(&counters.statements, 1);
@@ -414,6 +413,8 @@ impl Session {
                 self.queue_notices(&mut execution);
                 if !self.is_in_transaction() {
                     self.kept.counted.succeed_alone();
+                    let is_call = execution.tag == Tag::Plain("CALL");
+                    execution = execution.committed(is_call || prepared.writes());
                 }
                 Ok(execution.with_running(running).measured(measurement, span))
             }
@@ -424,6 +425,19 @@ impl Session {
                 span.iter_mut().for_each(|span| span.fail(&failure));
                 Err(redacted(&self.catalog(), &self.info, failure))
             }
+        }
+    }
+
+    /// Runs a statement before its commit, and fails if the budget would refuse to send its rows.
+    async fn run_checked(
+        &mut self,
+        prepared: &Rc<Prepared>,
+        parameters: &Arc<[Value]>,
+    ) -> Result<Execution> {
+        let mut execution = self.run(prepared, parameters).await?;
+        match execution.check_ready().await {
+            Ok(()) => Ok(execution),
+            Err(failure) => Err(budget::refusal(self, failure).await),
         }
     }
 
@@ -541,7 +555,7 @@ impl Session {
                         calls.give_back();
                     }
                 }
-                other => return other,
+                other => return other.map(|execution| execution.with_types_of(&prepared)),
             }
         }
         Err(Failure::internal("a statement was tried without end"))

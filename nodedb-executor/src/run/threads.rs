@@ -305,6 +305,8 @@ async fn run(job: Job, pool: &Pool, place: &Place) {
     } = job;
     let _watched = stop::watch(stop, context.account.clone());
     let _measured = heap::measure(context.account.clone());
+    // Sort keys get their row types while the query runs.
+    let _types = nodedb_types::datatype::PinCollector::start();
     let mut operators = session::run(plan, context, pool.files.clone());
     let mut rows = futures::stream::poll_fn(|cx| {
         stop::supervised(|| operators.poll_next_unpin(cx))

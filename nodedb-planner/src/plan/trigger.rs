@@ -35,6 +35,8 @@ pub struct PlannedTrigger {
     pub event: Event,
     pub callee: Arc<Callee>,
     pub condition: Option<Condition>,
+    /// The row types of the condition, if no bound statement owns them.
+    pub types: Vec<nodedb_types::datatype::Pin>,
 }
 
 /// The `WHEN` condition of a trigger. Its expression refers to `OLD` and `NEW` columns by their index in the list

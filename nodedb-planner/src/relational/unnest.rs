@@ -14,6 +14,9 @@
 //! Each join below `J` is done before `J`, so what is pushed through never has a dependent join. The
 //! domain is a part of the graph ([`Rel::Shared`]), and so is the left side that it is made of. NULL
 //! counts as a value of the domain.
+//!
+//! A domain can also number the left rows. The number then stands for a large value in joins and groupings, which would
+//! otherwise copy and compare an array once for each of its elements.
 
 use std::collections::BTreeSet;
 
@@ -78,10 +81,13 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     };
     match pulled {
         Pulled::Done(rel) => Ok(rel),
-        Pulled::Not(rel) if outer.iter().any(|(_, t)| has_equal_forms(*t)) => {
+        Pulled::Not(rel)
+            if outer.iter().any(|(_, t)| has_equal_forms(*t))
+                || !expanded(&rel, &outer).is_empty() =>
+        {
             by_row(graph, rel, outer)
         }
-        Pulled::Not(rel) => by_domain(graph, rel, &outer),
+        Pulled::Not(rel) => by_domain(graph, rel, &outer, Vec::new()),
     }
 }
 
@@ -143,6 +149,29 @@ fn has_equal_forms(data_type: DataType) -> bool {
         )
 }
 
+/// The positions in `outer` of the values of any size from which the right side of `join` makes rows, as `unnest` does.
+fn expanded(join: &Rel, outer: &Columns) -> Vec<usize> {
+    let is_expanded = |at: &usize| {
+        use DataType::*;
+        let (id, data_type) = outer[*at];
+        let expands = |rel: &Rel| match rel {
+            Rel::Expand { calls, .. } if rel.subplan().is_none() && !rel.calls_routine() => {
+                let mut arguments = calls.iter().flat_map(|(_, call)| &call.arguments);
+                arguments.any(|e| e.columns().iter().any(|(used, _)| *used == id))
+            }
+            _ => false,
+        };
+        matches!(
+            data_type,
+            Array(_) | Jsonb | Record(_) | Text(_) | Bytea | Logical(_) | Geometry(_)
+        ) && join
+            .inputs()
+            .last()
+            .is_some_and(|right| !right.has_walk() && right.any_operator(&expands))
+    };
+    (0..outer.len()).filter(is_expanded).collect()
+}
+
 /// Evaluates the right side for each row of the left, also for equal ones: the domain has their numbers.
 fn by_row(graph: &mut Graph, mut rel: Rel, mut outer: Columns) -> Result<Rel> {
     if let Rel::Join { left, .. } | Rel::Mark { left, .. } = &mut rel {
@@ -153,11 +182,12 @@ fn by_row(graph: &mut Graph, mut rel: Rel, mut outer: Columns) -> Result<Rel> {
         };
         outer.push((number, DataType::Int8));
     }
-    by_domain(graph, rel, &outer)
+    let implied = expanded(&rel, &outer);
+    by_domain(graph, rel, &outer, implied)
 }
 
-/// Joins on the domain of the values that the right side refers to.
-fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
+/// Joins on the domain of the values that the right side refers to. For `implied`, see [`Push::implied`].
+fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns, implied: Vec<usize>) -> Result<Rel> {
     match rel {
         Rel::Join {
             kind,
@@ -165,7 +195,7 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
             right,
             on,
         } => {
-            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer)?;
+            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer, implied)?;
             let mut on = on.conjuncts();
             on.extend(pairs);
             Ok(join(kind, left, right, on))
@@ -177,7 +207,7 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns) -> Result<Rel> {
             on,
             compare,
         } => {
-            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer)?;
+            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer, implied)?;
             // So far `on` only says which rows reach the subquery. Nothing reads the mark of the others.
             Ok(Rel::Mark {
                 left: Box::new(left),
@@ -227,6 +257,7 @@ fn domain_sides(
     right: Rel,
     on: &Expr,
     outer: &Columns,
+    implied: Vec<usize>,
 ) -> Result<(Rel, Rel, Vec<Expr>)> {
     let part = graph.share(left);
     let distinct = Rel::Distinct {
@@ -239,11 +270,12 @@ fn domain_sides(
         needs_guards: plan_raises(graph, &right) && !right.has_walk(),
         graph,
         outer: outer.clone(),
+        implied,
         parts: Vec::new(),
         working: Vec::new(),
     };
     let (right, given) = push.rel(right)?;
-    let pairs = same(outer, &given);
+    let pairs = push.same(outer, &given);
     Ok((graph.read(part), right, pairs))
 }
 
@@ -256,6 +288,8 @@ struct Push<'g> {
     needs_guards: bool,
     /// The columns that its columns stand for.
     outer: Columns,
+    /// The positions of the columns that are never compared, because the row number among the others determines them.
+    implied: Vec<usize>,
     /// Shared parts that have the domain's columns by now.
     parts: Vec<usize>,
     /// Recursions whose working rows have them.
@@ -303,6 +337,38 @@ impl Push<'_> {
             columns: columns.clone(),
         };
         (rel, columns)
+    }
+
+    /// The columns that identify a row of the domain.
+    fn key(&self, domain: &Columns) -> Columns {
+        let positions = (0..domain.len()).filter(|at| !self.implied.contains(at));
+        positions.map(|at| domain[at]).collect()
+    }
+
+    /// The conditions under which two rows belong to the same row of the domain.
+    fn same(&self, one: &Columns, other: &Columns) -> Vec<Expr> {
+        same(&self.key(one), &self.key(other))
+    }
+
+    /// The columns of the domain that pass through an operator. One that `compares` whole rows gets only the key.
+    fn carried(&self, domain: &Columns, compares: bool) -> Columns {
+        if compares {
+            self.key(domain)
+        } else {
+            domain.clone()
+        }
+    }
+
+    /// Adds the columns that were not [`Push::carried`] through the operator `rel`.
+    fn completed(&mut self, rel: Rel, domain: Columns, compares: bool) -> WithDomain {
+        if !compares || self.implied.is_empty() {
+            return (rel, domain);
+        }
+        let (all, given) = self.read();
+        (
+            join(JoinKind::Inner, rel, all, self.same(&domain, &given)),
+            given,
+        )
     }
 
     /// An expression in terms of the domain's columns.
@@ -370,7 +436,7 @@ impl Push<'_> {
             Rel::Window { input, mut calls } => {
                 let (input, domain) = self.rel(*input)?;
                 for (_, call) in &mut calls {
-                    call.partition.extend(domain.iter().map(column));
+                    call.partition.extend(self.key(&domain).iter().map(column));
                 }
                 let mut rel = Rel::Window {
                     input: Box::new(input),
@@ -412,7 +478,7 @@ impl Push<'_> {
                 let right = match self.is_met(&right) {
                     true => {
                         let (right, other) = self.rel(*right)?;
-                        on.extend(same(&domain, &other));
+                        on.extend(self.same(&domain, &other));
                         right
                     }
                     false => *right,
@@ -434,9 +500,10 @@ impl Push<'_> {
                 right,
                 mut columns,
             } => {
-                let (left, right) = (self.exact(*left)?, self.exact(*right)?);
+                let compares = !(all && kind == SetKind::Union);
+                let (left, right) = (self.exact(*left, compares)?, self.exact(*right, compares)?);
                 let domain = self.more_columns();
-                columns.extend(domain.iter().copied());
+                columns.extend(self.carried(&domain, compares));
                 let rel = Rel::SetOperation {
                     kind,
                     all,
@@ -444,7 +511,7 @@ impl Push<'_> {
                     right: Box::new(right),
                     columns,
                 };
-                Ok((rel, domain))
+                Ok(self.completed(rel, domain, compares))
             }
             Rel::Recursive {
                 name,
@@ -453,9 +520,9 @@ impl Push<'_> {
                 step,
                 all,
             } => {
-                let start = self.exact(*start)?;
+                let start = self.exact(*start, false)?;
                 self.working.push(name.clone());
-                let step = self.exact(*step);
+                let step = self.exact(*step, false);
                 self.working.pop();
                 let domain = self.more_columns();
                 columns.extend(domain.iter().copied());
@@ -524,11 +591,11 @@ impl Push<'_> {
     }
 
     /// The relation with exactly its own columns and then the domain's, as set operations want it.
-    fn exact(&mut self, rel: Rel) -> Result<Rel> {
+    fn exact(&mut self, rel: Rel, compares: bool) -> Result<Rel> {
         let own = rel.columns();
         let (rel, domain) = self.rel(rel)?;
         let mut expressions = kept(&own);
-        expressions.extend(kept(&domain));
+        expressions.extend(kept(&self.carried(&domain, compares)));
         Ok(Rel::Project {
             input: Box::new(rel),
             expressions,
@@ -605,7 +672,7 @@ impl Push<'_> {
         let order: Vec<SortKey> = order.collect();
         let id = self.graph.fresh();
         let number = Expr::column(id, DataType::Int8);
-        let call = row_number(domain.iter().map(column).collect(), order);
+        let call = row_number(self.key(&domain).iter().map(column).collect(), order);
         let numbered = Rel::Window {
             input: Box::new(input),
             calls: vec![(id, call)],
@@ -647,14 +714,15 @@ impl Push<'_> {
         let own = input.columns();
         let (input, domain) = self.rel(input)?;
         // What is distinct are the columns that the query shows, with the domain's.
+        let compares = on.is_none() && order.is_empty();
         let mut expressions = kept(&own);
-        expressions.extend(kept(&domain));
+        expressions.extend(kept(&self.carried(&domain, compares)));
         let input = Rel::Project {
             input: Box::new(input),
             expressions,
         };
         let on = on.map(|mut on| {
-            on.extend(domain.iter().map(column));
+            on.extend(self.key(&domain).iter().map(column));
             on
         });
         let mut rel = Rel::Distinct {
@@ -663,7 +731,7 @@ impl Push<'_> {
             order,
         };
         self.bind_all(&mut rel, &domain);
-        Ok((rel, domain))
+        Ok(self.completed(rel, domain, compares))
     }
 
     fn aggregate(
@@ -686,9 +754,9 @@ impl Push<'_> {
         let own: Columns = keys.iter().map(|(id, e)| (*id, e.data_type())).collect();
         let (input, domain) = self.rel(input)?;
         let first = keys.len();
-        keys.extend(kept(&domain));
+        keys.extend(kept(&self.key(&domain)));
         for set in sets.iter_mut().flatten() {
-            set.extend(first..first + domain.len());
+            set.extend(first..keys.len());
         }
         let counts: Vec<ColumnId> = aggregates
             .iter()
@@ -704,10 +772,10 @@ impl Push<'_> {
         };
         self.bind_all(&mut grouped, &domain);
         if empty_sets == 0 {
-            return Ok((grouped, domain));
+            return Ok(self.completed(grouped, domain, true));
         }
         let (all, given) = self.read();
-        let joined = join(JoinKind::Left, all, grouped, same(&given, &domain));
+        let joined = join(JoinKind::Left, all, grouped, self.same(&given, &domain));
         let mut expressions = kept(&own);
         expressions.extend(values.iter().map(|value| {
             let e = match counts.contains(&value.0) {
@@ -742,7 +810,7 @@ impl Push<'_> {
         };
         let domain = match (&of_left, &of_right) {
             (Some(l), Some(r)) => {
-                terms.extend(same(l, r));
+                terms.extend(self.same(l, r));
                 match kind {
                     JoinKind::Right => r.clone(),
                     _ => l.clone(),

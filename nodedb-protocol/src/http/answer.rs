@@ -113,10 +113,11 @@ pub(super) async fn write(
             return Err(Failure::unsupported("CREATE TOKEN with an Idempotency-Key")
                 .with_detail("The reply would be stored with the token in it."));
         }
-        match body.shape.is_table() {
-            true => body.table(&mut execution, session.style()).await?,
-            false => body.result(&mut execution, session.notices()).await?,
-        }
+        let sent = match body.shape.is_table() {
+            true => body.table(&mut execution, session.style()).await,
+            false => body.result(&mut execution, session.notices()).await,
+        };
+        sent.map_err(|cause| execution.undelivered(cause))?;
     }
     *at = None;
     if is_document {

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use nodedb_bridge::offload::Delegate;
+use nodedb_control::catalog::Snapshot;
 use nodedb_control::node::activity::{Origin, Protocol};
 use nodedb_control::node::principal::Principal;
 use nodedb_control::node::{Counters, Worker};
@@ -460,10 +461,18 @@ impl Connection {
     }
 
     /// Sends the bytes that `rows` has encoded since the last call.
-    async fn send_written(&mut self, number: u32, rows: &mut RowWriter) -> Result<(), End> {
+    async fn send_written(
+        &mut self,
+        number: u32,
+        rows: &mut RowWriter,
+        of: &Execution,
+    ) -> Result<(), End> {
         let bytes = Bytes::from(rows.take());
         // The rows are held in their batch too, for as long as the client does not read.
-        let _counted = self.buffers.reserve(2 * bytes.len()).map_err(End::Broken)?;
+        let _counted = self
+            .buffers
+            .reserve(2 * bytes.len())
+            .map_err(|cause| End::Broken(of.undelivered(cause)))?;
         for piece in bytes.chunks(PIECE_BYTES) {
             let frame = wire::frame(number, Kind::Rows, piece).map_err(End::Broken)?;
             self.write.write_all(&frame).await?;
@@ -487,16 +496,16 @@ impl Connection {
                 sent += batch.num_rows() as u64;
                 for part in encoded::parts(&batch, usize::MAX) {
                     if let Err(failure) = rows.write(&part) {
-                        return Ok(Err(failure));
+                        return Ok(Err(execution.undelivered(failure)));
                     }
-                    self.send_written(number, &mut rows).await?;
+                    self.send_written(number, &mut rows, &execution).await?;
                 }
                 self.write.flush().await?;
             }
             if let Err(failure) = rows.finish() {
                 return Ok(Err(failure));
             }
-            self.send_written(number, &mut rows).await?;
+            self.send_written(number, &mut rows, &execution).await?;
         }
         let command = execution.tag.text(sent);
         let rows = match &execution.tag {
@@ -534,6 +543,9 @@ fn transaction_state(session: &Session) -> Done {
     }
 }
 
+/// A larger syntax tree is built on an offload thread, within the limits of a statement.
+const INLINE_TREE_BYTES_MAX: usize = 512 << 10;
+
 /// The statement of a request, and the values of its parameters. `tree` counts the syntax tree that is built for it.
 async fn prepare(
     request: Request,
@@ -544,8 +556,8 @@ async fn prepare(
     let collection = match &request {
         Request::Get { collection, .. }
         | Request::Put { collection, .. }
-        | Request::Delete { collection, .. } => Some(lookup(session, collection)?),
-        Request::Query(query) => Some(lookup(session, &query.collection)?),
+        | Request::Delete { collection, .. } => Some(lookup(&session.catalog(), collection)?),
+        Request::Query(query) => Some(lookup(&session.catalog(), &query.collection)?),
         _ => None,
     };
     let hint = match request {
@@ -563,17 +575,19 @@ async fn prepare(
             )
         }
         (request, collection) => {
-            tree.resize(statement::tree_bytes(
-                &request,
-                items,
-                collection.as_deref(),
-            )?)?;
-            let native = match (request, collection) {
+            let bytes = statement::tree_bytes(&request, items, collection.as_deref())?;
+            tree.resize(bytes)?;
+            let catalog = session.catalog();
+            let build = move || match (request, collection) {
                 (Request::Fetch(fetch), _) => {
-                    Some(statement::fetch(*fetch, &|name| lookup(session, name))?)
+                    statement::fetch(*fetch, &|name| lookup(&catalog, name)).map(Some)
                 }
-                (request, Some(collection)) => statement::native(request, &collection)?,
-                (_, None) => None,
+                (request, Some(collection)) => statement::native(request, &collection),
+                (_, None) => Ok(None),
+            };
+            let (native, _memory) = match bytes > INLINE_TREE_BYTES_MAX {
+                true => Box::pin(session.prepare_aside(build)).await?,
+                false => (build()?, None),
             };
             let native =
                 native.ok_or_else(|| Failure::internal("a native request without a statement"))?;
@@ -600,8 +614,7 @@ async fn prepare(
     Ok((prepared, values))
 }
 
-fn lookup(session: &Session, name: &str) -> Result<std::sync::Arc<Collection>> {
-    let catalog = session.catalog();
+fn lookup(catalog: &Snapshot, name: &str) -> Result<Arc<Collection>> {
     let mut found = catalog.find(None, name);
     if !catalog.has_relation(&found)
         && let Some((schema, name)) = name.split_once('.')

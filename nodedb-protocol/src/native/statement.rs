@@ -197,6 +197,7 @@ struct Builder {
 }
 
 fn name(text: &str) -> Ident {
+    nodedb_types::budget::scan(text.len());
     Ident::with_quote('"', text)
 }
 
@@ -332,7 +333,7 @@ impl Builder {
                     Failure::new(
                         SqlState::UndefinedColumn,
                         format!(
-                            "column \"{named}\" of relation \"{}\" does not exist",
+                            "column \"{named:.200}\" of relation \"{}\" does not exist",
                             collection.name
                         ),
                     )

@@ -74,11 +74,15 @@ pub(super) async fn show(
         reply::row_description(&mut socket.out, columns, &[], form.encoding);
         let mut scratch = String::new();
         if let Some(row) = execution.take_row() {
-            value::data_row(&mut socket.out, &row, columns, form, &mut scratch)?;
+            value::data_row(&mut socket.out, &row, columns, form, &mut scratch)
+                .map_err(|cause| execution.undelivered(cause))?;
             socket.flush_if_full().await?;
             sent = 1;
         }
-        while let Some(batch) = watched(socket, pin!(execution.next())).await?? {
+        loop {
+            let Some(batch) = watched(socket, pin!(execution.next())).await?? else {
+                break;
+            };
             let mut from = 0;
             while from < batch.num_rows() {
                 let rows = from..batch.num_rows();
@@ -90,7 +94,8 @@ pub(super) async fn show(
                     rows,
                     OUT_BYTES,
                     &mut scratch,
-                )?;
+                )
+                .map_err(|cause| execution.undelivered(cause))?;
                 socket.flush_if_full().await?;
             }
             sent += batch.num_rows() as u64;

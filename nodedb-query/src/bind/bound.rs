@@ -68,7 +68,7 @@ impl Bound {
     /// Estimates the memory of the bound statement, in bytes. The length of its SQL text is a poor guide, because views and
     /// CTEs are bound again at each reference.
     pub fn bytes(&self) -> usize {
-        self.parts * PART_BYTES
+        self.bytes
     }
 
     /// Returns the collections that the statement reads or writes, each with the schema version that it was bound to.

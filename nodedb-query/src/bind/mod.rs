@@ -124,6 +124,7 @@ use nodedb_planner::access::{self, PlannedQuery};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::datatype::table::string;
+use nodedb_types::datatype::{Pin, PinCollector};
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, Result, SchemaVersion, SqlState, Value, budget,
     limits,
@@ -198,11 +199,10 @@ pub struct Bound {
     calls: Calls,
     notifies: bool,
     procedure: Option<ProcedureCall>,
-    /// Expressions and columns that it was bound to.
-    parts: usize,
+    bytes: usize,
     permitted: Permitted,
     /// The definitions of its enums and row types.
-    _types: Vec<nodedb_types::datatype::Pin>,
+    pub types: Vec<Pin>,
 }
 
 enum Template {
@@ -270,6 +270,7 @@ fn bind_statement<'a>(
     new_binder: impl Fn() -> Binder<'a>,
 ) -> Result<Bound> {
     budget::scope(|| {
+        let (types, held_before) = (PinCollector::start(), budget::held());
         let mut binder = new_binder();
         let mut parts = bind_parts(statement, &mut binder);
         if binder.statement.rows.collations.lacks_clause() {
@@ -277,7 +278,11 @@ fn bind_statement<'a>(
             binder.statement.rows.collations.are_used = true;
             parts = bind_parts(statement, &mut binder);
         }
-        finish_statement(binder, parts?)
+        binder.statement.rows.pins.extend(types.finish());
+        let mut bound = finish_statement(binder, parts?)?;
+        // A short literal can be a large constant.
+        bound.bytes = bound.bytes.max(budget::held().saturating_sub(held_before));
+        Ok(bound)
     })
 }
 
@@ -343,9 +348,15 @@ fn finish_statement(mut binder: Binder<'_>, parts: Parts) -> Result<Bound> {
         },
         notifies: state.effects.notifies,
         procedure,
-        parts: state.expressions + state.last_column as usize,
+        bytes: (state.expressions + state.last_column as usize) * PART_BYTES
+            + state
+                .rows
+                .pins
+                .iter()
+                .map(Pin::anonymous_bytes)
+                .sum::<usize>(),
         permitted,
-        _types: state.rows.pins,
+        types: state.rows.pins,
     })
 }
 

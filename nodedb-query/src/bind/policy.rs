@@ -20,6 +20,7 @@ use nodedb_planner::plan::rewrite::Change;
 use nodedb_planner::plan::row_checks::{Checks, RowCheck};
 use nodedb_planner::relational::membership::is_policy_of_sets;
 use nodedb_types::access::{Condition, Policy, PolicyCommand};
+use nodedb_types::datatype::{Pin, PinCollector};
 use nodedb_types::{Collection, Column, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -331,7 +332,7 @@ pub fn rows_seen(
     environment: Environment,
     time: Option<Arc<dyn TimeSource>>,
 ) -> Result<Option<Arc<dyn RowTest>>> {
-    let mut binder = Binder::new(context, &[]);
+    let (types, mut binder) = (PinCollector::start(), Binder::new(context, &[]));
     if !is_guarded(&binder, collection) {
         return Ok(None);
     }
@@ -355,6 +356,7 @@ pub fn rows_seen(
         folded: Mutex::new((folded(&scan, &allowed, &environment)?, environment)),
         scan,
         allowed,
+        _types: [types.finish(), binder.statement.rows.pins].concat(),
         time,
     })))
 }
@@ -367,7 +369,7 @@ pub fn stream_filter(
     context: &BindContext<'_>,
     environment: Environment,
 ) -> Result<Arc<dyn RowTest>> {
-    let mut binder = Binder::new(context, &[]);
+    let (types, mut binder) = (PinCollector::start(), Binder::new(context, &[]));
     let condition: &str = &binder.without_overloads(condition)?;
     let (scan, relation) = define::scan_of(&mut binder, collection)?;
     let allowed = define::over(&mut binder, collection, &relation, condition)?;
@@ -416,6 +418,7 @@ pub fn stream_filter(
         folded: Mutex::new((folded(&scan, &allowed, &environment)?, environment)),
         scan,
         allowed,
+        _types: [types.finish(), binder.statement.rows.pins].concat(),
         time: None,
     }))
 }
@@ -457,6 +460,7 @@ fn check_units(filter: &Expr, given: &Given<'_>) -> Result<()> {
 struct PolicyTest {
     scan: Scan,
     allowed: Expr,
+    _types: Vec<Pin>,
     /// Positions of the columns that `allowed` reads.
     columns: Vec<usize>,
     time: Option<Arc<dyn TimeSource>>,

@@ -46,6 +46,11 @@ impl Subscription {
             true => budget::take_slot(&session)?.zip(Some(session.worker().runtime.now_ns())),
             false => None,
         };
+        if snapshot.is_some() {
+            // A client that stops reading never gets to the check in `next`. This has it terminated.
+            let now_us = session.worker().node.clock.time().unix_us();
+            session.activity().note_transaction(Some(now_us), false);
+        }
         let state = match &opened[..] {
             [_] if !has_snapshot => State::Following(Box::new(
                 Follower::open(session.clone(), name, since).await?,
@@ -78,6 +83,7 @@ impl Subscription {
                 Some(piece) => events = piece?,
                 None => {
                     self.snapshot = None;
+                    session.activity().note_transaction(None, false);
                     let since = CommitTs(changes.until.0 + 1);
                     self.state = match changes.tables.len() {
                         1 => State::Following(Box::new(

@@ -318,14 +318,17 @@ pub(super) async fn merge_change(
     let hidden = hidden_columns(session, &table);
     let Decided { op, won, lost } = typed.decide(action, &stored, &own, &hidden);
     // A trigger may skip an update that changes nothing, such as one whose values have all lost. Under row policies
-    // that cannot be told from a hidden row.
+    // that cannot be told from a hidden row. An unreadable value is not compared, because the answer would confirm a guess.
     let may_be_skipped = op == Some(Op::Update)
         && !is_guarded
         && typed.add.is_empty()
         && typed
             .set
             .iter()
-            .all(|(at, value)| write::is_identical(&stored[*at], value));
+            .all(|(at, value)| match may_read(&session.who(), &table, *at) {
+                true => write::is_identical(&stored[*at], value),
+                false => !won.contains(at),
+            });
     if op.is_none() && has_row {
         // No statement will check that the role may change this row, so it must not keep the lock (S1).
         session.roll_back_to(BEFORE_LOCK).await?;

@@ -21,6 +21,8 @@ const DAY_SECONDS: i64 = 86_400;
 const KNOWN_UNTIL: i64 = 4_102_444_800;
 /// Farthest offset that a POSIX form may have, hours: PostgreSQL's limit.
 const OFFSET_HOURS_MAX: i32 = 167;
+/// The longest POSIX form. Its abbreviation can be printed with each timestamp of a result.
+const POSIX_BYTES_MAX: usize = 64;
 
 /// A time zone.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -312,7 +314,7 @@ fn posix(text: &str) -> Option<TimeZone> {
         let end = rest.find(|c: char| !c.is_ascii_digit() && !"+-:".contains(c));
         Some(rest.split_at(end.unwrap_or(rest.len())))
     }
-    let name = text.to_ascii_uppercase();
+    let name = (text.len() <= POSIX_BYTES_MAX).then(|| text.to_ascii_uppercase())?;
     let (offset, daylight) = part(&name)?;
     let seconds = -signed_seconds(offset)?;
     if daylight.is_empty() {

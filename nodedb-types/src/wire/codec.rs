@@ -192,13 +192,18 @@ fn in_range(value: Value) -> Result<Value> {
 pub struct Reader<'a> {
     rest: &'a [u8],
     items: usize,
+    name_bytes: usize,
 }
+
+/// The bytes of all names in one request. A worker copies and prints them, and cannot pause meanwhile.
+const NAMES_BYTES_MAX: usize = 256 << 10;
 
 impl<'a> Reader<'a> {
     pub fn new(payload: &'a [u8]) -> Reader<'a> {
         Reader {
             rest: payload,
             items: 0,
+            name_bytes: 0,
         }
     }
 
@@ -285,6 +290,19 @@ impl<'a> Reader<'a> {
             )
         })?;
         Ok(text.to_owned())
+    }
+
+    /// Reads the name of a table, a column or a function. Fails with 54000 beyond [`NAMES_BYTES_MAX`].
+    pub(super) fn name(&mut self) -> Result<String> {
+        let name = self.text()?;
+        self.name_bytes += name.len();
+        if self.name_bytes > NAMES_BYTES_MAX {
+            let message = format!(
+                "the names in one request are too long: the limit is {NAMES_BYTES_MAX} bytes"
+            );
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+        }
+        Ok(name)
     }
 
     pub fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Result<T>) -> Result<Option<T>> {

@@ -69,9 +69,9 @@ impl Level {
         let query = SetQuery::read(r)?;
         let relations = r.list(|r| {
             Ok(Relation {
-                name: r.text()?,
+                name: r.name()?,
                 is_many: r.bool()?,
-                via: r.option(Reader::text)?,
+                via: r.option(Reader::name)?,
                 level: Level::read(r, depth + 1)?,
             })
         })?;

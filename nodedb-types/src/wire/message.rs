@@ -259,7 +259,7 @@ pub(super) fn write_arguments(w: &mut Writer, arguments: &[Argument]) {
 pub(super) fn read_arguments(r: &mut Reader<'_>) -> Result<Vec<Argument>> {
     r.list(|r| {
         Ok(match r.u8()? {
-            0 => Argument::Column(r.text()?),
+            0 => Argument::Column(r.name()?),
             1 => Argument::Value(r.value()?),
             2 => Argument::Collection,
             _ => return Err(violation("an argument of unknown kind")),
@@ -299,7 +299,7 @@ fn read_term(r: &mut Reader<'_>, depth: usize) -> Result<Term> {
     }
     Ok(match r.u8()? {
         0 => Term::Call {
-            name: r.text()?,
+            name: r.name()?,
             arguments: read_arguments(r)?,
         },
         1 => Term::And(r.list(|r| read_term(r, depth + 1))?),
@@ -350,7 +350,7 @@ impl SetQuery {
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<SetQuery> {
         Ok(SetQuery {
-            collection: r.text()?,
+            collection: r.name()?,
             filter: r.option(|r| read_term(r, 0))?,
             order: match r.u8()? {
                 0 => Order::Any,
@@ -358,11 +358,11 @@ impl SetQuery {
                     descending: r.bool()?,
                 },
                 2 => Order::Column {
-                    name: r.text()?,
+                    name: r.name()?,
                     descending: r.bool()?,
                 },
                 3 => Order::Rank {
-                    name: r.text()?,
+                    name: r.name()?,
                     arguments: read_arguments(r)?,
                 },
                 4 => Order::Fusion(Fusion::read(r)?),
@@ -370,8 +370,8 @@ impl SetQuery {
             },
             limit: r.option(Reader::u64)?,
             offset: r.u64()?,
-            columns: r.list(Reader::text)?,
-            score: r.option(Reader::text)?,
+            columns: r.list(Reader::name)?,
+            score: r.option(Reader::name)?,
             count: r.bool()?,
             options: SearchOptions::read(r)?,
         })
@@ -464,16 +464,16 @@ impl Request {
                 params: r.list(Reader::value)?,
             },
             1 => Request::Get {
-                collection: r.text()?,
+                collection: r.name()?,
                 keys: r.list(Reader::value)?,
-                columns: r.list(Reader::text)?,
+                columns: r.list(Reader::name)?,
             },
             2 => Request::Put {
-                collection: r.text()?,
+                collection: r.name()?,
                 rows: r.list(|r| r.list(|r| Ok((r.text()?, r.value()?))))?,
             },
             3 => Request::Delete {
-                collection: r.text()?,
+                collection: r.name()?,
                 keys: r.list(Reader::value)?,
             },
             4 => Request::Query(SetQuery::read(&mut r)?),

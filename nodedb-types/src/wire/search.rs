@@ -85,7 +85,7 @@ impl Fusion {
         Ok(Fusion {
             rankings: r.list(|r| {
                 Ok(Ranking {
-                    name: r.text()?,
+                    name: r.name()?,
                     arguments: read_arguments(r)?,
                     weight: read_float(r)?,
                 })
@@ -116,11 +116,11 @@ impl Computed {
     fn read(r: &mut Reader<'_>) -> Result<Computed> {
         Ok(match r.u8()? {
             0 => Computed::Call {
-                name: r.text()?,
+                name: r.name()?,
                 arguments: read_arguments(r)?,
             },
             1 => Computed::Facet {
-                column: r.text()?,
+                column: r.name()?,
                 limit: r.option(Reader::u64)?,
             },
             2 => Computed::Total,
@@ -151,7 +151,7 @@ impl SearchOptions {
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<SearchOptions> {
         Ok(SearchOptions {
-            computed: r.list(|r| Ok((r.text()?, Computed::read(r)?)))?,
+            computed: r.list(|r| Ok((r.name()?, Computed::read(r)?)))?,
             accuracy: match r.u8()? {
                 0 => None,
                 1 => Some(Accuracy::Recall(read_float(r)?)),

@@ -22,6 +22,7 @@ mod restricted;
 mod sql;
 mod unchecked;
 
+use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -29,8 +30,9 @@ use nodedb_bridge::account::Charge;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{CallOrigin, Declared, Internal, Language, Routine};
 use nodedb_query::settings::Settings;
+use nodedb_types::datatype::Pin;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
-use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::plpgsql::call::run_plpgsql;
 use super::{Session, services};
@@ -132,7 +134,7 @@ impl Session {
         }
         let may_commit = may_commit && !scope.has_changes();
         let session = &mut *scope.session;
-        match routine.language {
+        let returned = match routine.language {
             Language::Sql => Box::pin(run_sql(session, &call.callee, call.arguments)).await,
             Language::PlPgSql => Box::pin(run_plpgsql(session, call, may_commit)).await,
             Language::Internal(function) => {
@@ -140,6 +142,32 @@ impl Session {
                     Box::pin(internal::run_internal(session, function, &call, deadline)).await;
                 value.map(Returned::Value)
             }
+        };
+        returned.inspect(|own| session.inner.returned_types.note(own))
+    }
+}
+
+/// Pins the row types of the last rows that the session's routines have returned. A batch, such as that of a cursor, has only
+/// the tag of a `record`.
+#[derive(Default)]
+pub(super) struct ReturnedTypes(RefCell<Vec<Pin>>);
+
+impl ReturnedTypes {
+    const KEPT: usize = 32;
+
+    fn note(&self, returned: &Returned) {
+        let first = match returned {
+            Returned::Value(value) => Some(value),
+            Returned::Set(values) => values.first(),
+            Returned::Pieces(_) | Returned::Trigger(_) => None,
+        };
+        if let Some(Value::Record(row)) = first
+            && let Some(pin) = DataType::Record(row.row_type()).pin()
+        {
+            let mut pins = self.0.borrow_mut();
+            pins.retain(|known| *known != pin);
+            pins.insert(0, pin);
+            pins.truncate(Self::KEPT);
         }
     }
 }

@@ -131,7 +131,8 @@ fn row(form: Form<'_>, execution: &mut Execution, socket: &mut Socket) -> Result
         return Ok(0);
     };
     let mut scratch = String::new();
-    value::data_row(&mut socket.out, &row, &columns, form, &mut scratch)?;
+    value::data_row(&mut socket.out, &row, &columns, form, &mut scratch)
+        .map_err(|cause| execution.undelivered(cause))?;
     Ok(1)
 }
 
@@ -167,7 +168,8 @@ async fn rows(
                 from..wanted,
                 OUT_BYTES,
                 &mut scratch,
-            )?;
+            )
+            .map_err(|cause| execution.undelivered(cause))?;
             socket.flush_if_full().await?;
         }
         sent += wanted as u64;

@@ -212,6 +212,11 @@ fn body_expression(
     if inner.statement.calls.routines {
         read_scope::note_call(binder);
     }
+    binder
+        .statement
+        .rows
+        .pins
+        .append(&mut inner.statement.rows.pins);
     binder.statement.calls.sequences |= inner.statement.calls.sequences;
     binder.statement.calls.locks |= inner.statement.calls.locks;
     binder.statement.effects.shows.core_counters |= inner.statement.effects.shows.core_counters;

@@ -121,6 +121,7 @@ pub fn async_trigger(
         event: *event,
         callee: callee.clone(),
         condition: condition.clone(),
+        types: binder.statement.rows.pins.clone(),
     };
     Ok(definition.events.iter().map(planned).collect())
 }
@@ -188,6 +189,7 @@ pub(super) fn triggers(
                 event: *event,
                 callee: Arc::new(Callee::of_trigger(function)),
                 condition: condition_of(binder, table, definition)?,
+                types: Vec::new(),
             });
         }
     }

@@ -29,7 +29,7 @@ pub use enumeration::{Enum, Label};
 pub use interval_fields::{IntervalField, IntervalFields};
 pub use logical::{Cast, Datum, LogicalType, LogicalValue, Methods, Storage};
 pub use physical::Physical;
-pub use registry::Pin;
+pub use registry::{Pin, PinCollector};
 pub use rounded::{PRECISION_MAX, Temporal};
 pub(crate) use row_type::too_deep;
 pub use row_type::{Field, RowType};

@@ -58,6 +58,16 @@ pub(super) struct Definition {
 #[derive(Clone, Debug)]
 pub struct Pin(pub(super) Arc<Definition>);
 
+impl Pin {
+    /// The approximate memory of an anonymous row type, in bytes. It is 0 for a type that belongs to the catalog.
+    pub fn anonymous_bytes(&self) -> usize {
+        match (&self.0.name, &self.0.body) {
+            (None, Body::Row(fields)) => fields.bytes(),
+            _ => 0,
+        }
+    }
+}
+
 impl PartialEq for Pin {
     fn eq(&self, other: &Pin) -> bool {
         self.0.handle == other.0.handle
@@ -78,6 +88,36 @@ static HASHER: LazyLock<RandomState> = LazyLock::new(RandomState::new);
 thread_local! {
     static CACHE: RefCell<[Option<Arc<Definition>>; CACHED]> =
         const { RefCell::new([const { None }; CACHED]) };
+    static COLLECTED: RefCell<Option<HashMap<Handle, Pin>>> = const { RefCell::new(None) };
+}
+
+/// Pins every definition that the calling thread registers, for as long as it is the thread's newest collector. A `DataType`
+/// does not own its definition, so whatever keeps bound expressions must keep these pins with them.
+pub struct PinCollector {
+    outer: Option<HashMap<Handle, Pin>>,
+}
+
+impl PinCollector {
+    #[must_use]
+    pub fn start() -> PinCollector {
+        PinCollector {
+            outer: COLLECTED.replace(Some(HashMap::new())),
+        }
+    }
+
+    pub fn finish(self) -> Vec<Pin> {
+        COLLECTED
+            .take()
+            .into_iter()
+            .flat_map(HashMap::into_values)
+            .collect()
+    }
+}
+
+impl Drop for PinCollector {
+    fn drop(&mut self) {
+        COLLECTED.set(self.outer.take());
+    }
 }
 
 /// Looks up the type definition for a handle. `None` for [`Handle::NONE`], and if the registry has removed the definition
@@ -104,6 +144,12 @@ fn used(definition: &Arc<Definition>) -> Arc<Definition> {
 /// Registers the definition of an enum or a row type. Row types with the same content share one definition, so they compare
 /// equal.
 pub(super) fn register(oid: u32, name: Option<RelationName>, body: Body) -> Pin {
+    let pin = find_or_insert(oid, name, body);
+    COLLECTED.with_borrow_mut(|all| all.as_mut()?.insert(pin.0.handle, pin.clone()));
+    pin
+}
+
+fn find_or_insert(oid: u32, name: Option<RelationName>, body: Body) -> Pin {
     let (content, bytes) = match &body {
         Body::Row(fields) => (Some(HASHER.hash_one((oid, &name, fields))), fields.bytes()),
         Body::Enum(labels) => (None, labels.bytes()),

@@ -1,0 +1,102 @@
+"""Results and reads that outlive their statement: they stay within the budget, and never hide a commit."""
+
+import os
+import struct
+
+from .budgets import limit
+from .limits import BUDGET, NO_MEMORY, TOO_LARGE, listed, little_memory, little_time
+from .requests import word
+from .site import EXCEEDED, counted
+
+COMMITTED = "40003"
+
+
+def exchange(user, *messages):
+    """Sends messages of PostgreSQL's protocol, and returns all bytes until the server is ready again."""
+    descriptor, reply = user.connection.fileno(), bytearray()
+    os.set_blocking(descriptor, True)
+    os.write(descriptor, b"".join(own[:1] + struct.pack(">I", len(own) + 3) + own[1:] for own in messages))
+    while reply[-6:-1] != b"Z\0\0\0\5" and (more := os.read(descriptor, 1 << 20)):
+        reply += more
+    return reply
+
+
+def undelivered_rows(site):
+    eve, _ = limit(site, BUDGET)
+    for way in (eve.http, eve.postgres, eve.native):
+        site.same(way("INSERT INTO notes (id) VALUES (1) RETURNING repeat('x', 7000000)"), EXCEEDED, "a large row")
+        site.same(site.sql("DELETE FROM notes RETURNING id"), [], "a refused write")
+    eve.postgres("SET client_encoding = 'LATIN1'")
+    site.same(eve.postgres("INSERT INTO notes (id) VALUES (1) RETURNING chr(8364)"), COMMITTED, "an unsent row")
+    site.same(site.sql("DELETE FROM notes RETURNING id"), [[1]], "its write")
+
+
+def slow_fetches(site):
+    eve, _ = limit(site, "cpu_per_second = '200ms', statement_timeout = '60s'")
+    rows = f"SELECT {listed('b', 300)} FROM (SELECT g > 0 b FROM generate_series(1, 50000) g) x"
+    site.same(eve.postgres(f"DECLARE c CURSOR WITH HOLD FOR {rows}; SET statement_timeout = 300"), [], "a cursor")
+    site.check(eve.postgres("FETCH ALL c") == "57014", "computed rows have a timeout")
+
+
+def suspended_fetches(site):
+    eve, _ = limit(site, BUDGET)
+    heard = exchange(eve, b"QBEGIN\0")
+    for portal in (b"p%d\0" % number for number in range(12)):
+        heard += exchange(eve, b"QDECLARE c CURSOR FOR SELECT repeat('x', 10000) || g FROM generate_series(1, 100) g\0")
+        heard += exchange(eve, b"P\0FETCH ALL c\0\0\0", b"B" + portal + bytes(7), b"E" + portal + b"\0\0\0\1", b"S")
+        heard += exchange(eve, b"QCLOSE c\0")
+    site.check(any(code.encode() in heard for code in NO_MEMORY), "the rows of closed cursors")
+    eve.close()
+
+
+def read_sets(site):
+    eve, _ = limit(site, "statement_timeout = '60s', transaction_timeout = '600s'")
+    eve.postgres("BEGIN ISOLATION LEVEL SERIALIZABLE")
+    for number in range(10):
+        eve.postgres(f"SELECT id FROM notes WHERE id + 0 = ANY (array_fill({number}, ARRAY[10000]))")
+    [[held]] = eve.postgres("SELECT memory FROM ndb_budget_use WHERE NOT is_total")
+    site.check(held > 3_000_000, f"the lists of a read set count as {held} bytes")
+    eve.close()
+
+
+def large_arguments(site):
+    site.sql("CREATE FUNCTION one(a text) RETURNS int LANGUAGE plpgsql AS 'BEGIN RETURN 1; END'")
+    eve, _ = limit(site, BUDGET)
+    eve.http("INSERT INTO notes (id, body) VALUES (1, repeat('x', 1900))")
+    nulls = struct.pack(">5i", 1, 0, 23, 4_000_000, 1) + b"\xff" * 16_000_000
+    with little_memory(site, "a binary array"):
+        eve.connection.pgconn.exec_params(b"SELECT cardinality($1::int[])", [nulls], None, [1])
+    with little_memory(site, "a constant argument of many calls"):
+        eve.connection.pgconn.exec_params(b"SELECT one($1) FROM generate_series(1, 100)", [b"x" * 2_000_000], [25])
+    inner = f"SELECT count(*) FROM generate_series(s.id, 1000) g WHERE g::text IN ({listed('c#', 150)})"
+    with little_memory(site, "outer columns"):
+        eve.postgres(f"SELECT ({inner}) FROM (SELECT id, {listed('body || # c#', 150)} FROM notes WHERE id = 1 LIMIT 1) s")
+    with little_time(site, "a long name"):
+        get = b"\1" + counted("notes") + word(0) + word(1) + counted("c" * 300_000)
+        site.same(eve.channel.ask(get), TOO_LARGE, "a long name")
+    for name in ("enum(20000)", "char(4000000000)"):
+        site.same(eve.postgres(f"""SELECT 'a'::"{name}" """), "42704", name)
+
+
+def swept_row_types(site):
+    """New row types make the server discard unused ones. Those of others' plans and cursors are in use."""
+    site.sql("""CREATE FUNCTION shown(i int) RETURNS text STABLE LANGUAGE sql AS 'SELECT ROW(i, true, 1.5)::text';
+        CREATE FUNCTION pair() RETURNS record LANGUAGE plpgsql
+            AS $$DECLARE r record; BEGIN EXECUTE 'SELECT 1 p, 2 q' INTO r; RETURN r; END$$""")
+    eve, ada = limit(site, "statement_timeout = '60s', requests_per_second = 'unlimited'")
+    ada.postgres("INSERT INTO notes (id) VALUES (2)")
+    ada.postgres("DECLARE c CURSOR WITH HOLD FOR SELECT pair()")
+    queries = ["SELECT shown(id) FROM notes", "SELECT * FROM pair() x (a int, b int)"] * 3
+    before = [ada.postgres(query) for query in queries]
+    wide = listed(f"1 {'c' * 58}#", 500)
+    for turn in range(4):
+        for number in range(34):
+            eve.postgres(f"SELECT r FROM (SELECT 1 a{turn}_{number}) r")
+        eve.postgres(f"WITH w AS (SELECT {wide}) SELECT {listed(f'(SELECT r IS NULL FROM w r (a{turn}_#))', 32)}, unknown")
+    site.same([ada.postgres(query) for query in queries], before, "cached plans")
+    site.same(ada.postgres("FETCH c"), [[("1", "2")]], "a cursor")
+
+
+def run(site, _):
+    for attack in [undelivered_rows, slow_fetches, suspended_fetches, read_sets, large_arguments, swept_row_types]:
+        attack(site)
