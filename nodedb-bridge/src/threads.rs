@@ -7,6 +7,7 @@
 //! Submitting a job starts no thread, so a core may do it. There is always an idle thread, and the thread that takes a
 //! job starts the threads for the next ones.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -18,6 +19,20 @@ use nodedb_types::limits::{STACK_BYTES, WAITING_JOBS_MAX};
 
 use crate::share::{Claimant, Holdings, lock};
 use crate::{ffi, schedule};
+
+thread_local! {
+    static AFTER_JOB: RefCell<Vec<fn()>> = const { RefCell::new(Vec::new()) };
+}
+
+/// Calls `clean` when the calling thread has finished its job. It is for a thread's cache that holds something large, for which
+/// nobody pays afterwards. It is never called on a thread that belongs to no pool.
+pub fn after_job(clean: fn()) {
+    AFTER_JOB.with_borrow_mut(|all| {
+        if !all.iter().any(|known| std::ptr::fn_addr_eq(*known, clean)) {
+            all.push(clean);
+        }
+    });
+}
 
 /// How long a thread waits for its next job before it ends. The last one stays.
 const IDLE: Duration = Duration::from_secs(10);
@@ -237,6 +252,7 @@ impl<S: Send + 'static> Pool<S> {
             let absences = place.absences.clone();
             // A panic was reported where it happened, and the job's reader sees that its result is missing.
             let _ = catch_unwind(AssertUnwindSafe(|| work(local, place)));
+            AFTER_JOB.take().into_iter().for_each(|clean| clean());
             ffi::return_free_stack();
             state = lock(&self.state);
             if absences.fetch_add(1, Ordering::Relaxed) == 0 {

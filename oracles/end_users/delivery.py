@@ -1,5 +1,6 @@
 """Results and reads that outlive their statement: they stay within the budget, and never hide a commit."""
 
+import itertools
 import os
 import struct
 
@@ -97,6 +98,29 @@ def swept_row_types(site):
     site.same(ada.postgres("FETCH c"), [[("1", "2")]], "a cursor")
 
 
+def repeated_values(site):
+    """A core or a worker would copy one value many times, without a chance to stop."""
+    site.sql("""CREATE TABLE wide (id int PRIMARY KEY, j jsonb, n numeric);
+        GRANT ALL ON wide TO $role; GRANT RESTRICTED ACCESS ON wide""")
+    site.sql("CREATE CHANGE STREAM s ON wide")
+    site.sql("GRANT RESTRICTED ACCESS ON CHANGE STREAM s")
+    site.sql(f"""INSERT INTO wide VALUES (0, '{"[" * 10}"{"x" * 450_000}"{"]" * 10}', 1e131000)""")
+    site.sql("INSERT INTO wide SELECT generate_series(1, 100)")
+    fields = [f'"field"(j, {str(path)[1:-1]})' for path in itertools.product(["0", "-1"], repeat=9)]
+    escaped = listed('NULL::int "' + "\1" * 59 + '#"', 1000)
+    for sql in [
+        f"SELECT count(*) FROM wide WHERE coalesce({', '.join(fields)}) IS NULL",
+        f"SELECT {', '.join(f'count({own})' for own in fields)} FROM wide",
+        f"SELECT max(id || repeat('x', 40000)) FROM wide GROUP BY id, CUBE ({listed('id > #', 6)})",
+        f"SELECT {listed('after', 500)} FROM STREAM s",
+        f"SELECT {listed('n', 1600)} FROM wide ORDER BY id LIMIT 1",
+        f"SELECT array_fill(r, ARRAY[400]) FROM (SELECT {escaped}) r",
+    ]:
+        eve, _ = limit(site, "memory = '8MB', statement_timeout = '2s'")
+        with little_memory(site, sql[:50]):
+            eve.http(sql)
+
+
 def run(site, _):
-    for attack in [undelivered_rows, slow_fetches, suspended_fetches, read_sets, large_arguments, swept_row_types]:
+    for attack in [undelivered_rows, slow_fetches, suspended_fetches, read_sets, large_arguments, swept_row_types, repeated_values]:
         attack(site)

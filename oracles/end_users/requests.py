@@ -114,7 +114,9 @@ def hidden_streams(site):
     site.sql("INSERT INTO notes SELECT g, 'bob', 'x' FROM generate_series(100, 20000) g")
     eve, _ = limit(site, "cpu_per_second = '20ms', transaction_timeout = '500ms'")
     first = eve.begin_request("GET", "/v1/streams/s/events")
-    site.check(any(EXCEEDED.encode() in first.readline() for _ in range(4)), "a long snapshot")
+    # The reader notices the timeout, unless it pauses until its session is terminated.
+    lines = [first.readline() for _ in range(4)]
+    site.check(any(not line or EXCEEDED.encode() in line or b"57P01" in line for line in lines), "a long snapshot")
 
 
 def unread_snapshots(site):
@@ -134,6 +136,12 @@ def skipped_updates(site):
     site.sql("INSERT INTO frozen VALUES (1, '4711')")
     wrong, right = (site.user("eve").push(pin, 1, "update", 1, "frozen", pin=pin) for pin in ("1111", "4711"))
     site.same(right, wrong, "a guess of a value that a trigger protects")
+
+
+def captured_fields(site):
+    site.sql("""CREATE COLLECTION cards (id int PRIMARY KEY) WITH (engine = 'document');
+        GRANT ALL ON cards TO $role; GRANT RESTRICTED ACCESS ON cards; CREATE INDEX ON cards (card.pin)""")
+    site.same(site.user("eve").postgres("SELECT id FROM (SELECT 1) card, cards"), [], "an alias that an index names")
 
 
 def high_trees(site):
@@ -168,6 +176,7 @@ def run(site, _):
         hidden_streams,
         unread_snapshots,
         skipped_updates,
+        captured_fields,
         high_trees,
         cached_plans,
     ]:

@@ -19,6 +19,9 @@ use crate::function::compare::CompareOp;
 use crate::function::document::FIELD;
 use crate::size::heap_bytes;
 
+/// The most document fields that a core extracts from a row at once. Each is a copy, and all may be the same large value.
+pub const FIELD_INPUTS_MAX: usize = 32;
+
 /// An expression prepared for evaluation on the cores. It refers to columns by their positions in the input batch.
 #[derive(Clone)]
 pub struct Compiled {
@@ -56,6 +59,10 @@ impl Compiled {
         let expr = expr.clone().replace(&as_dates).replace(&|e| {
             let (input, mut inputs) = (input_of(e, scan)?, inputs.borrow_mut());
             let known = inputs.iter().position(|known| *known == input);
+            // The expression takes further fields from the whole column.
+            if known.is_none() && input.path.is_some() && inputs.len() >= FIELD_INPUTS_MAX {
+                return None;
+            }
             let at = known.unwrap_or_else(|| {
                 inputs.push(input);
                 inputs.len() - 1

@@ -71,6 +71,9 @@ fn with<T>(
                     options,
                     regex,
                 });
+                if kept.last().is_some_and(|newest| bytes(newest) > KEPT_BYTES) {
+                    nodedb_bridge::threads::after_job(|| KEPT.set(Vec::new()));
+                }
                 kept.len() - 1
             }
         };

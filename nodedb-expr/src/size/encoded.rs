@@ -173,12 +173,16 @@ fn cell_bytes(array: &ArrayRef, row: usize) -> usize {
         texts.value(row).len()
     } else if let Some(bytes) = array.as_binary_opt::<i32>() {
         bytes.value(row).len()
+    } else if let Some(numerics) = array.as_binary_opt::<i64>() {
+        numerics.value(row).len()
     } else if let Some(vectors) = array.as_fixed_size_list_opt() {
         vectors.value_length() as usize * size_of::<f32>()
     } else if let Some(vectors) = array.as_list_opt::<i32>() {
         vectors.value_length(row) as usize * size_of::<f32>()
+    } else if let Some(uuids) = array.as_fixed_size_binary_opt() {
+        uuids.value_length() as usize
     } else {
-        array.data_type().primitive_width().unwrap_or_default()
+        array.data_type().primitive_width().unwrap_or(1)
     }
 }
 
@@ -291,7 +295,8 @@ fn expansion(value: &Value, of: DataType, depth: u32) -> usize {
             };
             let (fields, mut bytes) = (row.fields(), 0);
             for (field, value) in fields.iter().zip(&values) {
-                bytes += field.name.len().saturating_sub(PLAIN_NAME_BYTES);
+                bytes +=
+                    (field.name.len() + escape_bytes(&field.name)).saturating_sub(PLAIN_NAME_BYTES);
                 bytes += expansion(value, field.data_type, depth + 1);
             }
             bytes

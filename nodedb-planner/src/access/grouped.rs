@@ -9,7 +9,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{Grouping, Measure, Operand, Output, PartialAggregate, SetQuery};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;
-use nodedb_expr::expr::compiled::Compiled;
+use nodedb_expr::expr::compiled::{Compiled, FIELD_INPUTS_MAX};
 use nodedb_expr::rel::{AggregateCall, AggregateKind, OnError, Rel};
 use nodedb_types::datatype::Physical;
 use nodedb_types::limits::CORE_GROUPING_SETS_MAX;
@@ -114,6 +114,9 @@ pub fn grouped(
         hints: hints_of(&chain.scan, &chain.conjuncts),
         ..SetQuery::count(chain.scan.collection.id, sources.list, set)
     };
+    if has_many_fields(&query) {
+        return Ok(None);
+    }
     prefer_covering(&chain.scan, &mut query);
     Ok(Some(Grouped {
         scan_id: chain.scan.id,
@@ -127,6 +130,17 @@ pub fn grouped(
 pub fn varying<'a>(keys: &'a [Expr], set: &'a [usize]) -> impl Iterator<Item = usize> + 'a {
     let positions = set.iter().copied();
     positions.filter(|at| keys[*at].constant().is_none())
+}
+
+/// Whether the expressions of a query read too many document fields for one batch.
+fn has_many_fields(query: &SetQuery) -> bool {
+    let mut fields = Vec::new();
+    for input in query.expressions().flat_map(|own| own.inputs()) {
+        if input.path.is_some() && fields.len() <= FIELD_INPUTS_MAX && !fields.contains(&input) {
+            fields.push(input);
+        }
+    }
+    fields.len() > FIELD_INPUTS_MAX
 }
 
 /// Whether cores group by values of a type.

@@ -435,12 +435,24 @@ pub(super) fn over_tree(
     relation: &NamedRelation,
     written: &ast::Expr,
 ) -> Result<Expr> {
-    binder.levels.scopes.push(own_scope(collection, relation));
-    let bound = as_rule(binder, collection, |b| {
-        b.defining(relation, |b| b.expr(written))
-    });
-    binder.levels.scopes.pop();
-    bound
+    in_own_scope(binder, collection, relation, |b| {
+        as_rule(b, collection, |b| b.defining(relation, |b| b.expr(written)))
+    })
+}
+
+/// Runs `bind` with only the collection in sight. An alias of the client could otherwise capture the field `a.b` (S3).
+fn in_own_scope<'a>(
+    binder: &mut Binder<'a>,
+    collection: &Collection,
+    relation: &NamedRelation,
+    bind: impl FnOnce(&mut Binder<'a>) -> Result<Expr>,
+) -> Result<Expr> {
+    binder.seeing(0, |binder| {
+        binder.levels.scopes.push(own_scope(collection, relation));
+        let bound = bind(binder);
+        binder.levels.scopes.pop();
+        bound
+    })
 }
 
 /// Binds the expressions of a collection's generated columns over the columns of `relation`. Returns each with its
@@ -538,14 +550,11 @@ pub(super) fn checks_of(
     let mut conditions = Vec::with_capacity(collection.checks.len());
     for check in &collection.checks {
         let written = parse::expression(&check.condition)?;
-        binder.levels.scopes.push(own_scope(collection, relation));
-        let bound = binder.defining(relation, |binder| {
-            as_rule(binder, collection, |b| {
-                b.clause_condition(&written, "CHECK", "check constraints")
-            })
-        });
-        binder.levels.scopes.pop();
-        let bound = bound?;
+        let condition =
+            |b: &mut Binder<'_>| b.clause_condition(&written, "CHECK", "check constraints");
+        let bound = in_own_scope(binder, collection, relation, |b| {
+            b.defining(relation, |b| as_rule(b, collection, condition))
+        })?;
         if bound.has_subquery() {
             return Err(Failure::unsupported("a subquery in a check constraint"));
         }

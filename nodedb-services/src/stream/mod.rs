@@ -14,6 +14,7 @@ mod visibility;
 
 use std::sync::Arc;
 
+use arrow::array::RecordBatch;
 use futures::StreamExt;
 use nodedb_bridge::port::STREAM_COLUMNS;
 use nodedb_control::node::cancel::Deadline;
@@ -22,6 +23,7 @@ use nodedb_control::session::{Session, utility};
 use nodedb_expr::catalog::{ResultColumn, similar};
 use nodedb_sql::name;
 use nodedb_sql::statement::stream::StreamRead;
+use nodedb_types::limits::SELECT_LIST_MAX;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -45,13 +47,19 @@ fn chosen(read: &StreamRead) -> Result<Vec<usize>> {
             Failure::new(SqlState::UndefinedColumn, message).with_hint(hint)
         })
     };
+    if columns.len() > SELECT_LIST_MAX {
+        let message = format!("target lists can have at most {SELECT_LIST_MAX} entries");
+        return Err(Failure::new(SqlState::TooManyColumns, message));
+    }
     columns.iter().map(position).collect()
+}
+
+fn column(at: usize) -> ResultColumn {
+    ResultColumn::plain(STREAM_COLUMNS[at].0.to_owned(), STREAM_COLUMNS[at].1)
 }
 
 /// Returns the result columns of a `SELECT … FROM STREAM`.
 pub(crate) fn columns(read: &StreamRead) -> Result<Arc<[ResultColumn]>> {
-    let column =
-        |at: usize| ResultColumn::plain(STREAM_COLUMNS[at].0.to_owned(), STREAM_COLUMNS[at].1);
     Ok(chosen(read)?.into_iter().map(column).collect())
 }
 
@@ -115,7 +123,7 @@ pub(crate) async fn read(
     let rows = deadline.guard(opened).await??;
     let (shown, chosen) = (columns(read)?, chosen(read)?);
     let state = (rows, limit.unwrap_or(u64::MAX));
-    let columns = shown.clone();
+    let columns: Arc<[_]> = (0..STREAM_COLUMNS.len()).map(column).collect();
     let batches = futures::stream::try_unfold(state, move |(mut rows, left)| {
         let (columns, chosen) = (columns.clone(), chosen.clone());
         async move {
@@ -128,15 +136,19 @@ pub(crate) async fn read(
             let mut piece = piece?;
             piece.truncate(usize::try_from(left).unwrap_or(usize::MAX));
             let left = left - piece.len() as u64;
-            let values = piece
-                .into_iter()
-                .map(|event| {
-                    let row = event.into_row();
-                    chosen.iter().map(|at| row[*at].clone()).collect()
-                })
-                .collect();
-            let batches = utility::rows(&columns, values)?;
-            let batches = futures::stream::iter(batches.into_iter().map(Ok));
+            let batches = utility::rows(
+                &columns,
+                piece
+                    .into_iter()
+                    .map(|event| event.into_row().into())
+                    .collect(),
+            )?;
+            // A column that is listed several times shares its array.
+            let project = move |all: RecordBatch| {
+                all.project(&chosen)
+                    .map_err(|error| Failure::internal(error.to_string()))
+            };
+            let batches = futures::stream::iter(batches.into_iter().map(project));
             Ok::<_, Failure>(Some((batches, (rows, left))))
         }
     });

@@ -324,8 +324,14 @@ impl<'a> Groups<'a> {
             self.cx.task().discard(values);
             return Ok(());
         }
+        let mut kept_bytes = 0;
         for set in &mut self.sets {
             set.add(self.cx, &values, batch.num_rows()).await?;
+            // Each set may keep a copy of all values.
+            match kept_bytes + set.bytes() {
+                bytes if bytes > threshold(GROUPS_BYTES_MAX, 1) => set.send(self.cx).await?,
+                bytes => kept_bytes = bytes,
+            }
         }
         Ok(())
     }
