@@ -13,7 +13,7 @@ import sys
 import psycopg
 
 SETUP = """
-SET statement_timeout = '60s';
+SET statement_timeout = '20s';
 CREATE TEMP TABLE t (id int PRIMARY KEY, k int, v int[], j jsonb, s text);
 INSERT INTO t VALUES (1, 1, '{1,2,2,3}'), (2, 1, '{1,2,2,3}'), (3, 2, '{}'), (4, NULL, NULL), (5, NULL, '{4,NULL,1}'),
     (6, 3, ARRAY(SELECT generate_series(1, $elements)));

@@ -22,7 +22,7 @@ use nodedb_types::limits::{
 };
 use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
-use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState, Value, budget};
 
 use crate::{Bound, VariableUse, Variables};
 pub use shared::{Client, Instance};
@@ -158,9 +158,25 @@ impl Prepared {
         self.variables.as_ref().map_or(&[], |bound| &bound.uses)
     }
 
-    /// About how much memory it takes, bytes: its text, the tree of it, and what it was bound to.
-    fn weight(&self) -> usize {
-        self.parsed.text.len() * (TREE_BYTES_PER_TEXT_BYTE + 1) + self.bound_bytes()
+    /// About how many bytes it takes in the cache: its text, its tree, and what it was bound to. `None` if that is too much,
+    /// or if a session is charged for it.
+    fn weight(&self) -> Option<usize> {
+        let text_bytes = self.parsed.text.len();
+        let with_tree = |tree| {
+            Some(text_bytes + tree + self.bound_bytes())
+                .filter(|all| *all <= PLAN_CACHE_ENTRY_BYTES_MAX)
+        };
+        if self.memory.is_some() || self.parsed.memory.is_some() {
+            return None;
+        }
+        let estimate = with_tree(text_bytes * TREE_BYTES_PER_TEXT_BYTE)?;
+        // A pair of parentheses can take kilobytes. The copy has none of the spare capacity of the parser's lists.
+        let copied = budget::scope(|| {
+            let before = budget::held();
+            let _copy = std::hint::black_box(self.parsed.statement.clone());
+            Ok(budget::held().saturating_sub(before))
+        });
+        Some(with_tree(2 * copied.ok()?)?.max(estimate))
     }
 
     /// Estimates the bytes of memory that a session needs to keep this prepared statement: its SQL text, its syntax tree
@@ -390,11 +406,10 @@ impl PlanCache {
     }
 
     fn insert(&self, key: Key, prepared: &Rc<Prepared>) {
-        let mut entries = self.entries.borrow_mut();
-        let weight = key.text.len() + prepared.weight();
-        if weight > PLAN_CACHE_ENTRY_BYTES_MAX {
+        let Some(weight) = prepared.weight().map(|own| own + key.text.len()) else {
             return;
-        }
+        };
+        let mut entries = self.entries.borrow_mut();
         entries.make_room(weight);
         let entry = Entry {
             prepared: prepared.clone(),

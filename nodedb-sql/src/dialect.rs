@@ -24,6 +24,7 @@
 
 use std::any::TypeId;
 
+use nodedb_types::limits::ROW_DEPTH_MAX;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{self, BinaryOperator, CastKind, Expr, UnaryOperator};
 use sqlparser::dialect::{Dialect, PostgreSqlDialect, Precedence};
@@ -36,7 +37,7 @@ use crate::data_type::{cast_call, uncommon_cast};
 use crate::grammar::{Grammar, ParseResult, for_hook, is};
 use crate::object::object;
 use crate::query::call;
-use crate::{extension, select, subquery};
+use crate::{extension, limits, select, subquery};
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
@@ -292,6 +293,9 @@ impl Dialect for NodeDialect {
             parser.advance_token();
             return Some(Ok(Expr::IsNull(Box::new(left.clone()))));
         }
+        if parser.sees("operator (") && !is_named_operator(parser) {
+            return Some(parser.expected_ref("an operator", parser.peek_nth_token_ref(2)));
+        }
         if parser.eat("collate") {
             let expr = Box::new(left.clone());
             return Some(
@@ -339,6 +343,14 @@ fn prefix_operator(token: &Token) -> Option<UnaryOperator> {
         Token::PGCubeRoot => UnaryOperator::PGCubeRoot,
         _ => return None,
     })
+}
+
+/// Whether the parser is at `OPERATOR([schema.]symbol)`. sqlparser takes any tokens there, and brackets or commas would hide the
+/// height of the tree from [`limits::check_shape`].
+fn is_named_operator(parser: &Parser) -> bool {
+    let has_schema = matches!(parser.ahead(2), Token::Word(_)) && *parser.ahead(3) == Token::Period;
+    let at = if has_schema { 4 } else { 2 };
+    limits::is_operator(parser.ahead(at)) && is(parser.ahead(at + 1), ")")
 }
 
 /// Reads `OPERATOR([pg_catalog.]symbol)` in front of an operand, up to its closing parenthesis.
@@ -519,7 +531,7 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
                 .in_parentheses(Grammar::expr)
                 .map(|row| Expr::Nested(Box::new(row))),
         })?;
-        loop {
+        for _ in 0..=ROW_DEPTH_MAX {
             parser.expect_token(&Token::Period)?;
             if parser.peek_token_ref().token == Token::Mul {
                 let star = AttachedToken(parser.next_token());
@@ -527,6 +539,7 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
             }
             row = access(row, Expr::Identifier(parser.parse_identifier()?));
         }
+        Err(ParserError::RecursionLimitExceeded)
     };
     Some(parse())
 }

@@ -103,6 +103,10 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
     end_statement(&mut levels)
 }
 
+pub(crate) fn is_operator(token: &Token) -> bool {
+    shape(token) == Shape::Operator
+}
+
 /// Whether a token is certainly a name or a constant, so that no further operand can follow it.
 fn is_operand(token: &Token) -> bool {
     match token {

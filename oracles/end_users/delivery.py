@@ -71,7 +71,9 @@ def large_arguments(site):
         eve.connection.pgconn.exec_params(b"SELECT one($1) FROM generate_series(1, 100)", [b"x" * 2_000_000], [25])
     inner = f"SELECT count(*) FROM generate_series(s.id, 1000) g WHERE g::text IN ({listed('c#', 150)})"
     with little_memory(site, "outer columns"):
-        eve.postgres(f"SELECT ({inner}) FROM (SELECT id, {listed('body || # c#', 150)} FROM notes WHERE id = 1 LIMIT 1) s")
+        eve.postgres(
+            f"SELECT ({inner}) FROM (SELECT id, {listed('body || # c#', 150)} FROM notes WHERE id = 1 LIMIT 1) s"
+        )
     with little_time(site, "a long name"):
         get = b"\1" + counted("notes") + word(0) + word(1) + counted("c" * 300_000)
         site.same(eve.channel.ask(get), TOO_LARGE, "a long name")
@@ -93,7 +95,9 @@ def swept_row_types(site):
     for turn in range(4):
         for number in range(34):
             eve.postgres(f"SELECT r FROM (SELECT 1 a{turn}_{number}) r")
-        eve.postgres(f"WITH w AS (SELECT {wide}) SELECT {listed(f'(SELECT r IS NULL FROM w r (a{turn}_#))', 32)}, unknown")
+        eve.postgres(
+            f"WITH w AS (SELECT {wide}) SELECT {listed(f'(SELECT r IS NULL FROM w r (a{turn}_#))', 32)}, unknown"
+        )
     site.same([ada.postgres(query) for query in queries], before, "cached plans")
     site.same(ada.postgres("FETCH c"), [[("1", "2")]], "a cursor")
 
@@ -122,5 +126,13 @@ def repeated_values(site):
 
 
 def run(site, _):
-    for attack in [undelivered_rows, slow_fetches, suspended_fetches, read_sets, large_arguments, swept_row_types, repeated_values]:
+    for attack in [
+        undelivered_rows,
+        slow_fetches,
+        suspended_fetches,
+        read_sets,
+        large_arguments,
+        swept_row_types,
+        repeated_values,
+    ]:
         attack(site)

@@ -153,6 +153,8 @@ def high_trees(site):
         "1,1" + " UNION SELECT 1,1" * 19_000,
     ]:
         site.same(eve.postgres(f"PREPARE p AS SELECT {rest}"), "54001", rest[:40])
+    for rest in ["(a)" + ".b" * 80_000 + ".*", "1" + ("||1" * 9000 + " OPERATOR(].,) 1") * 9]:
+        site.check(eve.postgres(f"SELECT {rest} ISNULL") in ("54001", "42601"), rest[:40])
 
 
 def cached_plans(site):
@@ -162,6 +164,18 @@ def cached_plans(site):
     with little_memory(site, "plans with large constants"):
         for number in range(90):
             eve.http(f"DELETE FROM notes a{number // 2} WHERE id = 0 RETURNING {listed('1e131071', 26)}")
+    unused = listed("c# AS " + "(" * 30 + "SELECT" + ")" * 30, 20)
+    with little_memory(site, "plans with large syntax trees"):
+        for number in range(100):
+            eve.http(f"WITH {unused} SELECT id a{number // 2} FROM notes WHERE id = 1")
+
+
+def hidden_reference_systems(site):
+    site.sql("""CREATE TABLE places (g geometry); INSERT INTO places VALUES ('SRID=25833;POINT(1 1)');
+        CREATE VIEW far AS SELECT st_distance(g, st_point(1, 1, 4326)) FROM places;
+        GRANT SELECT ON far TO $role; GRANT RESTRICTED ACCESS ON far""")
+    eve = site.user("eve")
+    site.check(isinstance(eve.postgres("TABLE far"), str) and "25833" not in eve.heard, eve.heard)
 
 
 def run(site, _):
@@ -179,5 +193,6 @@ def run(site, _):
         captured_fields,
         high_trees,
         cached_plans,
+        hidden_reference_systems,
     ]:
         attack(site)

@@ -149,27 +149,29 @@ fn has_equal_forms(data_type: DataType) -> bool {
         )
 }
 
-/// The positions in `outer` of the values of any size from which the right side of `join` makes rows, as `unnest` does.
+/// The positions in `outer` of all values of any size, if the right side of `join` makes rows from one, as `unnest` does.
 fn expanded(join: &Rel, outer: &Columns) -> Vec<usize> {
-    let is_expanded = |at: &usize| {
-        use DataType::*;
-        let (id, data_type) = outer[*at];
-        let expands = |rel: &Rel| match rel {
-            Rel::Expand { calls, .. } if rel.subplan().is_none() && !rel.calls_routine() => {
-                let mut arguments = calls.iter().flat_map(|(_, call)| &call.arguments);
-                arguments.any(|e| e.columns().iter().any(|(used, _)| *used == id))
-            }
-            _ => false,
-        };
+    use DataType::*;
+    let is_large = |at: &usize| {
         matches!(
-            data_type,
+            outer[*at].1,
             Array(_) | Jsonb | Record(_) | Text(_) | Bytea | Logical(_) | Geometry(_)
-        ) && join
-            .inputs()
-            .last()
-            .is_some_and(|right| !right.has_walk() && right.any_operator(&expands))
+        )
     };
-    (0..outer.len()).filter(is_expanded).collect()
+    let large: Vec<_> = (0..outer.len()).filter(is_large).collect();
+    let expands = |rel: &Rel| match rel {
+        Rel::Expand { calls, .. } if rel.subplan().is_none() && !rel.calls_routine() => {
+            let arguments = calls.iter().flat_map(|(_, call)| &call.arguments);
+            arguments
+                .flat_map(Expr::columns)
+                .any(|(id, _)| large.iter().any(|at| outer[*at].0 == id))
+        }
+        _ => false,
+    };
+    match join.inputs().last() {
+        Some(right) if right.any_operator(&expands) && !right.has_walk() => large,
+        _ => Vec::new(),
+    }
 }
 
 /// Evaluates the right side for each row of the left, also for equal ones: the domain has their numbers.

@@ -375,14 +375,18 @@ fn may_be_hidden(e: &Expr) -> bool {
     }
 }
 
+fn has_any_srid(e: &Expr) -> bool {
+    matches!(e, Expr::Column { data_type: DataType::Geometry(of), .. } if of.is_none_or(|own| own.srid() == 0))
+}
+
 /// Keeps the errors of a query from quoting the values of its rows.
 fn redact(rel: &mut Rel) {
     let redacted = |part: &Expr| match part {
         _ if !can_fail(part) || is_fixed(part) && !part.any(may_be_hidden) => Some(part.clone()),
         // A subquery is redacted in its place, and a routine by the session.
         Expr::Subquery(_) | Expr::Routine { .. } => None,
-        // An index can rank by a distance, whose errors quote no values.
-        _ if !node_can_fail(part) || is_distance(part) => None,
+        // An index can rank by a distance, whose errors quote only what its columns declare.
+        _ if !node_can_fail(part) || is_distance(part) && !part.any(has_any_srid) => None,
         _ => Some(Expr::Call {
             function: &REDACTED,
             arguments: vec![part.clone()],
