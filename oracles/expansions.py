@@ -25,6 +25,7 @@ ELEMENTS = [
     "unnest(t.v) WITH ORDINALITY x (a, e)",
     "(SELECT a::int e FROM jsonb_array_elements_text(t.j) a) x",
     "(SELECT length(a) e FROM string_to_table(t.s, ' ') a) x",
+    "generate_series(1, cardinality(t.v)) x (e)",
     "(SELECT unnest(t.v) + t.k e) x",
 ]
 QUERIES = [
@@ -34,6 +35,8 @@ QUERIES = [
     "SELECT sum(e) + length(t.s) FROM {x} GROUP BY e % 2",
     "SELECT count(*) FROM {x} GROUP BY ROLLUP (e % 2)",
     "SELECT DISTINCT e FROM {x}",
+    "SELECT DISTINCT e FROM {x} ORDER BY e DESC LIMIT 3",
+    "SELECT (ARRAY(SELECT DISTINCT e FROM {x} ORDER BY 1 DESC))[2]",
     "SELECT e + cardinality(t.v) FROM (SELECT DISTINCT e % 3 e FROM {x}) d",
     "SELECT DISTINCT ON (e % 2) e FROM {x} ORDER BY e % 2, e DESC",
     "SELECT e FROM {x} ORDER BY e DESC LIMIT 2",

@@ -5,8 +5,10 @@
 //! of it.
 
 use std::cell::RefCell;
+use std::collections::HashSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
+use std::thread::{self, ThreadId};
 
 use nodedb_types::heap::{self, Counter, Counting};
 use nodedb_types::limits::PLAN_CACHE_BYTES;
@@ -16,7 +18,7 @@ use crate::share::lock;
 
 /// A subject may hold this multiple of its budget, because tables double and values are copied before they are charged.
 const BUDGET_FACTOR: usize = 3;
-/// What it may hold besides. A session's count includes its buffers, and what it has added to shared caches.
+/// What it may hold besides, for each worker. A session's count includes its buffers, and what it has added to its worker's caches.
 const EXTRA_BYTES: usize = 2 * PLAN_CACHE_BYTES;
 /// The sessions of a subject are added up whenever one has grown by this much.
 const STEP_BYTES: usize = 1 << 20;
@@ -34,7 +36,8 @@ pub struct HeapLimit {
     /// The least count since the sessions were last added up.
     checked_bytes: AtomicUsize,
     sessions: Sessions,
-    bytes_max: usize,
+    budget_bytes: usize,
+    worker: ThreadId,
     terminate: Box<dyn Fn(Failure) + Send + Sync>,
 }
 
@@ -48,9 +51,8 @@ impl HeapLimit {
             counter: Arc::default(),
             checked_bytes: AtomicUsize::new(0),
             sessions: sessions.clone(),
-            bytes_max: budget_bytes
-                .saturating_mul(BUDGET_FACTOR)
-                .saturating_add(EXTRA_BYTES),
+            budget_bytes,
+            worker: thread::current().id(),
             terminate: Box::new(terminate),
         });
         let mut sessions = lock(sessions);
@@ -72,12 +74,10 @@ impl HeapLimit {
         if bytes < self.checked_bytes.fetch_min(bytes, Ordering::Relaxed) + STEP_BYTES {
             return Ok(());
         }
-        let total: usize = lock(&self.sessions)
-            .iter()
-            .filter_map(Weak::upgrade)
-            .map(|own| own.counter.bytes())
-            .sum();
-        if total <= self.bytes_max {
+        let all = Vec::from_iter(lock(&self.sessions).iter().filter_map(Weak::upgrade));
+        let workers: HashSet<_> = all.iter().map(|own| own.worker).collect();
+        let total: usize = all.iter().map(|own| own.counter.bytes()).sum();
+        if total.saturating_sub(workers.len() * EXTRA_BYTES) / BUDGET_FACTOR <= self.budget_bytes {
             self.checked_bytes.store(bytes, Ordering::Relaxed);
             return Ok(());
         }

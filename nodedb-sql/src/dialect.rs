@@ -348,8 +348,10 @@ fn prefix_operator(token: &Token) -> Option<UnaryOperator> {
 /// Whether the parser is at `OPERATOR([schema.]symbol)`. sqlparser takes any tokens there, and brackets or commas would hide the
 /// height of the tree from [`limits::check_shape`].
 fn is_named_operator(parser: &Parser) -> bool {
-    let has_schema = matches!(parser.ahead(2), Token::Word(_)) && *parser.ahead(3) == Token::Period;
-    let at = if has_schema { 4 } else { 2 };
+    let is_qualifier = |at: &usize| {
+        matches!(parser.ahead(*at), Token::Word(_)) && *parser.ahead(at + 1) == Token::Period
+    };
+    let at = 2 + 2 * [2, 4].into_iter().take_while(is_qualifier).count();
     limits::is_operator(parser.ahead(at)) && is(parser.ahead(at + 1), ")")
 }
 

@@ -58,7 +58,8 @@ pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
             }
             other => other,
         };
-        let mut ends_operand = shape == Shape::Leaf && is_operand(&token.token);
+        let is_name = matches!(previous, Token::Period | Token::DoubleColon);
+        let mut ends_operand = shape == Shape::Leaf && (is_name || is_operand(&token.token));
         match shape {
             Shape::Open | Shape::Case => {
                 levels.push(Level {
@@ -171,7 +172,7 @@ fn innermost(levels: &mut [Level]) -> &mut Level {
 fn too_complex(what: &str) -> Failure {
     Failure::new(SqlState::StatementTooComplex, format!("the statement {what}"))
         .with_detail(format!(
-            "a statement may nest {STATEMENT_DEPTH_MAX} levels and chain {STATEMENT_TERMS_MAX} operators"
+            "a statement may nest {STATEMENT_DEPTH_MAX} levels and chain {STATEMENT_TERMS_MAX} operators, or half as many set operators"
         ))
         .with_hint("use IN (…) for a long list of alternatives, or a join with VALUES")
 }
@@ -303,7 +304,7 @@ mod tests {
         check(&format!("SELECT (1{run}) + (1{run})")).expect("they are side by side");
         check(&format!(
             "SELECT CASE {} END",
-            "WHEN id = 1 THEN name ".repeat(20_000)
+            "WHEN 1 = t.value THEN a::text ".repeat(20_000)
         ))
         .expect("a list");
         for text in [

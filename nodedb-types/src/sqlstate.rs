@@ -104,7 +104,7 @@ states! {
     ExternalRoutineInvocationException = "39000", "a function of an extension refused its argument";
     InvalidSavepoint = "3B001", "no such savepoint";
     SerializationFailure = "40001", "a conflict with a concurrent transaction; retry the transaction";
-    StatementCompletionUnknown = "40003", "it is unknown whether the statement took effect";
+    StatementCompletionUnknown = "40003", "the statement may have taken effect, so do not repeat it";
     DeadlockDetected = "40P01", "transactions wait for each other's locks";
     SyntaxError = "42601", "the statement does not parse";
     InsufficientPrivilege = "42501", "not permitted";

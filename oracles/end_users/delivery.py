@@ -12,13 +12,14 @@ from .site import EXCEEDED, counted
 COMMITTED = "40003"
 
 
-def exchange(user, *messages):
+def exchange(connection, *messages):
     """Sends messages of PostgreSQL's protocol, and returns all bytes until the server is ready again."""
-    descriptor, reply = user.connection.fileno(), bytearray()
+    descriptor, reply = connection.fileno(), bytearray()
     os.set_blocking(descriptor, True)
     os.write(descriptor, b"".join(own[:1] + struct.pack(">I", len(own) + 3) + own[1:] for own in messages))
     while reply[-6:-1] != b"Z\0\0\0\5" and (more := os.read(descriptor, 1 << 20)):
         reply += more
+    os.set_blocking(descriptor, False)
     return reply
 
 
@@ -30,6 +31,13 @@ def undelivered_rows(site):
     eve.postgres("SET client_encoding = 'LATIN1'")
     site.same(eve.postgres("INSERT INTO notes (id) VALUES (1) RETURNING chr(8364)"), COMMITTED, "an unsent row")
     site.same(site.sql("DELETE FROM notes RETURNING id"), [[1]], "its write")
+    write = "INSERT INTO notes (id, owner) VALUES (1, 'a') RETURNING chr(8364)"
+    site.sql(f"CREATE FUNCTION add_note() RETURNS text LANGUAGE sql AS $${write}$$; PREPARE p AS {write}")
+    site.sql("SET client_encoding = 'LATIN1'")
+    for sql in ["EXECUTE p", "SELECT add_note()", f"COPY ({write}) TO STDOUT"]:
+        site.check(COMMITTED.encode() in exchange(site.owner, f"Q{sql}\0".encode()), sql)
+        site.same(site.sql("DELETE FROM notes RETURNING id"), [[1]], sql)
+    site.connect()
 
 
 def slow_fetches(site):
@@ -41,11 +49,15 @@ def slow_fetches(site):
 
 def suspended_fetches(site):
     eve, _ = limit(site, BUDGET)
-    heard = exchange(eve, b"QBEGIN\0")
+    heard = exchange(eve.connection, b"QBEGIN\0")
     for portal in (b"p%d\0" % number for number in range(12)):
-        heard += exchange(eve, b"QDECLARE c CURSOR FOR SELECT repeat('x', 10000) || g FROM generate_series(1, 100) g\0")
-        heard += exchange(eve, b"P\0FETCH ALL c\0\0\0", b"B" + portal + bytes(7), b"E" + portal + b"\0\0\0\1", b"S")
-        heard += exchange(eve, b"QCLOSE c\0")
+        heard += exchange(
+            eve.connection, b"QDECLARE c CURSOR FOR SELECT repeat('x', 10000) || g FROM generate_series(1, 100) g\0"
+        )
+        heard += exchange(
+            eve.connection, b"P\0FETCH ALL c\0\0\0", b"B" + portal + bytes(7), b"E" + portal + b"\0\0\0\1", b"S"
+        )
+        heard += exchange(eve.connection, b"QCLOSE c\0")
     site.check(any(code.encode() in heard for code in NO_MEMORY), "the rows of closed cursors")
     eve.close()
 

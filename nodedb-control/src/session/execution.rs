@@ -211,7 +211,7 @@ impl Execution {
     /// Records that the statement's transaction has ended, and whether it may have written.
     #[must_use]
     pub(super) fn committed(mut self, has_written: bool) -> Execution {
-        self.is_committed = has_written;
+        self.is_committed |= has_written;
         self
     }
 

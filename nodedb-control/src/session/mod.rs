@@ -413,8 +413,6 @@ impl Session {
                 self.queue_notices(&mut execution);
                 if !self.is_in_transaction() {
                     self.kept.counted.succeed_alone();
-                    let is_call = execution.tag == Tag::Plain("CALL");
-                    execution = execution.committed(is_call || prepared.writes());
                 }
                 Ok(execution.with_running(running).measured(measurement, span))
             }
@@ -555,7 +553,10 @@ impl Session {
                         calls.give_back();
                     }
                 }
-                other => return other.map(|execution| execution.with_types_of(&prepared)),
+                other => {
+                    let is_committed = !self.is_in_transaction() && prepared.writes();
+                    return other.map(|own| own.with_types_of(&prepared).committed(is_committed));
+                }
             }
         }
         Err(Failure::internal("a statement was tried without end"))

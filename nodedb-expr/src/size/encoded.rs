@@ -287,7 +287,15 @@ fn expansion(value: &Value, of: DataType, depth: u32) -> usize {
         (Value::Array(array), _) => {
             let element = DataType::from(array.element());
             let items = (0..array.len()).filter_map(|at| array.get(at).ok());
-            items.map(|item| expansion(&item, element, depth + 1)).sum()
+            let mut bytes = 0;
+            for item in items {
+                bytes += expansion(&item, element, depth + 1);
+                // All callers refuse that much.
+                if bytes > VALUE_BYTES_MAX {
+                    break;
+                }
+            }
+            bytes
         }
         (Value::Record(row), _) => {
             let Ok(values) = row.values() else {

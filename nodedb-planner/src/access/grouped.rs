@@ -22,6 +22,8 @@ use super::{Chain, Sources, chain_of, get_of, is_outside};
 
 /// The most minimums and maximums of texts that are pushed down. A core copies a value for each before it checks its memory.
 const TEXT_CALLS_MAX: usize = 32;
+/// The most aggregates of all grouping sets together. Each keeps room for the groups of a batch.
+const SET_CALLS_MAX: usize = 1024;
 
 /// An aggregation that is pushed down to the cores, which return partial aggregates.
 pub struct Grouped {
@@ -61,7 +63,9 @@ pub fn grouped(
     let of_texts = calls
         .iter()
         .filter(|call| matches!(call.returns.physical(), Physical::Text));
-    if of_texts.count() > TEXT_CALLS_MAX {
+    if of_texts.count() > TEXT_CALLS_MAX
+        || sets.is_some_and(|sets| sets.len() * calls.len() > SET_CALLS_MAX)
+    {
         return Ok(None);
     }
     if sets.is_some_and(|sets| keys.is_empty() || sets.len() > threshold(CORE_GROUPING_SETS_MAX, 2))

@@ -15,7 +15,7 @@
 //! domain is a part of the graph ([`Rel::Shared`]), and so is the left side that it is made of. NULL
 //! counts as a value of the domain.
 //!
-//! A domain can also number the left rows. The number then stands for a large value in joins and groupings, which would
+//! A domain can also number its rows. The number then stands for a large value in joins and groupings, which would
 //! otherwise copy and compare an array once for each of its elements.
 
 use std::collections::BTreeSet;
@@ -81,13 +81,10 @@ fn rewrite(graph: &mut Graph, mut rel: Rel) -> Result<Rel> {
     };
     match pulled {
         Pulled::Done(rel) => Ok(rel),
-        Pulled::Not(rel)
-            if outer.iter().any(|(_, t)| has_equal_forms(*t))
-                || !expanded(&rel, &outer).is_empty() =>
-        {
+        Pulled::Not(rel) if outer.iter().any(|(_, t)| has_equal_forms(*t)) => {
             by_row(graph, rel, outer)
         }
-        Pulled::Not(rel) => by_domain(graph, rel, &outer, Vec::new()),
+        Pulled::Not(rel) => by_domain(graph, rel, &outer, false),
     }
 }
 
@@ -149,8 +146,8 @@ fn has_equal_forms(data_type: DataType) -> bool {
         )
 }
 
-/// The positions in `outer` of all values of any size, if the right side of `join` makes rows from one, as `unnest` does.
-fn expanded(join: &Rel, outer: &Columns) -> Vec<usize> {
+/// The positions in `outer` of all values of unbounded size, if `right` makes rows from one, as `unnest` does.
+fn expanded(right: &Rel, outer: &Columns) -> Vec<usize> {
     use DataType::*;
     let is_large = |at: &usize| {
         matches!(
@@ -159,18 +156,22 @@ fn expanded(join: &Rel, outer: &Columns) -> Vec<usize> {
         )
     };
     let large: Vec<_> = (0..outer.len()).filter(is_large).collect();
+    let reads_large = |arguments: &[Expr]| {
+        arguments
+            .iter()
+            .flat_map(Expr::columns)
+            .any(|(id, _)| large.iter().any(|at| outer[*at].0 == id))
+    };
     let expands = |rel: &Rel| match rel {
         Rel::Expand { calls, .. } if rel.subplan().is_none() && !rel.calls_routine() => {
-            let arguments = calls.iter().flat_map(|(_, call)| &call.arguments);
-            arguments
-                .flat_map(Expr::columns)
-                .any(|(id, _)| large.iter().any(|at| outer[*at].0 == id))
+            calls.iter().any(|(_, call)| reads_large(&call.arguments))
         }
+        Rel::Series { arguments, .. } => reads_large(arguments),
         _ => false,
     };
-    match join.inputs().last() {
-        Some(right) if right.any_operator(&expands) && !right.has_walk() => large,
-        _ => Vec::new(),
+    match right.any_operator(&expands) && !right.has_walk() {
+        true => large,
+        false => Vec::new(),
     }
 }
 
@@ -178,18 +179,14 @@ fn expanded(join: &Rel, outer: &Columns) -> Vec<usize> {
 fn by_row(graph: &mut Graph, mut rel: Rel, mut outer: Columns) -> Result<Rel> {
     if let Rel::Join { left, .. } | Rel::Mark { left, .. } = &mut rel {
         let number = graph.fresh();
-        **left = Rel::Window {
-            input: Box::new(std::mem::replace(&mut **left, one_row())),
-            calls: vec![(number, row_number(Vec::new(), Vec::new()))],
-        };
+        **left = numbered(std::mem::replace(&mut **left, one_row()), number);
         outer.push((number, DataType::Int8));
     }
-    let implied = expanded(&rel, &outer);
-    by_domain(graph, rel, &outer, implied)
+    by_domain(graph, rel, &outer, true)
 }
 
-/// Joins on the domain of the values that the right side refers to. For `implied`, see [`Push::implied`].
-fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns, implied: Vec<usize>) -> Result<Rel> {
+/// Joins on the domain of the values that the right side refers to. With `is_numbered`, the last one is a row number.
+fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns, is_numbered: bool) -> Result<Rel> {
     match rel {
         Rel::Join {
             kind,
@@ -197,7 +194,7 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns, implied: Vec<usize>) 
             right,
             on,
         } => {
-            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer, implied)?;
+            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer, is_numbered)?;
             let mut on = on.conjuncts();
             on.extend(pairs);
             Ok(join(kind, left, right, on))
@@ -209,7 +206,7 @@ fn by_domain(graph: &mut Graph, rel: Rel, outer: &Columns, implied: Vec<usize>) 
             on,
             compare,
         } => {
-            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer, implied)?;
+            let (left, right, pairs) = domain_sides(graph, *left, *right, &on, outer, is_numbered)?;
             // So far `on` only says which rows reach the subquery. Nothing reads the mark of the others.
             Ok(Rel::Mark {
                 left: Box::new(left),
@@ -259,16 +256,22 @@ fn domain_sides(
     right: Rel,
     on: &Expr,
     outer: &Columns,
-    implied: Vec<usize>,
+    is_numbered: bool,
 ) -> Result<(Rel, Rel, Vec<Expr>)> {
     let part = graph.share(left);
-    let distinct = Rel::Distinct {
+    let mut values = Rel::Distinct {
         input: Box::new(outer_values(graph, part, on, outer)),
         on: None,
         order: Vec::new(),
     };
+    let implied = expanded(&right, outer);
+    let needs_number = !implied.is_empty() && !is_numbered;
+    if needs_number {
+        values = numbered(values, graph.fresh());
+    }
+    let mut left = graph.read(part);
     let mut push = Push {
-        domain: graph.share(distinct),
+        domain: graph.share(values),
         needs_guards: plan_raises(graph, &right) && !right.has_walk(),
         graph,
         outer: outer.clone(),
@@ -276,9 +279,22 @@ fn domain_sides(
         parts: Vec::new(),
         working: Vec::new(),
     };
+    if needs_number {
+        // Each left row looks up its number once.
+        let (domain, mut columns) = push.read();
+        push.outer.extend(columns.pop());
+        left = join(JoinKind::Left, left, domain, same(outer, &columns));
+    }
     let (right, given) = push.rel(right)?;
-    let pairs = push.same(outer, &given);
-    Ok((graph.read(part), right, pairs))
+    let pairs = push.same(&push.outer, &given);
+    Ok((left, right, pairs))
+}
+
+fn numbered(rows: Rel, number: ColumnId) -> Rel {
+    Rel::Window {
+        input: Box::new(rows),
+        calls: vec![(number, row_number(Vec::new(), Vec::new()))],
+    }
 }
 
 /// Pushes one domain down.
@@ -713,10 +729,18 @@ impl Push<'_> {
         on: Option<Vec<Expr>>,
         order: Vec<SortKey>,
     ) -> Result<WithDomain> {
+        if on.is_none() && !order.is_empty() && !self.implied.is_empty() {
+            let input = Box::new(Rel::Distinct {
+                input: Box::new(input),
+                on,
+                order: Vec::new(),
+            });
+            return self.rel(Rel::Sort { input, keys: order });
+        }
         let own = input.columns();
         let (input, domain) = self.rel(input)?;
         // What is distinct are the columns that the query shows, with the domain's.
-        let compares = on.is_none() && order.is_empty();
+        let compares = on.is_none();
         let mut expressions = kept(&own);
         expressions.extend(kept(&self.carried(&domain, compares)));
         let input = Rel::Project {

@@ -503,7 +503,7 @@ impl Connection {
                 self.write.flush().await?;
             }
             if let Err(failure) = rows.finish() {
-                return Ok(Err(failure));
+                return Ok(Err(execution.undelivered(failure)));
             }
             self.send_written(number, &mut rows, &execution).await?;
         }

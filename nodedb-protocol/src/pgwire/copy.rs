@@ -115,9 +115,15 @@ pub(super) async fn copy_to(
         reply::copy_data(&mut socket.out, &header);
     }
     let mut sent = 0;
-    while let Some(batch) = watched(socket, pin!(copy.execution.next())).await?? {
+    loop {
+        let Some(batch) = watched(socket, pin!(copy.execution.next())).await?? else {
+            break;
+        };
         for row in 0..batch.num_rows() {
-            reply::copy_data(&mut socket.out, &encoder.row(&batch, row, session)?);
+            let line = encoder
+                .row(&batch, row, session)
+                .map_err(|cause| copy.execution.undelivered(cause))?;
+            reply::copy_data(&mut socket.out, &line);
             socket.flush_if_full().await?;
         }
         sent += batch.num_rows() as u64;

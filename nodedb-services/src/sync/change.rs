@@ -318,17 +318,9 @@ pub(super) async fn merge_change(
     let hidden = hidden_columns(session, &table);
     let Decided { op, won, lost } = typed.decide(action, &stored, &own, &hidden);
     // A trigger may skip an update that changes nothing, such as one whose values have all lost. Under row policies
-    // that cannot be told from a hidden row. An unreadable value is not compared, because the answer would confirm a guess.
-    let may_be_skipped = op == Some(Op::Update)
-        && !is_guarded
-        && typed.add.is_empty()
-        && typed
-            .set
-            .iter()
-            .all(|(at, value)| match may_read(&session.who(), &table, *at) {
-                true => write::is_identical(&stored[*at], value),
-                false => !won.contains(at),
-            });
+    // that cannot be told from a hidden row.
+    let may_be_skipped =
+        op == Some(Op::Update) && !is_guarded && changes_nothing(session, &typed, &stored, &won);
     if op.is_none() && has_row {
         // No statement will check that the role may change this row, so it must not keep the lock (S1).
         session.roll_back_to(BEFORE_LOCK).await?;
@@ -371,6 +363,17 @@ pub(super) async fn merge_change(
     }
     let context = next_command(session);
     write::sync::put(&context, context.require_command()?, rows).await
+}
+
+/// Whether an update leaves the `stored` row as it is. `won` has the columns whose pushed values have won the merge. A value
+/// that the session may not read is not compared, because the answer would confirm a guess (S1).
+fn changes_nothing(session: &Session, typed: &Typed, stored: &[Value], won: &[usize]) -> bool {
+    let who = session.who();
+    let stays = |(at, value): &(usize, Value)| match may_read(&who, &typed.table, *at) {
+        true => write::is_identical(&stored[*at], value),
+        false => !won.contains(at),
+    };
+    typed.add.is_empty() && typed.set.iter().all(stays)
 }
 
 /// Returns the columns whose values must not decide the price of a conflict, because the session pays and may not read them

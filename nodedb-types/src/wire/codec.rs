@@ -196,7 +196,7 @@ pub struct Reader<'a> {
 }
 
 /// The bytes of all names in one request. A worker copies and prints them, and cannot pause meanwhile.
-const NAMES_BYTES_MAX: usize = 256 << 10;
+const NAMES_BYTES_MAX: usize = 512 << 10;
 
 impl<'a> Reader<'a> {
     pub fn new(payload: &'a [u8]) -> Reader<'a> {

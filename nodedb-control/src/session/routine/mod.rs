@@ -153,7 +153,8 @@ impl Session {
 pub(super) struct ReturnedTypes(RefCell<Vec<Pin>>);
 
 impl ReturnedTypes {
-    const KEPT: usize = 32;
+    const TYPES_MAX: usize = 1024;
+    const BYTES_MAX: usize = 1 << 20;
 
     fn note(&self, returned: &Returned) {
         let first = match returned {
@@ -163,11 +164,17 @@ impl ReturnedTypes {
         };
         if let Some(Value::Record(row)) = first
             && let Some(pin) = DataType::Record(row.row_type()).pin()
+            && self.0.borrow().first() != Some(&pin)
         {
             let mut pins = self.0.borrow_mut();
             pins.retain(|known| *known != pin);
+            let mut bytes = 0;
+            pins.retain(|known| {
+                bytes += known.anonymous_bytes();
+                bytes <= Self::BYTES_MAX
+            });
             pins.insert(0, pin);
-            pins.truncate(Self::KEPT);
+            pins.truncate(Self::TYPES_MAX);
         }
     }
 }

@@ -324,14 +324,19 @@ impl<'a> Groups<'a> {
             self.cx.task().discard(values);
             return Ok(());
         }
-        let mut kept_bytes = 0;
-        for set in &mut self.sets {
-            set.add(self.cx, &values, batch.num_rows()).await?;
-            // Each set may keep a copy of all values.
-            match kept_bytes + set.bytes() {
-                bytes if bytes > threshold(GROUPS_BYTES_MAX, 1) => set.send(self.cx).await?,
-                bytes => kept_bytes = bytes,
+        // Each set may keep a copy of all values, so they are sent as soon as they take too much together.
+        let (mut unsent, mut bytes) = (0, 0);
+        for at in 0..self.sets.len() {
+            if bytes > threshold(GROUPS_BYTES_MAX, 1) {
+                for set in &mut self.sets[unsent..at] {
+                    set.send(self.cx).await?;
+                }
+                (unsent, bytes) = (at, 0);
             }
+            self.sets[at]
+                .add(self.cx, &values, batch.num_rows())
+                .await?;
+            bytes += self.sets[at].bytes();
         }
         Ok(())
     }
