@@ -33,75 +33,82 @@ pub fn check_length(text: &str) -> Result<()> {
 
 /// Fails with 54001 if the tokens nest too deeply or chain too many operators.
 pub fn check_shape(tokens: &[TokenWithSpan]) -> Result<()> {
+    let mut statements = tokens.split(|own| own.token == Token::SemiColon);
+    statements.try_for_each(|statement| match height(statement)? {
+        ..=HEIGHT_MAX => Ok(()),
+        _ => Err(too_complex("has too many terms")),
+    })
+}
+
+/// Returns an upper bound of the operators on one path through a statement's tree.
+///
+/// The words of `CASE` can be names too. So each `CASE` opens a level, and the other words count only directly after an
+/// operand, where no name can stand. A level that stays open too long only raises the bound.
+fn height(tokens: &[TokenWithSpan]) -> Result<usize> {
     let mut levels = vec![Level::default()];
-    let (mut expects_name, mut is_qualified) = (false, false);
     let (mut previous, mut follows_operand) = (&Token::EOF, false);
     // Each pair of brackets in `int[][3][]` makes the type one level deeper.
     let mut brackets = 0;
-    for token in tokens
-        .iter()
-        .filter(|own| !matches!(own.token, Token::Whitespace(_)))
-    {
-        brackets = match token.token {
+    for token in tokens.iter().map(|own| &own.token) {
+        brackets = match token {
+            Token::Whitespace(_) => continue,
             Token::RBracket => brackets + 1,
             Token::LBracket | Token::Number(..) => brackets,
             _ => 0,
         };
-        if brackets > STATEMENT_DEPTH_MAX {
-            return Err(too_complex("is nested too deeply"));
-        }
-        let shape = match shape(&token.token) {
-            _ if is_qualified && matches!(token.token, Token::Word(_) | Token::Mul) => Shape::Leaf,
-            // The parser takes these words for names where it expects an operand.
-            Shape::Branch | Shape::End if expects_name || !innermost(&mut levels).is_case => {
-                Shape::Leaf
-            }
-            other => other,
-        };
-        let is_name = matches!(previous, Token::Period | Token::DoubleColon);
-        let mut ends_operand = shape == Shape::Leaf && (is_name || is_operand(&token.token));
+        let (shape, last) = (shape(token), levels.len() - 1);
+        let level = &mut levels[last];
+        let mut ends_operand = false;
         match shape {
             Shape::Open | Shape::Case => {
-                levels.push(Level {
-                    is_case: shape == Shape::Case,
+                level.operators += usize::from(brackets > 0);
+                let is_case = shape == Shape::Case;
+                let inner = Level {
+                    bracket: if is_case { level.bracket } else { last + 1 },
+                    depth: level.depth + usize::from(!is_case || *previous != Token::Period),
                     is_operator: is(previous, "operator"),
                     ..Level::default()
-                });
-                if levels.len() > LEVELS_MAX {
-                    return Err(too_complex("is nested too deeply"));
-                }
+                };
+                levels.push(inner);
             }
             Shape::Close => {
-                let opened = levels.iter().rposition(|level| !level.is_case).unwrap_or(0);
-                ends_operand = !levels[opened].is_operator;
-                close(&mut levels, opened);
+                let bracket = level.bracket;
+                ends_operand = !levels[bracket].is_operator;
+                close(&mut levels, bracket);
             }
-            Shape::End => {
-                let case = levels.len() - 1;
-                // `CASE` and `END` may both be names in one chain of operators.
-                if !follows_operand {
-                    levels[case - 1].operators += std::mem::take(&mut levels[case].operators);
+            Shape::Comma => {
+                let bracket = level.bracket;
+                close(&mut levels, bracket + 1);
+                levels[bracket].end_run();
+            }
+            Shape::End if level.bracket < last => {
+                let (bracket, depth) = (level.bracket, level.depth);
+                if follows_operand {
+                    close(&mut levels, last);
                 }
-                close(&mut levels, case);
+                innermost(&mut levels).depth = depth.saturating_sub(1).max(levels[bracket].depth);
+                ends_operand = follows_operand;
             }
-            Shape::Branch if !follows_operand => {}
-            Shape::Comma | Shape::Branch => innermost(&mut levels).end_run(),
-            Shape::StatementEnd => end_statement(&mut levels)?,
-            Shape::Operator | Shape::OperatorOrName => innermost(&mut levels).operators += 1,
-            Shape::SetOperator => {
-                let query = levels.iter().rposition(|level| !level.is_case).unwrap_or(0);
-                levels[query].set_operators += 1;
+            Shape::Branch if level.bracket < last && follows_operand => level.end_run(),
+            Shape::End | Shape::Branch => {}
+            Shape::Operator => level.operators += 1,
+            Shape::SetOperator(height) => {
+                let bracket = level.bracket;
+                levels[bracket].set_height += height;
             }
-            Shape::Leaf => {}
+            Shape::Leaf => ends_operand = *previous == Token::DoubleColon || is_operand(token),
         }
-        if innermost(&mut levels).operators > STATEMENT_TERMS_MAX {
+        let level = innermost(&mut levels);
+        if level.depth >= LEVELS_MAX || brackets > STATEMENT_DEPTH_MAX {
+            return Err(too_complex("is nested too deeply"));
+        }
+        if level.operators > STATEMENT_TERMS_MAX || last > HEIGHT_MAX {
             return Err(too_complex("has too many terms"));
         }
-        (previous, follows_operand) = (&token.token, ends_operand);
-        expects_name = shape == Shape::Operator;
-        is_qualified = token.token == Token::Period;
+        (previous, follows_operand) = (token, ends_operand);
     }
-    end_statement(&mut levels)
+    close(&mut levels, 1);
+    Ok(levels.remove(0).height())
 }
 
 pub(crate) fn is_operator(token: &Token) -> bool {
@@ -124,7 +131,10 @@ fn is_operand(token: &Token) -> bool {
 /// A statement, or a parenthesis or `CASE` in it that is open. A **run** is its part between two commas or branches.
 #[derive(Default)]
 struct Level {
-    is_case: bool,
+    /// The position of the innermost level that is no `CASE`, which may be this one.
+    bracket: usize,
+    /// The nesting depth if each `END` is a keyword. The parser limits its own recursion too.
+    depth: usize,
     /// Whether it is the parenthesis of `OPERATOR(+)`.
     is_operator: bool,
     /// The operators of the current run.
@@ -133,7 +143,8 @@ struct Level {
     inner_height: usize,
     /// The greatest height of an earlier run.
     run_height: usize,
-    set_operators: usize,
+    /// The height of the set operators, whose chain no comma ends.
+    set_height: usize,
 }
 
 impl Level {
@@ -144,7 +155,7 @@ impl Level {
 
     fn height(mut self) -> usize {
         self.end_run();
-        self.run_height + SET_OPERATOR_HEIGHT * self.set_operators
+        self.run_height + self.set_height
     }
 }
 
@@ -154,14 +165,6 @@ fn close(levels: &mut Vec<Level>, first: usize) {
         let height = levels.pop().map_or(0, Level::height);
         let outer = innermost(levels);
         outer.inner_height = outer.inner_height.max(height);
-    }
-}
-
-fn end_statement(levels: &mut Vec<Level>) -> Result<()> {
-    close(levels, 1);
-    match std::mem::take(innermost(levels)).height() {
-        ..=HEIGHT_MAX => Ok(()),
-        _ => Err(too_complex("has too many terms")),
     }
 }
 
@@ -187,11 +190,9 @@ enum Shape {
     Branch,
     End,
     Comma,
-    StatementEnd,
     Operator,
-    /// An operator that may end an expression, because it is postfix or a common name, such as `at`.
-    OperatorOrName,
-    SetOperator,
+    /// An operator over queries or tables, with its height.
+    SetOperator(usize),
     Leaf,
 }
 
@@ -200,7 +201,6 @@ fn shape(token: &Token) -> Shape {
         Token::LParen | Token::LBracket | Token::LBrace => Shape::Open,
         Token::RParen | Token::RBracket | Token::RBrace => Shape::Close,
         Token::Comma => Shape::Comma,
-        Token::SemiColon => Shape::StatementEnd,
         Token::Word(word) => match word.keyword {
             Keyword::CASE => Shape::Case,
             Keyword::END => Shape::End,
@@ -217,17 +217,24 @@ fn shape(token: &Token) -> Shape {
             | Keyword::COLLATE
             | Keyword::SELECT
             | Keyword::EXPLAIN
-            | Keyword::WITH => Shape::Operator,
-            Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT => Shape::SetOperator,
-            Keyword::AT
+            | Keyword::AT
             | Keyword::NOTNULL
             | Keyword::OPERATOR
             | Keyword::OVERLAPS
-            | Keyword::SIMILAR => Shape::OperatorOrName,
-            _ if is(token, "isnull") => Shape::OperatorOrName,
+            | Keyword::SIMILAR
+            | Keyword::WITH => Shape::Operator,
+            Keyword::UNION | Keyword::INTERSECT | Keyword::EXCEPT => {
+                Shape::SetOperator(SET_OPERATOR_HEIGHT)
+            }
+            // sqlparser chains these of other dialects where it tries to read a list as a query.
+            Keyword::MINUS | Keyword::PIVOT | Keyword::UNPIVOT | Keyword::MATCH_RECOGNIZE => {
+                Shape::SetOperator(4 * SET_OPERATOR_HEIGHT)
+            }
+            _ if is(token, "isnull") => Shape::Operator,
             _ => Shape::Leaf,
         },
         Token::EOF
+        | Token::SemiColon
         | Token::Number(..)
         | Token::Char(_)
         | Token::SingleQuotedString(_)
@@ -314,9 +321,54 @@ mod tests {
             format!("SELECT CASE WHEN 1{run} OPERATOR(+) then{run}"),
             format!("SELECT case{run} AT TIME ZONE end + case{run}"),
             "SELECT 1, 1 UNION ".repeat(9000),
+            "VALUES (1), (2) MINUS ".repeat(9000),
+            format!("{} >", "[]".repeat(250)).repeat(100),
         ] {
             assert!(check(&text).is_err(), "{}", text.replace(&run, " + …"));
         }
+    }
+
+    /// The parser judges the bound, for chains whose links use the words of `CASE` as keywords and as names.
+    #[test]
+    fn no_link_hides_a_chain() {
+        let operands = [
+            "1",
+            "name",
+            "end",
+            "then",
+            "end + 1",
+            "a.end",
+            "a.interval end",
+            "a.not end",
+            "1::end",
+            "1::case",
+            "1 OPERATOR(+) end",
+            "1 AT TIME ZONE end",
+            "a.case",
+            "case when 1 then name end",
+        ];
+        let (run, mut parsed) = (" || 1".repeat(40), 0);
+        for (start, end) in [
+            ("case", "end"),
+            ("case", "end::case"),
+            ("a.case", "end.b::case"),
+        ] {
+            for (first, second) in operands.iter().flat_map(|a| operands.map(|b| (a, b))) {
+                let link = format!("{run} || {start} when {first} then {second} {end}");
+                let text = format!("1::case{}", link.repeat(3));
+                let Ok(mut tree) = crate::parse::expression(&text) else {
+                    continue;
+                };
+                let mut chained = 0;
+                while let sqlparser::ast::Expr::BinaryOp { left, .. } = tree {
+                    (tree, chained) = (*left, chained + 1);
+                }
+                let tokens = crate::parse::tokens(&text).expect("it was parsed");
+                assert!(height(&tokens).expect("it is short") >= chained, "{link}");
+                parsed += 1;
+            }
+        }
+        assert!(parsed > 200, "{parsed}");
     }
 
     #[test]

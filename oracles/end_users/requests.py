@@ -148,6 +148,9 @@ def high_trees(site):
     eve, _ = limit(site, "statement_timeout = '60s'")
     for rest in [
         "(" * 8 + "1" + ("+1" * 9900 + ")") * 8,
+        "1::" + "ARRAY<" * 400 + "int" + ("[]" * 250 + " > ") * 400,
+        "1 IN (INSERT INTO t VALUES (1)" + " MINUS VALUES (1)" * 20_000 + ")",
+        "1::case" + ("||1" * 9000 + "||case when end+1 then 1 end::case") * 9,
         "1" + " NOTNULL" * 60_000,
         "1" + " OPERATOR(+)1" * 60_000,
         "1,1" + " UNION SELECT 1,1" * 19_000,
