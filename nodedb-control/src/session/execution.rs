@@ -198,14 +198,15 @@ impl Execution {
         self
     }
 
+    /// Takes over what the rows need of the statement that has just run.
     #[must_use]
-    pub(super) fn with_types_of(mut self, statement: &Prepared) -> Execution {
+    pub(super) fn of(mut self, statement: &Prepared, is_in_transaction: bool) -> Execution {
         if let Kind::Bound(bound) = &statement.kind
             && self.columns.is_some()
         {
             self.types.clone_from(&bound.types);
         }
-        self
+        self.committed(!is_in_transaction && statement.writes())
     }
 
     /// Records that the statement's transaction has ended, and whether it may have written.

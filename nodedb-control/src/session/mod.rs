@@ -553,10 +553,7 @@ impl Session {
                         calls.give_back();
                     }
                 }
-                other => {
-                    let is_committed = !self.is_in_transaction() && prepared.writes();
-                    return other.map(|own| own.with_types_of(&prepared).committed(is_committed));
-                }
+                other => return Ok(other?.of(&prepared, self.is_in_transaction())),
             }
         }
         Err(Failure::internal("a statement was tried without end"))

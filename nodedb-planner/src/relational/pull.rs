@@ -16,7 +16,7 @@ use nodedb_types::DataType;
 
 use super::graph::{Columns, Graph, Named, any_scan, column, filter, join, kept, one_row, visible};
 use super::raising::{operator_raises, plan_raises, raises, raises_on};
-use super::unnest::{count_or_zero, is_count};
+use super::unnest::count_or_zero;
 
 /// The outcome of trying to decorrelate a dependent join by pulling up its conditions.
 pub(super) enum Pulled {
@@ -403,7 +403,7 @@ impl Pull<'_> {
         let values: Columns = aggregates.iter().map(|(id, a)| (*id, a.returns)).collect();
         let counts: Vec<ColumnId> = aggregates
             .iter()
-            .filter(|(_, call)| is_count(call.kind))
+            .filter(|(_, call)| call.kind.is_count())
             .map(|(id, _)| *id)
             .collect();
         let grouped = Rel::Aggregate {

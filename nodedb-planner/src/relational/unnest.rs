@@ -24,8 +24,7 @@ use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::resolve::resolve;
 use nodedb_expr::rel::{
-    AggregateCall, AggregateKind, JoinKind, Rel, SetCall, SetCallKind, SetKind, SortKey,
-    WindowCall, WindowKind,
+    AggregateCall, JoinKind, Rel, SetCall, SetCallKind, SetKind, SortKey, WindowCall, WindowKind,
 };
 use nodedb_types::{DataType, Failure, Result, Value};
 
@@ -786,7 +785,7 @@ impl Push<'_> {
         }
         let counts: Vec<ColumnId> = aggregates
             .iter()
-            .filter(|(_, call)| is_count(call.kind))
+            .filter(|(_, call)| call.kind.is_count())
             .map(|(id, _)| *id)
             .collect();
         let values: Columns = aggregates.iter().map(|(id, a)| (*id, a.returns)).collect();
@@ -868,10 +867,6 @@ impl Push<'_> {
         };
         Ok((rel, either))
     }
-}
-
-pub(super) fn is_count(kind: AggregateKind) -> bool {
-    kind.is_count()
 }
 
 /// Returns `COALESCE(value, 0)`, for a count that is NULL when there were no rows to count.
