@@ -4,6 +4,8 @@ import itertools
 import os
 import struct
 
+import psycopg
+
 from .budgets import limit
 from .limits import BUDGET, NO_MEMORY, TOO_LARGE, listed, little_memory, little_time
 from .requests import word
@@ -32,12 +34,15 @@ def undelivered_rows(site):
     site.same(eve.postgres("INSERT INTO notes (id) VALUES (1) RETURNING chr(8364)"), COMMITTED, "an unsent row")
     site.same(site.sql("DELETE FROM notes RETURNING id"), [[1]], "its write")
     write = "INSERT INTO notes (id, owner) VALUES (1, 'a') RETURNING chr(8364)"
-    site.sql(f"CREATE FUNCTION add_note() RETURNS text LANGUAGE sql AS $${write}$$; PREPARE p AS {write}")
-    site.sql("SET client_encoding = 'LATIN1'")
+    site.sql(f"CREATE FUNCTION add_note() RETURNS text LANGUAGE sql AS $${write}$$")
+    owner = psycopg.connect(
+        site.server.url(site.database), autocommit=True, sslmode="disable", client_encoding="LATIN1"
+    )
+    owner.execute(f"PREPARE p AS {write}")
     for sql in ["EXECUTE p", "SELECT add_note()", f"COPY ({write}) TO STDOUT"]:
-        site.check(COMMITTED.encode() in exchange(site.owner, f"Q{sql}\0".encode()), sql)
+        site.check(COMMITTED.encode() in exchange(owner, f"Q{sql}\0".encode()), sql)
         site.same(site.sql("DELETE FROM notes RETURNING id"), [[1]], sql)
-    site.connect()
+    owner.close()
 
 
 def slow_fetches(site):

@@ -164,9 +164,12 @@ def cached_plans(site):
     """The plan cache outlives the sessions that fill it."""
     eve, _ = limit(site, "statement_timeout = '60s'")
     site.same(eve.postgres(f"SET TIME ZONE '<{'A' * 1000}>+1'"), INVALID, "a long time zone")
-    with little_memory(site, "plans with large constants"):
-        for number in range(90):
-            eve.http(f"DELETE FROM notes a{number // 2} WHERE id = 0 RETURNING {listed('1e131071', 26)}")
+    constants = [f"DELETE FROM notes a{at // 2} WHERE id = 0 RETURNING {listed('1e131071', 26)}" for at in range(140)]
+    for sql in constants[:50]:
+        eve.http(sql)
+    with little_memory(site, "plans with large constants, in a cache that is full"):
+        for sql in constants[50:]:
+            eve.http(sql)
     unused = listed("c# AS " + "(" * 30 + "SELECT" + ")" * 30, 20)
     with little_memory(site, "plans with large syntax trees"):
         for number in range(100):
