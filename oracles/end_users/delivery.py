@@ -92,7 +92,7 @@ def large_arguments(site):
             f"SELECT ({inner}) FROM (SELECT id, {listed('body || # c#', 150)} FROM notes WHERE id = 1 LIMIT 1) s"
         )
     with little_time(site, "a long name"):
-        get = b"\1" + counted("notes") + word(0) + word(1) + counted("c" * 300_000)
+        get = b"\1" + counted("notes") + word(0) + word(1) + counted("c" * 600_000)
         site.same(eve.channel.ask(get), TOO_LARGE, "a long name")
     for name in ("enum(20000)", "char(4000000000)"):
         site.same(eve.postgres(f"""SELECT 'a'::"{name}" """), "42704", name)
