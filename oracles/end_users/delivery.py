@@ -1,7 +1,9 @@
 """Results and reads that outlive their statement: they stay within the budget, and never hide a commit."""
 
+import contextlib
 import itertools
 import os
+import select
 import struct
 
 import psycopg
@@ -142,6 +144,21 @@ def repeated_values(site):
             eve.http(sql)
 
 
+def measured_sessions(site):
+    """No account of the budget knows the buffer of an unfinished message, but the allocator does."""
+    eve, ada = limit(site, f"{BUDGET}, sessions = 'unlimited'")
+    workers = -(-len(os.sched_getaffinity(0)) // 4)
+    channels = [eve.copy().channel for _ in range(8 * workers)]
+    for channel in channels:
+        with contextlib.suppress(OSError):
+            channel.socket.sendall(struct.pack("<IIII", 31 << 20, 0, 1, 2) + bytes(30 << 20))
+    ended, _, _ = select.select([channel.socket for channel in channels], [], [], 20)
+    site.check(0 < len(ended) < len(channels), f"{len(ended)} sessions have ended")
+    site.same(ada.postgres("SELECT 1"), [[1]], "another subject")
+    for channel in channels:
+        channel.close()
+
+
 def run(site, _):
     for attack in [
         undelivered_rows,
@@ -151,5 +168,6 @@ def run(site, _):
         large_arguments,
         swept_row_types,
         repeated_values,
+        measured_sessions,
     ]:
         attack(site)
