@@ -194,7 +194,8 @@ pub struct Settings {
     style: Style,
     encoding: Encoding,
     text: TextSettings,
-    path: Arc<SearchPath>,
+    /// The names in `search_path`, as they were written.
+    path: Arc<[Arc<str>]>,
     lock_timeouts: LockTimeouts,
     accuracy: Accuracy,
     /// Overrides `vector_recall` and `hnsw.ef_search` for one request of the native protocol.
@@ -422,8 +423,9 @@ impl Settings {
         self.text.note(definition.name, &value);
         self.note_style(definition.name, &value);
         Arc::make_mut(&mut self.values).insert(definition.name.to_ascii_lowercase(), value);
-        if ["search_path", SESSION_USER].contains(&definition.name) {
-            self.path = Arc::new(self.search_path());
+        if definition.name == "search_path" {
+            let names = schemas(&self.value(definition)).unwrap_or_default();
+            self.path = names.into_iter().map(Arc::from).collect();
         }
         if definition.name == "statement_timeout" {
             self.timeout_ns = self.duration_ns("statement_timeout");
@@ -516,19 +518,14 @@ impl Settings {
         &self.style
     }
 
-    /// The search path for names, without the session's temporary schema.
-    pub fn path(&self) -> &Arc<SearchPath> {
-        &self.path
-    }
-
-    fn search_path(&self) -> SearchPath {
-        let user = self.values.get("session_authorization");
-        let names = schemas(&self.value(known("search_path"))).unwrap_or_default();
-        let names = names.into_iter().map(|name| match (&*name, user) {
-            ("$user", Some(user)) => user.as_str().into(),
-            (name, _) => name.into(),
-        });
-        SearchPath::of(names.collect())
+    /// The search path of statements that run as `current_role`, without the session's temporary schema. `$user` stands for
+    /// that role and not for the session's user, who could otherwise capture the names of a `SECURITY DEFINER` routine (S3).
+    pub fn path(&self, current_role: &Arc<str>) -> SearchPath {
+        let expand = |name: &Arc<str>| match &**name {
+            "$user" => current_role.clone(),
+            _ => name.clone(),
+        };
+        SearchPath::of(self.path.iter().map(expand).collect())
     }
 
     /// Sets the isolation level and access mode that `SHOW` reports for the current transaction, as in

@@ -302,7 +302,7 @@ impl Session {
         if self.info.text != *self.settings.text() {
             Arc::make_mut(&mut self.info).text = self.settings.text().clone();
         }
-        if self.info.path.schemas != self.settings.path().schemas {
+        if self.info.path.schemas != self.settings.path(&self.role).schemas {
             self.look_up_in(self.info.path.temporary.clone());
         }
         let application = self.settings.get("application_name").unwrap_or_default();

@@ -181,7 +181,7 @@ impl Session {
             process_id: registered.id.0 as i32,
             style: settings.style().clone(),
             text: settings.text().clone(),
-            path: settings.path().clone(),
+            path: Arc::new(settings.path(&role.name)),
             ..SessionInfo::new(role.id)
         };
         let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);

@@ -83,7 +83,6 @@ use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
-use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -150,8 +149,7 @@ struct Preparing {
 impl Session {
     /// Looks names up where the settings say, and before that among these temporary tables.
     fn look_up_in(&mut self, temporary: Option<Arc<str>>) {
-        let schemas = self.settings.path().schemas.clone();
-        let path = SearchPath::of(schemas).with_temporary(temporary);
+        let path = self.settings.path(&self.role).with_temporary(temporary);
         Arc::make_mut(&mut self.info).path = Arc::new(path);
     }
 

@@ -5,7 +5,7 @@ use nodedb_query::BindContext;
 use nodedb_query::settings::Settings;
 use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineOption, RoutineStatement};
-use nodedb_types::name::{OWN_TEMPORARY, SearchPath};
+use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::{Result, budget};
 
 use crate::ddl::object::routine;
@@ -37,7 +37,7 @@ pub(in crate::session) async fn change_routine(
     if let (true, RoutineStatement::Create(new)) = (checks_body, &statement) {
         budget::scope(|| check_shadowing(session, new))?;
     }
-    let path = SearchPath::of(settings.path().schemas.clone());
+    let path = settings.path(&session.role);
     let path = checks_body.then(|| {
         path.with_temporary(session.info.path.temporary.clone())
             .into()
