@@ -14,7 +14,7 @@ import textwrap
 
 import psycopg
 
-LIST = pathlib.Path(__file__).parent.parent / "nodedb-expr/src/function/absent_postgresql.txt"
+LIST = pathlib.Path(__file__).parent.parent / "nodedb-control/expr/src/function/absent_postgresql.txt"
 OVERLOADS = """
 SELECT proname, proargtypes::regtype[]::text[] FROM pg_proc
 WHERE pronamespace = 'pg_catalog'::regnamespace AND prokind = 'f' AND 'internal'::regtype <> ALL (proargtypes)

@@ -30,7 +30,7 @@ from shapes import Tally, agree, ask, connect
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 RECORDED = os.path.join(FOLDER, "postgis.json.gz")
-ABSENT = os.path.join(FOLDER, "../nodedb-expr/src/function/absent_postgis.txt")
+ABSENT = os.path.join(FOLDER, "../nodedb-control/expr/src/function/absent_postgis.txt")
 DATUM_METRES = 10
 # A place in the area of each of these systems.
 DATUM_CHANGES = {2056: "8 47", 2154: "2 47", 2263: "-74 40.7", 23030: "-3.7 40.4", 27700: "-1 52", 28992: "5 52"}

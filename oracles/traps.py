@@ -31,9 +31,9 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 # The code that composes statements.
 SOURCES = [
     "nodedb-cli/src/**/*.rs",
-    "nodedb-protocol/src/**/*.rs",
+    "nodedb-control/protocol/src/**/*.rs",
     "nodedb-control/src/session/**/*.rs",
-    "nodedb-services/src/**/*.rs",
+    "nodedb-event/services/src/**/*.rs",
     "console/src/**/*.ts*",
 ]
 # These are overloaded first, because a short run takes only a few.

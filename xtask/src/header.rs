@@ -1,4 +1,4 @@
-//! `cargo xtask header` writes `nodedb-ffi/include/nodedb.h`. A test checks that the file is current.
+//! `cargo xtask header` writes `bindings/ffi/include/nodedb.h`. A test checks that the file is current.
 //!
 //! It reads the public constants, structures and functions of two formatted files, with their documentation. A type that it
 //! does not know is an error. The compiler never sees the header, so a C program in `bindings/tests/` uses all of it.
@@ -7,8 +7,11 @@ use std::path::Path;
 
 use anyhow::{Context, Result, bail};
 
-const SOURCES: [&str; 2] = ["nodedb-ffi/src/ffi/types.rs", "nodedb-ffi/src/ffi/api.rs"];
-const HEADER: &str = "nodedb-ffi/include/nodedb.h";
+const SOURCES: [&str; 2] = [
+    "bindings/ffi/src/ffi/types.rs",
+    "bindings/ffi/src/ffi/api.rs",
+];
+const HEADER: &str = "bindings/ffi/include/nodedb.h";
 const LINE_MAX: usize = 120;
 
 const BEGINNING: &str = r#"/* The C library of NodeDB. Written by `cargo xtask header`; do not edit it.

@@ -107,7 +107,7 @@ fn every_keyword_of_our_own_is_in_the_syntax() {
     let texts = blocks.chain([of_postgres.as_str(), OTHER_WORDS]);
     let known = BTreeSet::from_iter(texts.flat_map(words));
     let mut parsed = BTreeSet::new();
-    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../nodedb-sql/src");
+    let sources = Path::new(env!("CARGO_MANIFEST_DIR")).join("../nodedb-control/sql/src");
     collect_keywords(&sources, &mut parsed);
     assert!(parsed.contains("tile_extents"), "the keywords were found");
     let missing = Vec::from_iter(parsed.difference(&known));

@@ -63,14 +63,14 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["anyhow"],
-        applies: |path| !path.starts_with("nodedb-cli/") && !path.starts_with("xtask/"),
+        applies: |path| !path.starts_with("nodedb-cli/") && !path.starts_with("xtask/src/"),
         in_tests: true,
         may_be_justified: false,
         fix: "return an error type with fields (thiserror), or a Failure",
     },
     Ban {
         words: &["datafusion"],
-        applies: |path| !path.starts_with("nodedb-executor/"),
+        applies: |path| !path.starts_with("nodedb-control/executor/"),
         in_tests: true,
         may_be_justified: false,
         fix: "only nodedb-executor knows DataFusion: use its own types",
@@ -213,7 +213,7 @@ mod tests {
         assert_eq!(found("nodedb-types/src/x.rs", "use anyhow::Result;"), [1]);
         assert_eq!(found("nodedb-control/src/x.rs", "use datafusion::x;"), [1]);
         assert_eq!(
-            found("nodedb-executor/src/x.rs", "use datafusion::x;"),
+            found("nodedb-control/executor/src/x.rs", "use datafusion::x;"),
             NONE
         );
         assert_eq!(

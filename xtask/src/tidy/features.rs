@@ -34,7 +34,7 @@ fn compare(run: &str, test: &str) -> Vec<Problem> {
                 "{package} has the features [{features}] in `cargo run` and [{}] in `cargo test --workspace`",
                 others.join("] or [")
             ),
-            "find the cause with `cargo tree --workspace -e features -i NAME`; drop that feature, or enable it in nodedb-query/Cargo.toml too",
+            "find the cause with `cargo tree --workspace -e features -i NAME`; drop that feature, or enable it in nodedb-control/query/Cargo.toml too",
         )
     };
     run.difference(&test).map(problem).collect()

@@ -182,16 +182,20 @@ pub(crate) fn metadata(root: &Path) -> Result<Value> {
 
 /// The root file of every target in the workspace, as a path from the workspace's folder.
 pub(crate) fn crate_roots(metadata: &Value) -> Result<Vec<String>> {
-    let root = text(metadata, "workspace_root")?;
     let mut found = Vec::new();
     for package in own_packages(metadata)? {
         for target in array(package, "targets")? {
-            let path = text(target, "src_path")?;
-            let path = path.strip_prefix(root).unwrap_or(path);
-            found.push(path.trim_start_matches('/').to_owned());
+            found.push(own_path(metadata, text(target, "src_path")?)?);
         }
     }
     Ok(found)
+}
+
+/// An absolute path of the metadata, as a path from the workspace's folder.
+fn own_path(metadata: &Value, path: &str) -> Result<String> {
+    let root = text(metadata, "workspace_root")?;
+    let path = path.strip_prefix(root).unwrap_or(path);
+    Ok(path.trim_start_matches('/').to_owned())
 }
 
 /// Checks the crate graph and the lock file.
@@ -212,7 +216,7 @@ fn named(metadata: &Value) -> Result<Vec<Problem>> {
     let mut problems = Vec::new();
     for package in own_packages(metadata)? {
         let name = text(package, "name")?;
-        let manifest = format!("{name}/Cargo.toml");
+        let manifest = own_path(metadata, text(package, "manifest_path")?)?;
         let Some((_, allowed)) = ALLOWED.iter().find(|(n, _)| *n == name) else {
             problems.push(Problem::new(
                 &manifest,
@@ -282,7 +286,7 @@ fn reached(metadata: &Value) -> Result<Vec<Problem>> {
             if let Some(path) = path_to(text(package, "id")?, &edges, hit) {
                 let path: Vec<&str> = path.iter().map(|id| names[id]).collect();
                 problems.push(Problem::new(
-                    &format!("{name}/Cargo.toml"),
+                    &own_path(metadata, text(package, "manifest_path")?)?,
                     0,
                     format!("`{name}` reaches {prefix}: {}", path.join(" -> ")),
                     "drop the dependency or the feature that brings it",
@@ -390,6 +394,7 @@ mod tests {
         let package = |(name, deps): &(&str, &[&str])| {
             let deps: Vec<Value> = deps.iter().map(|d| json!({"name": d})).collect();
             json!({"id": name, "name": name, "dependencies": deps,
+                   "manifest_path": format!("/w/{name}/Cargo.toml"),
                    "targets": [{"src_path": format!("/w/{name}/src/lib.rs")}]})
         };
         let node = |(name, deps): &(&str, &[&str])| {

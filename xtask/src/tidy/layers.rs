@@ -11,7 +11,7 @@ use super::Problem;
 use super::lexer::is_word;
 use super::tree::{File, Tree, is_test_file};
 
-/// Each crate with its top-level modules, lowest first.
+/// The folder of each crate with its top-level modules, lowest first.
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
@@ -44,33 +44,33 @@ const ORDERS: &[(&str, &str)] = &[
         "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
          shard backup salvage emit set core",
     ),
-    ("nodedb-dispatch", "collect route quota"),
+    ("nodedb-control/dispatch", "collect route quota"),
     (
         "nodedb-event",
         "bus log retry schedule scheduler webhook watch shared feed live stream plane",
     ),
-    ("nodedb-executor", "ledger run explain"),
+    ("nodedb-control/executor", "ledger run explain"),
     (
-        "nodedb-expr",
+        "nodedb-control/expr",
         "size volatility name oid coercion type_name sketch collation spatial text_search \
          algorithm array routine property_graph extension user_type statistics catalog batch function \
          aggregate expr",
     ),
     (
-        "nodedb-ffi",
+        "bindings/ffi",
         "answer process search connection reader handles ffi",
     ),
     (
-        "nodedb-planner",
+        "nodedb-control/planner",
         "failing plan access relational small live",
     ),
     (
-        "nodedb-protocol",
+        "nodedb-control/protocol",
         "arrow_stream buffers client_certificate client_schema network text_file tls listener outbound line otlp \
          pgwire resp http native relayed sql_ports",
     ),
     (
-        "nodedb-query",
+        "nodedb-control/query",
         "copy padding restricted settings context catalog_tables bind plans",
     ),
     (
@@ -79,16 +79,16 @@ const ORDERS: &[(&str, &str)] = &[
          unix_socket reserve sockets temporary traces reload process planes cluster salvage embedded node",
     ),
     (
-        "nodedb-services",
+        "nodedb-event/services",
         "analyze stream topic group live consumer trigger webhook embedding view supervisor schedule \
          retention listing end_users json_size json_value sync functions statements",
     ),
     (
-        "nodedb-sql",
+        "nodedb-control/sql",
         "backtracking grammar limits name normalize data_type extension unsupported print rewrite \
          query object select subquery dialect unicode tokens literals statement plpgsql stored",
     ),
-    ("nodedb-sync", "digest ledger merge message replica"),
+    ("nodedb-client/sync", "digest ledger merge message replica"),
     (
         "nodedb-types",
         "comment id limits name quote simd sqlstate threshold untrusted_json yield_point access failure acl \
@@ -105,7 +105,7 @@ pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
         let Some((package, inside)) = path.split_once("/src/") else {
             continue;
         };
-        if package.contains('/') || ROOTS.contains(&inside) {
+        if ROOTS.contains(&inside) {
             continue;
         }
         let order = ORDERS.iter().find(|(name, _)| *name == package);

@@ -51,13 +51,13 @@ const RATCHETS: &[Ratchet] = &[
 ];
 
 /// The file with the table of token rewrites, which has one entry per line.
-const REWRITES_PATH: &str = "nodedb-sql/src/rewrite/mod.rs";
+const REWRITES_PATH: &str = "nodedb-control/sql/src/rewrite/mod.rs";
 const REWRITES_MAX: usize = 4;
 
 /// The largest types, each with the number of files that have an `impl` block of it.
 const IMPL_FILES_MAX: &[(&str, &str, usize)] = &[
     ("nodedb-control", "Session", 23),
-    ("nodedb-query", "Binder", 29),
+    ("nodedb-control/query", "Binder", 29),
 ];
 
 /// The files outside of the folders `object/` that name a variant of `catalog::object::Kind`.
@@ -249,7 +249,7 @@ fn rewrites(tree: &Tree, max: usize) -> Option<Problem> {
         .count();
     if count > max {
         let what = format!("{count} token rewrites, at most {max} are allowed");
-        let fix = "parse the construct in nodedb-sql/src/statement or in the dialect";
+        let fix = "parse the construct in nodedb-control/sql/src/statement or in the dialect";
         return Some(Problem::new(REWRITES_PATH, start + 1, what, fix));
     }
     slack("token rewrites", count, max)

@@ -8,7 +8,7 @@ use super::Problem;
 use super::calls::has_reason;
 use super::tree::{Tree, is_test_file};
 
-const EXEMPT: &[&str] = &["nodedb-cli/", "nodedb-client/", "xtask/"];
+const EXEMPT: &[&str] = &["nodedb-cli/src/", "nodedb-client/src/", "xtask/src/"];
 
 /// How statements begin. `WITH` and `COPY` also begin many messages, so they need more.
 #[rustfmt::skip]

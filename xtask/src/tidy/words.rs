@@ -130,8 +130,8 @@ fn has_type(code: &str, wanted: &str) -> bool {
 
 /// Files in which a former name has its ordinary meaning: a compiled expression is a program.
 const ORDINARY_USES: &[&str] = &[
-    "nodedb-executor/src/run/join/program.rs",
-    "nodedb-executor/src/run/window/program.rs",
+    "nodedb-control/executor/src/run/join/program.rs",
+    "nodedb-control/executor/src/run/window/program.rs",
 ];
 
 /// Finds banned phrases in all text files, and former names in the product code.

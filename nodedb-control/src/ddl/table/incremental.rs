@@ -1,4 +1,4 @@
-//! Incremental views: materialized views that a consumer keeps up to date (`nodedb-services/src/view/`).
+//! Incremental views: materialized views that a consumer keeps up to date (`nodedb-event/services/src/view/`).
 //!
 //! `CREATE` and `REFRESH` fill the view as usual, and put its consumer before the snapshot that they read. The consumer may
 //! so meet changes that the view already has. That is harmless, because it computes rows again and adds no differences.

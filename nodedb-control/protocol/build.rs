@@ -23,10 +23,10 @@ fn list(folder: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
 fn main() -> io::Result<()> {
     let folder = |variable| PathBuf::from(env::var_os(variable).expect("Cargo sets it"));
     let (dist, out) = (
-        folder("CARGO_MANIFEST_DIR").join("../console/dist"),
+        folder("CARGO_MANIFEST_DIR").join("../../console/dist"),
         folder("OUT_DIR"),
     );
-    writeln!(io::stdout(), "cargo::rerun-if-changed=../console/dist")?;
+    writeln!(io::stdout(), "cargo::rerun-if-changed=../../console/dist")?;
     let mut files = Vec::new();
     list(&dist, &mut files)?;
     files.sort();

@@ -1,7 +1,7 @@
 //! Aggregates that are defined by functions over a state of values.
 //!
-//! The same definition runs under `GROUP BY` (`nodedb-executor/src/run/fold.rs`) and over window frames
-//! (`nodedb-executor/src/run/window/values.rs`). States can be combined, so a grouping can spill to disk and a
+//! The same definition runs under `GROUP BY` (`nodedb-control/executor/src/run/fold.rs`) and over window frames
+//! (`nodedb-control/executor/src/run/window/values.rs`). States can be combined, so a grouping can spill to disk and a
 //! sliding frame need not read its rows again. It computes row by row; the common aggregates have
 //! vectorized implementations instead.
 

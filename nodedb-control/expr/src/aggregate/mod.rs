@@ -2,8 +2,8 @@
 //!
 //! The binder, `EXPLAIN` and the reference documentation read [`AGGREGATES`]. To add an aggregate,
 //! write a [`Fold`] in a module here and list it in the table. A vectorized implementation needs a
-//! variant of [`AggregateKind`] instead, with an arm in `nodedb-executor/src/run/grouping.rs` and one in
-//! `nodedb-executor/src/run/window/accumulator.rs`.
+//! variant of [`AggregateKind`] instead, with an arm in `nodedb-control/executor/src/run/grouping.rs` and one in
+//! `nodedb-control/executor/src/run/window/accumulator.rs`.
 
 mod correlation;
 mod fold;

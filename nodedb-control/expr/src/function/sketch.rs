@@ -1,5 +1,5 @@
 //! Functions that read sketches ([`crate::sketch`]). The aggregates that build them are in
-//! `nodedb-executor/src/run/sketch.rs`.
+//! `nodedb-control/executor/src/run/sketch.rs`.
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
