@@ -54,7 +54,7 @@ fn read_grants(json: &Json) -> Option<Vec<Grant>> {
 }
 
 /// Adds the owner and the grants to a JSON definition, unless they are the default.
-pub(crate) fn put(definition: &mut Map<String, Json>, access: &Access) {
+pub fn put(definition: &mut Map<String, Json>, access: &Access) {
     if *access == Access::default() {
         return;
     }
@@ -255,7 +255,7 @@ pub(crate) fn defaults_json(defaults: &[DefaultGrant]) -> Json {
     defaults.iter().map(one).collect()
 }
 
-pub(crate) fn defaults(definition: &Json) -> Option<Vec<DefaultGrant>> {
+pub fn defaults(definition: &Json) -> Option<Vec<DefaultGrant>> {
     let all = definition.get("defaults")?;
     let one = |json: &Json| {
         let word = json.get("kind")?.as_str()?;

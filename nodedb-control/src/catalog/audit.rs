@@ -25,7 +25,7 @@ use super::system::{self, AUDIT};
 const TEXT: DataType = DataType::Text(None);
 
 /// The columns of the audit log: the name, the type, and whether the column is `NOT NULL`.
-pub(crate) const COLUMNS: [(&str, DataType, bool); 11] = [
+pub const COLUMNS: [(&str, DataType, bool); 11] = [
     ("number", DataType::Int8, true),
     ("executed_at", DataType::TimestampTz, true),
     ("role_name", TEXT, true),
@@ -41,7 +41,7 @@ pub(crate) const COLUMNS: [(&str, DataType, bool); 11] = [
 pub(crate) const NUMBER: usize = 0;
 const COMMAND: usize = 6;
 const OBJECTS: usize = 7;
-pub(crate) const HASH: usize = COLUMNS.len() - 1;
+pub const HASH: usize = COLUMNS.len() - 1;
 /// The command of a row which records that older rows were removed.
 pub const REMOVAL: &str = "REMOVE AUDIT ROWS";
 const BEFORE_HASH: &str = ", ending with hash ";
@@ -71,7 +71,7 @@ const REMOVED_ROWS_MAX: i64 = 4096;
 /// They use three quarters of the ids of every other shard. The spare ids are for deleted rows that a snapshot still reads.
 /// A full log wraps around to shard 0 and removes its oldest rows.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Layout {
+pub struct Layout {
     shards: i64,
     /// A quarter of one shard's row ids.
     quarter: i64,
@@ -138,14 +138,14 @@ pub struct Last {
 }
 
 impl Last {
-    pub(crate) const NONE: Last = Last {
+    pub const NONE: Last = Last {
         number: 0,
         hash: BEGINNING,
     };
 
     /// Reads the number and the hash from an audit row. Returns `None` unless the row is sealed (numbered and added to the
     /// hash chain).
-    pub(crate) fn of(row: &[Value]) -> Option<Last> {
+    pub fn of(row: &[Value]) -> Option<Last> {
         match (&row[NUMBER], &row[HASH]) {
             (Value::Int8(number @ 1..), Value::Bytea(hash)) => Some(Last {
                 number: *number,
@@ -180,7 +180,7 @@ impl Last {
     }
 
     /// Seals a row by giving it the next number and the next hash of the chain.
-    pub(crate) fn seal(&mut self, row: &mut [Value]) {
+    pub fn seal(&mut self, row: &mut [Value]) {
         self.number += 1;
         row[NUMBER] = Value::Int8(self.number);
         self.hash = hash(&self.hash, &row[..HASH]);
@@ -188,7 +188,7 @@ impl Last {
     }
 
     /// Verifies the next row of the hash chain and advances to it. Returns a description of the problem, if there is one.
-    pub(crate) fn follow(&mut self, row: &[Value]) -> Option<String> {
+    pub fn follow(&mut self, row: &[Value]) -> Option<String> {
         let next = self.number + 1;
         if row[NUMBER] != Value::Int8(next) {
             return Some(missing(next));
@@ -207,18 +207,18 @@ impl Last {
 pub struct Log {
     /// The last row of the audit log's hash chain, or `None` if it must first be read from the table. The lock is held
     /// while rows are added to the chain (sealed).
-    pub(crate) last: futures::lock::Mutex<Option<Last>>,
+    pub last: futures::lock::Mutex<Option<Last>>,
     /// Whether a task is already scheduled to seal new audit rows, that is, to number them and add them to the hash chain.
     pub(crate) is_due: AtomicBool,
     /// Keeps `REMOVE AUDIT ROWS` and `CHECK AUDIT` from running at the same time.
-    pub(crate) removing: futures::lock::Mutex<()>,
+    pub removing: futures::lock::Mutex<()>,
     /// The number of row ids that a table can use in this data directory, or 2^32 if unset. It determines how many rows the
     /// audit log can hold.
     pub row_ids: OnceLock<u64>,
 }
 
 impl Log {
-    pub(crate) fn layout(&self, shards: u16) -> Layout {
+    pub fn layout(&self, shards: u16) -> Layout {
         let row_ids = self.row_ids.get().map_or(1 << 32, |ids| *ids as i64);
         let shards = i64::from(shards);
         Layout {
@@ -228,7 +228,7 @@ impl Log {
     }
 }
 
-pub(crate) fn missing(number: i64) -> String {
+pub fn missing(number: i64) -> String {
     format!("row {number} is missing")
 }
 

@@ -5,7 +5,7 @@ use serde_json::{Value as Json, json};
 
 /// Encodes comments as JSON for a catalog row. Each has the kind of its target, the target's position or name, and the
 /// text.
-pub(crate) fn json(comments: &Comments) -> Json {
+pub fn json(comments: &Comments) -> Json {
     let one = |(what, text): (&Described, &String)| match what {
         Described::Object => json!(["object", null, text]),
         Described::Column(at) => json!(["column", at, text]),
@@ -17,7 +17,7 @@ pub(crate) fn json(comments: &Comments) -> Json {
     comments.iter().map(one).collect()
 }
 
-pub(crate) fn read(items: &[Json]) -> Option<Comments> {
+pub fn read(items: &[Json]) -> Option<Comments> {
     let one = |item: &Json| {
         let [what, which, text] = &item.as_array()?[..] else {
             return None;

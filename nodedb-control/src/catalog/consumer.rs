@@ -13,7 +13,7 @@ use nodedb_types::{CollectionId, CommitTs, DataType, RelationName, RoleId};
 use super::Snapshot;
 
 /// Columns of `sys.consumers`.
-pub(crate) const COLUMNS: [(&str, DataType, bool); 7] = [
+pub const COLUMNS: [(&str, DataType, bool); 7] = [
     ("id", DataType::Int8, true),
     ("commit_ts", DataType::Int8, true),
     ("number", DataType::Int8, true),

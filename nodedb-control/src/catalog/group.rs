@@ -45,7 +45,7 @@ impl Group {
 impl Source {
     /// Whether a consumer group's source belongs to `table`. It does if the table is the topic itself, or if the source is
     /// one of the table's change streams.
-    pub(crate) fn is_of(&self, catalog: &Snapshot, table: CollectionId) -> bool {
+    pub fn is_of(&self, catalog: &Snapshot, table: CollectionId) -> bool {
         match *self {
             Source::Topic(id) => id == table,
             Source::Stream(id) => catalog

@@ -86,15 +86,15 @@ pub(crate) struct Reservation {
 #[derive(Debug)]
 pub struct Values {
     /// The key of the sequence's row in `sys.sequence_values`.
-    pub(crate) id: u32,
+    pub id: u32,
     state: Mutex<State>,
     /// The state of the sequence's row on disk. The lock is held while the row is written.
-    pub(crate) row: futures::lock::Mutex<Row>,
+    pub row: futures::lock::Mutex<Row>,
 }
 
 /// The state of a sequence's row in `sys.sequence_values`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Row {
+pub enum Row {
     /// The sequence has no row yet. Its start value comes from its definition.
     None,
     Written,
@@ -182,7 +182,7 @@ impl Values {
 
     /// Undoes the most recent calls on the sequence by resetting it to `before`. `calls` is their count, and `last` is the
     /// serial number of the last one. Does nothing if there has been another call since.
-    pub(crate) fn give_back(&self, last: u64, calls: u64, before: Position) {
+    pub fn give_back(&self, last: u64, calls: u64, before: Position) {
         let mut state = self.lock();
         if state.calls == last {
             state.position = before;
@@ -209,7 +209,7 @@ impl Values {
 
     /// Computes the next range of sequence values to reserve. Returns `None` if the current reservation already covers call
     /// number `call`.
-    pub(crate) fn plan(
+    pub fn plan(
         &self,
         definition: &Sequence,
         call: Option<u64>,
@@ -240,14 +240,14 @@ impl Values {
     }
 
     /// Records that a reservation has been written to disk.
-    pub(crate) fn written(&self, reservation: &Reservation) {
+    pub fn written(&self, reservation: &Reservation) {
         let mut state = self.lock();
         if state.epoch == reservation.epoch {
             state.covered = reservation.covered;
         }
     }
 
-    pub(crate) fn row_at(&self, position: Position) -> Vec<Value> {
+    pub fn row_at(&self, position: Position) -> Vec<Value> {
         vec![
             Value::Int8(i64::from(self.id)),
             Value::Int8(position.last_value),
@@ -257,7 +257,7 @@ impl Values {
 
     /// Gives up the unused part of the reservation and returns the sequence's current position. Returns `None` if no unused
     /// values were reserved.
-    pub(crate) fn release(&self) -> Option<Position> {
+    pub fn release(&self) -> Option<Position> {
         let mut state = self.lock();
         (state.covered > state.calls).then(|| {
             state.uncover();

@@ -32,7 +32,7 @@ pub fn new(name: RelationName) -> Sequence {
 
 /// Returns the `regclass` literal that names a sequence in a stored column default. It means the same sequence in every
 /// session.
-pub(crate) fn literal(name: &RelationName) -> Sql {
+pub fn literal(name: &RelationName) -> Sql {
     let shown = match name.schema() {
         PUBLIC => quoted(name),
         _ => qualified(name),

@@ -493,7 +493,7 @@ impl Snapshot {
         of_kind.into_iter().flatten().map(|(_, object)| object)
     }
 
-    pub(crate) fn path(&self) -> &SearchPath {
+    pub fn path(&self) -> &SearchPath {
         &self.path
     }
 

@@ -71,10 +71,10 @@ pub struct PendingEvent {
     /// The change stream of the altered table, as it is after the schema change. If the table was rewritten and so got a
     /// new collection id, the stream has that new id.
     pub stream: Arc<Stream>,
-    pub(crate) number: u32,
-    pub(crate) event: TableEvent,
-    pub(crate) before: Arc<Collection>,
-    pub(crate) types: Vec<Arc<UserType>>,
+    pub number: u32,
+    pub event: TableEvent,
+    pub before: Arc<Collection>,
+    pub types: Vec<Arc<UserType>>,
 }
 
 /// Returns the number for the next entry in a change stream's history.
@@ -82,12 +82,12 @@ pub fn next_number(history: &[Entry]) -> u32 {
     history.last().map_or(FIRST_NUMBER, |last| last.number + 1)
 }
 
-pub(crate) fn key(stream: StreamId, number: u32) -> Value {
+pub fn key(stream: StreamId, number: u32) -> Value {
     Value::Int8((i64::from(stream.0) << 32) | i64::from(number))
 }
 
 /// Returns how many of the oldest entries must be deleted from a stream's history when a new entry is added.
-pub(crate) fn surplus(history: &[Entry]) -> usize {
+pub fn surplus(history: &[Entry]) -> usize {
     let mut columns = 0;
     let newest_first = history.iter().rev().take(STREAM_TABLE_EVENTS_MAX - 1);
     let kept = newest_first.take_while(|entry| {
@@ -97,7 +97,7 @@ pub(crate) fn surplus(history: &[Entry]) -> usize {
     history.len() - kept.count()
 }
 
-pub(crate) fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
+pub fn row(pending: &PendingEvent) -> Result<Vec<Value>> {
     let mut row = vec![
         key(pending.stream.id, pending.number),
         Value::Text(pending.event.name().to_owned()),

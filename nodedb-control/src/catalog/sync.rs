@@ -34,7 +34,7 @@ use super::Snapshot;
 
 /// The columns of `sys.sync`. Some of its rows hold the merge metadata (stamps) of a synced row, and there `time_us` is
 /// that synced row's version. A row with `expires` set is deleted after a retention period.
-pub(crate) const COLUMNS: [(&str, DataType, bool); 4] = [
+pub const COLUMNS: [(&str, DataType, bool); 4] = [
     ("key", DataType::Bytea, true),
     ("time_us", DataType::Int8, true),
     ("expires", DataType::Bool, true),

@@ -125,7 +125,7 @@ pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
 /// Renames a column in a trigger's `WHEN` condition. Returns `None` if the condition does not name that column.
 ///
 /// A condition has no subqueries, so every column reference in it has the form `old.name` or `new.name`.
-pub(crate) fn renamed_condition(condition: &str, from: &str, to: &str) -> Result<Option<String>> {
+pub fn renamed_condition(condition: &str, from: &str, to: &str) -> Result<Option<String>> {
     let mut is_named = false;
     let text = Edits::default().text_with(&parse::expression(condition)?, &mut |part| {
         let Expr::CompoundIdentifier(parts) = part else {
@@ -143,7 +143,7 @@ pub(crate) fn renamed_condition(condition: &str, from: &str, to: &str) -> Result
 }
 
 /// Whether a trigger's `UPDATE OF` list or `WHEN` condition uses the column `name`, which is at position `at`.
-pub(crate) fn names_column(trigger: &Trigger, at: usize, name: &str) -> bool {
+pub fn names_column(trigger: &Trigger, at: usize, name: &str) -> bool {
     let is_in =
         |condition: &String| matches!(renamed_condition(condition, name, name), Ok(Some(_)));
     trigger.columns.contains(&at) || trigger.condition.as_ref().is_some_and(is_in)

@@ -115,11 +115,11 @@ pub struct DdlContext {
 }
 
 impl DdlContext {
-    pub(crate) fn worker(&self) -> &Rc<Worker> {
+    pub fn worker(&self) -> &Rc<Worker> {
         &self.context.worker
     }
 
-    pub(crate) fn database(&self) -> DatabaseId {
+    pub fn database(&self) -> DatabaseId {
         self.worker().database()
     }
 
@@ -174,13 +174,13 @@ impl DdlContext {
         stop.unless(taken).await?
     }
 
-    pub(crate) fn note(&self, change: Change) {
+    pub fn note(&self, change: Change) {
         let number = self.command.transaction_ref.command;
         self.command.transaction.schema.note(number, change);
     }
 
     /// Writes rows of a system collection, and returns the number of rows changed.
-    pub(crate) async fn write(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
+    pub async fn write(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
         super::quota::charge_pending(self)?;
         write_system(&self.context, &self.command, collection, rows).await
     }

@@ -76,7 +76,7 @@ pub(super) fn database(id: DatabaseId) -> CollectionId {
 }
 
 /// Returns the id of the lock that keeps clients from connecting to a database while a transaction holds it.
-pub(crate) fn sessions_of(id: DatabaseId) -> CollectionId {
+pub fn sessions_of(id: DatabaseId) -> CollectionId {
     CollectionId(DATABASE_SESSIONS | id.0 & ID_MASK)
 }
 

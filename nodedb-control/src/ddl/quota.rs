@@ -159,6 +159,6 @@ fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) ->
 }
 
 /// Whether a failure is the error for an owner whose catalog definitions have used up their share of the memory limit.
-pub(crate) fn is_exceeded(failure: &Failure) -> bool {
+pub fn is_exceeded(failure: &Failure) -> bool {
     failure.hint() == Some(HINT)
 }

@@ -28,7 +28,7 @@ pub fn has_same_columns(old: &Collection, new: &Collection) -> bool {
 
 /// Adds `event` to the history of each change stream on the collection `old`. If `new` is a different collection, the
 /// streams move to it. The transaction must hold the table's exclusive lock.
-pub(crate) async fn record(
+pub async fn record(
     ddl: &DdlContext,
     old: CollectionId,
     new: CollectionId,

@@ -69,13 +69,13 @@ impl Routines for Evaluator {
 
 impl StatementContext {
     /// Returns the evaluator for the constraints, generated columns and partition keys of `table`.
-    pub(crate) fn rules_of(&self, table: &Collection) -> Evaluator {
+    pub fn rules_of(&self, table: &Collection) -> Evaluator {
         let calls = self.calls_of(table);
         self.evaluator(calls.map(|calls| calls.port(self.nested_role())))
     }
 
     /// Returns a copy of this context in which every call belongs to a rule of `table`.
-    pub(crate) fn testing(&self, table: &Collection) -> StatementContext {
+    pub fn testing(&self, table: &Collection) -> StatementContext {
         StatementContext {
             routines: self.calls_of(table),
             ..self.clone()
@@ -102,7 +102,7 @@ impl StatementContext {
     }
 
     /// Turns a batch of input rows into row writes, like [`Sink::fold`]. The table's rules may call routines.
-    pub(crate) async fn fold(&self, sink: &Arc<Sink>, batch: RecordBatch) -> Result<Folded> {
+    pub async fn fold(&self, sink: &Arc<Sink>, batch: RecordBatch) -> Result<Folded> {
         if sink.checks.calls_routines() {
             return self
                 .deadline
@@ -125,7 +125,7 @@ impl StatementContext {
 
     /// Whether a trigger has no `WHEN` condition, or one that is true for the rows `old` and `new`. Its calls run as `role`,
     /// like the trigger's function.
-    pub(crate) async fn fires(
+    pub async fn fires(
         &self,
         trigger: &PlannedTrigger,
         (old, new): (Option<&[Value]>, Option<&[Value]>),

@@ -34,7 +34,7 @@ pub async fn offload<T: Send + 'static>(
 }
 
 /// Whether a batch is a single row whose values are so large that even copying them would stall the worker.
-pub(crate) fn is_large(batch: &RecordBatch) -> bool {
+pub fn is_large(batch: &RecordBatch) -> bool {
     batch.num_rows() == 1 && batch.get_array_memory_size() > SCOPE_FREE_BYTES
 }
 

@@ -425,7 +425,7 @@ fn deeper(depth: u8) -> Result<u8> {
 
 /// Wraps the expression `value` in an internal query so that its result has the encoding of `column`. Without this, a
 /// `regclass` would be returned with its name.
-pub(crate) fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
+pub fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
     match column.data_type.needs_names() {
         true => {
             let oids = column

@@ -33,24 +33,24 @@ const BYTES_MAX: usize = 128 << 10;
 pub struct Batches {
     pub(crate) open: RefCell<Vec<Rc<Batch>>>,
     /// The batches that have been sent to the cores and have not finished.
-    pub(crate) sent: RefCell<Vec<Rc<Batch>>>,
+    pub sent: RefCell<Vec<Rc<Batch>>>,
 }
 
-pub(crate) struct Batch {
-    pub(crate) catalog_version: u64,
-    pub(crate) on: OperationTables,
-    pub(crate) actor: ActorId,
-    pub(crate) writes: bool,
-    pub(crate) content: RefCell<Content>,
+pub struct Batch {
+    pub catalog_version: u64,
+    pub on: OperationTables,
+    pub actor: ActorId,
+    pub writes: bool,
+    pub content: RefCell<Content>,
     /// Wakes the batch's task, which then checks whether the batch can be sent. This happens when the batch is full, or
     /// when another batch has finished.
     pub(crate) may_go: Notify,
 }
 
 #[derive(Default)]
-pub(crate) struct Content {
-    pub(crate) operations: Vec<PlacedOperation>,
-    pub(crate) bytes: usize,
+pub struct Content {
+    pub operations: Vec<PlacedOperation>,
+    pub bytes: usize,
     /// For each client, the number of its operations and the channel for their outcomes. The order matches `operations`.
     pub(crate) clients: Vec<(usize, oneshot::Sender<Vec<Outcome>>)>,
 }

@@ -46,7 +46,7 @@ tokio::task_local! {
 /// Runs a task that may serve a client. If the client's session is terminated, the task gets the grace period [`FAREWELL`]
 /// to finish, and is then dropped. This keeps a client that stops reading from holding on to its locks, whatever its
 /// protocol (B2).
-pub(crate) async fn until_terminated(task: impl Future<Output = ()>) {
+pub async fn until_terminated(task: impl Future<Output = ()>) {
     let flag = Arc::new(Cancel::default());
     let overdue = async {
         flag.terminated().await;
@@ -59,7 +59,7 @@ pub(crate) async fn until_terminated(task: impl Future<Output = ()>) {
 impl Cancel {
     /// Links this flag to the calling task, so that terminating the session ends the task. It has an effect only inside
     /// [`until_terminated`].
-    pub(crate) fn attach_to_task(&self) {
+    pub fn attach_to_task(&self) {
         if let Ok(task) = TASK.try_with(Arc::clone) {
             self.task.get_or_init(|| task);
         }
@@ -89,7 +89,7 @@ impl Cancel {
     }
 
     /// Like [`Cancel::terminate`], with the error that the client gets.
-    pub(crate) fn terminate_for(&self, reason: Failure) {
+    pub fn terminate_for(&self, reason: Failure) {
         self.reason.get_or_init(|| reason);
         self.terminate();
     }
@@ -235,7 +235,7 @@ impl Deadline {
     }
 }
 
-pub(crate) fn timed_out() -> Failure {
+pub fn timed_out() -> Failure {
     Failure::new(
         SqlState::QueryCanceled,
         "canceling statement due to statement timeout",

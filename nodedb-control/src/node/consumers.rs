@@ -274,7 +274,7 @@ impl Consumers {
     }
 
     /// Returns the provider of local embedding models. Fails with 0A000 if this node has none.
-    pub(crate) fn local_models(&self) -> Result<&dyn LocalModels> {
+    pub fn local_models(&self) -> Result<&dyn LocalModels> {
         self.local_models
             .get()
             .map(|models| &**models)

@@ -11,7 +11,7 @@ const BOUNDS_US: [u64; 5] = [100, 250, 500, 1000, 2000];
 pub struct Polls([AtomicU64; 6]);
 
 impl Polls {
-    pub(crate) fn record(&self, ns: u64) {
+    pub fn record(&self, ns: u64) {
         let class = BOUNDS_US.partition_point(|bound| ns > bound * 1000);
         self.0[class].fetch_add(1, Ordering::Relaxed);
     }

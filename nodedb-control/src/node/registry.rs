@@ -141,7 +141,7 @@ impl Registry {
     }
 
     /// Terminates a session, and logs the reason. Its client gets `reason` where the protocol allows.
-    pub(crate) fn terminate(&self, session: SessionId, reason: Failure) {
+    pub fn terminate(&self, session: SessionId, reason: Failure) {
         let found = self
             .entries()
             .get(&session.0)

@@ -14,7 +14,7 @@ use nodedb_types::CollectionId;
 use crate::catalog::consumer::Kind;
 
 /// A special consumer id that means all jobs.
-pub(crate) const ALL: CollectionId = CollectionId(0);
+pub const ALL: CollectionId = CollectionId(0);
 
 struct RestoredCopy {
     /// The id that the restore has given to the data directory.
@@ -57,7 +57,7 @@ impl HeldJobs {
     }
 
     /// Lets a consumer that was held back after a restore run again. The id [`ALL`] releases all jobs.
-    pub(crate) fn release(&self, id: CollectionId) {
+    pub fn release(&self, id: CollectionId) {
         let mut known = self.copy();
         if id == ALL {
             *known = None;

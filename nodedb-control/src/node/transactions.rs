@@ -44,7 +44,7 @@ struct Ended {
 
 /// How a transaction has ended.
 #[derive(Clone, Copy)]
-pub(crate) enum Outcome {
+pub enum Outcome {
     Committed,
     Aborted,
     /// The commit may or may not have taken effect.
@@ -66,7 +66,7 @@ impl Transactions {
     }
 
     /// Assigns an id to a running transaction. [`Transactions::end`] must follow.
-    pub(crate) fn begin(&self, clock: &Clock) -> u64 {
+    pub fn begin(&self, clock: &Clock) -> u64 {
         // Under the lock, so that no snapshot of a later moment misses the id.
         let mut state = self.state();
         let id = clock.next().0;
@@ -75,7 +75,7 @@ impl Transactions {
     }
 
     /// Records that the transaction with this id has ended.
-    pub(crate) fn end(&self, id: u64, outcome: Outcome, clock: &Clock) {
+    pub fn end(&self, id: u64, outcome: Outcome, clock: &Clock) {
         let mut state = self.state();
         state.running.remove(&id);
         if state.ended.len() >= ENDED_TRANSACTIONS_MAX
@@ -97,12 +97,12 @@ impl Transactions {
     }
 
     /// Returns the id that [`Transactions::note_commit`] has recorded for a commit timestamp.
-    pub(crate) fn writer_of(&self, commit_ts: u64) -> Option<u32> {
+    pub fn writer_of(&self, commit_ts: u64) -> Option<u32> {
         self.state().writers.get(&commit_ts).copied()
     }
 
     /// Returns the result of `pg_xact_status`. It is `None` if the id is too old or was never assigned.
-    pub(crate) fn status(&self, id: u64) -> Option<&'static str> {
+    pub fn status(&self, id: u64) -> Option<&'static str> {
         let state = self.state();
         if state.running.contains(&id) {
             return Some("in progress");
@@ -116,7 +116,7 @@ impl Transactions {
     }
 
     /// Tells which transactions had ended at the moment `at`. Fails with 72000 if too many have ended since.
-    pub(crate) fn snapshot(&self, at: CommitTs) -> Result<Snapshot> {
+    pub fn snapshot(&self, at: CommitTs) -> Result<Snapshot> {
         let (state, xmax) = (self.state(), at.0 + 1);
         if at.0 < state.forgotten_until {
             let detail = format!(
@@ -139,7 +139,7 @@ impl Transactions {
     }
 
     /// Makes a snapshot available under a name, until [`Transactions::withdraw`] is called.
-    pub(crate) fn export(&self, name: String, snapshot: Exported) {
+    pub fn export(&self, name: String, snapshot: Exported) {
         self.state().exported.insert(name, Arc::new(snapshot));
     }
 

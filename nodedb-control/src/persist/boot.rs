@@ -260,7 +260,7 @@ async fn with_options(
 
 /// Deletes an orphaned row of a system collection. If the disk is full, the row stays until a later startup. On a follower
 /// it does nothing.
-pub(crate) async fn forget(worker: &Worker, collection: CollectionId, id: &Value) -> Result<()> {
+pub async fn forget(worker: &Worker, collection: CollectionId, id: &Value) -> Result<()> {
     if worker.node.is_following() {
         return Ok(());
     }
@@ -411,12 +411,12 @@ async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
 
 /// Allocates the next id from the counter named `kind`. The counter is made durable before the id is used, so no id is ever
 /// given to two objects.
-pub(crate) async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Result<u32> {
+pub async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Result<u32> {
     next_ids(worker, kind, first, 1).await
 }
 
 /// Durably allocates `count` consecutive ids from the counter named `kind`, and returns the last of them.
-pub(crate) async fn next_ids(
+pub async fn next_ids(
     worker: &Rc<Worker>,
     kind: &'static str,
     first: u32,

@@ -277,7 +277,7 @@ const DROPPED_LETTERS_MAX: u64 = 100_000;
 
 /// Reads the keys of all rows that a consumer has in `sys.dead_letters`. Fails with 55000 if they are too many to delete in
 /// one transaction.
-pub(crate) async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Result<Vec<Value>> {
+pub async fn letter_keys(worker: &Worker, consumer: CollectionId) -> Result<Vec<Value>> {
     let mut keys = Vec::new();
     for (low, high) in [
         (

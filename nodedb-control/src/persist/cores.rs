@@ -58,7 +58,7 @@ pub async fn sweep(worker: &Rc<Worker>, step: SchemaStep) {
 
 /// Builds the schema step that tells the cores how much log to retain for a collection's change streams. `None` means that
 /// the collection has no streams.
-pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) -> SchemaStep {
+pub fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) -> SchemaStep {
     SchemaStep::SetEmit {
         collection,
         retention_bytes: retention_bytes.and_then(NonZeroU64::new),
@@ -67,7 +67,7 @@ pub(crate) fn emit_step(collection: CollectionId, retention_bytes: Option<u64>) 
 
 /// Cleans up something that a finished transaction has left unused, such as a dropped object on the cores or a sequence's
 /// reservation. Failures are not reported.
-pub(crate) async fn remove(worker: &Rc<Worker>, leftover: Leftover) {
+pub async fn remove(worker: &Rc<Worker>, leftover: Leftover) {
     match leftover {
         Leftover::OfCores(step) => sweep(worker, step).await,
         Leftover::Events(table) => {

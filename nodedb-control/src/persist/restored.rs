@@ -14,7 +14,7 @@ fn prefix(database: u64) -> String {
 
 /// Builds the `sys.counters` row which records that a consumer was resumed after a restore. The id `node::restored::ALL`
 /// stands for all jobs.
-pub(crate) fn row(database: u64, id: CollectionId) -> Vec<Value> {
+pub fn row(database: u64, id: CollectionId) -> Vec<Value> {
     let name = format!("{}{}", prefix(database), id.0);
     vec![Value::Text(name), Value::Int8(1)]
 }

@@ -24,7 +24,7 @@ pub(super) struct Admission {
 }
 
 /// Whether the statement's login may need a permit to commit so much.
-pub(crate) fn is_large(context: &StatementContext, rows: usize, bytes: u64) -> bool {
+pub fn is_large(context: &StatementContext, rows: usize, bytes: u64) -> bool {
     (rows > SMALL_ROWS_MAX || bytes > SMALL_BYTES_MAX) && context.deadline.write_meter().is_some()
 }
 
@@ -73,7 +73,7 @@ pub(super) async fn permit(
 
 /// Gets the [`permit`] of an open transaction. Only the first call can wait, so a commit calls it before it locks
 /// something that all clients need.
-pub(crate) async fn admit(context: &StatementContext, transaction: &Transaction) -> Result<()> {
+pub async fn admit(context: &StatementContext, transaction: &Transaction) -> Result<()> {
     let (meter, deferred) = (context.deadline.write_meter(), &transaction.deferred);
     let Some(meter) = meter.filter(|_| deferred.admission.borrow().is_none()) else {
         return Ok(());

@@ -79,12 +79,12 @@ pub struct StatementContext {
     /// The isolation level to use if the statement runs in autocommit mode.
     pub isolation: Isolation,
     /// What the statement counts as read if its transaction is serializable.
-    pub(crate) read_scope: ReadScope,
+    pub read_scope: ReadScope,
     /// A guard for the table locks that an autocommit write holds in shared mode. The locks are released when the last
     /// clone of the guard is dropped, so they last until the whole write has finished.
     pub shared: Option<Rc<dyn Any>>,
     /// The state of the statement's calls to sequence functions. `None` if it calls none.
-    pub(crate) sequences: Option<Arc<Calls>>,
+    pub sequences: Option<Arc<Calls>>,
     /// The channel through which the running statement asks its session to execute user-defined functions and triggers.
     /// `None` if the statement cannot call any.
     pub routines: Option<RoutineCalls>,
@@ -130,18 +130,18 @@ impl StatementContext {
     }
 
     /// Returns the shard that stores the row of `collection` with the encoded key `key`.
-    pub(crate) fn shard_of(&self, collection: &Collection, key: &[u8]) -> ShardId {
+    pub fn shard_of(&self, collection: &Collection, key: &[u8]) -> ShardId {
         let config = &self.worker.node.config;
         collection.shard_of(key, config.key_seed, config.shards)
     }
 
     /// The read set of the statement's transaction. `None` unless the transaction is serializable.
-    pub(crate) fn reads(&self) -> Option<&Reads> {
+    pub fn reads(&self) -> Option<&Reads> {
         self.command.as_ref()?.reads()
     }
 
     /// Sets the statement's read scope. In a serializable transaction, the tables of that scope now count as read (S1).
-    pub(crate) fn set_read_scope(&mut self, scope: ReadScope) {
+    pub fn set_read_scope(&mut self, scope: ReadScope) {
         self.read_scope = scope;
         let reads = self.reads().filter(|_| scope != ReadScope::Predicates);
         let (Some(reads), Some(command)) = (reads, &self.command) else {
@@ -241,7 +241,7 @@ impl StatementContext {
     }
 
     /// Waits until the sequence values that the statement has taken are reserved on disk.
-    pub(crate) async fn wait_for_sequences(&self) -> Result<()> {
+    pub async fn wait_for_sequences(&self) -> Result<()> {
         let Some(calls) = &self.sequences else {
             return Ok(());
         };
@@ -260,7 +260,7 @@ impl StatementContext {
 
     /// Fails with 40001 (retry) if row policies have changed since the statement was planned. This only detects the change
     /// early: the cores would reject a read begun with [`StatementContext::snapshot`] with the same error.
-    pub(crate) fn check_policies(&self) -> Result<()> {
+    pub fn check_policies(&self) -> Result<()> {
         let message = "the row policies have changed since the statement was planned";
         match self.has_old_policies() {
             true => Err(Failure::new(SqlState::SerializationFailure, message)),

@@ -85,7 +85,7 @@ pub struct Deferred {
     pub(super) synced: RefCell<Option<crate::node::sync::Writing>>,
     /// The innermost trigger that is running. `None` if there is none, or if its table does not belong to a sync
     /// subscription.
-    pub(crate) firing: RefCell<Option<nodedb_sync::Trigger>>,
+    pub firing: RefCell<Option<nodedb_sync::Trigger>>,
     /// The numbers of written rows, which the commit adds to the planner's statistics.
     pub(super) changes: RefCell<nodedb_expr::statistics::UncommittedChanges>,
     pub replay: super::replay::Replay,
@@ -108,7 +108,7 @@ pub struct Deferred {
 }
 
 impl Deferred {
-    pub(crate) fn is_empty(&self) -> bool {
+    pub fn is_empty(&self) -> bool {
         self.entries.borrow().is_empty()
     }
 
@@ -123,7 +123,7 @@ impl Deferred {
     }
 
     /// Queues a check on behalf of the statement with the number `command`. Fails with 53200 if memory is short.
-    pub(crate) fn push(
+    pub fn push(
         &self,
         context: &StatementContext,
         command: CommandNumber,
@@ -143,7 +143,7 @@ impl Deferred {
     }
 
     /// Whether a trigger waits in the queue.
-    pub(crate) fn has_triggers(&self) -> bool {
+    pub fn has_triggers(&self) -> bool {
         self.entries
             .borrow()
             .iter()
@@ -152,7 +152,7 @@ impl Deferred {
 
     /// Records a `SET CONSTRAINTS` by the statement with the number `command`. An empty `names` means all constraints.
     /// Fails with 53200 if memory is short.
-    pub(crate) fn set_mode(
+    pub fn set_mode(
         &self,
         context: &StatementContext,
         command: CommandNumber,
@@ -239,7 +239,7 @@ impl Deferred {
     }
 
     /// Whether the transaction has written rows of this table that will fire an async trigger after the commit.
-    pub(crate) fn has_async_events(&self, table: CollectionId) -> bool {
+    pub fn has_async_events(&self, table: CollectionId) -> bool {
         self.async_writes
             .borrow()
             .iter()
@@ -248,7 +248,7 @@ impl Deferred {
 
     /// Forgets that the transaction has written to `table`, so that no async trigger events count as pending for it. Used
     /// after a table rewrite, because copied rows fire no async triggers.
-    pub(crate) fn forget_writes(&self, table: CollectionId) {
+    pub fn forget_writes(&self, table: CollectionId) {
         self.async_writes
             .borrow_mut()
             .retain(|(_, id)| *id != table);
@@ -305,11 +305,7 @@ pub(super) async fn check_all(
 
 /// Runs the queued checks that are no longer deferred, or all of them at the commit. Checks that are queued meanwhile are
 /// included.
-pub(crate) async fn run_due(
-    context: &StatementContext,
-    command: &Command,
-    is_commit: bool,
-) -> Result<()> {
+pub async fn run_due(context: &StatementContext, command: &Command, is_commit: bool) -> Result<()> {
     let deferred = &command.transaction.deferred;
     let (running, number) = (deferred.running.clone(), command.transaction_ref.command);
     let mut from = deferred.passed.get();

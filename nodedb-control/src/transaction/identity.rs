@@ -58,7 +58,7 @@ pub(super) fn note_commit(identity: Option<&Identity>, commit_ts: CommitTs) {
 
 impl Transaction {
     /// Returns the id that `pg_current_xact_id` shows, if it has been assigned.
-    pub(crate) fn assigned_id(&self) -> Option<u64> {
+    pub fn assigned_id(&self) -> Option<u64> {
         self.identity.borrow().as_ref()?.id
     }
 
@@ -77,7 +77,7 @@ impl Transaction {
     }
 
     /// Returns the id that `pg_current_xact_id` shows. The first call assigns it.
-    pub(crate) fn public_id(&self) -> u64 {
+    pub fn public_id(&self) -> u64 {
         let node = &self.worker.node;
         self.with_identity(|own| {
             *own.id
@@ -86,12 +86,12 @@ impl Transaction {
     }
 
     /// Whether the transaction would have an id in PostgreSQL: it has asked for one, or has written or locked a row.
-    pub(crate) fn has_public_id(&self) -> bool {
+    pub fn has_public_id(&self) -> bool {
         self.has_row_locks() || self.assigned_id().is_some()
     }
 
     /// Lets other transactions import `snapshot` until this one ends. Returns the name under which they find it.
-    pub(crate) fn export_snapshot(&self, snapshot: SnapshotGuard) -> Result<String> {
+    pub fn export_snapshot(&self, snapshot: SnapshotGuard) -> Result<String> {
         if self.has_savepoints() {
             let message = "cannot export a snapshot from a subtransaction";
             return Err(Failure::new(SqlState::ActiveTransaction, message));
@@ -121,7 +121,7 @@ impl Transaction {
     }
 
     /// Runs `SET TRANSACTION SNAPSHOT`: all statements will read at the snapshot that was exported under this name.
-    pub(crate) fn import_snapshot(&self, name: &str) -> Result<()> {
+    pub fn import_snapshot(&self, name: &str) -> Result<()> {
         let refused = |message: &str| Err(Failure::new(SqlState::FeatureNotSupported, message));
         if self.last_command() > 0 || self.has_savepoints() || self.snapshot.borrow().is_some() {
             let message = "SET TRANSACTION SNAPSHOT must be called before any query";

@@ -95,7 +95,7 @@ impl Messages {
     }
 
     /// Empties the queue. Returns the topics in ascending order of id, each with its messages in the order of publication.
-    pub(crate) fn take(&self) -> Vec<(CollectionId, Vec<Message>)> {
+    pub fn take(&self) -> Vec<(CollectionId, Vec<Message>)> {
         let mut topics = std::collections::BTreeMap::<_, Vec<_>>::new();
         for queued in self.queued.take() {
             topics.entry(queued.topic).or_default().push(queued.message);

@@ -98,7 +98,7 @@ pub struct Transaction {
     /// The tables of statements that are waiting for a routine.
     in_use: RefCell<Vec<Weak<[CollectionId]>>>,
     pub outbox: Outbox,
-    pub(crate) moved_rows: moved_rows::MovedRows,
+    pub moved_rows: moved_rows::MovedRows,
     reads: Reads,
     held: HeldLocks,
     /// It has rows of the audit log.
@@ -210,10 +210,7 @@ impl Transaction {
 
     /// Marks tables as in use until the returned value is dropped. Routines cannot alter a table that is in use.
     #[must_use]
-    pub(crate) fn use_tables(
-        &self,
-        tables: impl IntoIterator<Item = CollectionId>,
-    ) -> Rc<[CollectionId]> {
+    pub fn use_tables(&self, tables: impl IntoIterator<Item = CollectionId>) -> Rc<[CollectionId]> {
         let (tables, mut all): (Rc<[_]>, _) =
             (tables.into_iter().collect(), self.in_use.borrow_mut());
         all.retain(|known| known.strong_count() > 0);
@@ -231,7 +228,7 @@ impl Transaction {
     }
 
     /// Fails with 55006 for a table that a running statement of this transaction reads or writes.
-    pub(crate) fn check_unused(&self, id: CollectionId) -> Result<()> {
+    pub fn check_unused(&self, id: CollectionId) -> Result<()> {
         if !self
             .in_use
             .borrow()
@@ -249,7 +246,7 @@ impl Transaction {
         Err(Failure::new(SqlState::ObjectInUse, message))
     }
 
-    pub(crate) fn has_table_lock(&self, collection: CollectionId, is_exclusive: bool) -> bool {
+    pub fn has_table_lock(&self, collection: CollectionId, is_exclusive: bool) -> bool {
         let relations = self.held.relations.borrow();
         relations
             .iter()
@@ -348,7 +345,7 @@ impl Transaction {
 
     /// Returns a guard that preserves the row versions visible to the statement numbered `command`. Dropping the guard
     /// releases them.
-    pub(crate) fn cursor_at(&self, command: CommandNumber) -> Cursor {
+    pub fn cursor_at(&self, command: CommandNumber) -> Cursor {
         *self.reading.borrow_mut().entry(command).or_insert(0) += 1;
         Cursor {
             reading: self.reading.clone(),
@@ -467,7 +464,7 @@ impl Transaction {
 
     /// Rolls back the statement that `point` belongs to, and all later statements. Create `point` before the statement
     /// writes anything: without a savepoint or a [`Cursor`], the cores do not keep the earlier row versions.
-    pub(crate) async fn undo(&self, point: &Cursor, keeps_locks: bool) -> Result<()> {
+    pub async fn undo(&self, point: &Cursor, keeps_locks: bool) -> Result<()> {
         self.undo_from(point.command, keeps_locks).await
     }
 
@@ -784,7 +781,7 @@ impl Command {
     }
 
     /// Returns this command, changed to read the latest committed data at any isolation level.
-    pub(crate) fn at_newest(mut self) -> Command {
+    pub fn at_newest(mut self) -> Command {
         self.is_newest = true;
         self
     }
@@ -850,7 +847,7 @@ impl Command {
     }
 
     /// Returns this command, changed to read at `snapshot`.
-    pub(crate) fn at(mut self, snapshot: SnapshotGuard) -> Command {
+    pub fn at(mut self, snapshot: SnapshotGuard) -> Command {
         self.snapshot = Some(snapshot);
         self
     }

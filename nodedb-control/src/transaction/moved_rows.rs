@@ -56,7 +56,7 @@ pub struct Followed {
 
 impl MovedRows {
     /// Begins to follow the rows of the tables with these OIDs.
-    pub(crate) fn follow(&self, tables: Vec<i64>) -> Rc<Followed> {
+    pub fn follow(&self, tables: Vec<i64>) -> Rc<Followed> {
         let mut cursors = self.cursors.borrow_mut();
         cursors.retain(|known| known.strong_count() > 0);
         if cursors.is_empty() {
@@ -78,12 +78,12 @@ impl MovedRows {
     }
 
     /// The number of recorded departures.
-    pub(crate) fn count(&self) -> usize {
+    pub fn count(&self) -> usize {
         self.log.borrow().departures.len()
     }
 
     /// Records the deletions among the rows of one write. A row that changes its key is a deletion followed by an insertion.
-    pub(crate) fn record(
+    pub fn record(
         &self,
         command: CommandNumber,
         table: &Collection,
@@ -137,7 +137,7 @@ impl MovedRows {
     }
 
     /// Returns where a row is now that the cursor has read as `row`.
-    pub(crate) fn locate(&self, cursor: &Followed, mut row: CursorRow) -> CursorRow {
+    pub fn locate(&self, cursor: &Followed, mut row: CursorRow) -> CursorRow {
         let log = self.log.borrow();
         let (mut first, mut moved_by) = (cursor.first, None);
         while let (Value::Int8(table), Value::Bytea(key)) = (&row.stored_in, &row.key) {

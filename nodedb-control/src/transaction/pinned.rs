@@ -41,7 +41,7 @@ impl Transaction {
     }
 
     /// Records that the transaction has locked an existing row.
-    pub(crate) fn pin(&self, collection: CollectionId, key: &[u8]) {
+    pub fn pin(&self, collection: CollectionId, key: &[u8]) {
         self.shards.borrow_mut().pinned.insert(collection, key);
     }
 }

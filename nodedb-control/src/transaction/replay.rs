@@ -11,7 +11,7 @@ use nodedb_bridge::plan::{CommandNumber, RowWrite};
 use nodedb_types::{CollectionId, IndexId};
 
 /// An entry of a unique index: the table, the index, the key of the entry, and the key of its row.
-pub(crate) type Entry = (CollectionId, IndexId, Box<[u8]>, Box<[u8]>);
+pub type Entry = (CollectionId, IndexId, Box<[u8]>, Box<[u8]>);
 /// What statements have done to an entry: its insert, or `None` if they have removed it.
 type Steps = Vec<(CommandNumber, Option<RowWrite>)>;
 

@@ -24,7 +24,7 @@ use nodedb_types::trigger::{Event, Trigger};
 use nodedb_types::value::{Array, Element, Record};
 use nodedb_types::{Collection, CollectionId, Failure, Result, RoleId, Value};
 
-use super::{Command, Cursor};
+use super::{Command, Cursor, StatementContext};
 
 /// A request to call a function or procedure once: which one, with which arguments, and as which role.
 pub struct Invocation {
@@ -95,7 +95,7 @@ pub enum Returned {
 
 impl Returned {
     /// The approximate memory of the result, in bytes.
-    pub(crate) fn bytes(&self) -> usize {
+    pub fn bytes(&self) -> usize {
         let values = match self {
             Returned::Value(value) => std::slice::from_ref(value),
             Returned::Set(values) | Returned::Trigger(Some(values)) => values,
@@ -110,7 +110,7 @@ impl Returned {
 }
 
 /// A request to the session to call routines in order, with the channel for their results.
-pub(crate) struct Request {
+pub struct Request {
     pub calls: Vec<Invocation>,
     /// The owner of the table whose constraint, generated column or index makes the calls.
     pub table_owner: Option<RoleId>,
@@ -118,7 +118,7 @@ pub(crate) struct Request {
 }
 
 /// The session's end of the channel through which a statement calls routines.
-pub(crate) struct Requests {
+pub struct Requests {
     pub queue: mpsc::Receiver<Request>,
     pub shared: Rc<Shared>,
 }
@@ -133,7 +133,7 @@ pub struct RoutineCalls {
 
 /// The state that a statement and its session share about routine calls, mainly command numbers.
 #[derive(Default)]
-pub(crate) struct Shared {
+pub struct Shared {
     /// The command under which the statement reads now. What it sees is kept while routines write.
     reading: RefCell<Option<(Command, Cursor)>>,
     /// The command number of the latest nested statement, that is, one run by a function or trigger that the outer
@@ -147,7 +147,7 @@ pub(crate) struct Shared {
 
 /// The rows that a statement of a restricted session has written, and that an `AFTER` trigger or an exclusion constraint
 /// can still refuse. They must not grant access to the routines that the statement calls (S1).
-pub(crate) struct UncheckedRows {
+pub struct UncheckedRows {
     /// The command of the statement, which sees none of them.
     pub command: Command,
     /// Whether the policies for new rows are being checked. These must not see them either.
@@ -160,6 +160,30 @@ pub(crate) struct UncheckedRows {
     pub exist: Cell<bool>,
     /// By routine and table: whether the table's rows may decide what the routine can access.
     pub grants_access: RefCell<BTreeMap<(CollectionId, CollectionId), bool>>,
+}
+
+impl UncheckedRows {
+    /// Returns `command` if it sees none of the rows, and otherwise the command of their statement.
+    pub fn hidden_from(&self, command: Option<Command>) -> Command {
+        let is_early =
+            |own: &Command| own.transaction_ref.first <= self.command.transaction_ref.first;
+        command
+            .filter(is_early)
+            .unwrap_or_else(|| self.command.clone())
+    }
+}
+
+impl StatementContext {
+    /// Opens the channel through which a statement in a transaction calls routines. Returns the receiving end, whose
+    /// requests the session must execute.
+    pub fn open_channel(&mut self) -> Requests {
+        let (calls, requests) = channel();
+        if let Some(command) = &self.command {
+            calls.read_as(command.clone());
+        }
+        self.routines = Some(calls);
+        requests
+    }
 }
 
 impl Shared {
@@ -224,7 +248,7 @@ fn gone() -> Failure {
     Failure::internal("the session has stopped serving calls")
 }
 
-pub(crate) fn channel() -> (RoutineCalls, Requests) {
+pub fn channel() -> (RoutineCalls, Requests) {
     // Each sender waits for its answer, so the place that every sender has is enough.
     let (sender, queue) = mpsc::channel(0);
     let shared = Rc::<Shared>::default();
@@ -327,7 +351,7 @@ impl RoutineCalls {
 
     /// Returns the interface through which a statement's expressions call routines. The routines run as `role`; see
     /// [`Invocation::role`].
-    pub(crate) fn port(&self, role: Option<RoleId>) -> Arc<dyn Routines> {
+    pub fn port(&self, role: Option<RoleId>) -> Arc<dyn Routines> {
         if role.is_none() {
             return self.port.clone();
         }
@@ -339,7 +363,7 @@ impl RoutineCalls {
 
     /// Returns a handle for the calls that the constraints, generated columns and indexes of a table make. `owner` gives
     /// [`Request::table_owner`], unless this handle already has one.
-    pub(crate) fn of_table(&self, owner: impl FnOnce() -> RoleId) -> RoutineCalls {
+    pub fn of_table(&self, owner: impl FnOnce() -> RoleId) -> RoutineCalls {
         let table_owner = Some(self.port.table_owner.unwrap_or_else(owner));
         RoutineCalls {
             port: Arc::new(Port {
@@ -390,7 +414,7 @@ impl RoutineCalls {
 
     /// Restricts the routines that the statement calls from now on: they run as `role`, and can change neither tables nor
     /// the session.
-    pub(crate) fn restrict_to(&self, role: RoleId) {
+    pub fn restrict_to(&self, role: RoleId) {
         self.shared.restricted_to.set(Some(role));
     }
 
@@ -419,7 +443,7 @@ impl RoutineCalls {
         rows
     }
 
-    pub(crate) fn unchecked_rows(&self) -> Option<Rc<UncheckedRows>> {
+    pub fn unchecked_rows(&self) -> Option<Rc<UncheckedRows>> {
         self.shared.unchecked_rows()
     }
 

@@ -34,7 +34,7 @@ pub(super) struct Shards {
 impl Transaction {
     /// If the transaction has written a few rows on one shard, makes the first hidden key of a statement hash to that shard.
     /// The row that an audit trigger inserts then needs no two-phase commit.
-    pub(crate) fn colocate_hidden_key(&self, environment: &mut Environment) {
+    pub fn colocate_hidden_key(&self, environment: &mut Environment) {
         let used = self.shards.borrow();
         let is_small = used.written.len() == 1 && used.writes <= COLOCATED_WRITES_MAX;
         let Some(&shard) = used.written.first().filter(|_| is_small) else {

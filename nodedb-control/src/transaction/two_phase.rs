@@ -81,7 +81,7 @@ struct TwoPhaseCommit {
 }
 
 /// Stages the rows of an autocommit statement on their cores and commits them with two-phase commit.
-pub(crate) async fn commit(
+pub async fn commit(
     context: StatementContext,
     collection: CollectionId,
     mut rows: Vec<StagedRow>,
@@ -435,7 +435,7 @@ impl TwoPhaseCommit {
 }
 
 /// Runs a commit in a separate task, so that a disconnecting client cannot interrupt it after the first Prepare request.
-pub(crate) async fn unhindered(
+pub async fn unhindered(
     context: &StatementContext,
     task: impl Future<Output = Result<()>> + 'static,
 ) -> Result<()> {

@@ -176,7 +176,7 @@ impl DeferredCheck for Check {
 
 /// Checks all rows of a table against the exclusion constraint or deferrable unique constraint of `index`, if it has one.
 /// The transaction must have locked the table.
-pub(crate) async fn check_all(
+pub async fn check_all(
     context: &StatementContext,
     table: &Collection,
     index: &Index,
@@ -188,7 +188,7 @@ pub(crate) async fn check_all(
 
 /// Looks for two rows of a table that violate the exclusion constraint of `index`. Returns the error for them, or `None` if
 /// there are none.
-pub(crate) async fn first_conflict(
+pub async fn first_conflict(
     context: &StatementContext,
     table: &Collection,
     index: &Index,

@@ -228,7 +228,7 @@ async fn attempt(context: &StatementContext, plan: WritePlan) -> Result<Done> {
 }
 
 /// The table that a write changes, and its `RETURNING` clause.
-pub(crate) struct Target {
+pub struct Target {
     collection: Arc<nodedb_types::Collection>,
     returning: Option<Arc<nodedb_planner::plan::Returning>>,
 }
@@ -509,7 +509,7 @@ async fn commit(context: &StatementContext, target: &Target, rows: Vec<StagedRow
 }
 
 /// Splits the row writes for one core into parts that each fit into one WAL frame.
-pub(crate) fn cut_writes(rows: Vec<RowWrite>) -> Vec<Vec<RowWrite>> {
+pub fn cut_writes(rows: Vec<RowWrite>) -> Vec<Vec<RowWrite>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
     for row in rows {

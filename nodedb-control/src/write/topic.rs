@@ -53,7 +53,7 @@ fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite
 
 /// Appends the messages that the caller's transaction has queued to their topics. The caller must commit the transaction
 /// right afterwards.
-pub(crate) async fn append(context: &StatementContext) -> Result<()> {
+pub async fn append(context: &StatementContext) -> Result<()> {
     let transaction = &context.require_command()?.transaction;
     crate::transaction::admission::admit(context, transaction).await?;
     pay_for_rows(context, transaction.deferred.messages.take_unpaid())?;

@@ -23,7 +23,7 @@ use crate::transaction::{Command, StatementContext};
 use nodedb_dispatch::route::{Pace, into_requests};
 
 /// Computes the entries of one unique index from the rows of its table.
-pub(crate) struct Entries {
+pub struct Entries {
     index: Index,
     /// The hidden collection that stores the entries of the unique index.
     pub collection: Collection,
@@ -34,7 +34,7 @@ pub(crate) struct Entries {
 }
 
 /// The entry of one row in a unique index.
-pub(crate) struct Entry {
+pub struct Entry {
     pub key: Vec<u8>,
     pub row: Vec<u8>,
 }
@@ -232,7 +232,7 @@ async fn write_entries(
 }
 
 /// Writes rows of a hidden collection by their keys.
-pub(crate) async fn put(
+pub async fn put(
     context: &StatementContext,
     command: &Command,
     collection: CollectionId,

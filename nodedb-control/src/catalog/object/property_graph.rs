@@ -107,7 +107,7 @@ impl Snapshot {
     }
 
     /// Whether a property graph reads this table.
-    pub(crate) fn is_in_graph(&self, table: &RelationName) -> bool {
+    pub fn is_in_graph(&self, table: &RelationName) -> bool {
         self.objects_of(Kind::Graph)
             .any(|graph| graph.requires(table))
     }

@@ -355,7 +355,7 @@ impl DdlContext {
     }
 
     /// Runs a query that validates `table` over the newest committed rows, and returns its first row, if any.
-    pub(crate) async fn first_row(
+    pub async fn first_row(
         &self,
         table: &RelationName,
         query: &Sql,
@@ -369,7 +369,7 @@ impl DdlContext {
 
     /// Calls `bind` with a binder context for validating definitions. The context resolves every name but reads no file.
     /// Nothing that is bound in this context may be executed.
-    pub(crate) fn bind<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> Result<T>) -> Result<T> {
+    pub fn bind<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> Result<T>) -> Result<T> {
         self.bind_with(Authority::of_node(), None, bind)
     }
 
@@ -463,7 +463,7 @@ impl DdlContext {
     }
 
     /// Locks a collection's definition and replaces it in the catalog with `changed`.
-    pub(crate) async fn replace(&self, mut changed: Collection) -> Result<()> {
+    pub async fn replace(&self, mut changed: Collection) -> Result<()> {
         super::mask::fit(self, &mut changed)?;
         self.replace_reworded(changed).await
     }

@@ -27,7 +27,7 @@ use crate::ddl::object::user_type::domain;
 /// The key of documents in a collection without columns.
 const DOCUMENT_KEY: &str = "_id";
 
-pub(crate) fn refuse(present: bool, what: &str) -> Result<()> {
+pub fn refuse(present: bool, what: &str) -> Result<()> {
     match present {
         true => Err(Failure::unsupported(what)),
         false => Ok(()),
@@ -442,14 +442,14 @@ pub(crate) mod tests {
     use super::*;
 
     /// Parses the text of one schema statement. Panics if it is another kind of statement.
-    pub(crate) fn parsed(text: &str) -> Result<SchemaStatement> {
+    pub fn parsed(text: &str) -> Result<SchemaStatement> {
         match parse(text)?.remove(0).statement {
             Statement::Schema(statement) => Ok(*statement),
             other => panic!("{other:?}"),
         }
     }
 
-    pub(crate) fn create(text: &str) -> Result<Collection> {
+    pub fn create(text: &str) -> Result<Collection> {
         match parsed(text)? {
             SchemaStatement::CreateTable(create) => collection(&create, &Snapshot::default()),
             other => panic!("{other:?}"),

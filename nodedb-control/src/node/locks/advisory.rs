@@ -17,7 +17,7 @@ use super::view::{Request, Target};
 use crate::node::Node;
 
 /// Identifies an advisory lock. It includes the database, because each database has its own advisory locks.
-pub(crate) type Key = (DatabaseId, AdvisoryKey);
+pub type Key = (DatabaseId, AdvisoryKey);
 
 /// The state of a session as a holder of advisory locks.
 #[derive(Debug)]
@@ -35,7 +35,7 @@ pub struct Owner {
 const LOCK_BYTES: usize = 256;
 
 impl Owner {
-    pub(crate) fn new(session: SessionId, account: Arc<MemoryAccount>) -> Arc<Owner> {
+    pub fn new(session: SessionId, account: Arc<MemoryAccount>) -> Arc<Owner> {
         Arc::new(Owner {
             session,
             txn: AtomicU64::new(0),
@@ -45,7 +45,7 @@ impl Owner {
     }
 
     /// The number of advisory locks that the session holds.
-    pub(crate) fn held(&self) -> usize {
+    pub fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 
@@ -56,7 +56,7 @@ impl Owner {
 
     /// Returns the pseudo transaction id that represents the session in the wait-for graph. These ids count down from the
     /// maximum, so they do not collide with real transaction ids, which count up from 0.
-    pub(crate) fn name(&self) -> TxnId {
+    pub fn name(&self) -> TxnId {
         TxnId(u64::MAX - self.session.0)
     }
 
@@ -267,7 +267,7 @@ impl Held {
         }
     }
 
-    pub(crate) fn is(&self, key: Key, is_shared: bool) -> bool {
+    pub fn is(&self, key: Key, is_shared: bool) -> bool {
         self.key == key && self.is_shared == is_shared
     }
 }
@@ -312,7 +312,7 @@ pub(crate) fn try_lock(
 }
 
 /// Waits for an advisory lock and acquires it. Waiters are served in the order of arrival.
-pub(crate) async fn wait(node: Arc<Node>, owner: Arc<Owner>, key: Key, is_shared: bool) -> Held {
+pub async fn wait(node: Arc<Node>, owner: Arc<Owner>, key: Key, is_shared: bool) -> Held {
     let turn = {
         let mut all = node.advisory.lock();
         all.turns += 1;

@@ -14,7 +14,7 @@ pub struct Blocking(Mutex<HashMap<PrincipalId, (TimeBudget, u64)>>);
 
 impl Blocking {
     /// Charges a login for a job that has waited `waited_ns`. Returns false if its budget does not cover that.
-    pub(crate) fn spend(&self, login: PrincipalId, waited_ns: u64, now_ns: u64) -> bool {
+    pub fn spend(&self, login: PrincipalId, waited_ns: u64, now_ns: u64) -> bool {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.retain(|_, (budget, _)| !budget.is_full(now_ns));
         let new = || (TimeBudget::new(BLOCKING_MS_MAX, BLOCKING_PERIOD_MS), 0);

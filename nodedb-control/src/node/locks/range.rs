@@ -13,7 +13,7 @@ use nodedb_bridge::plan::LockWait;
 use nodedb_types::{Result, TxnId};
 
 /// The keys from `start` up to, but without, `end`.
-pub(crate) type Keys = Range<Vec<u8>>;
+pub type Keys = Range<Vec<u8>>;
 
 /// The memory of one locked range, beside three copies of its keys.
 const LOCK_BYTES: usize = 160;
@@ -77,7 +77,7 @@ impl RangeLocks {
 }
 
 /// Ranges that a transaction has locked. Dropping it releases them.
-pub(crate) struct Held {
+pub struct Held {
     locks: RangeLocks,
     txn: TxnId,
     starts: Vec<Vec<u8>>,
@@ -86,7 +86,7 @@ pub(crate) struct Held {
 
 impl Held {
     /// Creates an empty set of locks, whose memory is charged to `memory`.
-    pub(crate) fn new(locks: &RangeLocks, txn: TxnId, memory: Charge) -> Held {
+    pub fn new(locks: &RangeLocks, txn: TxnId, memory: Charge) -> Held {
         Held {
             locks: locks.clone(),
             txn,

@@ -96,7 +96,7 @@ impl TableLocks {
 
     /// Tries to take a table lock. On a conflict, the error holds a handle with which the caller can wait for the next
     /// release.
-    pub(crate) fn enter(
+    pub fn enter(
         &self,
         collection: CollectionId,
         (who, session): (TxnId, SessionId),
@@ -135,7 +135,7 @@ impl TableLocks {
         })
     }
 
-    pub(crate) fn leave(&self, collection: CollectionId, who: TxnId, is_exclusive: bool) {
+    pub fn leave(&self, collection: CollectionId, who: TxnId, is_exclusive: bool) {
         let mut all = self.lock();
         if let Some(relation) = all.by_id.get_mut(&collection) {
             relation.leave(who, is_exclusive);
@@ -150,7 +150,7 @@ impl TableLocks {
     }
 
     /// Whether any transaction holds or awaits the exclusive lock on this table.
-    pub(crate) fn is_taken(&self, collection: CollectionId) -> bool {
+    pub fn is_taken(&self, collection: CollectionId) -> bool {
         self.lock()
             .by_id
             .get(&collection)

@@ -31,12 +31,12 @@ impl Victims {
 
     /// Tries to make `txn` the victim of a deadlock cycle. Returns false if the cycle already has a victim. Also returns
     /// false if any victim has released its locks since `departed` was read, because that may have broken the cycle.
-    pub(crate) fn enter(&self, txn: TxnId, cycle: &BTreeSet<TxnId>, departed: u64) -> bool {
+    pub fn enter(&self, txn: TxnId, cycle: &BTreeSet<TxnId>, departed: u64) -> bool {
         let mut state = self.lock();
         state.departed == departed && state.present.is_disjoint(cycle) && state.present.insert(txn)
     }
 
-    pub(crate) fn remove(&self, txn: TxnId) {
+    pub fn remove(&self, txn: TxnId) {
         let mut state = self.lock();
         state.departed += u64::from(state.present.remove(&txn));
     }

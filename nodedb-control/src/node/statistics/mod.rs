@@ -25,7 +25,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// Whether the policies or masks of any table in a database restrict a role. Such a role sees no counts of examined rows,
 /// because its statements can reach hidden rows without naming their table, as through a foreign key.
-pub(crate) fn has_hidden_data(who: &Authority, catalog: &Snapshot) -> bool {
+pub fn has_hidden_data(who: &Authority, catalog: &Snapshot) -> bool {
     let mut tables = catalog.all_collections();
     tables.any(|table| table.policies.hold_for(&table.access, who) || table.masks_any(who))
 }

@@ -27,7 +27,7 @@ use crate::session::execution::{Execution, Tag};
 use crate::session::writable_cte::{self, Planned};
 use crate::session::{Session, utility, written_again};
 use crate::transaction::StatementContext;
-use crate::transaction::routine_calls::{self, Invocation, Request, Requests, Returned};
+use crate::transaction::routine_calls::{Invocation, Request, Requests, Returned};
 use crate::transaction::sequence_calls::Calls;
 use crate::write::{self, Done};
 
@@ -306,19 +306,6 @@ async fn call_procedure(
     };
     let rows = utility::rows(&columns, vec![values])?;
     Ok(Execution::ready(columns, Tag::Plain("CALL"), rows))
-}
-
-impl StatementContext {
-    /// Opens the channel through which a statement in a transaction calls routines. Returns the receiving end, whose
-    /// requests the session must execute.
-    pub(in crate::session) fn open_channel(&mut self) -> Requests {
-        let (calls, requests) = routine_calls::channel();
-        if let Some(command) = &self.command {
-            calls.read_as(command.clone());
-        }
-        self.routines = Some(calls);
-        requests
-    }
 }
 
 /// All rows of a query, charged to its statement.

@@ -11,7 +11,6 @@ use nodedb_query::{BindContext, may_grant_access};
 use nodedb_types::{Failure, RelationName, Result, SqlState, budget};
 
 use crate::session::Session;
-use crate::transaction::Command;
 use crate::transaction::routine_calls::UncheckedRows;
 
 /// Which snapshot a call has.
@@ -49,17 +48,6 @@ impl Visibility {
             is_stable,
             hidden: rows.filter(|_| is_stable),
         })
-    }
-}
-
-impl UncheckedRows {
-    /// Returns `command` if it sees none of the rows, and otherwise the command of their statement.
-    pub(super) fn hidden_from(&self, command: Option<Command>) -> Command {
-        let is_early =
-            |own: &Command| own.transaction_ref.first <= self.command.transaction_ref.first;
-        command
-            .filter(is_early)
-            .unwrap_or_else(|| self.command.clone())
     }
 }
 

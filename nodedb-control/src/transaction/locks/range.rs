@@ -13,11 +13,7 @@ const RANGES_PER_TURN: usize = 512;
 
 /// Locks `ranges` for the transaction of `command`, and waits for other holders. Pass them in ascending order, so that two
 /// statements cannot deadlock. Fails with 55P03 after the lock timeout, and with 40P01 in a deadlock.
-pub(crate) async fn lock(
-    context: &StatementContext,
-    command: &Command,
-    ranges: Vec<Keys>,
-) -> Result<()> {
+pub async fn lock(context: &StatementContext, command: &Command, ranges: Vec<Keys>) -> Result<()> {
     let (worker, transaction) = (&context.worker, &command.transaction);
     let memory = Charge::new(context.account());
     let mut held = Held::new(&worker.node.ranges, transaction.id, memory);

@@ -126,11 +126,11 @@ pub(super) async fn with_lock_timeout<T>(
 }
 
 /// The flag bit in a lock id that marks a lock on a definition or a schema, as opposed to a table.
-pub(crate) const OF_DEFINITIONS: u32 = 1 << 30;
+pub const OF_DEFINITIONS: u32 = 1 << 30;
 
 /// Returns the id of the lock that writes to `table` share while they ignore its foreign keys. A new property graph takes
 /// it exclusively, because it relies on them. The id lies among those of hashed names.
-pub(crate) fn unchecked_writes(table: CollectionId) -> CollectionId {
+pub fn unchecked_writes(table: CollectionId) -> CollectionId {
     CollectionId(OF_DEFINITIONS | 3 << 28 | table.0 & ((1 << 28) - 1))
 }
 

@@ -97,7 +97,7 @@ pub(super) fn as_referenced(value: &Value, column: &Column) -> Option<Value> {
 
 /// Builds the SQL expression that a query uses to compare a foreign key column with the column that it references. As in
 /// [`referenced_key`], trailing blanks are ignored if the referenced column is `char(n)`.
-pub(crate) fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
+pub fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
     match (own.data_type, referenced.data_type) {
         (DataType::Text(_), DataType::Char(_) | DataType::BPCHAR) => {
             sql!("CAST({} AS {})", value, Sql::data_type(&DataType::BPCHAR))

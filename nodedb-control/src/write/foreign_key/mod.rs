@@ -807,13 +807,13 @@ fn invalid_write(of: &Collection, reference: &Reference) -> Failure {
 }
 
 /// The 23503 error for a `MATCH FULL` foreign key that is partly NULL.
-pub(crate) fn mixes_nulls(of: &Collection, reference: &Reference) -> Failure {
+pub fn mixes_nulls(of: &Collection, reference: &Reference) -> Failure {
     invalid_write(of, reference)
         .with_detail("MATCH FULL does not allow mixing of null and nonnull key values.")
 }
 
 /// The 23503 error for a foreign key value that does not exist in the referenced table.
-pub(crate) fn not_present(
+pub fn not_present(
     of: &Collection,
     reference: &Reference,
     to: &Collection,

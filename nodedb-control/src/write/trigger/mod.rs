@@ -29,7 +29,7 @@ use crate::transaction::{Command, StatementContext};
 /// The transition tables of one trigger event: an array of the old rows and an array of the new rows. Each is present only
 /// if a trigger asks for it.
 #[derive(Default)]
-pub(crate) struct Transitions {
+pub struct Transitions {
     old: Option<Arc<Value>>,
     new: Option<Arc<Value>>,
 }
@@ -106,7 +106,7 @@ async fn call(context: &StatementContext, mut call: Invocation) -> Result<Option
 }
 
 /// Fires the statement-level triggers for one timing and event. They run as `role`; see [`Invocation::role`].
-pub(crate) async fn for_statement(
+pub async fn for_statement(
     context: &StatementContext,
     table: &Arc<Collection>,
     triggers: &Triggers,
