@@ -32,6 +32,7 @@ ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 SOURCES = [
     "nodedb-cli/src/**/*.rs",
     "nodedb-control/protocol/src/**/*.rs",
+    "nodedb-control/redis/src/**/*.rs",
     "nodedb-control/src/session/**/*.rs",
     "nodedb-event/services/src/**/*.rs",
     "console/src/**/*.ts*",

@@ -20,7 +20,6 @@
 //! * [`schedule`], [`offload`]: thread priorities, and threads for long computations.
 //! * [`share`], [`threads`], [`descriptors`], [`fairness`]: fair shares of what all clients use.
 //! * [`meter`], [`payer`], [`heap_limit`]: what roles and subjects use of their budgets.
-//! * [`recall`]: the measured recall of vector indexes.
 //! * [`time_budget`]: a bound on the time that background work loses to one cause.
 
 pub mod account;
@@ -44,7 +43,6 @@ pub mod outbound;
 pub mod payer;
 pub mod plan;
 pub mod port;
-pub mod recall;
 pub mod reloadable;
 pub mod reply;
 pub mod report;

@@ -24,14 +24,14 @@ use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::plan::GetRow;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::wiring::{self, Depths};
-use nodedb_control::catalog::system;
-use nodedb_control::node::{Node, NodeConfig, Worker};
-use nodedb_control::persist::boot;
 use nodedb_control::worker::pool::{self, PoolConfig};
 use nodedb_data::core::run::{CoreThread, IoChoice, ThreadConfig};
 use nodedb_data::core::{CoreConfig, LogWatermarks, ReadOnlyFlag, Shared};
 use nodedb_data::io::uring::probe_uring;
 use nodedb_server::time::MachineTime;
+use nodedb_transaction::catalog::system;
+use nodedb_transaction::node::{Node, NodeConfig, Worker};
+use nodedb_transaction::persist::boot;
 use nodedb_types::{CoreId, Failure, Result, ShardId, limits};
 
 const SHARDS: u16 = limits::SHARDS_MIN;

@@ -83,7 +83,9 @@ pub(crate) fn receive<T>(result: &mpsc::Receiver<T>, check: &dyn Fn() -> Result<
         match result.recv_timeout(WANTED_POLL) {
             Ok(result) => return Ok(result),
             Err(RecvTimeoutError::Timeout) => {}
-            Err(RecvTimeoutError::Disconnected) => return Err(nodedb_control::shutdown::stopping()),
+            Err(RecvTimeoutError::Disconnected) => {
+                return Err(nodedb_transaction::shutdown::stopping());
+            }
         }
     }
 }

@@ -443,7 +443,7 @@ pub fn refuse_url(place: &Path) -> Result<()> {
 }
 
 pub(crate) fn random_word() -> Result<u64> {
-    nodedb_control::random::random().map(u64::from_le_bytes)
+    nodedb_transaction::random::random().map(u64::from_le_bytes)
 }
 
 #[cfg(test)]

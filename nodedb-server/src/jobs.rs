@@ -7,12 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nodedb_bridge::clock::TimeSource;
-use nodedb_control::background::{
-    BackgroundJob, HeldAfterRestore, InEachDatabase, JobRunner, Spawn,
-};
 use nodedb_event::scheduler::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
-use nodedb_protocol::resp::collect::{ItemCleanup, RespTables};
+use nodedb_redis::collect::{ItemCleanup, RespTables};
 use nodedb_services::analyze::AutoAnalyze;
 use nodedb_services::group::progress::GroupProgress;
 use nodedb_services::retention::Retention;
@@ -23,6 +20,9 @@ use nodedb_services::supervisor::job::Consumers;
 use nodedb_services::sync::cleanup::SyncCleanup;
 use nodedb_services::sync::subscription::Subscriptions;
 use nodedb_services::topic::retention::TopicRetention;
+use nodedb_transaction::background::{
+    BackgroundJob, HeldAfterRestore, InEachDatabase, JobRunner, Spawn,
+};
 
 use crate::Config;
 

@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_cluster::admin::{self, is_member};
-use nodedb_control::node::monitor::Host;
 use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
+use nodedb_transaction::node::monitor::Host;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::certificate::Certificate;

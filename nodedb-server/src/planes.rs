@@ -15,9 +15,6 @@ use nodedb_bridge::offload::Offload;
 use nodedb_bridge::port::{EventLog, OpenEventLog};
 use nodedb_bridge::replica::{self, RaftEnds, Replica};
 use nodedb_bridge::wiring::{self, CoreEnds, Depths, EventEnds, WorkerEnds};
-use nodedb_control::node::consumers::LogHold;
-use nodedb_control::node::{NodeConfig, Worker};
-use nodedb_control::persist::boot;
 use nodedb_control::worker::pool::{self, Pool, PoolConfig, Threads};
 use nodedb_data::backup::make::Source;
 use nodedb_data::core::run::{self, CoreThread, IoChoice, ThreadConfig};
@@ -31,6 +28,9 @@ use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
 use nodedb_protocol::tls::Tls;
 use nodedb_protocol::{login, outbound};
+use nodedb_transaction::node::consumers::LogHold;
+use nodedb_transaction::node::{NodeConfig, Worker};
+use nodedb_transaction::persist::boot;
 use nodedb_types::{CoreId, Failure, Result, SqlState, limits, threshold};
 
 use crate::backup::{self, NodeBackups};
@@ -63,7 +63,7 @@ pub(crate) struct Setup {
 
 /// A node's running control, data and event planes.
 pub(crate) struct Planes {
-    pub node: Arc<nodedb_control::node::Node>,
+    pub node: Arc<nodedb_transaction::node::Node>,
     pub pool: Pool,
     pub layout: Layout,
     /// The database files that a backup or a cluster snapshot copies.
@@ -170,7 +170,8 @@ impl Planes {
                 end_process("the outcome of a commit is unknown", failure);
             }
         };
-        let node = nodedb_control::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
+        let node =
+            nodedb_transaction::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
         setup.process.attach(&node);
@@ -321,7 +322,7 @@ fn hold_log(cores: &[CoreEnds], shared: &Shared) -> LogHold {
     }
 }
 
-fn connect_consumers(node: &nodedb_control::node::Node, config: &Config, log_hold: LogHold) {
+fn connect_consumers(node: &nodedb_transaction::node::Node, config: &Config, log_hold: LogHold) {
     let http = outbound::Http::new(config.consumers.outbound_allow.clone());
     // The node was just made, so nothing is set yet.
     let _ = node.sessions.consumers.log.set(log_hold);
@@ -550,7 +551,7 @@ fn start_cores(
 
 fn start_workers(
     ends: Vec<WorkerEnds>,
-    node: &Arc<nodedb_control::node::Node>,
+    node: &Arc<nodedb_transaction::node::Node>,
     snapshots: &Arc<Snapshots>,
     layout: &Layout,
     depths: Depths,
@@ -566,13 +567,13 @@ fn start_workers(
 }
 
 /// Background jobs run on the event workers.
-fn scheduler(config: &Config, node: &nodedb_control::node::Node, pool: Pool) -> Scheduler {
+fn scheduler(config: &Config, node: &nodedb_transaction::node::Node, pool: Pool) -> Scheduler {
     let spawn = Box::new(move |task| pool.submit_background(task));
     jobs::scheduler(config, node.clock.time().clone(), spawn)
 }
 
 /// Fails with 28000 if the node would listen on a non-loopback address without TLS or without a superuser password.
-pub(crate) fn check_listen(config: &Config, node: &nodedb_control::node::Node) -> Result<()> {
+pub(crate) fn check_listen(config: &Config, node: &nodedb_transaction::node::Node) -> Result<()> {
     if config.listen.is_loopback() {
         // A node on a network trusts no client.
         node.is_on_network.fetch_or(

@@ -5,9 +5,9 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::clock::TimeSource;
-use nodedb_control::node::Node;
-use nodedb_control::node::monitor::{Host, HostState};
 use nodedb_query::settings::server::ServerSettings;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::monitor::{Host, HostState};
 
 use crate::certificate::Certificate;
 use crate::config::Config;

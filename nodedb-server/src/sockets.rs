@@ -5,11 +5,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Protocol;
 use nodedb_control::worker::pool::Pool;
 use nodedb_protocol::stream::Stream;
-use nodedb_protocol::{http, line, resp, sql_ports};
+use nodedb_protocol::{http, line, sql_ports};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
@@ -113,7 +113,7 @@ impl Sockets {
 
     /// Starts accepting clients of all protocols on the workers of `pool`. If those workers stop, the sockets stay open,
     /// and new clients wait until this method is called with another pool.
-    pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_control::node::Node>) -> Result<()> {
+    pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_transaction::node::Node>) -> Result<()> {
         for (socket, usual) in [
             (&self.pg, Protocol::Postgres),
             (&self.native, Protocol::Native),
@@ -137,7 +137,7 @@ impl Sockets {
             }))?;
         }
         if let Some(socket) = &self.resp {
-            accept(socket, pool, node, resp::serve)?;
+            accept(socket, pool, node, nodedb_redis::serve)?;
         }
         if let Some(socket) = &self.points {
             accept(socket, pool, node, line::tcp::serve)?;
@@ -159,7 +159,7 @@ impl Sockets {
 fn accept<F, W>(
     socket: &TcpListener,
     pool: &Pool,
-    node: &Arc<nodedb_control::node::Node>,
+    node: &Arc<nodedb_transaction::node::Node>,
     serve: F,
 ) -> Result<()>
 where

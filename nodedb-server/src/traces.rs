@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use nodedb_control::node::Node;
 use nodedb_protocol::otlp::{Collector, Exporter};
+use nodedb_transaction::node::Node;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::TraceConfig;

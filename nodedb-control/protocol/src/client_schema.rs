@@ -5,9 +5,9 @@
 
 use std::collections::{HashMap, HashSet};
 
-use nodedb_control::catalog::Snapshot;
 use nodedb_control::session::{Session, end_user};
 use nodedb_query::restricted;
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_types::access::{Authority, ObjectKind};
 use nodedb_types::failure::Object;
 use nodedb_types::schema::{Identity, View};

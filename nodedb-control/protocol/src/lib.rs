@@ -1,4 +1,5 @@
-//! The listeners: pgwire, HTTP, the native protocol, RESP and line protocol. They connect clients to sessions.
+//! The listeners: pgwire, HTTP, the native protocol and line protocol. They connect clients to sessions. `nodedb-redis`
+//! uses the same admission, TLS and login.
 //!
 //! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
 //! HTTP client of webhooks and of the exporter of traces ([`otlp`]). [`text_file`] reads CSV and NDJSON. In a cluster, followers [`relay`] their clients to the leader.
@@ -16,23 +17,25 @@ pub mod otlp;
 pub mod outbound;
 pub mod pgwire;
 pub mod relayed;
-pub mod resp;
 pub mod sql_ports;
 pub mod text_file;
 pub mod tls;
 
-use listener::admission;
-pub use listener::{login, proxies, relay, shared, stream};
+pub use listener::{admission, login, proxies, relay, shared, stream};
 
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::stream::Stream;
-use nodedb_control::node::activity::Protocol;
-use nodedb_control::node::{Node, Worker};
 use nodedb_control::worker::pool::Pool;
+use nodedb_transaction::node::activity::Protocol;
+use nodedb_transaction::node::{Node, Worker};
+
+/// Serves one client on a worker, until its connection ends.
+pub type Serve = fn(Stream, Rc<Worker>) -> LocalBoxFuture<'static, ()>;
 
 /// Accepts connections until the node stops. Each connection is passed to a worker, which calls `serve` with it.
 pub async fn accept<F, W>(listener: TcpListener, pool: Pool, node: Arc<Node>, serve: F)

@@ -12,7 +12,7 @@ use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::outbound::{Client, Outbound, Request, undelivered};
 use nodedb_bridge::schedule;
 use nodedb_bridge::trace::{Attribute, SpanContext, SpanData, Tracer};
-use nodedb_control::random::random;
+use nodedb_transaction::random::random;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::{Value as Json, json};
 use tokio::sync::oneshot;

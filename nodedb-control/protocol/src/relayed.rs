@@ -6,8 +6,8 @@ use std::rc::Rc;
 
 use futures::future::{BoxFuture, LocalBoxFuture, select};
 use nodedb_bridge::descriptors::Opening;
-use nodedb_control::node::activity::Protocol;
-use nodedb_control::node::{Node, Worker};
+use nodedb_transaction::node::activity::Protocol;
+use nodedb_transaction::node::{Node, Worker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -16,16 +16,17 @@ use crate::admission::{self, Admission};
 use crate::relay::{ACCEPTED, INTRODUCTION_MAX, Introduction, PROTOCOLS, Peers};
 use crate::shared::Listening;
 use crate::stream::Stream;
-use crate::{line, native, pgwire, resp};
+use crate::{Serve, line, native, pgwire};
 
 /// Serves a client whose connection another node of the cluster relays to this one. That node must authenticate first.
 /// Until it has, `opening` counts the connection against the connection limits, and the connection is closed if the
-/// future `evicted` completes.
+/// future `evicted` completes. `serve_redis` serves the clients of the Redis engine, which lies above this crate.
 pub async fn serve(
     socket: TcpStream,
     worker: Rc<Worker>,
     opening: Opening,
     evicted: BoxFuture<'static, ()>,
+    serve_redis: Serve,
 ) {
     let node = worker.node.clone();
     let peers = node.shared().peers.get().expect("it has a cluster");
@@ -44,7 +45,7 @@ pub async fn serve(
     let served: LocalBoxFuture<'_, ()> = match protocol {
         Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)),
         Protocol::Native => Box::pin(native::serve(stream, worker)),
-        Protocol::Resp => Box::pin(resp::serve(stream, worker)),
+        Protocol::Resp => serve_redis(stream, worker),
         Protocol::Points => Box::pin(line::tcp::serve(stream, worker)),
         Protocol::Http => {
             let requests = node.shared().relayed_http.get();

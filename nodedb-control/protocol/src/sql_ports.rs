@@ -3,8 +3,8 @@
 
 use std::rc::Rc;
 
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Protocol;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Protocol;
 
 use crate::login::AUTHENTICATION_TIMEOUT;
 use crate::shared::Listening;

@@ -8,6 +8,7 @@
 
 use std::sync::{Arc, PoisonError, RwLock};
 
+use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::{Failure, Result, SqlState, wire};
 use ring::digest::{Algorithm, SHA256, SHA384, SHA512, digest};
 use tokio_rustls::TlsAcceptor;
@@ -19,7 +20,6 @@ use tokio_rustls::rustls::sign::CertifiedKey;
 use tokio_rustls::rustls::{self, ServerConfig};
 
 use crate::client_certificate::{Clients, expiry_us, verifier};
-use nodedb_control::node::activity::Protocol;
 
 /// The name of PostgreSQL's protocol in a TLS handshake.
 pub(crate) const POSTGRES_ALPN: &[u8] = b"postgresql";

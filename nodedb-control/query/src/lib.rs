@@ -4,17 +4,14 @@
 //! The result is a [`Bound`] statement with typed parameters and result columns. [`Bound::instantiate`] fills in the
 //! parameters and asks `nodedb-planner` for a plan.
 //!
-//! [`plans`] has prepared statements and their cache, [`settings`] the settings of a session, and [`copy`] the options and
-//! formats of `COPY`.
+//! [`plans`] has prepared statements and their cache, and [`settings`] the settings of a session.
 //!
 //! Other functions bind the SQL of stored definitions, such as views, checks and routines, for the schema changes of
-//! `nodedb-control`. This crate has no sessions, transactions or storage, and does not depend on the executor.
+//! `nodedb-ddl`. This crate has no sessions, transactions or storage, and does not depend on the executor.
 
 mod bind;
 mod catalog_tables;
 mod context;
-pub mod copy;
-pub mod padding;
 pub mod plans;
 pub mod restricted;
 pub mod settings;

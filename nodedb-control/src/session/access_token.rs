@@ -6,9 +6,13 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_ddl::access_token;
+use nodedb_ddl::change::Outcome;
+use nodedb_ddl::statement::role_name;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::name;
 use nodedb_sql::statement::access_token::{Restricted, TokenStatement};
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::access_token::Restriction;
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::role::{Right, Role};
@@ -18,10 +22,6 @@ use sqlparser::ast::Ident;
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{self, TEXT, rows, text};
-use crate::ddl::access_token;
-use crate::ddl::change::Outcome;
-use crate::ddl::statement::role_name;
-use crate::node::cancel::Deadline;
 
 /// The command tag of `CREATE TOKEN`. A result with this tag contains the secret token, so the server must not store it.
 pub const CREATED: Tag = Tag::Plain("CREATE TOKEN");

@@ -6,14 +6,14 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_planner::plan::Plan;
+use nodedb_transaction::execute::read;
+use nodedb_transaction::transaction::StatementContext;
+use nodedb_transaction::transaction::sequence_calls::Calls;
+use nodedb_transaction::write;
 use nodedb_types::Result;
 
 use super::execution::{Execution, Tag};
 use super::{Session, written_again};
-use crate::execute::read;
-use crate::transaction::StatementContext;
-use crate::transaction::sequence_calls::Calls;
-use crate::write;
 
 /// Runs a statement that takes advisory locks. If another session holds one of them, the statement aborts, waits for the
 /// lock and runs again. Because of this retry, all rows are buffered before the first is sent.

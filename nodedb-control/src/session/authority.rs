@@ -16,15 +16,15 @@ use nodedb_sql::statement::Class;
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_sql::statement::stream::StreamStatement;
 use nodedb_sql::statement::transaction::LockMode;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::snapshot::SessionCatalog;
+use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::node::space::charge_reserve;
 use nodedb_types::access::{Authority, ObjectKind, Privilege, Privileges};
 use nodedb_types::role::Role;
 use nodedb_types::{ActorId, Collection, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
-use crate::catalog::Snapshot;
-use crate::catalog::snapshot::SessionCatalog;
-use crate::node::principal::Principal;
-use crate::node::space::charge_reserve;
 
 /// Fails with 42501 for a role that may not connect to the database.
 pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {

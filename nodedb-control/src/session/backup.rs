@@ -8,12 +8,12 @@ use nodedb_bridge::port::BackupReport;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::schedule;
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
 
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{columns, rows};
-use crate::node::cancel::Deadline;
 
 /// Tells the thread that copies when nobody waits for it any more.
 struct Wanted(Arc<AtomicBool>);

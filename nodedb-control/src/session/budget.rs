@@ -14,12 +14,12 @@ use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::cursor::PreparedStatement;
 use nodedb_sql::statement::transaction::Control;
+use nodedb_transaction::node::activity::{Origin, Protocol};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::Session;
 use super::kept::KeptStatement;
-use crate::node::activity::{Origin, Protocol};
 
 const NS_PER_MS: u64 = 1_000_000;
 /// How often work that waits for its budget tries again.

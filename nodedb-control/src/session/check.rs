@@ -10,21 +10,21 @@ use arrow::array::{AsArray, RecordBatch};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
+use nodedb_ddl::table::{alter, revalidate};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_sql::statement::transaction::Isolation;
+use nodedb_transaction::execute::nested::RunAs;
+use nodedb_transaction::execute::read;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::persist::audit;
+use nodedb_transaction::transaction::{StatementContext, Transaction};
+use nodedb_transaction::write::{Entries, exclusion};
 use nodedb_types::{Collection, CollectionId, DataType, Failure, Index, Result, Value};
 use sqlparser::ast;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::execution::{Execution, Tag};
 use super::{Session, utility};
-use crate::ddl::table::{alter, revalidate};
-use crate::execute::nested::RunAs;
-use crate::execute::read;
-use crate::node::cancel::Deadline;
-use crate::persist::audit;
-use crate::transaction::{StatementContext, Transaction};
-use crate::write::{Entries, exclusion};
 use nodedb_dispatch::collect::{broken_off, unexpected};
 
 /// Values with the keys of their rows, in any order.
@@ -126,7 +126,7 @@ pub(super) async fn check(
 
 async fn problems_of(
     session: &mut Session,
-    catalog: &crate::catalog::Snapshot,
+    catalog: &nodedb_transaction::catalog::Snapshot,
     collection: &Arc<Collection>,
     deadline: &Deadline,
 ) -> Result<Vec<RecordBatch>> {
@@ -230,7 +230,7 @@ pub(super) async fn check_audit(session: &Session, deadline: &Deadline) -> Resul
 /// A problem for each foreign key, valid check, domain and exclusion constraint that a row violates.
 async fn violated_constraints(
     reader: &StatementContext,
-    catalog: &crate::catalog::Snapshot,
+    catalog: &nodedb_transaction::catalog::Snapshot,
     table: &Collection,
 ) -> Result<Vec<Vec<Value>>> {
     let mut problems = Vec::new();
@@ -257,7 +257,7 @@ async fn violated_constraints(
         }
     }
     for (at, column) in table.shown().filter(|(_, own)| {
-        own.domain.is_some() && !crate::ddl::object::user_type::domain::may_violate(catalog, own)
+        own.domain.is_some() && !nodedb_ddl::object::user_type::domain::may_violate(catalog, own)
     }) {
         let query = revalidate::domain_query(catalog, table, at)?;
         match owner.first_row(reader, &query).await {

@@ -15,20 +15,20 @@ use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::CursorStatement;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::snapshot::SessionCatalog;
+use nodedb_transaction::execute::bulk;
+use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::execute::space;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::sequence_calls::Calls;
 use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
 use super::Session;
 use super::execution::Execution;
-use crate::catalog::Snapshot;
-use crate::catalog::snapshot::SessionCatalog;
-use crate::execute::bulk;
-use crate::execute::compute::offload;
-use crate::execute::space;
-use crate::node::Worker;
-use crate::node::cancel::Deadline;
-use crate::transaction::sequence_calls::Calls;
 
 /// A statement that was bound on another thread.
 pub(super) struct Offloaded {

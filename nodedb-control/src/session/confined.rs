@@ -9,11 +9,11 @@ use nodedb_expr::catalog::{Connection, Sessions, Signal};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::Class;
 use nodedb_sql::statement::maintenance::Maintenance;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::transaction::sequence_calls::Mode;
 use nodedb_types::{Result, RoleId};
 
 use super::Session;
-use crate::node::Node;
-use crate::transaction::sequence_calls::Mode;
 
 impl Session {
     /// Makes the session permanently read-only. Anything other than a read then fails with 25006.

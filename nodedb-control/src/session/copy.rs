@@ -3,29 +3,40 @@
 //!
 //! `COPY FROM` is atomic. Each row goes through a parameterized `INSERT`, so types, NOT NULL and keys behave the same. A
 //! small input is written when it ends; a large one is streamed to the cores ([`Load`]). Errors name the line.
-//! [`nodedb_query::copy`] validates the options and reads the formats.
+//! `options` validates the options against a table. `columns` turns the input into the values of its columns, with
+//! `nodedb_types::delimited` or [`binary`].
 
+pub mod binary;
+mod columns;
 pub(super) mod file;
 pub(super) mod from_file;
 mod large;
 mod merge;
+mod options;
 
 use std::collections::HashSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use self::columns::{Columns, Input};
+use self::options::{Options, position};
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_expr::catalog::{SessionInfo, Setting};
 use nodedb_planner::plan::{Command, WritePlan, WriteSource};
-use nodedb_query::copy::columns::{Columns, Input};
-use nodedb_query::copy::options::{Options, position};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_query::{BindContext, Bound, NewRow, RowFilter, RowMaker, RowRules};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_sql::statement::copy::{CopyFrom, CopyTo};
 use nodedb_sql::{name, sql};
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::snapshot::SessionCatalog;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Running;
+use nodedb_transaction::transaction::StatementContext;
+use nodedb_transaction::write;
+use nodedb_transaction::write::load::Load;
 use nodedb_types::limits::{MERGED_POINTS_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::trigger::Event;
@@ -37,17 +48,10 @@ use sqlparser::ast;
 use super::Session;
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
-use crate::catalog::Snapshot;
-use crate::catalog::snapshot::SessionCatalog;
-use crate::node::Worker;
-use crate::node::activity::Running;
-use crate::transaction::StatementContext;
-use crate::write;
-use crate::write::load::Load;
 
+pub use self::binary::ReadBinary;
+pub use self::options::OutOptions;
 pub use merge::Merging;
-pub use nodedb_query::copy::binary::ReadBinary;
-pub use nodedb_query::copy::options::OutOptions;
 
 /// A running `COPY FROM`, which receives rows.
 pub struct CopyIn {

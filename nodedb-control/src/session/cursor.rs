@@ -23,6 +23,10 @@ use nodedb_sql::extension::clauses;
 use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::cursor::{CursorStatement, Direction};
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::listed::{Details, Listing};
+use nodedb_transaction::transaction::Transaction;
+use nodedb_transaction::transaction::moved_rows::Followed;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -31,10 +35,6 @@ use super::Session;
 use super::execution::{Execution, Tag};
 use super::kept::Paused;
 use super::portal::{Portals, Remaining};
-use crate::node::cancel::Deadline;
-use crate::node::listed::{Details, Listing};
-use crate::transaction::Transaction;
-use crate::transaction::moved_rows::Followed;
 
 /// The most bytes and batches that a cursor with neither `SCROLL` nor `NO SCROLL` keeps behind its position.
 const PASSED_BYTES_MAX: usize = 1 << 20;

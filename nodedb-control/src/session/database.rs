@@ -6,6 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::meter::Allowance;
+use nodedb_ddl::{locks, statement};
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_query::restricted;
 use nodedb_query::settings::{FollowerReads, Settings, check_may_set};
@@ -13,6 +14,14 @@ use nodedb_sql::name::fold;
 use nodedb_sql::statement::database::{Action, DatabaseStatement, StoredSetting};
 use nodedb_sql::statement::role::RoleStatement;
 use nodedb_sql::statement::schema::SchemaStatement;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::object::Kind;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::{Activity, Origin, Recipients};
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::principal::{Basis, Principal};
+use nodedb_transaction::persist::boot;
+use nodedb_transaction::transaction::locks::advisory::SessionLocks;
 use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{Collection, DatabaseId, Failure, Result, SqlState};
@@ -22,15 +31,6 @@ use super::execution::{Execution, Tag};
 use super::{
     Preparing, Session, authority, cursor, end_user, kept, shown, statistics, transaction,
 };
-use crate::catalog::Snapshot;
-use crate::catalog::object::Kind;
-use crate::ddl::{locks, statement};
-use crate::node::Worker;
-use crate::node::activity::{Activity, Origin, Recipients};
-use crate::node::cancel::Deadline;
-use crate::node::principal::{Basis, Principal};
-use crate::persist::boot;
-use crate::transaction::locks::advisory::SessionLocks;
 
 /// The settings that the database and the role give to a client. Later ones take precedence.
 fn stored_settings(catalog: &Snapshot, role: &Role) -> Vec<(String, String)> {
@@ -470,9 +470,9 @@ impl Session {
         let worker = context.worker.clone();
         let done = self.schema_change(context, tag, task).await?;
         // The status in memory must show which of the copied consumers are paused.
-        let copied = crate::catalog::consumer::all(&worker.catalog.load());
+        let copied = nodedb_transaction::catalog::consumer::all(&worker.catalog.load());
         for consumer in copied {
-            crate::persist::consumer::load(&worker, consumer.id).await?;
+            nodedb_transaction::persist::consumer::load(&worker, consumer.id).await?;
         }
         Ok(done)
     }

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
+use crate::session::padding::{PADDED_COPIES, padded, padded_row_bytes};
 use arrow::array::RecordBatch;
 use futures::channel::oneshot;
 use futures::stream::LocalBoxStream;
@@ -13,8 +14,10 @@ use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::trace::Span;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::size::encoded::{self, Expanding};
-use nodedb_query::padding::{PADDED_COPIES, padded, padded_row_bytes};
 use nodedb_query::plans::{Kind, Prepared};
+use nodedb_transaction::node::activity::Running;
+use nodedb_transaction::node::cancel::{Deadline, timed_out};
+use nodedb_transaction::transaction::Cursor;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::datatype::Pin;
 use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
@@ -23,9 +26,6 @@ use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::budget::StatementSlot;
 use super::statistics::Measurement;
-use crate::node::activity::Running;
-use crate::node::cancel::{Deadline, timed_out};
-use crate::transaction::Cursor;
 
 /// The command tag that reports a completed statement to the client, such as `SELECT 5`.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -13,6 +13,9 @@ use nodedb_query::Variables;
 use nodedb_query::plans::{Declared, Kind, Prepared};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::Control;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::Command;
+use nodedb_transaction::transaction::routine_calls::UncheckedRows;
 use nodedb_types::limits::{ROUTINE_DEPTH_MAX, TURN_TARGET_US};
 use nodedb_types::{Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
@@ -22,9 +25,6 @@ use super::authority::redacted;
 use super::execution::Execution;
 use super::notices::Notices;
 use super::routine::isolated;
-use crate::node::cancel::Deadline;
-use crate::transaction::Command;
-use crate::transaction::routine_calls::UncheckedRows;
 
 /// A session's state for the routines that are currently running in it.
 #[derive(Default)]

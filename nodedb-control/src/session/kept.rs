@@ -16,6 +16,8 @@ use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::share::Claimant;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_query::plans::Prepared;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::cancel::Cancel;
 use nodedb_types::limits::{
     CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
     PAUSED_QUERY_BYTES, SETTINGS_BYTES_MAX,
@@ -26,8 +28,6 @@ use nodedb_types::{DataType, Failure, Result, SqlState};
 use super::Session;
 use super::budget::Spending;
 use super::statistics::Counted;
-use crate::node::Node;
-use crate::node::cancel::Cancel;
 
 pub(super) struct Kept {
     account: Arc<MemoryAccount>,

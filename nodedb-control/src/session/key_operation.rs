@@ -4,17 +4,17 @@ use std::sync::Arc;
 
 use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation};
 use nodedb_expr::name::qualified;
+use nodedb_transaction::catalog::{Snapshot, key_value};
+use nodedb_transaction::node::Counters;
+use nodedb_transaction::node::batches::OperationTables;
+use nodedb_transaction::transaction::SchemaVersions;
+use nodedb_transaction::write::batch::{Kind, Outcome};
+use nodedb_transaction::write::key_operation;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::trigger::Event;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 
 use super::{Session, policy_changes};
-use crate::catalog::{Snapshot, key_value};
-use crate::node::Counters;
-use crate::node::batches::OperationTables;
-use crate::transaction::SchemaVersions;
-use crate::write::batch::{Kind, Outcome};
-use crate::write::key_operation;
 
 /// The tables that key operations, such as Redis commands, work on. It also records the privileges that the session's role
 /// has on them.

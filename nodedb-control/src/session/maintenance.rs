@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 use nodedb_query::Bound;
 use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::node::principal::Principal;
 use nodedb_types::limits::RETENTION_LOCK_WAIT_MS;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Session;
-use crate::catalog::Snapshot;
-use crate::node::Worker;
-use crate::node::activity::Origin;
-use crate::node::principal::Principal;
 
 pub fn table_changed() -> Failure {
     Failure::new(SqlState::ObjectInUse, "the table was changed concurrently")

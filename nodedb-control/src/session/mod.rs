@@ -51,6 +51,7 @@ pub mod key_operation;
 pub mod maintenance;
 pub mod notices;
 mod notification;
+pub mod padding;
 mod plpgsql;
 mod policy_changes;
 pub mod portal;
@@ -82,23 +83,23 @@ use nodedb_query::settings::Settings;
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::statement::maintenance::Maintenance;
+use nodedb_transaction::catalog::policy_changes::Epoch;
+use nodedb_transaction::catalog::{Snapshot, system};
+use nodedb_transaction::execute::{export, read};
+use nodedb_transaction::node::activity::Activity;
+use nodedb_transaction::node::cancel::{self, Deadline};
+use nodedb_transaction::node::registry::Registered;
+use nodedb_transaction::node::{Counters, Worker, monitor};
+use nodedb_transaction::persist::{audit, follower};
+use nodedb_transaction::transaction::locks::advisory::SessionLocks;
+use nodedb_transaction::transaction::sequence_calls::{Calls, Remembered};
+use nodedb_transaction::transaction::{Command, SchemaVersions, ShownSettings, StatementContext};
+use nodedb_transaction::write::{self, word};
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::text::Style;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
-use crate::catalog::policy_changes::Epoch;
-use crate::catalog::{Snapshot, system};
-use crate::execute::{export, read};
-use crate::node::activity::Activity;
-use crate::node::cancel::{self, Deadline};
-use crate::node::registry::Registered;
-use crate::node::{Counters, Worker, monitor};
-use crate::persist::{audit, follower};
-use crate::transaction::locks::advisory::SessionLocks;
-use crate::transaction::sequence_calls::{Calls, Remembered};
-use crate::transaction::{Command, SchemaVersions, ShownSettings, StatementContext};
-use crate::write::{self, word};
 use authority::redacted;
 use compute::Offloaded;
 use execution::{Execution, Tag};
@@ -775,7 +776,7 @@ impl Session {
             policies: Epoch::UNCHECKED,
             command: self.inner.reads_as().or_else(next),
             lock_timeouts,
-            reading: crate::transaction::ReadOptions::of(&self.settings),
+            reading: nodedb_transaction::transaction::ReadOptions::of(&self.settings),
             isolation: self.settings.isolation(),
             read_scope: nodedb_query::ReadScope::Predicates,
             shared: None,

@@ -7,13 +7,13 @@
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
+use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::limits::NOTICE_BYTES_MAX;
 use nodedb_types::notice::{Level, Notice};
 use nodedb_types::{Failure, SqlState};
 
 use super::Session;
 use super::execution::Execution;
-use crate::node::activity::Protocol;
 
 /// The notices that a client has not received yet.
 #[derive(Default)]

@@ -5,16 +5,16 @@ use std::sync::Arc;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_sql::statement::notification::NotificationStatement;
 use nodedb_sql::statement::transaction::Isolation;
+use nodedb_transaction::node::activity::Protocol;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::notifications::{Listener, Subscription};
+use nodedb_transaction::transaction::Transaction;
+use nodedb_transaction::transaction::notifications::{Outbox, notification};
+use nodedb_transaction::transaction::sequence_calls::Calls;
 use nodedb_types::{Failure, Result};
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use crate::node::activity::Protocol;
-use crate::node::cancel::Deadline;
-use crate::node::notifications::{Listener, Subscription};
-use crate::transaction::Transaction;
-use crate::transaction::notifications::{Outbox, notification};
-use crate::transaction::sequence_calls::Calls;
 
 impl Session {
     pub fn listener(&self) -> &Arc<Listener> {

@@ -1,12 +1,12 @@
-//! A session's side of [`crate::catalog::policy_changes`].
+//! A session's side of [`nodedb_transaction::catalog::policy_changes`].
 
 use nodedb_query::Bound;
+use nodedb_transaction::catalog::policy_changes::Epoch;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::{SchemaVersions, StatementContext};
 use nodedb_types::Result;
 
 use super::Session;
-use crate::catalog::policy_changes::Epoch;
-use crate::node::cancel::Deadline;
-use crate::transaction::{SchemaVersions, StatementContext};
 
 /// Saves the current policy epoch (a counter of row policy changes) in the session. Call it before checking a plan against
 /// the catalog.

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
+use nodedb_ddl::table::create::declared;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::build::Sql;
@@ -15,6 +16,8 @@ use nodedb_sql::name::fold;
 use nodedb_sql::parse::{self, Parsed, Statement};
 use nodedb_sql::sql;
 use nodedb_sql::statement::cursor::PreparedStatement;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::listed::{Details, Listing};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Ident};
@@ -23,9 +26,6 @@ use super::Session;
 use super::execution::{Execution, Tag};
 use super::kept::KeptStatement;
 use super::utility::explain_columns;
-use crate::ddl::table::create::declared;
-use crate::node::cancel::Deadline;
-use crate::node::listed::{Details, Listing};
 
 /// A statement that `PREPARE` or a Parse message has given a name.
 pub struct NamedStatement {

@@ -6,6 +6,10 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::{offload, runtime};
+use nodedb_ddl::change::{self, DdlContext, Outcome};
+use nodedb_ddl::stop::{self, Stop};
+use nodedb_ddl::table::{create, materialized, rewrite};
+use nodedb_ddl::{attempt, consumer, quota, statement};
 use nodedb_query::plans::Prepared;
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
@@ -17,6 +21,11 @@ use nodedb_sql::statement::table::CreateTable;
 use nodedb_sql::statement::transaction::{Isolation, Lock, LockMode, Modes};
 use nodedb_sql::statement::trigger::{Action, TriggerStatement};
 use nodedb_sql::statement::view::CreateMaterializedView;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::locks::table;
+use nodedb_transaction::transaction::{StatementContext, Transaction};
+use nodedb_transaction::write::audit::By;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -24,15 +33,6 @@ use sqlparser::ast;
 use super::execution::{Execution, Tag};
 use super::routine::calling;
 use super::{Session, temporary};
-use crate::ddl::change::{self, DdlContext, Outcome};
-use crate::ddl::stop::{self, Stop};
-use crate::ddl::table::{create, materialized, rewrite};
-use crate::ddl::{attempt, consumer, quota, statement};
-use crate::node::Worker;
-use crate::node::cancel::Deadline;
-use crate::transaction::locks::table;
-use crate::transaction::{StatementContext, Transaction};
-use crate::write::audit::By;
 
 /// A dump may be loaded on a machine that is this many times slower.
 const LOADING_TIME_FACTOR: u64 = 10;
@@ -192,7 +192,7 @@ impl Session {
         if let SchemaStatement::CreateTable(table) = &mut statement
             && self.settings.get("default_shards")? == "1"
         {
-            crate::ddl::table::sharding::default_to_one_shard(table);
+            nodedb_ddl::table::sharding::default_to_one_shard(table);
         }
         let acts_at_commit =
             matches!(&statement, SchemaStatement::CreateTable(table) if table.at_commit.is_some());

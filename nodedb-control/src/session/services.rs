@@ -13,15 +13,15 @@ use nodedb_expr::routine::EventFunction;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::Modes;
+use nodedb_transaction::catalog::policy_changes::Epoch;
+use nodedb_transaction::catalog::system::SCHEDULE_RUNS;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::routine_calls::{Invocation, Returned};
+use nodedb_transaction::transaction::{Command, StatementContext};
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 
 use super::Session;
 use super::execution::Execution;
-use crate::catalog::policy_changes::Epoch;
-use crate::catalog::system::SCHEDULE_RUNS;
-use crate::node::cancel::Deadline;
-use crate::transaction::routine_calls::{Invocation, Returned};
-use crate::transaction::{Command, StatementContext};
 
 /// The interface through which a session runs the statements and functions of change streams, topics, consumers, schedules
 /// and sync.

@@ -6,13 +6,13 @@ use arrow::array::RecordBatch;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::setting::SetConfig;
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{rows, set_config_columns};
-use crate::node::cancel::Deadline;
 
 pub(super) async fn set_config(
     session: &mut Session,

@@ -10,18 +10,18 @@ use nodedb_query::plans::Prepared;
 use nodedb_sql::normalize::{fingerprint, without_constants};
 use nodedb_sql::parse::{Parsed, Statement, without_secrets};
 use nodedb_sql::statement::cursor::PreparedStatement;
+use nodedb_transaction::execute::analyze;
+use nodedb_transaction::node::activity::{Origin, now_us};
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::listed::{Details, Listing};
+use nodedb_transaction::node::statistics::DatabaseCounters;
+use nodedb_transaction::node::statistics::statements::Key;
+use nodedb_transaction::node::{Node, Worker};
 use nodedb_types::limits::STATEMENT_STATISTICS_TEXT_BYTES_MAX;
 use nodedb_types::{Collection, Result};
 
 use super::Session;
 use super::kept::KeptStatement;
-use crate::execute::analyze;
-use crate::node::activity::{Origin, now_us};
-use crate::node::cancel::Deadline;
-use crate::node::listed::{Details, Listing};
-use crate::node::statistics::DatabaseCounters;
-use crate::node::statistics::statements::Key;
-use crate::node::{Node, Worker};
 
 /// Tables whose rows are counted at the same time.
 const COUNTS_AT_A_TIME: usize = 16;

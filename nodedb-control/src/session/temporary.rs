@@ -6,12 +6,21 @@
 
 use std::sync::Arc;
 
+use nodedb_ddl::change::DdlContext;
+use nodedb_ddl::stop::{self, Stop};
+use nodedb_ddl::table::rewrite;
+use nodedb_ddl::{attempt, cascade};
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::schema::SchemaStatement;
 use nodedb_sql::statement::sequence::{Action, SequenceStatement};
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_sql::{name, sql};
+use nodedb_transaction::catalog::dependency::{Address, contents};
+use nodedb_transaction::execute::nested::RunAs;
+use nodedb_transaction::node::cancel::{Cancel, Deadline};
+use nodedb_transaction::transaction::Transaction;
+use nodedb_transaction::write::WholeStatement;
 use nodedb_types::name::{OWN_TEMPORARY, temporary_schema};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
@@ -19,15 +28,6 @@ use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
 use super::Session;
 use super::routine::isolated;
-use crate::catalog::dependency::{Address, contents};
-use crate::ddl::change::DdlContext;
-use crate::ddl::stop::{self, Stop};
-use crate::ddl::table::rewrite;
-use crate::ddl::{attempt, cascade};
-use crate::execute::nested::RunAs;
-use crate::node::cancel::{Cancel, Deadline};
-use crate::transaction::Transaction;
-use crate::write::WholeStatement;
 
 /// The name of a relation in the session's own schema. 42P16 when another schema is given.
 fn own(name: &ObjectName) -> Result<ObjectName> {

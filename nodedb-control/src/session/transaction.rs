@@ -8,21 +8,21 @@ use std::time::Duration;
 
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::RowWrite;
+use nodedb_ddl::table::partition::inherit::with_those_of_partitions;
 use nodedb_planner::plan::WritePlan;
 use nodedb_query::settings::{SESSION_USER, Settings, check_settings_bytes};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::transaction::{Control, Isolation, Modes};
+use nodedb_transaction::node::activity::Protocol;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::Transaction;
+use nodedb_transaction::write;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::authority::redacted;
 use super::execution::{Execution, Tag};
 use super::{Session, temporary};
-use crate::ddl::table::partition::inherit::with_those_of_partitions;
-use crate::node::activity::Protocol;
-use crate::node::cancel::Deadline;
-use crate::transaction::Transaction;
-use crate::write;
 
 const HTTP_HINT: &str = "Send the statements as a list, or begin with POST /v1/transactions.";
 const NATIVE_HINT: &str = "Use Client::transaction in the SDK, or send the statements with psql.";
@@ -255,7 +255,7 @@ impl Session {
     pub(super) fn check_may_write(&self, write: &WritePlan) -> Result<()> {
         match write.collection.name.is_temporary() {
             true => Ok(()),
-            false => self.check_writable(crate::write::word(write.command)),
+            false => self.check_writable(nodedb_transaction::write::word(write.command)),
         }
     }
 

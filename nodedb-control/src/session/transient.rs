@@ -4,9 +4,8 @@
 //! letter. That must not happen for a cause that time or an operator removes.
 
 use nodedb_bridge::account;
+use nodedb_ddl::quota;
 use nodedb_types::{Failure, SqlState};
-
-use crate::ddl::quota;
 
 /// Whether an error is transient, so that the same work can succeed later. An error that a routine raises is never
 /// transient, whatever its SQLSTATE.

@@ -4,10 +4,17 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_ddl::change::{DdlContext, Outcome};
+use nodedb_ddl::statement;
+use nodedb_ddl::table::rewrite::lock_to_truncate;
 use nodedb_planner::plan::Command;
 use nodedb_planner::plan::trigger::{PlannedTrigger, Triggers};
 use nodedb_query::{BindContext, Bound, RowFilter};
 use nodedb_sql::statement::schema::SchemaStatement;
+use nodedb_transaction::execute::compute::Computer;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::{StatementContext, deferred};
+use nodedb_transaction::write::trigger::{Transitions, for_statement};
 use nodedb_types::trigger::{Event, Timing};
 use nodedb_types::{
     Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value,
@@ -17,13 +24,6 @@ use super::Session;
 use super::execution::Execution;
 use super::routine::calling;
 use super::routine::isolated::Isolated;
-use crate::ddl::change::{DdlContext, Outcome};
-use crate::ddl::statement;
-use crate::ddl::table::rewrite::lock_to_truncate;
-use crate::execute::compute::Computer;
-use crate::node::cancel::Deadline;
-use crate::transaction::{StatementContext, deferred};
-use crate::write::trigger::{Transitions, for_statement};
 
 /// Tables with their `TRUNCATE` triggers, and the role for these if it is not the session's.
 type Truncated = Vec<(Arc<Collection>, Arc<Triggers>, Option<RoleId>)>;
@@ -46,7 +46,7 @@ impl Session {
         let locked = Rc::new(Cell::new((Vec::new(), Vec::new())));
         let result = locked.clone();
         let lock = move |ddl: DdlContext, mut stop| async move {
-            let names = crate::ddl::table::rewrite::truncated(&ddl.catalog(), &tables)?;
+            let names = nodedb_ddl::table::rewrite::truncated(&ddl.catalog(), &tables)?;
             let (all, _) = lock_to_truncate(&ddl, &names, cascade, &mut stop).await?;
             result.set((names, all));
             Ok(Outcome::Done)
@@ -145,7 +145,8 @@ impl Session {
                 plan.command = Command::Copy;
                 Ok(plan)
             };
-            let work = async { crate::write::write(&context, plan().await?, plan).await };
+            let work =
+                async { nodedb_transaction::write::write(&context, plan().await?, plan).await };
             calling::serving(session, requests, &begun.deadline, work).await
         };
         Ok(self.in_transaction(&begun.deadline, run).await?.affected)

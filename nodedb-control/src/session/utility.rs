@@ -15,6 +15,14 @@ use nodedb_sql::statement::cursor::CursorStatement;
 use nodedb_sql::statement::maintenance::Maintenance;
 use nodedb_sql::statement::setting::{Discard, SetConfig, SettingStatement};
 use nodedb_sql::statement::stream::{StreamStatement, StreamTable};
+use nodedb_transaction::catalog::consumer::shown;
+use nodedb_transaction::catalog::stream::list;
+use nodedb_transaction::catalog::system::COUNTERS;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::job::JobState;
+use nodedb_transaction::node::restored;
+use nodedb_transaction::persist::{self, store};
+use nodedb_transaction::write::audit::By;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -26,15 +34,6 @@ use super::routine::definition;
 use super::{
     Session, access_token, backup, check, explain, plpgsql, services, set_config, temporary, vacuum,
 };
-use crate::catalog::consumer::shown;
-use crate::catalog::stream::list;
-use crate::catalog::system::COUNTERS;
-use crate::ddl;
-use crate::node::cancel::Deadline;
-use crate::node::job::JobState;
-use crate::node::restored;
-use crate::persist::{self, store};
-use crate::write::audit::By;
 
 /// Builds the result columns of a utility statement from a list of names and types.
 pub fn columns(list: &[(&str, DataType)]) -> Arc<[ResultColumn]> {
@@ -355,15 +354,16 @@ impl Session {
                 let resolved = |table: &StreamTable| {
                     Ok((self.catalog().relation(&table.name)?, table.clone()))
                 };
-                let new = ddl::stream::NewStream {
+                let new = nodedb_ddl::stream::NewStream {
                     name: name::fold(name)?,
                     tables: tables.iter().map(resolved).collect::<Result<_>>()?,
                     options: options.clone(),
                     if_not_exists: *if_not_exists,
                 };
                 let by = by();
-                let task =
-                    |_, mut stop| async move { ddl::stream::create(&by, &new, &mut stop).await };
+                let task = |_, mut stop| async move {
+                    nodedb_ddl::stream::create(&by, &new, &mut stop).await
+                };
                 Session::change(&self.worker, tag, deadline, self.is_loading(), task).await
             }
             StreamStatement::Drop { names, if_exists } => {
@@ -371,7 +371,7 @@ impl Session {
                 for name in names.iter().map(name::fold).collect::<Result<Vec<_>>>()? {
                     let (by, if_exists) = (by(), *if_exists);
                     let task = |_, mut stop| async move {
-                        ddl::stream::drop(&by, &name, if_exists, &mut stop).await
+                        nodedb_ddl::stream::drop(&by, &name, if_exists, &mut stop).await
                     };
                     notices.extend(
                         Session::change(&self.worker, tag, deadline, false, task)

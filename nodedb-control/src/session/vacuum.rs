@@ -6,19 +6,19 @@ use std::sync::Arc;
 
 use nodedb_bridge::replica::ERASURE_VERSION;
 use nodedb_bridge::space::Retainer;
+use nodedb_transaction::catalog::audit::REMOVAL;
+use nodedb_transaction::catalog::consumer::shown;
+use nodedb_transaction::catalog::system;
+use nodedb_transaction::execute::analyze;
+use nodedb_transaction::execute::vacuum::{self, Retained, Scope};
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::space::{log_readers, sees_all_sizes};
+use nodedb_transaction::persist::audit;
+use nodedb_transaction::write::audit::By;
 use nodedb_types::{Collection, Failure, Result, SqlState};
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use crate::catalog::audit::REMOVAL;
-use crate::catalog::consumer::shown;
-use crate::catalog::system;
-use crate::execute::analyze;
-use crate::execute::vacuum::{self, Retained, Scope};
-use crate::node::cancel::Deadline;
-use crate::node::space::{log_readers, sees_all_sizes};
-use crate::persist::audit;
-use crate::write::audit::By;
 
 /// Runs `VACUUM` on the `named` tables, or on the database if there are none. Returns the notices for the client.
 pub(super) async fn vacuum(

@@ -7,15 +7,15 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::{Bound, PartKind};
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::sequence_calls::Calls;
+use nodedb_transaction::write::word;
+use nodedb_transaction::write::writable_cte::{self, Parts};
 use nodedb_types::{CollectionId, Result, Value};
 
 use super::compute::Planner;
 use super::execution::{Execution, Tag};
 use super::{Session, policy_changes};
-use crate::node::cancel::Deadline;
-use crate::transaction::sequence_calls::Calls;
-use crate::write::word;
-use crate::write::writable_cte::{self, Parts};
 
 pub(super) struct Planned<'a> {
     planner: Planner<'a>,

@@ -21,8 +21,7 @@ use nodedb_bridge::fairness::Fairness;
 use nodedb_bridge::payer::{self, Payer};
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::share::Claimant;
-
-use crate::node::polls::Polls;
+use nodedb_transaction::node::polls::Polls;
 
 pub use pump::pump;
 

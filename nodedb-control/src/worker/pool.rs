@@ -19,6 +19,9 @@ use nodedb_bridge::payer::Payer;
 use nodedb_bridge::schedule;
 use nodedb_bridge::share::Claimant;
 use nodedb_bridge::wiring::WorkerEnds;
+use nodedb_transaction::node::{Node, Worker, cancel, upcall};
+use nodedb_transaction::persist::{audit, sequence};
+use nodedb_transaction::shutdown::{self, FAREWELL, GRACE, Stage};
 use nodedb_types::limits::CONNECTIONS_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::runtime::LocalOptions;
@@ -26,9 +29,6 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
 use super::{STACK_BYTES, TokioRuntime, pump};
-use crate::node::{Node, Worker, cancel, upcall};
-use crate::persist::{audit, sequence};
-use crate::shutdown::{self, FAREWELL, GRACE, Stage};
 use nodedb_dispatch::Dispatcher;
 
 thread_local! {
@@ -202,7 +202,7 @@ impl Pool {
 }
 
 impl Threads {
-    /// Ends all sessions in the stages that [`crate::shutdown`] describes, and joins the worker threads.
+    /// Ends all sessions in the stages that [`nodedb_transaction::shutdown`] describes, and joins the worker threads.
     pub fn stop(self) {
         self.node.shutdown.advance(Stage::Stopping);
         for thread in self.threads {

@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::runtime::until;
-use nodedb_control::background::{BackgroundJob, JobContext};
-use nodedb_control::execute::analyze::{analyze, count};
-use nodedb_control::node::Worker;
-use nodedb_control::node::cancel::Deadline;
 use nodedb_expr::statistics::{SAMPLED_ROWS_MIN, TableStatistics};
+use nodedb_transaction::background::{BackgroundJob, JobContext};
+use nodedb_transaction::execute::analyze::{analyze, count};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::{Collection, CollectionId, Result};
 
 /// The runs for which a table that is still being written is postponed.

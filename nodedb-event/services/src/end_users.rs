@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use nodedb_bridge::meter::Scope;
-use nodedb_control::catalog::Snapshot;
 use nodedb_control::session::utility::text;
 use nodedb_expr::name::qualified;
 use nodedb_expr::routine::Declared;
 use nodedb_sql::statement::end_user::Keys;
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_types::access::{Access, Part};
 use nodedb_types::quote::quoted;
 use nodedb_types::role_budget::Limit;

@@ -2,11 +2,11 @@
 
 use futures::channel::{mpsc, oneshot};
 use futures::{SinkExt, StreamExt};
-use nodedb_control::node::cancel::Deadline;
 use nodedb_control::session::Session;
-use nodedb_control::transaction::Command;
-use nodedb_control::transaction::routine_calls::{Invocation, Returned};
 use nodedb_expr::routine::EventFunction;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::Command;
+use nodedb_transaction::transaction::routine_calls::{Invocation, Returned};
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::pseudo;
 use nodedb_types::limits::GROUP_BATCH_ROWS;
@@ -188,7 +188,7 @@ fn send_changes(
     // Without the end mark, the task was dropped: that must not look like the end of the stream.
     let pieces = pieces.chain(futures::stream::once(async move {
         drop(reader);
-        Err(nodedb_control::shutdown::terminated())
+        Err(nodedb_transaction::shutdown::terminated())
     }));
     let pieces = pieces
         .map(Result::transpose)

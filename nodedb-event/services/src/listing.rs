@@ -9,17 +9,17 @@ use nodedb_bridge::account::Charge;
 use nodedb_bridge::cron::Schedule;
 use nodedb_bridge::cron::timing::Timing;
 use nodedb_bridge::request::Statement;
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::catalog::group::{Position, Source};
-use nodedb_control::catalog::schedule::read_run;
-use nodedb_control::catalog::system::{GROUP_POSITIONS, SCHEDULE_RUNS};
-use nodedb_control::catalog::topic::Topic;
-use nodedb_control::execute::topic::{may_read, partitions_at};
-use nodedb_control::node::Worker;
-use nodedb_control::persist::parts;
 use nodedb_control::session::utility::text;
 use nodedb_sql::print;
 use nodedb_sql::statement::schedule::Recurrence;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::group::{Position, Source};
+use nodedb_transaction::catalog::schedule::read_run;
+use nodedb_transaction::catalog::system::{GROUP_POSITIONS, SCHEDULE_RUNS};
+use nodedb_transaction::catalog::topic::Topic;
+use nodedb_transaction::execute::topic::{may_read, partitions_at};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::persist::parts;
 use nodedb_types::access::Authority;
 use nodedb_types::datetime::{Interval, format_interval};
 use nodedb_types::{Result, RoleId, Value};
@@ -32,7 +32,7 @@ pub(crate) struct Listing<'a> {
     pub catalog: Arc<Snapshot>,
     pub who: Arc<Authority>,
     /// The reader's login.
-    pub principal: &'a nodedb_control::node::principal::Principal,
+    pub principal: &'a nodedb_transaction::node::principal::Principal,
 }
 
 fn interval(micros: i64) -> Interval {

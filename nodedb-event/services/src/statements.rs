@@ -3,16 +3,16 @@
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_control::node::cancel::Deadline;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Execution;
 use nodedb_control::session::services::{self, Services};
-use nodedb_control::transaction::Command;
-use nodedb_control::transaction::routine_calls::{Invocation, Returned};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::routine::EventFunction;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::Command;
+use nodedb_transaction::transaction::routine_calls::{Invocation, Returned};
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use crate::supervisor::statement as consumer;

@@ -7,12 +7,12 @@ use std::sync::{OnceLock, mpsc};
 use futures::future::{AbortHandle, Abortable};
 use nodedb_bridge::request::Op;
 use nodedb_bridge::runtime;
-use nodedb_control::node::Worker;
-use nodedb_control::node::cluster::Role;
-use nodedb_control::shutdown;
 use nodedb_control::worker::pool::Pool;
 use nodedb_data::backup::check_wanted;
 use nodedb_data::backup::make::{Cores, Cut};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::cluster::Role;
+use nodedb_transaction::shutdown;
 use nodedb_types::{Result, SqlState};
 
 use crate::bucket::Pending;

@@ -72,7 +72,7 @@ impl Keys {
         let Some(key) = self.0.first() else {
             return Ok(bytes);
         };
-        let salt: [u8; 32] = nodedb_control::random::random()?;
+        let salt: [u8; 32] = nodedb_transaction::random::random()?;
         let (mut bytes, (cipher, nonce)) = (bytes, key.of_file(&salt));
         let tag = cipher.seal_in_place_separate_tag(nonce, Aad::from(name), &mut bytes);
         let tag = tag.map_err(|_| Failure::internal("a file is too large to be encrypted"))?;

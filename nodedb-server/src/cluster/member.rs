@@ -16,13 +16,13 @@ use nodedb_bridge::descriptors::Opening;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };
-use nodedb_control::execute::vacuum;
-use nodedb_control::node::cluster::{self, Role};
-use nodedb_control::persist::follower;
-use nodedb_control::shutdown::Stage;
 use nodedb_control::worker::pool::Pool;
 use nodedb_data::backup::make::Source;
 use nodedb_protocol::shared::Listening;
+use nodedb_transaction::execute::vacuum;
+use nodedb_transaction::node::cluster::{self, Role};
+use nodedb_transaction::persist::follower;
+use nodedb_transaction::shutdown::Stage;
 use nodedb_types::{Failure, Result};
 use tokio::sync::watch;
 
@@ -73,7 +73,14 @@ impl Host for Server {
         let _ = open.pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
-                    nodedb_protocol::relayed::serve(socket, worker, opening, evicted).await;
+                    nodedb_protocol::relayed::serve(
+                        socket,
+                        worker,
+                        opening,
+                        evicted,
+                        nodedb_redis::serve,
+                    )
+                    .await;
                 }
             })
         }));

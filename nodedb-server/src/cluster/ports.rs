@@ -6,8 +6,8 @@ use futures::future::BoxFuture;
 use nodedb_bridge::latency::Latencies;
 use nodedb_bridge::replica::{Difference, NodeInfo};
 use nodedb_cluster::Handle;
-use nodedb_control::node::cluster::Raft;
 use nodedb_protocol::relay::{Peers, Tunnel};
+use nodedb_transaction::node::cluster::Raft;
 use nodedb_types::{CommitTs, Result};
 use tokio::net::TcpStream;
 

@@ -23,8 +23,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::outbound::undelivered;
-use nodedb_control::node::model::LocalModels;
 use nodedb_protocol::outbound::Http;
+use nodedb_transaction::node::model::LocalModels;
 use nodedb_types::{Failure, Result};
 use tokio::sync::{OnceCell, Semaphore};
 

@@ -18,13 +18,13 @@ use futures::future::BoxFuture;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::replica::{Difference, Digest, NodeInfo, Replica};
 use nodedb_cluster::link::{self, Body, Command, Link, Sequence};
-use nodedb_control::node::cluster::{Cluster, Raft, Role};
-use nodedb_control::persist::follower;
 use nodedb_data::io::sim::TearVariant;
 use nodedb_data::wal::RecordKind;
 use nodedb_data::wal::codec::records_of;
 use nodedb_query::settings::FollowerReads;
 use nodedb_testing::by_level;
+use nodedb_transaction::node::cluster::{Cluster, Raft, Role};
+use nodedb_transaction::persist::follower;
 use nodedb_types::{CommitTs, Result, SqlState};
 
 use crate::crowd::{self, WRITERS};
@@ -371,7 +371,7 @@ async fn connected(replica: Arc<Replica>, client: impl Future<Output = ()>) {
 /// A follower never shows half of a commit.
 async fn read_on_follower(
     mut client: Client,
-    worker: Rc<nodedb_control::node::Worker>,
+    worker: Rc<nodedb_transaction::node::Worker>,
     sums: Rc<Cell<u64>>,
 ) {
     let cluster = worker.node.cluster().expect("it has one");

@@ -11,7 +11,7 @@ use super::tree::Tree;
 const FOLDERS: &[(&str, usize)] = &[
     ("nodedb-cluster/src/", 5),
     ("nodedb-cluster/src/log/", 8),
-    ("nodedb-control/src/transaction/", 3),
+    ("nodedb-control/transaction/src/transaction/", 3),
     ("nodedb-data/src/backup/", 8),
     ("nodedb-data/src/core/replica/", 8),
     ("nodedb-data/src/shard/", 8),

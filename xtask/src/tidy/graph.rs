@@ -12,121 +12,54 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 
-/// Each crate of the workspace and the crates of the workspace that it may name.
-const ALLOWED: &[(&str, &[&str])] = &[
-    ("nodedb-types", &[]),
-    ("nodedb-bridge", &["nodedb-types"]),
-    ("nodedb-data", &["nodedb-types", "nodedb-bridge"]),
-    ("nodedb-event", &["nodedb-types", "nodedb-bridge"]),
-    ("nodedb-cluster", &["nodedb-types", "nodedb-bridge"]),
-    ("nodedb-dispatch", &["nodedb-types", "nodedb-bridge"]),
-    ("nodedb-sql", &["nodedb-types"]),
-    ("nodedb-sync", &[]),
+/// Each crate of the workspace and the crates of the workspace that it may name, without their prefix `nodedb-`.
+const ALLOWED: &[(&str, &str)] = &[
+    ("nodedb-types", ""),
+    ("nodedb-bridge", "types"),
+    ("nodedb-data", "types bridge"),
+    ("nodedb-event", "types bridge"),
+    ("nodedb-cluster", "types bridge"),
+    ("nodedb-dispatch", "types bridge"),
+    ("nodedb-sql", "types"),
+    ("nodedb-sync", ""),
+    ("nodedb-expr", "types bridge sql"),
+    ("nodedb-planner", "types bridge expr"),
+    ("nodedb-executor", "types bridge expr planner"),
+    ("nodedb-query", "types bridge sql expr planner"),
     (
-        "nodedb-expr",
-        &["nodedb-types", "nodedb-bridge", "nodedb-sql"],
+        "nodedb-transaction",
+        "types bridge sql expr planner executor query dispatch sync",
     ),
     (
-        "nodedb-planner",
-        &["nodedb-types", "nodedb-bridge", "nodedb-expr"],
-    ),
-    (
-        "nodedb-executor",
-        &[
-            "nodedb-types",
-            "nodedb-bridge",
-            "nodedb-expr",
-            "nodedb-planner",
-        ],
-    ),
-    (
-        "nodedb-query",
-        &[
-            "nodedb-types",
-            "nodedb-bridge",
-            "nodedb-sql",
-            "nodedb-expr",
-            "nodedb-planner",
-        ],
+        "nodedb-ddl",
+        "types bridge sql expr planner query dispatch sync transaction",
     ),
     (
         "nodedb-control",
-        &[
-            "nodedb-types",
-            "nodedb-bridge",
-            "nodedb-sql",
-            "nodedb-expr",
-            "nodedb-planner",
-            "nodedb-executor",
-            "nodedb-query",
-            "nodedb-dispatch",
-            "nodedb-sync",
-        ],
+        "types bridge sql expr planner executor query dispatch transaction ddl",
     ),
     (
         "nodedb-services",
-        &[
-            "nodedb-types",
-            "nodedb-bridge",
-            "nodedb-event",
-            "nodedb-sql",
-            "nodedb-expr",
-            "nodedb-planner",
-            "nodedb-query",
-            "nodedb-dispatch",
-            "nodedb-control",
-            "nodedb-sync",
-        ],
+        "types bridge event sql expr planner query dispatch transaction ddl control sync",
     ),
     (
         "nodedb-protocol",
-        &[
-            "nodedb-types",
-            "nodedb-bridge",
-            "nodedb-sql",
-            "nodedb-expr",
-            "nodedb-executor",
-            "nodedb-query",
-            "nodedb-control",
-            "nodedb-services",
-            "nodedb-sync",
-        ],
+        "types bridge sql expr executor query transaction ddl control services sync",
     ),
-    ("nodedb-client", &["nodedb-types"]),
+    (
+        "nodedb-redis",
+        "types bridge sql transaction control services protocol",
+    ),
+    ("nodedb-client", "types"),
     (
         "nodedb-server",
-        &[
-            "nodedb-types",
-            "nodedb-bridge",
-            "nodedb-data",
-            "nodedb-event",
-            "nodedb-cluster",
-            "nodedb-expr",
-            "nodedb-executor",
-            "nodedb-query",
-            "nodedb-dispatch",
-            "nodedb-control",
-            "nodedb-services",
-            "nodedb-protocol",
-            "nodedb-sql",
-            "nodedb-client",
-        ],
+        "types bridge data event cluster sql expr executor query dispatch transaction control services protocol redis \
+         client",
     ),
-    (
-        "nodedb-cli",
-        &["nodedb-types", "nodedb-client", "nodedb-server"],
-    ),
-    (
-        "nodedb-ffi",
-        &[
-            "nodedb-types",
-            "nodedb-client",
-            "nodedb-protocol",
-            "nodedb-server",
-        ],
-    ),
-    (TESTING, &[]),
-    ("xtask", &[]),
+    ("nodedb-cli", "types client server"),
+    ("nodedb-ffi", "types client protocol server"),
+    (TESTING, ""),
+    ("xtask", ""),
 ];
 
 /// Every crate may have this one as a dev-dependency.
@@ -140,6 +73,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("datafusion", &["nodedb-executor"]),
     ("openraft", &["nodedb-cluster"]),
     ("anyhow", &["nodedb-cli", "xtask"]),
+    ("mlua", &["nodedb-redis"]),
     ("parquet", &["nodedb-cli"]),
 ];
 
@@ -230,7 +164,9 @@ fn named(metadata: &Value) -> Result<Vec<Problem>> {
             let other = text(dependency, "name")?;
             let is_for_tests = dependency["kind"] == "dev"
                 && (other == TESTING || ALLOWED_IN_TESTS.contains(&(name, other)));
-            if own.contains(other) && !allowed.contains(&other) && !is_for_tests {
+            let is_allowed =
+                (allowed.split_whitespace()).any(|own| other.strip_prefix("nodedb-") == Some(own));
+            if own.contains(other) && !is_allowed && !is_for_tests {
                 problems.push(Problem::new(
                     &manifest,
                     0,

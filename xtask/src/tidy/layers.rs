@@ -11,12 +11,13 @@ use super::Problem;
 use super::lexer::is_word;
 use super::tree::{File, Tree, is_test_file};
 
-/// The folder of each crate with its top-level modules, lowest first.
+/// The folder of each crate with its top-level modules, lowest first. `*` stands for all modules that are not named. They
+/// are one layer: kinds of objects, or commands, that use each other.
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
         "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside share space \
-         throttle time_budget write_meter upcall heap_limit account payer runtime meter descriptors op recall threads trace wake \
+         throttle time_budget write_meter upcall heap_limit account payer runtime meter descriptors op threads trace wake \
          event live offload fairness plan port reply request wiring",
     ),
     (
@@ -34,10 +35,15 @@ const ORDERS: &[(&str, &str)] = &[
         "lag version link watch types catch_up identity log wire pool staging raft check driver transport \
          monitor serve node admin",
     ),
+    ("nodedb-control", "session worker"),
     (
-        "nodedb-control",
-        "random shutdown catalog node background persist transaction execute \
-         write ddl session worker",
+        "nodedb-control/ddl",
+        "remote_files stop * access_token drop subscription statement",
+    ),
+    ("nodedb-control/redis", "memory request * collect"),
+    (
+        "nodedb-control/transaction",
+        "random shutdown catalog node background persist transaction execute write",
     ),
     (
         "nodedb-data",
@@ -67,11 +73,11 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-control/protocol",
         "arrow_stream buffers client_certificate client_schema network text_file tls listener outbound line otlp \
-         pgwire resp http native relayed sql_ports",
+         pgwire http native relayed sql_ports",
     ),
     (
         "nodedb-control/query",
-        "copy padding restricted settings context catalog_tables bind plans",
+        "restricted settings context catalog_tables bind plans",
     ),
     (
         "nodedb-server",
@@ -110,7 +116,13 @@ pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
         }
         let order = ORDERS.iter().find(|(name, _)| *name == package);
         let order = order.map_or("", |(_, order)| order);
-        let layer_of = |name: &str| order.split_whitespace().position(|known| known == name);
+        let position = |name: &str| order.split_whitespace().position(|known| known == name);
+        let is_module = |name: &str| {
+            let path = format!("{package}/src/{name}");
+            tree.exists(&path) || tree.exists(&format!("{path}.rs"))
+        };
+        let layer_of =
+            |name: &str| position(name).or_else(|| position("*").filter(|_| is_module(name)));
         let inside = inside.trim_end_matches(".rs").trim_end_matches("/mod");
         let module: Vec<&str> = inside.split('/').collect();
         let Some(own) = layer_of(module[0]) else {
@@ -234,12 +246,12 @@ fn path<'a>(
 mod tests {
     use super::*;
 
-    /// The lines with problems in a file of the control plane.
+    /// The lines with problems in a file of a nested crate.
     fn found(path: &str, text: &str) -> Vec<usize> {
-        let root = "pub use session::{Session, copy::Copy as Load};\npub struct Own;";
+        let root = "pub use execute::{Session, copy::Copy as Load};\npub struct Own;";
         let tree = Tree::of(&[
-            ("nodedb-control/src/lib.rs", root),
-            (&format!("nodedb-control/src/{path}"), text),
+            ("nodedb-control/transaction/src/lib.rs", root),
+            (&format!("nodedb-control/transaction/src/{path}"), text),
         ]);
         check(&tree).iter().map(|problem| problem.line).collect()
     }
@@ -247,22 +259,22 @@ mod tests {
     #[test]
     fn a_higher_layer_is_found_in_every_form_of_path() {
         for text in [
-            "use crate::session::Session;",
-            "use crate::{catalog::{a, b as c}, session};",
+            "use crate::execute::Session;",
+            "use crate::{catalog::{a, b as c}, execute};",
             "use crate::*;",
             "use crate::Session;",
             "use crate::{Own, Load};",
-            "use super::super::ddl;",
-            "use super::{sibling, super::{ddl::change}};",
-            "pub(crate) fn f() { crate::session::word(); }",
-            "fn f() { g::<super::super::ddl::X>(); }",
-            "mod inner { use super::super::super::session; }",
+            "use super::super::write;",
+            "use super::{sibling, super::{write::change}};",
+            "pub(crate) fn f() { crate::execute::word(); }",
+            "fn f() { g::<super::super::write::X>(); }",
+            "mod inner { use super::super::super::execute; }",
         ] {
-            assert_eq!(found("write/a.rs", text), [1], "{text}");
+            assert_eq!(found("persist/a.rs", text), [1], "{text}");
         }
-        assert_eq!(found("write/mod.rs", "\nuse super::session;"), [2]);
+        assert_eq!(found("persist/mod.rs", "\nuse super::execute;"), [2]);
         assert_eq!(
-            found("write/a.rs", "use crate::{\n  node,\n  ddl,\n};"),
+            found("persist/a.rs", "use crate::{\n  node,\n  write,\n};"),
             [3]
         );
     }
@@ -270,21 +282,36 @@ mod tests {
     #[test]
     fn lower_layers_and_names_inside_a_layer_are_allowed() {
         for text in [
-            "use crate::{catalog::session, write::{self, ddl}};",
-            "use super::session;",
+            "use crate::{catalog::execute, persist::{self, write}};",
+            "use super::execute;",
             "use crate::Own;",
-            "#[cfg(test)]\nuse crate::session;",
-            "mod tests { use super::super::session; }",
-            "pub(super) fn session() {} // crate::session",
-            "const A: &str = \"crate::session\";",
+            "#[cfg(test)]\nuse crate::execute;",
+            "mod tests { use super::super::execute; }",
+            "pub(super) fn execute() {} // crate::execute",
+            "const A: &str = \"crate::execute\";",
         ] {
-            assert!(found("write/a.rs", text).is_empty(), "{text}");
+            assert!(found("persist/a.rs", text).is_empty(), "{text}");
         }
+    }
+
+    #[test]
+    fn modules_that_are_not_named_can_share_a_layer() {
+        let found = |path: &str, text: &str| {
+            let own = format!("nodedb-control/ddl/src/{path}");
+            let others = [
+                "nodedb-control/ddl/src/table/",
+                "nodedb-control/ddl/src/role.rs",
+            ];
+            check(&Tree::of(&[(others[0], ""), (others[1], ""), (&own, text)])).len()
+        };
+        assert_eq!(found("grant.rs", "use crate::{role, stop, table};"), 0);
+        assert_eq!(found("grant.rs", "use crate::statement;"), 1);
+        assert_eq!(found("stop.rs", "use crate::table;"), 1);
     }
 
     #[test]
     fn a_new_module_needs_a_layer() {
         assert_eq!(found("graph/mod.rs", ""), [0]);
-        assert!(found("graph/tests.rs", "use crate::session;").is_empty());
+        assert!(found("graph/tests.rs", "use crate::execute;").is_empty());
     }
 }

@@ -1,13 +1,13 @@
 //! Runs the statements of a request in a session, and sends the reply.
 
+use nodedb_transaction::node::Counters;
+use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::{Failure, Result};
 use serde_json::json;
 
 use super::body::{Body, Refusal, Shape};
 use super::request::Query;
-use nodedb_control::node::Counters;
 use nodedb_control::session::{Session, access_token};
-use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sql::statement::transaction::Modes;
 
 /// Runs the statements of a request and sends the reply. A list of statements runs as one transaction, unless the session

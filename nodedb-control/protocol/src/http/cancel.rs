@@ -14,8 +14,8 @@ use axum::extract::State;
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::task::AtomicWaker;
-use nodedb_control::node::cancel::Cancel;
-use nodedb_control::node::principal::{Principal, PrincipalId};
+use nodedb_transaction::node::cancel::Cancel;
+use nodedb_transaction::node::principal::{Principal, PrincipalId};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::routes::Segment;

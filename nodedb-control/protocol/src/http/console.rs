@@ -5,7 +5,7 @@
 
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use nodedb_control::random::random;
+use nodedb_transaction::random::random;
 
 use super::{failed, hex};
 

@@ -7,7 +7,7 @@
 use std::net::{IpAddr, SocketAddr};
 
 use axum::http::HeaderMap;
-use nodedb_control::node::activity::{Origin, Via};
+use nodedb_transaction::node::activity::{Origin, Via};
 
 use crate::proxies::Proxies;
 

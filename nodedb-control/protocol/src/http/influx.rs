@@ -14,6 +14,9 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::shutdown::stopping;
 use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::json;
@@ -24,10 +27,7 @@ use super::{Server, failed};
 use crate::buffers::Counted;
 use crate::line::{self, Precision, Target, Written};
 use crate::shared::Listening;
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
-use nodedb_control::shutdown::stopping;
 
 /// Most bytes that a compressed body is inflated to. The worker does that in one step.
 const POINTS_BYTES_MAX: usize = 32 << 20;

@@ -30,8 +30,8 @@ use crate::relay::{self, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
 use nodedb_bridge::descriptors::Eviction;
-use nodedb_control::node::Node;
-use nodedb_control::node::activity::Protocol;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::limits::HTTP_HEAD_BYTES_MAX;
 
 /// How long a client may take for the head of a request, and be silent between two requests.

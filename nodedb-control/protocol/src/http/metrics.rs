@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 
 use nodedb_bridge::replica::NodeInfo;
 use nodedb_bridge::report::CoreReport;
-use nodedb_control::node::cluster::Cluster;
-use nodedb_control::node::consumers::Progress;
-use nodedb_control::node::live::Live;
-use nodedb_control::node::{Worker, monitor};
+use nodedb_transaction::node::cluster::Cluster;
+use nodedb_transaction::node::consumers::Progress;
+use nodedb_transaction::node::live::Live;
+use nodedb_transaction::node::{Worker, monitor};
 use nodedb_types::Result;
 
 /// Upper bounds of the classes of `CoreReport::turns_cpu` and of `Polls`, in seconds.

@@ -8,7 +8,7 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::StreamExt;
-use nodedb_control::node::principal::Principal;
+use nodedb_transaction::node::principal::Principal;
 use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use serde::de::DeserializeOwned;
 

@@ -8,7 +8,7 @@ use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{MethodFilter, MethodRouter, get, on};
-use nodedb_control::node::principal::Principal;
+use nodedb_transaction::node::principal::Principal;
 use nodedb_types::{Failure, SqlState};
 
 use super::{

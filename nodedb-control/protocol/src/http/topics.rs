@@ -7,8 +7,8 @@ use axum::Extension;
 use axum::extract::{ConnectInfo, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
-use nodedb_control::node::activity::Origin;
-use nodedb_control::node::principal::Principal;
+use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::node::principal::Principal;
 use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use serde_json::{Value as Json, json};
 

@@ -15,7 +15,10 @@ use axum::extract::{ConnectInfo, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
-use nodedb_control::node::principal::{Principal, PrincipalId};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::node::principal::{Principal, PrincipalId};
+use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::limits::HTTP_TRANSACTIONS_MAX;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::json;
@@ -28,10 +31,7 @@ use super::request::Query;
 use super::{Server, failed, hex};
 use nodedb_bridge::share::{Permit, Shares};
 use nodedb_bridge::trace::SpanContext;
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
-use nodedb_control::shutdown::{Stage, stopping};
 use nodedb_sql::statement::transaction::Modes;
 
 /// The name of the HTTP header that carries the token of a request's transaction.
@@ -100,7 +100,7 @@ impl Transactions {
     }
 
     fn enter(self: &Arc<Self>, principal: &Principal) -> Result<(Entered, mpsc::Receiver<Job>)> {
-        let token: Token = nodedb_control::random::random()?;
+        let token: Token = nodedb_transaction::random::random()?;
         let (jobs, taken) = mpsc::channel(WAITING_MAX);
         let permit = self
             .shares

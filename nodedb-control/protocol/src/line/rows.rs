@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use nodedb_ddl::table::timeseries;
 use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::datetime::check_timestamp;
 use nodedb_types::name::RelationName;
@@ -14,7 +15,6 @@ use super::decode::{Field, Lines, Point};
 use super::identity::{self, PointId, TagSet};
 use super::template::{Plain, Template};
 use super::{Mode, Precision, Target, Unmade, Written};
-use nodedb_control::ddl::table::timeseries;
 use nodedb_control::session::Session;
 use nodedb_control::session::copy::{CopyIn, Merging};
 

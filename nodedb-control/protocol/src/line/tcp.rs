@@ -12,9 +12,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_control::node::activity::{Origin, Protocol};
-use nodedb_control::node::{Node, Worker};
 use nodedb_control::session::Session;
+use nodedb_transaction::node::activity::{Origin, Protocol};
+use nodedb_transaction::node::{Node, Worker};
 use nodedb_types::role::{OWNER, Role};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::AsyncReadExt;

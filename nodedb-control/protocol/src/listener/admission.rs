@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::share::{Claimant, Permit, Shares};
-use nodedb_control::node::Node;
-use nodedb_control::node::principal::Principal;
-use nodedb_control::node::registry::too_many_clients;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::node::registry::too_many_clients;
 use nodedb_types::Result;
 use nodedb_types::limits::{CONNECTIONS_MAX, OPENING_BYTES, OPENINGS_MAX, OPENINGS_MIN};
 use nodedb_types::role::Role;
@@ -76,7 +76,7 @@ pub(crate) fn claimant_of(client: Option<SocketAddr>) -> Claimant {
 impl Admission {
     /// Registers a new connection that has not logged in yet. The node may evict such a connection; its task must end when
     /// the returned [`Eviction`] happens.
-    pub(crate) fn begin(node: &Node, client: Option<SocketAddr>) -> (Admission, Eviction) {
+    pub fn begin(node: &Node, client: Option<SocketAddr>) -> (Admission, Eviction) {
         let all = &node.shared().connections;
         let by_memory = (node.memory.limit() / OPENING_BYTES).clamp(OPENINGS_MIN, OPENINGS_MAX);
         let most = by_memory.min(capacity(node).saturating_sub(all.known.total()));
@@ -101,7 +101,7 @@ impl Admission {
 
     /// Counts the connection against a role's share of connections. Only the connection's first login is counted. Fails
     /// with 53300 if there are too many connections.
-    pub(crate) fn log_in(&self, node: &Node, role: &Role) -> Result<()> {
+    pub fn log_in(&self, node: &Node, role: &Role) -> Result<()> {
         self.count_for(node, Claimant::of_role(role))
     }
 

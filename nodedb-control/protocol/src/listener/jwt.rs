@@ -7,12 +7,12 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::catalog::object::AuthProvider;
-use nodedb_control::node::Node;
-use nodedb_control::node::activity::now_us;
-use nodedb_control::node::principal::{Basis, Principal, Restricted};
 use nodedb_sql::statement::end_user::Keys;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::object::AuthProvider;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::activity::now_us;
+use nodedb_transaction::node::principal::{Basis, Principal, Restricted};
 use nodedb_types::limits::{JWT_BYTES_MAX, SUBJECT_BYTES_MAX};
 use nodedb_types::role::{Right, Role, Subject};
 use nodedb_types::{DatabaseId, Failure, Result, SqlState, budget, json, untrusted_json};

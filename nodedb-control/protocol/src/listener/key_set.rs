@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use nodedb_bridge::outbound::{Request, undelivered};
-use nodedb_control::node::Node;
-use nodedb_control::node::registry::Registry;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::registry::Registry;
 use nodedb_types::limits::KEY_SET_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use ring::signature::{

@@ -1,6 +1,6 @@
 //! What every protocol does with a connection: admission, TLS, login, and the relay to the leader.
 
-pub(crate) mod admission;
+pub mod admission;
 pub(crate) mod jwt;
 mod key_set;
 pub mod login;

@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
 use nodedb_bridge::descriptors;
-use nodedb_control::node::Node;
-use nodedb_control::node::activity::Protocol;
-use nodedb_control::shutdown::FAREWELL;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::activity::Protocol;
+use nodedb_transaction::shutdown::FAREWELL;
 use nodedb_types::{Failure, Result, SqlState};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};

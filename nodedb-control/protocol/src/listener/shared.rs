@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use nodedb_bridge::descriptors::Eviction;
 use nodedb_bridge::reloadable::Reloadable;
 use nodedb_bridge::share::Claimant;
-use nodedb_control::node::Node;
+use nodedb_transaction::node::Node;
 use nodedb_types::role::Role;
 use tokio::sync::mpsc;
 
@@ -24,8 +24,8 @@ pub struct Shared {
     pub buffers: Arc<Buffers>,
     pub(crate) connections: Connections,
     pub logins: Logins,
-    /// The shared state of the RESP listener. Its concrete type is private to that listener.
-    pub(crate) resp: OnceLock<Box<dyn Any + Send + Sync>>,
+    /// The shared state of the Redis engine. Its concrete type is private to `nodedb-redis`.
+    pub resp: OnceLock<Box<dyn Any + Send + Sync>>,
     /// The TLS configuration, which the server sets if it has a certificate. Without it, clients cannot use TLS.
     pub tls: OnceLock<Tls>,
     /// The trusted proxies and the host names. The server sets them before it accepts clients.

@@ -18,6 +18,8 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use nodedb_bridge::replica::Replica;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::activity::{Encryption, Origin, Protocol, Via};
 use nodedb_types::wire;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, DuplexStream, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
@@ -30,8 +32,6 @@ use crate::proxies::Proxies;
 use crate::relay::{Introduction, Tunnel};
 use crate::shared::Listening;
 use crate::tls::{POSTGRES_ALPN, Tls};
-use nodedb_control::node::Node;
-use nodedb_control::node::activity::{Encryption, Origin, Protocol, Via};
 
 /// How long a handshake may take. A client that stops in the middle of it would hold a socket without
 /// being a session.
@@ -51,7 +51,7 @@ pub struct Stream {
     stalled: Option<Pin<Box<tokio::time::Sleep>>>,
     /// The address of a TCP client. It is read once, because a socket that was reset no longer has it.
     peer: Option<SocketAddr>,
-    pub(crate) admission: Admission,
+    pub admission: Admission,
 }
 
 enum Transport {
@@ -179,7 +179,7 @@ impl Stream {
     }
 
     /// Describes the connection as it is now, for logins and sessions.
-    pub(crate) fn origin(&self, node: &Node, protocol: Protocol) -> Origin {
+    pub fn origin(&self, node: &Node, protocol: Protocol) -> Origin {
         let client = self.client();
         let remote = client
             .map(|client| client.ip().to_canonical())

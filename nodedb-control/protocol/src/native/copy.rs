@@ -3,11 +3,11 @@
 //! The client sends its data right behind the request. The connection's reader passes it on through a short queue, and
 //! discards it once the COPY has ended.
 
-use nodedb_control::execute::bulk;
-use nodedb_control::node::Counters;
 use nodedb_control::session::Session;
 use nodedb_control::session::copy::{CopyIn, CopyOut};
 use nodedb_control::session::execution::Tag;
+use nodedb_transaction::execute::bulk;
+use nodedb_transaction::node::Counters;
 use nodedb_types::wire::{Done, Kind};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::mpsc;

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 
 use nodedb_bridge::offload::Delegate;
-use nodedb_control::execute::bulk;
 use nodedb_control::session::Session;
+use nodedb_transaction::execute::bulk;
 use nodedb_types::{DataType, Result, Value, budget};
 
 use super::statement::fit;

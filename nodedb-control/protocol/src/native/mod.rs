@@ -20,19 +20,19 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::future::{Either, select};
 use nodedb_bridge::offload::Delegate;
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::node::activity::{Origin, Protocol};
-use nodedb_control::node::principal::Principal;
-use nodedb_control::node::{Counters, Worker};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::{Status, idle_in_transaction};
-use nodedb_control::shutdown::{self, FAREWELL};
 use nodedb_expr::size::encoded;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::Modes;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::node::activity::{Origin, Protocol};
+use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::node::{Counters, Worker};
+use nodedb_transaction::shutdown::{self, FAREWELL};
 use nodedb_types::database::DEFAULT_DATABASE;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::wire::{
@@ -633,7 +633,7 @@ async fn read_requests(
     read: &mut BufReader<ReadHalf<Stream>>,
     requests: &mpsc::Sender<Queued>,
     cancelled: &Cancelled,
-    sign: &nodedb_control::node::cancel::Cancel,
+    sign: &nodedb_transaction::node::cancel::Cancel,
     buffers: &Arc<Buffers>,
     delegate: &Delegate,
     worker: &Worker,

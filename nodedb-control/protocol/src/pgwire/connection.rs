@@ -11,15 +11,15 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::{Either, select};
-use nodedb_control::node::activity::{Origin, Protocol};
-use nodedb_control::node::principal::Principal;
-use nodedb_control::node::{Counters, Worker, cluster};
-use nodedb_control::persist::follower;
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::{is_message_paid, pace};
 use nodedb_control::session::transaction::idle_in_transaction;
-use nodedb_control::shutdown::{self, FAREWELL};
 use nodedb_query::settings::FollowerReads;
+use nodedb_transaction::node::activity::{Origin, Protocol};
+use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::node::{Counters, Worker, cluster};
+use nodedb_transaction::persist::follower;
+use nodedb_transaction::shutdown::{self, FAREWELL};
 use nodedb_types::scram::{BOUND_MECHANISM, MECHANISM};
 use nodedb_types::{Failure, Result, SqlState, access_token};
 
@@ -50,7 +50,7 @@ enum Started {
 /// Serves one pgwire client until it disconnects, the stream breaks, or the node stops.
 pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     // For its cancel key.
-    let Ok(secret) = nodedb_control::random::random::<32>() else {
+    let Ok(secret) = nodedb_transaction::random::random::<32>() else {
         return;
     };
     let origin = stream.origin(&worker.node, Protocol::Postgres);

@@ -5,12 +5,12 @@ use std::pin::pin;
 
 use arrow::array::RecordBatch;
 use bytes::BytesMut;
-use nodedb_control::execute::bulk;
 use nodedb_control::session::Session;
+use nodedb_control::session::copy::binary;
 use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions};
 use nodedb_control::session::execution::Tag;
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_query::copy::binary;
+use nodedb_transaction::execute::bulk;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encoding::Conversion;

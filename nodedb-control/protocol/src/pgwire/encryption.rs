@@ -6,11 +6,11 @@
 //!    on without encryption, or give up.
 //! 3. A request for encryption by GSSAPI is always answered `N`. The client may then send an SSLRequest.
 
+use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::{Failure, SqlState};
 
 use super::socket::{End, Socket};
 use crate::tls::Tls;
-use nodedb_control::node::activity::Protocol;
 
 fn violation(message: &str) -> End {
     End::Broken(Failure::new(SqlState::ProtocolViolation, message))

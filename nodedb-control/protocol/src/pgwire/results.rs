@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use futures::future::{Either, select};
-use nodedb_control::node::Counters;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
+use nodedb_transaction::node::Counters;
 use nodedb_types::{Failure, Result};
 
 use super::reply;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_sql::statement::copy::{CopyFrom, CopyValue};
+use nodedb_transaction::execute::compute::offload;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, text};
 
 use super::CopyIn;
-use crate::execute::compute::offload;
 use crate::session::execution::Execution;
 use crate::session::{Deadline, Session};
 

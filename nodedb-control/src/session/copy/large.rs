@@ -1,12 +1,12 @@
 //! Decodes a large row of a COPY, or completes a slow one, on another thread, so that the worker's other sessions do not wait for it (P5).
 
+use super::columns::Input;
 use nodedb_bridge::plan::at_line;
 use nodedb_planner::plan::Cost;
-use nodedb_query::copy::columns::Input;
+use nodedb_transaction::execute::compute::offload;
 use nodedb_types::{Result, Value, budget};
 
 use super::CopyIn;
-use crate::execute::compute::offload;
 
 impl CopyIn {
     /// Builds one table row for the `COPY`, moving its column values out of `values`. The result stays in the `COPY`'s row

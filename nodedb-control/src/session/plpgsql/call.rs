@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use nodedb_expr::routine::{Callee, Declared, Routine, plpgsql};
 use nodedb_sql::plpgsql::Body;
+use nodedb_transaction::transaction::routine_calls::{Invocation, Returned, TriggerData};
 use nodedb_types::limits::PLAN_CACHE_BYTES;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, DataType, Failure, Result, RoleId, budget};
@@ -16,7 +17,6 @@ use super::machine::Machine;
 use super::result::Output;
 use super::trigger;
 use crate::session::Session;
-use crate::transaction::routine_calls::{Invocation, Returned, TriggerData};
 
 /// The compiled bodies of one worker, by routine and by the table of a trigger.
 #[derive(Default)]

@@ -11,6 +11,7 @@ use std::rc::Rc;
 
 use nodedb_bridge::account::Charge;
 use nodedb_sql::plpgsql::{Action, Handlers, Iteration, Operand, Slot, SqlId, Target};
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::value::Array;
 use nodedb_types::value::Dimension;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -19,7 +20,6 @@ use super::compiled::{Compiled, VariableType};
 use super::cursor::RowReader;
 use super::frame::{Content, Frame, Row, with_blanks};
 use super::result::Output;
-use crate::node::cancel::Deadline;
 use crate::session::Session;
 
 /// Work between two looks at the clock. A step counts 1, and an expression that may take long [`HEAVY_WORK`].

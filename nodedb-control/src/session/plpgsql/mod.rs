@@ -31,11 +31,11 @@ use std::sync::Arc;
 
 use nodedb_sql::plpgsql::{self, ANONYMOUS, Signature};
 use nodedb_sql::statement::block::Do;
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::{Result, budget};
 
 use super::Session;
 use super::execution::{Execution, Tag};
-use crate::node::cancel::Deadline;
 use compiled::Compiled;
 use machine::Machine;
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use nodedb_expr::expr::simple::{assigned, is_same_type, value_bytes};
 use nodedb_expr::routine::{Callee, RoutineKind};
 use nodedb_sql::plpgsql::{Operand, Rows, Slot};
+use nodedb_transaction::transaction::routine_calls::Returned;
 use nodedb_types::datatype::table::pseudo::void;
 use nodedb_types::datatype::{Field, RowType};
 use nodedb_types::value::Record;
@@ -13,7 +14,6 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use super::compiled::Layout;
 use super::frame::{Content, Row};
 use super::machine::Machine;
-use crate::transaction::routine_calls::Returned;
 
 /// Collects the result of a function or procedure call. It holds the declared result type and, for a set-returning
 /// function, the rows returned so far.

@@ -3,6 +3,7 @@
 //! `NEW` and `OLD` have the columns that the table shows. Its hidden columns pass through a call unchanged.
 
 use nodedb_sql::plpgsql::{Slot, TRIGGER_VARIABLES};
+use nodedb_transaction::transaction::routine_calls::TriggerData;
 use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::string::NAME;
 use nodedb_types::value::{Array, Dimension, Element};
@@ -12,7 +13,6 @@ use super::compiled::VariableType;
 use super::frame::{Content, Row};
 use super::machine::Machine;
 use super::result::{check_fields, row_of};
-use crate::transaction::routine_calls::TriggerData;
 
 const NEW: Slot = 0;
 const OLD: Slot = 1;

@@ -5,14 +5,14 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::folding::{Code, Folding, Step};
 use nodedb_expr::expr::simple::{Inputs, value_bytes};
 use nodedb_planner::plan::Cost;
+use nodedb_transaction::execute::compute::Computer;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::Command;
+use nodedb_transaction::transaction::routine_calls::{Invocation, Returned};
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, Value};
 
-use crate::execute::compute::Computer;
-use crate::node::cancel::Deadline;
 use crate::session::Session;
-use crate::transaction::Command;
-use crate::transaction::routine_calls::{Invocation, Returned};
 
 struct Arguments {
     values: Vec<Value>,

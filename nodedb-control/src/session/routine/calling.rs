@@ -1,7 +1,7 @@
 //! Statements that call routines, and `CALL`.
 //!
 //! Such a statement has a transaction, and all its rows are collected before the first is sent. It runs as a future that
-//! does not borrow the session, so that the session can serve its calls ([`crate::transaction::routine_calls`]). If it
+//! does not borrow the session, so that the session can serve its calls ([`nodedb_transaction::transaction::routine_calls`]). If it
 //! runs again after a conflict, the statements of its routines are undone with it.
 
 use std::pin::pin;
@@ -16,20 +16,20 @@ use nodedb_expr::function::caught::redact;
 use nodedb_expr::routine::{CallOrigin, ProcedureCall};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
+use nodedb_transaction::execute::read;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::StatementContext;
+use nodedb_transaction::transaction::routine_calls::{Invocation, Request, Requests, Returned};
+use nodedb_transaction::transaction::sequence_calls::Calls;
+use nodedb_transaction::write::{self, Done};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, RoleId, Value};
 
 use super::restricted::{Restricted, check_may_call, domain_owner};
-use crate::execute::read;
-use crate::node::cancel::Deadline;
 use crate::session::compute::Planner;
 use crate::session::execution::{Execution, Tag};
 use crate::session::writable_cte::{self, Planned};
 use crate::session::{Session, utility, written_again};
-use crate::transaction::StatementContext;
-use crate::transaction::routine_calls::{Invocation, Request, Requests, Returned};
-use crate::transaction::sequence_calls::Calls;
-use crate::write::{self, Done};
 
 pub(in crate::session) async fn run_calling(
     session: &mut Session,

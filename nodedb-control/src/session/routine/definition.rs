@@ -1,15 +1,15 @@
 //! `CREATE`, `ALTER` and `DROP` of routines. The session checks their `SET` clauses, and `ddl` does the rest.
 
+use nodedb_ddl::object::routine;
 use nodedb_expr::routine::{Language, plpgsql};
 use nodedb_query::BindContext;
 use nodedb_query::settings::Settings;
 use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineOption, RoutineStatement};
+use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::{Result, budget};
 
-use crate::ddl::object::routine;
-use crate::node::cancel::Deadline;
 use crate::session::execution::Execution;
 use crate::session::plpgsql::extra::report_shadowing;
 use crate::session::{Session, temporary};

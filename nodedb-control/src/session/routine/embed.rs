@@ -4,12 +4,12 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
+use nodedb_transaction::catalog::model::Model;
+use nodedb_transaction::node::model::Embedder;
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, Value};
 
-use crate::catalog::model::Model;
-use crate::node::model::Embedder;
 use crate::session::Session;
 use crate::session::budget;
 

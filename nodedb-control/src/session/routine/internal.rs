@@ -4,16 +4,16 @@ use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_expr::catalog::Signal;
 use nodedb_expr::oid::table_oid;
 use nodedb_expr::routine::Internal;
+use nodedb_transaction::execute::read;
+use nodedb_transaction::node::activity::now_us;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::routine_calls::Invocation;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::table::pseudo;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::embed;
-use crate::execute::read;
-use crate::node::activity::now_us;
-use crate::node::cancel::Deadline;
 use crate::session::Session;
-use crate::transaction::routine_calls::Invocation;
 
 /// A longer sleep is as good as an endless one, and its end still fits the clock.
 const SLEEP_NS_MAX: f64 = 1e18;

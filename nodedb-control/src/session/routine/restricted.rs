@@ -7,16 +7,16 @@
 use nodedb_expr::name::denied;
 use nodedb_expr::routine::{Callee, Routine};
 use nodedb_sql::name::ident;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 
 use super::Definer;
 use super::calling::serving;
-use crate::node::cancel::Deadline;
 use crate::session::Session;
 use crate::session::cursor::Named;
-use crate::transaction::StatementContext;
 
 /// A guard that restricts the session's routines to reading while a schema change fills a table from a query. Dropping the
 /// guard lifts the restriction, even if the call is abandoned.

@@ -10,13 +10,13 @@ use nodedb_planner::plan::Projection;
 use nodedb_query::BindContext;
 use nodedb_query::Variables;
 use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_transaction::execute::compute::Computer;
+use nodedb_transaction::transaction::routine_calls::Returned;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, SqlState, Value};
 
-use crate::execute::compute::Computer;
 use crate::session::Session;
 use crate::session::execution::Execution;
-use crate::transaction::routine_calls::Returned;
 
 pub(super) async fn run_sql(
     session: &mut Session,

@@ -8,10 +8,10 @@ use std::rc::Rc;
 
 use nodedb_expr::routine::{CallOrigin, Callee, Language, Routine};
 use nodedb_query::{BindContext, may_grant_access};
+use nodedb_transaction::transaction::routine_calls::UncheckedRows;
 use nodedb_types::{Failure, RelationName, Result, SqlState, budget};
 
 use crate::session::Session;
-use crate::transaction::routine_calls::UncheckedRows;
 
 /// Which snapshot a call has.
 pub(super) struct Visibility {

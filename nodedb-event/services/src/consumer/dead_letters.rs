@@ -10,11 +10,11 @@ use std::ops::Bound;
 
 use nodedb_bridge::op::ordered;
 use nodedb_bridge::plan::{RowWrite, Source};
-use nodedb_control::catalog::consumer::LETTER_COLUMNS;
-use nodedb_control::catalog::system::{self, DEAD_LETTERS, part_key};
-use nodedb_control::node::Worker;
-use nodedb_control::persist::consumer::{Tally, letter_part_key};
-use nodedb_control::persist::store;
+use nodedb_transaction::catalog::consumer::LETTER_COLUMNS;
+use nodedb_transaction::catalog::system::{self, DEAD_LETTERS, part_key};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::persist::consumer::{Tally, letter_part_key};
+use nodedb_transaction::persist::store;
 use nodedb_types::limits::{DEAD_LETTER_PART_BYTES, DEAD_LETTER_SHOWN_BYTES_MAX};
 use nodedb_types::{CollectionId, CommitTs, Failure, Result, Value, json, threshold};
 

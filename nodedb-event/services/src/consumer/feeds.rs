@@ -9,11 +9,11 @@ use std::sync::Arc;
 
 use nodedb_bridge::event::WriteEvent;
 use nodedb_bridge::port::{EventPosition, FeedPage, FeedRequest, TableEvent};
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::catalog::consumer::{self, Definition, Position};
-use nodedb_control::catalog::stream_history::FIRST_NUMBER;
-use nodedb_control::node::Worker;
-use nodedb_control::shutdown;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::consumer::{self, Definition, Position};
+use nodedb_transaction::catalog::stream_history::FIRST_NUMBER;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::shutdown;
 use nodedb_types::limits::{CONSUMER_BATCH_BYTES, CONSUMER_BATCH_EVENTS};
 use nodedb_types::row::RowView;
 use nodedb_types::schema::Stream;

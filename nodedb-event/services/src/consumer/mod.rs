@@ -24,11 +24,11 @@ mod trace;
 use std::rc::Rc;
 use std::time::Duration;
 
-use nodedb_control::catalog::consumer::{Definition, Kind, Position};
-use nodedb_control::node::Worker;
 use nodedb_control::session::Session;
 use nodedb_event::retry::OnFailure;
 use nodedb_sql::statement::transaction::Modes;
+use nodedb_transaction::catalog::consumer::{Definition, Kind, Position};
+use nodedb_transaction::node::Worker;
 use nodedb_types::limits::{CONSUMER_CALL_MS_MAX, CONSUMER_LOCK_WAIT_MS};
 use nodedb_types::name::PUBLIC;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};

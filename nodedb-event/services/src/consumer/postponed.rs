@@ -4,7 +4,7 @@
 //! finds them again after a restart, and `WAIT FOR CONSUMER` and the lag include them. The events in between are then
 //! read again too, so only a handler whose work can be repeated may postpone.
 
-use nodedb_control::catalog::consumer::Position;
+use nodedb_transaction::catalog::consumer::Position;
 use nodedb_types::CommitTs;
 
 use super::Batch;

@@ -3,8 +3,8 @@
 //! A batch is one transaction. Its work belongs to the first of these spans, and the others link to that.
 
 use nodedb_bridge::trace::{Span, SpanKind};
-use nodedb_control::catalog::consumer::{Definition, Position};
 use nodedb_control::session::Session;
+use nodedb_transaction::catalog::consumer::{Definition, Position};
 
 /// Starts a span for each traced commit in a consumer's batch, and returns each with the index of its commit's first event.
 /// `positions` has one entry for each event.

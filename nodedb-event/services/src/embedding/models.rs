@@ -4,10 +4,10 @@
 
 use std::sync::Arc;
 
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::catalog::model::Model;
 use nodedb_control::session::utility::{self, TEXT};
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::model::Model;
 use nodedb_types::access::{Authority, Grant};
 use nodedb_types::acl::AclItem;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};

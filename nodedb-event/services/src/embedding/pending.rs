@@ -11,11 +11,11 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::port::TableEvent;
-use nodedb_control::catalog::consumer::{Definition, Position};
-use nodedb_control::node::Worker;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_transaction::catalog::consumer::{Definition, Position};
+use nodedb_transaction::node::Worker;
 use nodedb_types::limits::EMBEDDING_SCAN_ROWS;
 use nodedb_types::properties::Embedding;
 use nodedb_types::row::{RowView, ValueRef};

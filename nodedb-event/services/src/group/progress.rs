@@ -5,13 +5,13 @@
 use std::collections::HashMap;
 
 use futures::future::LocalBoxFuture;
-use nodedb_control::background::{BackgroundJob, JobContext};
-use nodedb_control::catalog::group::{Group, Position, Source};
-use nodedb_control::catalog::system::GROUP_POSITIONS;
-use nodedb_control::execute::topic;
-use nodedb_control::node::Worker;
-use nodedb_control::node::consumers::State;
-use nodedb_control::persist::parts;
+use nodedb_transaction::background::{BackgroundJob, JobContext};
+use nodedb_transaction::catalog::group::{Group, Position, Source};
+use nodedb_transaction::catalog::system::GROUP_POSITIONS;
+use nodedb_transaction::execute::topic;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::consumers::State;
+use nodedb_transaction::persist::parts;
 use nodedb_types::{CollectionId, CommitTs, Failure, Result};
 use tokio::sync::watch;
 

@@ -21,13 +21,13 @@ use std::sync::Arc;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::live::{Changes, Inbox, QueryId};
 use nodedb_bridge::runtime::until;
-use nodedb_control::catalog::stream_history::ANY_STREAM;
-use nodedb_control::node::cancel::Deadline;
 use nodedb_control::session::{Session, authority};
 use nodedb_control::session::{budget, end_user};
-use nodedb_control::shutdown::{self, Stage};
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_transaction::catalog::stream_history::ANY_STREAM;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::shutdown::{self, Stage};
 use nodedb_types::limits::{LIVE_INBOX_BYTES_MAX, STATEMENT_RETRIES_MAX};
 use nodedb_types::{Failure, Result, SqlState, Value};
 

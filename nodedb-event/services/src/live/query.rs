@@ -14,11 +14,6 @@ use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::live::{Inbox, QueryId, RowChange, Term, Watch};
 use nodedb_bridge::meter::Held;
-use nodedb_control::catalog::Published;
-use nodedb_control::catalog::policy_changes::Epoch;
-use nodedb_control::execute::compute::Computer;
-use nodedb_control::execute::read;
-use nodedb_control::node::{Counters, Node};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget;
 use nodedb_control::session::execution::{Execution, Tag};
@@ -30,6 +25,11 @@ use nodedb_query::Bound;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_transaction::catalog::Published;
+use nodedb_transaction::catalog::policy_changes::Epoch;
+use nodedb_transaction::execute::compute::Computer;
+use nodedb_transaction::execute::read;
+use nodedb_transaction::node::{Counters, Node};
 use nodedb_types::limits::{LIVE_PAUSE_MS_MIN, LIVE_POLL_MS, LIVE_ROWS_MAX};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Value};
@@ -180,7 +180,7 @@ impl LiveQuery {
         let plan = plan_of(session, &prepared, &parameters).await?;
         let hasher = Hasher {
             columns: prepared.columns.clone().unwrap_or_else(|| [].into()),
-            seed: u64::from_le_bytes(nodedb_control::random::random()?),
+            seed: u64::from_le_bytes(nodedb_transaction::random::random()?),
         };
         let binding = Binding::new(session, prepared, plan, &parameters, (id, inbox)).await?;
         let node = session.worker().node.clone();
@@ -397,7 +397,7 @@ fn tested(query: &RowQuery, hasher: &Hasher, changes: &[RowChange]) -> Result<Te
         }
     }
     let matches = query.test(&stored)?;
-    let batch = nodedb_query::padding::padded(&matches.batch, &hasher.columns)?;
+    let batch = nodedb_control::session::padding::padded(&matches.batch, &hasher.columns)?;
     let mut rows = Vec::new();
     for (at, key) in keys.into_iter().enumerate() {
         match matches.positions.binary_search(&at) {

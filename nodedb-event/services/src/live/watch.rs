@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use nodedb_bridge::live::{Watch, WatchId};
 use nodedb_bridge::share::{self, Claimant, Permit};
-use nodedb_control::node::Worker;
-use nodedb_control::persist::cores::everywhere;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::persist::cores::everywhere;
 use nodedb_types::limits::LIVE_QUERIES_MAX;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 

@@ -18,13 +18,13 @@ use nodedb_bridge::key_operation::{
 use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery, Source};
 use nodedb_bridge::request::Op;
-use nodedb_control::background::{BackgroundJob, JobContext};
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::{Origin, now_us};
-use nodedb_control::node::batches::OperationTables;
 use nodedb_control::session::Session;
-use nodedb_control::write::key_operation;
+use nodedb_transaction::background::{BackgroundJob, JobContext};
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::{Origin, now_us};
+use nodedb_transaction::node::batches::OperationTables;
+use nodedb_transaction::write::key_operation;
 use nodedb_types::limits::EXPIRY_SKIPPED_MAX;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{

@@ -4,11 +4,11 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_control::background::{BackgroundJob, JobContext};
-use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
+use nodedb_transaction::background::{BackgroundJob, JobContext};
+use nodedb_transaction::node::activity::Origin;
 use nodedb_types::{Collection, CollectionId, Result, Value};
 
 use super::{LEAST_US, ROWS_AT_A_TIME, ask, is_of_size, run_deletion};

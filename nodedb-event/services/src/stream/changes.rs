@@ -11,9 +11,9 @@ use futures::FutureExt;
 use futures::future::{LocalBoxFuture, select, select_all};
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::port::{STREAM_COLUMNS, StreamEvent, StreamRows};
-use nodedb_control::catalog::stream_history::ANY_STREAM;
-use nodedb_control::catalog::{Published, Snapshot};
 use nodedb_control::session::Session;
+use nodedb_transaction::catalog::stream_history::ANY_STREAM;
+use nodedb_transaction::catalog::{Published, Snapshot};
 use nodedb_types::{ActorId, CommitTs, Failure, RelationName, Result, SqlState, Value, json};
 
 use super::reader::Found;

@@ -11,12 +11,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::port::{StreamRequest, StreamRows, TableVersion};
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::catalog::stream::{Captured, readable};
-use nodedb_control::catalog::stream_history::{ANY_STREAM, FIRST_NUMBER, History, next_number};
 use nodedb_control::session::end_user;
 use nodedb_control::session::{Session, authority};
-use nodedb_control::shutdown;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::stream::{Captured, readable};
+use nodedb_transaction::catalog::stream_history::{ANY_STREAM, FIRST_NUMBER, History, next_number};
+use nodedb_transaction::shutdown;
 use nodedb_types::access::{Authority, Policy};
 use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
@@ -42,7 +42,7 @@ impl Found {
         let who = session.who();
         let found = |Captured { stream, table }| Found {
             history: catalog.history(stream.id),
-            _types: nodedb_control::catalog::type_use::needed_by(catalog, &table),
+            _types: nodedb_transaction::catalog::type_use::needed_by(catalog, &table),
             who: who.clone(),
             stream,
             table,

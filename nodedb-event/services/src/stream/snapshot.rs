@@ -13,11 +13,11 @@ use nodedb_bridge::plan::{Order, Output, OutputColumn, SetExpr, SetQuery};
 use nodedb_bridge::port::{StreamEvent, TableVersion};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Op;
-use nodedb_control::node::Worker;
-use nodedb_control::persist::parts;
 use nodedb_dispatch::collect::{broken_off, unexpected};
 use nodedb_event::stream::filter;
 use nodedb_expr::size::encoded::Expanding;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::persist::parts;
 use nodedb_types::{ActorId, CommitTs, DataType, Failure, Result, Value, json, row};
 
 /// The `op` of the events that carry the rows of a stream's initial snapshot.

@@ -8,7 +8,7 @@ use std::rc::Rc;
 use futures::future::{Either, select};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::{self, StatementSlot};
-use nodedb_control::shutdown;
+use nodedb_transaction::shutdown;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{CommitTs, Result};
 

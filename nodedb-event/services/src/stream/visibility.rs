@@ -12,8 +12,8 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::port::TableVersion;
-use nodedb_control::catalog::stream::may_read;
-use nodedb_control::catalog::stream_history::{Entry, FIRST_NUMBER};
+use nodedb_transaction::catalog::stream::may_read;
+use nodedb_transaction::catalog::stream_history::{Entry, FIRST_NUMBER};
 use nodedb_types::access::{Authority, Part};
 use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use futures::future::{LocalBoxFuture, select};
-use nodedb_control::background::{BackgroundJob, JobContext};
-use nodedb_control::catalog::{Published, consumer};
-use nodedb_control::node::Node;
-use nodedb_control::node::consumers::{LogSamples, State, Status};
-use nodedb_control::shutdown::Stage;
+use nodedb_transaction::background::{BackgroundJob, JobContext};
+use nodedb_transaction::catalog::{Published, consumer};
+use nodedb_transaction::node::Node;
+use nodedb_transaction::node::consumers::{LogSamples, State, Status};
+use nodedb_transaction::shutdown::Stage;
 use nodedb_types::Result;
 
 pub struct Consumers {

@@ -4,9 +4,9 @@ pub mod job;
 pub(crate) mod statement;
 
 use futures::future::LocalBoxFuture;
-use nodedb_control::background::JobContext;
-use nodedb_control::catalog::consumer::{Definition, Kind};
 use nodedb_control::session::Session;
+use nodedb_transaction::background::JobContext;
+use nodedb_transaction::catalog::consumer::{Definition, Kind};
 use nodedb_types::{Failure, Result};
 
 use crate::consumer::{Handler, runner};

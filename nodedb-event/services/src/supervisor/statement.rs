@@ -6,22 +6,22 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_control::catalog::consumer::{self, Definition, Kind, LETTER_COLUMNS, Position};
-use nodedb_control::catalog::system::{CONSUMERS, DEAD_LETTERS};
-use nodedb_control::ddl::object::webhook::end_of;
-use nodedb_control::ddl::table::incremental::State as ViewState;
-use nodedb_control::node::Worker;
-use nodedb_control::node::cancel::Deadline;
-use nodedb_control::node::consumers::{COLUMNS, ConsumerTable, State};
-use nodedb_control::persist::consumer::{self as stored, Edit, Tally};
-use nodedb_control::persist::store;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::{Session, utility};
-use nodedb_control::write::audit::By;
+use nodedb_ddl::object::webhook::end_of;
+use nodedb_ddl::table::incremental::State as ViewState;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable, similar};
 use nodedb_sql::name;
 use nodedb_sql::statement::consumer::{Action, ConsumerStatement, Target};
 use nodedb_sql::statement::transaction::Modes;
+use nodedb_transaction::catalog::consumer::{self, Definition, Kind, LETTER_COLUMNS, Position};
+use nodedb_transaction::catalog::system::{CONSUMERS, DEAD_LETTERS};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::consumers::{COLUMNS, ConsumerTable, State};
+use nodedb_transaction::persist::consumer::{self as stored, Edit, Tally};
+use nodedb_transaction::persist::store;
+use nodedb_transaction::write::audit::By;
 use nodedb_types::limits::{ASYNC_TRIGGER_DEPTH_MAX, DEAD_LETTERS_SHOWN_MAX};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
@@ -316,7 +316,7 @@ async fn alter_consumer(
             Ok(Vec::new())
         }
         Action::Resume => {
-            nodedb_control::persist::restored::resume(session.worker(), consumer.id).await?;
+            nodedb_transaction::persist::restored::resume(session.worker(), consumer.id).await?;
             Ok(Vec::new())
         }
         Action::Pause => Ok(Vec::new()),

@@ -9,20 +9,20 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::RowWrite;
-use nodedb_control::catalog::sync::{Conflict, Kind, stamps_key};
-use nodedb_control::execute::compute::offload;
-use nodedb_control::execute::nested::RunAs;
-use nodedb_control::persist::sync::{self, Data, Entry, now_us};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::{leaves_half, limit};
 use nodedb_control::session::execution::Tag;
-use nodedb_control::transaction::locks::table;
-use nodedb_control::transaction::payments::pay_for_rows;
-use nodedb_control::write;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sync::merge::{Action, Outcome, Stamp, Stamps};
 use nodedb_sync::{Change, Op, to_json};
+use nodedb_transaction::catalog::sync::{Conflict, Kind, stamps_key};
+use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::execute::nested::RunAs;
+use nodedb_transaction::persist::sync::{self, Data, Entry, now_us};
+use nodedb_transaction::transaction::locks::table;
+use nodedb_transaction::transaction::payments::pay_for_rows;
+use nodedb_transaction::write;
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, json, key};

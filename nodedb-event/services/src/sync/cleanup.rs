@@ -6,12 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_control::background::{BackgroundJob, JobContext};
-use nodedb_control::catalog::sync::Kind;
-use nodedb_control::catalog::system::SYNC;
-use nodedb_control::node::Node;
-use nodedb_control::persist::store;
-use nodedb_control::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
+use nodedb_transaction::background::{BackgroundJob, JobContext};
+use nodedb_transaction::catalog::sync::Kind;
+use nodedb_transaction::catalog::system::SYNC;
+use nodedb_transaction::node::Node;
+use nodedb_transaction::persist::store;
+use nodedb_transaction::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
 use nodedb_types::limits::SYNC_RETENTION_SECONDS;
 use nodedb_types::{Collection, CollectionId, DatabaseId, Result, ShardId};
 

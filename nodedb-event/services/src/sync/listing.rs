@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use nodedb_bridge::account::Charge;
-use nodedb_control::catalog::sync::{Conflict, Endpoint, Kind};
-use nodedb_control::persist::sync::{self, Data, Entry};
 use nodedb_control::session::utility::text;
 use nodedb_query::restricted::is_table_open;
 use nodedb_sql::name::ident;
+use nodedb_transaction::catalog::sync::{Conflict, Endpoint, Kind};
+use nodedb_transaction::persist::sync::{self, Data, Entry};
 use nodedb_types::datetime::Interval;
 use nodedb_types::{Collection, Result, RoleId, Value};
 

@@ -10,21 +10,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::RowWrite;
-use nodedb_control::catalog::sync::{Conflict, Kind, shared_columns, shortened};
-use nodedb_control::catalog::system;
-use nodedb_control::execute::nested::RunAs;
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
-use nodedb_control::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
 use nodedb_control::session::Session;
-use nodedb_control::transaction::StatementContext;
-use nodedb_control::transaction::locks::table;
-use nodedb_control::write::sync::LocalWrite;
-use nodedb_control::write::{self, WholeStatement};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::{Column, Difference, Object, Op, Replica, Subscription, key_text, to_json};
+use nodedb_transaction::catalog::sync::{Conflict, Kind, shared_columns, shortened};
+use nodedb_transaction::catalog::system;
+use nodedb_transaction::execute::nested::RunAs;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::persist::sync::{self, Data, Entry, PAGE_ROWS, now_us};
+use nodedb_transaction::transaction::StatementContext;
+use nodedb_transaction::transaction::locks::table;
+use nodedb_transaction::write::sync::LocalWrite;
+use nodedb_transaction::write::{self, WholeStatement};
 use nodedb_types::limits::SYNC_LOCK_WAIT_MS;
 use nodedb_types::properties::Subscribed;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SqlState, Value, budget, json};
@@ -160,7 +160,7 @@ impl Local {
         let replica = match records.is_empty() {
             true => Replica::new(&format!(
                 "{:032x}",
-                u128::from_le_bytes(nodedb_control::random::random()?)
+                u128::from_le_bytes(nodedb_transaction::random::random()?)
             )),
             false => Replica::load(records),
         };

@@ -25,13 +25,13 @@ mod values;
 
 use std::sync::Arc;
 
-use nodedb_control::node::principal::Principal;
 use nodedb_control::session::Session;
 use nodedb_control::session::end_user;
-use nodedb_control::transaction::StatementContext;
 use nodedb_query::restricted;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
+use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::{Collection, Failure, Result, SqlState};
 

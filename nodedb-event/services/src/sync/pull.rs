@@ -1,7 +1,7 @@
 //! A pull: compares a replica's copy with its subscriptions, and waits until they differ.
 //!
 //! Each round reads all tables and the replica's ledger at one snapshot. With digests it reads every subscription whole.
-//! With a position it reads only the keys that were written since ([`nodedb_control::node::sync`]), unless a whole read is due.
+//! With a position it reads only the keys that were written since ([`nodedb_transaction::node::sync`]), unless a whole read is due.
 
 use std::pin::pin;
 
@@ -9,15 +9,15 @@ use futures::FutureExt;
 use futures::future::select_all;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::runtime::until;
-use nodedb_control::execute::compute::offload;
-use nodedb_control::node::sync::{Copied, Position, PositionName};
-use nodedb_control::persist::sync::{PAGE_ROWS, now_us};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::limit;
-use nodedb_control::shutdown::Stage;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_sync::digest::Sent;
 use nodedb_sync::{Difference, PullReply, PullRequest, PullTable, to_json};
+use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::node::sync::{Copied, Position, PositionName};
+use nodedb_transaction::persist::sync::{PAGE_ROWS, now_us};
+use nodedb_transaction::shutdown::Stage;
 use nodedb_types::limits::{SYNC_POLL_MS, SYNC_POSITIONS_SHARE_OF_NODE, SYNC_REFRESH_MS};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, SqlState, budget};
@@ -247,7 +247,7 @@ async fn poll(
     };
     let (time_us, random) = (
         now_us(&worker),
-        u64::from_le_bytes(nodedb_control::random::random()?),
+        u64::from_le_bytes(nodedb_transaction::random::random()?),
     );
     let bytes_max = node.memory.limit() / SYNC_POSITIONS_SHARE_OF_NODE;
     node.sync.positions.put(

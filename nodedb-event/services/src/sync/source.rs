@@ -5,15 +5,15 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::account::Charge;
-use nodedb_control::catalog::sync::stamps_key;
-use nodedb_control::execute::compute::offload;
-use nodedb_control::persist::sync::{self, Data, PAGE_ROWS};
 use nodedb_control::session::Session;
 use nodedb_planner::plan::Cost;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::build::Sql;
 use nodedb_sql::{parse, sql};
 use nodedb_sync::{Column, Object, PullTable, Row, Schema};
+use nodedb_transaction::catalog::sync::stamps_key;
+use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::persist::sync::{self, Data, PAGE_ROWS};
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{Collection, Failure, Result, SqlState, Value, budget, key};
 

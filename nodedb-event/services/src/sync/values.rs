@@ -3,8 +3,8 @@
 //! JSON that the parser of messages would change is sent as a string in a [`WRAPPED`] object (W4).
 
 use arrow::array::RecordBatch;
-use nodedb_control::write::sync::as_text;
 use nodedb_sync::{Object, WRAPPED, is_too_deep, unwrapped};
+use nodedb_transaction::write::sync::as_text;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value, budget, text};
 use serde_json::Value as Json;

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::share::Claimant;
-use nodedb_control::background::{BackgroundJob, JobContext};
-use nodedb_control::catalog::topic::{Message, Partition, Topic};
-use nodedb_control::execute::topic;
-use nodedb_control::node::Worker;
-use nodedb_control::node::activity::Origin;
 use nodedb_control::session::Session;
-use nodedb_control::transaction::locks::table;
-use nodedb_control::write;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_transaction::background::{BackgroundJob, JobContext};
+use nodedb_transaction::catalog::topic::{Message, Partition, Topic};
+use nodedb_transaction::execute::topic;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::transaction::locks::table;
+use nodedb_transaction::write;
 use nodedb_types::{Collection, CollectionId, Result};
 use tokio::sync::watch;
 

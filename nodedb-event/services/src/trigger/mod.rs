@@ -8,13 +8,13 @@
 use std::sync::Arc;
 
 use nodedb_bridge::event::{EventOp, WriteEvent};
-use nodedb_control::catalog::consumer::Position;
-use nodedb_control::catalog::system;
 use nodedb_control::session::Session;
-use nodedb_control::transaction::routine_calls::{Invocation, TriggerData};
 use nodedb_event::retry::OnFailure;
 use nodedb_planner::plan::trigger::PlannedTrigger;
 use nodedb_query::BindContext;
+use nodedb_transaction::catalog::consumer::Position;
+use nodedb_transaction::catalog::system;
+use nodedb_transaction::transaction::routine_calls::{Invocation, TriggerData};
 use nodedb_types::limits::{
     ASYNC_TRIGGER_ATTEMPTS, ASYNC_TRIGGER_BATCH_MS, ASYNC_TRIGGER_DEPTH_MAX,
 };

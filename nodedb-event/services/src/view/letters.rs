@@ -9,12 +9,12 @@ use std::ops::Bound;
 
 use nodedb_bridge::op::ordered;
 use nodedb_bridge::plan::Source;
-use nodedb_control::catalog::consumer::LETTER_COLUMNS;
-use nodedb_control::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
-use nodedb_control::node::Worker;
-use nodedb_control::persist::consumer::{self as stored, Edit, Tally};
-use nodedb_control::persist::store;
 use nodedb_control::session::Session;
+use nodedb_transaction::catalog::consumer::LETTER_COLUMNS;
+use nodedb_transaction::catalog::system::{self, CONSUMERS, DEAD_LETTERS};
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::persist::consumer::{self as stored, Edit, Tally};
+use nodedb_transaction::persist::store;
 use nodedb_types::limits::DEAD_LETTERS_SHOWN_MAX;
 use nodedb_types::{
     CollectionId, CommitTs, Failure, Result, SqlState, Value, json, key, threshold,
@@ -230,7 +230,7 @@ impl Letters {
             == 0
         {
             // Another task has run the consumer meanwhile.
-            return Err(nodedb_control::transaction::changed_meanwhile());
+            return Err(nodedb_transaction::transaction::changed_meanwhile());
         }
         let rows = deleted.into_iter().chain(added.into_iter().map(Ok));
         let rows = rows.collect::<Result<_>>()?;

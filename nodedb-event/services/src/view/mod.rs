@@ -17,22 +17,22 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::catalog::consumer::{Definition, Position};
-use nodedb_control::ddl::table::incremental::{Analysis, State};
-use nodedb_control::ddl::table::materialized;
-use nodedb_control::execute::nested::RunAs;
-use nodedb_control::node::Worker;
 use nodedb_control::session::Session;
 use nodedb_control::session::transient::is_transient;
-use nodedb_control::transaction::StatementContext;
-use nodedb_control::write;
+use nodedb_ddl::table::incremental::{Analysis, State};
+use nodedb_ddl::table::materialized;
 use nodedb_event::retry::OnFailure;
 use nodedb_expr::function::caught::is_caught;
 use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::consumer::{Definition, Position};
+use nodedb_transaction::execute::nested::RunAs;
+use nodedb_transaction::node::Worker;
+use nodedb_transaction::transaction::StatementContext;
+use nodedb_transaction::write;
 use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Result, SqlState, Value};
 
 use crate::consumer::feeds::Feeds;
@@ -397,7 +397,7 @@ async fn write_view(
         let transaction = &context.require_command()?.transaction;
         transaction.check_filled(&context.schema_versions)?;
         // The runner repeats the whole batch.
-        let again = async || Err(nodedb_control::transaction::changed_meanwhile());
+        let again = async || Err(nodedb_transaction::transaction::changed_meanwhile());
         Box::pin(write::write(&context, *plan, again)).await
     };
     let written = session.run_restricted(run_as.role(), &deadline, write);

@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use nodedb_control::catalog::group::Source;
-use nodedb_control::catalog::webhook::{Options, Webhook};
 use nodedb_control::session::{Session, utility};
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_transaction::catalog::group::Source;
+use nodedb_transaction::catalog::webhook::{Options, Webhook};
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 
 pub fn columns(with_secrets: bool) -> Arc<[ResultColumn]> {

@@ -8,12 +8,12 @@ pub(crate) mod outgoing;
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_control::catalog::Snapshot;
-use nodedb_control::catalog::consumer::Position;
-use nodedb_control::catalog::webhook::Webhook;
 use nodedb_control::session::Session;
 use nodedb_event::retry::OnFailure;
 use nodedb_event::webhook::{Delivery, Sender};
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::consumer::Position;
+use nodedb_transaction::catalog::webhook::Webhook;
 use nodedb_types::{CollectionId, Failure, Result};
 
 use self::outgoing::{Outgoing, Reader};

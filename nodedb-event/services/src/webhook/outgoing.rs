@@ -7,10 +7,10 @@ use std::rc::Rc;
 
 use nodedb_bridge::port::FeedRequest;
 use nodedb_bridge::share::Claimant;
-use nodedb_control::catalog::consumer::{Definition, Position};
-use nodedb_control::catalog::group;
-use nodedb_control::execute::topic;
-use nodedb_control::node::Worker;
+use nodedb_transaction::catalog::consumer::{Definition, Position};
+use nodedb_transaction::catalog::group;
+use nodedb_transaction::execute::topic;
+use nodedb_transaction::node::Worker;
 use nodedb_types::limits::CONSUMER_BATCH_BYTES;
 use nodedb_types::{CollectionId, CommitTs, Result, StreamId};
 use tokio::sync::watch;

@@ -4,10 +4,10 @@ use std::fmt::Display;
 
 use nodedb_bridge::latency::{BOUNDS_US, Latencies, SharedLatencies};
 use nodedb_bridge::report::CoreReport;
-use nodedb_control::node::activity::{Protocol, now_us};
-use nodedb_control::node::monitor::{self, HostState};
-use nodedb_control::node::statistics::DatabaseCounters;
-use nodedb_control::node::{Node, locks};
+use nodedb_transaction::node::activity::{Protocol, now_us};
+use nodedb_transaction::node::monitor::{self, HostState};
+use nodedb_transaction::node::statistics::DatabaseCounters;
+use nodedb_transaction::node::{Node, locks};
 
 use super::{escaped, head, line};
 use crate::shared::Listening;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use axum::body::Bytes;
 use nodedb_bridge::schedule;
-use nodedb_control::node::Node;
 use nodedb_executor::{TemporaryFile, TemporaryFiles};
 use nodedb_expr::catalog::{Files, VirtualTable};
+use nodedb_transaction::node::Node;
 use nodedb_types::delimited::Dialect;
 use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
 use tokio::sync::mpsc;
@@ -29,7 +29,7 @@ const PREVIEW_ROWS: usize = 20;
 const PREVIEW_CELL_BYTES: usize = 500;
 const PREVIEW_BYTES: usize = 256 << 10;
 /// Bytes of rows that go to the session at a time.
-const PIECE_BYTES: usize = nodedb_control::execute::bulk::BYTES;
+const PIECE_BYTES: usize = nodedb_transaction::execute::bulk::BYTES;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Format {

@@ -14,7 +14,6 @@ use std::rc::Rc;
 
 use bytes::BytesMut;
 use nodedb_bridge::account::Charge;
-use nodedb_control::node::listed::Details;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Tag;
 use nodedb_control::session::kept::{Evicted, KeptStatement};
@@ -23,6 +22,7 @@ use nodedb_expr::type_name::absent;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse;
 use nodedb_sql::statement::cursor::PreparedStatement;
+use nodedb_transaction::node::listed::Details;
 use nodedb_types::limits::PREPARED_PER_SESSION_MAX;
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::account::Charge;
-use nodedb_control::node::listed::{Details, Listing};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::kept::Paused;
@@ -14,6 +13,7 @@ use nodedb_control::session::portal::{self, Remaining};
 use nodedb_expr::size::heap_bytes;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse;
+use nodedb_transaction::node::listed::{Details, Listing};
 use nodedb_types::{Result, Value};
 
 use super::Statement;

@@ -1,0 +1,140 @@
+//! Ordered indexes on text with a nondeterministic collation. Such an index has a hidden column of equality keys in place of
+//! the text. See [`nodedb_expr::collation`].
+
+use std::sync::Arc;
+
+use nodedb_expr::collation::{is_nondeterministic, key_column_name, keyed_column};
+use nodedb_sql::build::Sql;
+use nodedb_sql::name::ident;
+use nodedb_sql::sql;
+use nodedb_sql::stored::stored_expression;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_types::schema::Reference;
+use nodedb_types::{Collection, Column, DataType, Failure, Index, Result};
+use sqlparser::ast::Expr;
+
+use super::{VACANT, computed};
+use crate::change::DdlContext;
+use crate::stop::Stop;
+use crate::table::rewrite;
+
+/// Whether a database has a nondeterministic collation.
+pub(crate) fn is_needed(catalog: &Snapshot) -> bool {
+    catalog
+        .collations()
+        .any(|own| is_nondeterministic(&own.order))
+}
+
+/// Whether a column has a nondeterministic collation.
+pub(crate) fn is_keyed(catalog: &Snapshot, column: &Column) -> bool {
+    let order = column
+        .collation
+        .as_ref()
+        .and_then(|name| catalog.order_of(name));
+    order.is_some_and(|own| is_nondeterministic(&own))
+}
+
+/// Builds the call that gives the equality key of an expression if it has one, and else its value.
+pub(super) fn key_of(e: &Expr) -> Result<Expr> {
+    sql!("pg_catalog.ndb_collation_key({})", Sql::expression(e)).expr()
+}
+
+/// Makes the columns of an index fit their collations in `table`. It adds hidden columns to `table` where they are missing.
+/// The caller must then rewrite all rows.
+pub(crate) fn fit(catalog: &Snapshot, table: &mut Collection, index: &mut Index) -> Result<()> {
+    let is_exclusion = index.properties.exclusion.is_some();
+    for place in index.properties.condition_columns..index.columns.len() {
+        let at = keyed_column(table, index.columns[place]).unwrap_or(index.columns[place]);
+        index.columns[place] = at;
+        if matches!(&*index.method, "btree" | "hash") && is_keyed(catalog, &table.columns[at]) {
+            let name = table.columns[at].name.clone();
+            if is_exclusion {
+                return Err(refused("an exclusion or deferrable constraint", &name));
+            }
+            let text = stored_expression(&key_of(&Expr::Identifier(ident(&name)))?)?;
+            index.columns[place] = computed(table, key_column_name(&name), text, DataType::Bytea);
+        }
+    }
+    Ok(())
+}
+
+/// Gives a locked table the hidden columns that its new `indexes` need, and returns its definition. If that takes a rewrite,
+/// the indexes and the new foreign keys `references` get the table's new id.
+pub(crate) async fn prepare(
+    ddl: &DdlContext,
+    table: Arc<Collection>,
+    indexes: &mut [Index],
+    references: &mut [Reference],
+    stop: &mut Stop,
+) -> Result<Arc<Collection>> {
+    let mut keyed = Collection::clone(&table);
+    for index in &mut *indexes {
+        fit(&ddl.catalog(), &mut keyed, index)?;
+    }
+    if keyed.columns == table.columns {
+        return Ok(table);
+    }
+    rewrite::as_owner(ddl, &table, keyed, stop).await?;
+    let now = ddl.catalog().require(&table.name)?.clone();
+    let to_itself = references.iter_mut().filter(|own| own.to == table.id);
+    to_itself.for_each(|own| own.to = now.id);
+    indexes.iter_mut().for_each(|own| own.collection = now.id);
+    Ok(now)
+}
+
+/// Returns the indexes of the table `old` as they must be in `new`, which a rewrite is about to fill. It adds the hidden
+/// columns that they need, and frees those that they no longer do.
+pub(crate) fn for_rewrite(
+    catalog: &Snapshot,
+    old: &Collection,
+    new: &mut Collection,
+) -> Result<Vec<Arc<Index>>> {
+    let mut all = Vec::new();
+    for index in catalog.indexes_by_age(old.id) {
+        let mut index = Index::clone(index);
+        fit(catalog, new, &mut index)?;
+        all.push(Arc::new(index));
+    }
+    for at in 0..new.columns.len() {
+        if keyed_column(new, at).is_some_and(|of| !is_keyed(catalog, &new.columns[of])) {
+            new.columns[at] = Column {
+                is_hidden: true,
+                ..Column::new(VACANT, new.columns[at].data_type)
+            };
+        }
+    }
+    Ok(all)
+}
+
+/// Fails with 0A000 if a column with a nondeterministic collation is in a key that compares the text itself.
+pub(crate) fn check_keys(catalog: &Snapshot, table: &Collection) -> Result<()> {
+    if table
+        .columns
+        .iter()
+        .all(|column| column.collation.is_none())
+    {
+        return Ok(());
+    }
+    let referring = table.references.iter().flat_map(|own| &own.columns);
+    let referenced = catalog
+        .references_to(table.id)
+        .flat_map(|(_, own)| &own.to_columns);
+    let keys = table.key.iter().chain(table.partition_key());
+    let mut all = keys
+        .chain(referring)
+        .chain(referenced)
+        .map(|at| &table.columns[*at]);
+    match all.find(|column| is_keyed(catalog, column)) {
+        Some(column) => Err(refused(
+            "a primary key, a foreign key or a partition key",
+            &column.name,
+        )),
+        None => Ok(()),
+    }
+}
+
+pub(crate) fn refused(what: &str, column: &str) -> Failure {
+    Failure::unsupported(format!("{what} with a nondeterministic collation"))
+        .with_detail(format!("Column \"{column}\" has such a collation."))
+        .with_hint("Use a unique constraint, or the type citext.")
+}

@@ -1,0 +1,188 @@
+//! Builds the entries of a new unique index from the existing rows.
+
+use std::sync::Arc;
+
+use arrow::array::RecordBatch;
+use nodedb_bridge::plan::{
+    Expected, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery,
+    StagedRow, WriteBatch,
+};
+use nodedb_bridge::reply::Frame;
+use nodedb_bridge::request::{Op, Statement};
+use nodedb_transaction::execute::read;
+use nodedb_transaction::transaction::{StatementContext, two_phase};
+use nodedb_transaction::write::{Entries, cut_writes, put_hidden};
+use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
+use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, SqlState};
+
+use crate::change::DdlContext;
+use nodedb_dispatch::collect::{broken_off, unexpected};
+use nodedb_dispatch::route::Pace;
+
+/// Fills a new unique index with an entry for each row that the transaction sees. No other transaction writes the
+/// collection meanwhile. Fails with 23505 if two rows have the same values.
+pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> Result<()> {
+    let Some(entries) = Entries::of(collection, index) else {
+        return Ok(());
+    };
+    let (command, hidden) = (&ddl.command, entries.collection.id);
+    let mut own = ddl.context.clone();
+    own.command = Some(command.clone());
+    for_each_batch(ddl, collection.id, entries.output(), async |batch| {
+        let rows = entries.of_batch(&batch)?.into_iter();
+        let writes: Vec<_> = rows
+            .map(|(entry, _)| entry.insertion(&own, &entries))
+            .collect();
+        // A transaction with one snapshot would not see entries that are committed beside it.
+        let written = match command.transaction_ref.keeps_snapshot {
+            true => put_hidden(&own, command, hidden, writes).await,
+            false => autocommit(&own, hidden, writes).await,
+        };
+        written.map_err(|failure| not_unique(&index.name, entries.failure(collection, failure)))
+    })
+    .await
+}
+
+/// Scans `columns` of all rows of a collection, and calls `each` with every batch. It sees the rows as the schema change's
+/// transaction does.
+pub(crate) async fn for_each_batch(
+    ddl: &DdlContext,
+    collection: CollectionId,
+    columns: Vec<OutputColumn>,
+    each: impl AsyncFnMut(RecordBatch) -> Result<()>,
+) -> Result<()> {
+    let (statement, _guard) = ddl.reader().snapshot();
+    for_each_batch_in(ddl, &statement, collection, columns, each).await
+}
+
+/// Reads these columns of all rows of a collection, at the snapshot of `statement`.
+pub(crate) async fn for_each_batch_in(
+    ddl: &DdlContext,
+    statement: &Arc<Statement>,
+    collection: CollectionId,
+    columns: Vec<OutputColumn>,
+    mut each: impl AsyncFnMut(RecordBatch) -> Result<()>,
+) -> Result<()> {
+    let query = Arc::new(SetQuery {
+        collection,
+        shard: None,
+        sources: Vec::new(),
+        set: SetExpr::All,
+        order: Order::Any,
+        limit: None,
+        output: Output::Rows(columns.into_iter().collect()),
+        explain: false,
+        hints: Default::default(),
+    });
+    let context = ddl.reader();
+    for mut reader in read::ask(&context, statement, &query).await {
+        loop {
+            match reader.next().await {
+                Some(Frame::Batch(batch)) => each(batch).await?,
+                Some(Frame::End(_)) => break,
+                Some(Frame::Failed(failure)) => return Err(failure),
+                Some(other) => return Err(unexpected(&other)),
+                None => return Err(broken_off()),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Rewords a unique violation among existing rows as "could not create unique index". Other failures are returned
+/// unchanged.
+pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
+    if failure.code() != SqlState::UniqueViolation {
+        return failure;
+    }
+    let why = Failure::new(
+        SqlState::UniqueViolation,
+        format!("could not create unique index \"{constraint}\""),
+    );
+    match failure.detail() {
+        Some(detail) => why.with_detail(detail.replace(" already exists.", " is duplicated.")),
+        None => why,
+    }
+}
+
+/// Writes rows outside the caller's transaction, in several separate commits. This is not atomic, so `collection` must
+/// be a new one that no other session can see yet.
+pub async fn autocommit(
+    context: &StatementContext,
+    collection: CollectionId,
+    mut writes: Vec<RowWrite>,
+) -> Result<()> {
+    let (added, written) = (writes.len() as i64, writes.len() as u64);
+    let statistics = context.worker.node.sessions.tables.of(collection);
+    statistics.add(nodedb_expr::statistics::Changes { added, written });
+    // Only two-phase commit stores values out of line.
+    let inline_max = ROW_BYTES_MAX - VERSION_END_BYTES;
+    let is_large = |write: &mut RowWrite| matches!(&write.action, RowAction::Insert { row, .. } if row.len() > inline_max);
+    let large: Vec<RowWrite> = writes.extract_if(.., is_large).collect();
+    for write in large {
+        Box::pin(commit_large(context, collection, write)).await?;
+    }
+    let (worker, dispatcher) = (&context.worker, &context.worker.dispatcher);
+    let statement = &worker.system_statement(worker.node.clock.now());
+    let all = dispatcher
+        .scatter(writes)
+        .run(Pace::Parallel, async |core, rows| {
+            for rows in cut_writes(rows) {
+                let op = Op::Write(WriteBatch {
+                    collection,
+                    rows,
+                    returning: None,
+                });
+                let reader = dispatcher.send(core, statement, op).await;
+                dispatcher.written(reader).await?;
+            }
+            Ok(())
+        });
+    all.await.map(drop)
+}
+
+/// Inserts a row that does not fit one frame of the log, by two-phase commit.
+async fn commit_large(
+    context: &StatementContext,
+    collection: CollectionId,
+    write: RowWrite,
+) -> Result<()> {
+    let RowWrite {
+        shard,
+        key,
+        action:
+            RowAction::Insert {
+                row,
+                on_conflict: OnConflict::Fail,
+            },
+    } = write
+    else {
+        return Err(Failure::internal("a copied row that is no plain insert"));
+    };
+    let own = StatementContext {
+        command: None,
+        schema_versions: [].into(),
+        actor: ActorId::SYSTEM,
+        ..context.clone()
+    };
+    let row = StagedRow {
+        shard,
+        key,
+        expected: Expected::Absent,
+        row: Some(row),
+    };
+    two_phase::unhindered(context, two_phase::commit(own, collection, vec![row])).await?;
+    // The outcome is logged in the background. The schema change must not end before that.
+    let until = context.worker.node.clock.now();
+    let (dispatcher, statement) = (
+        &context.worker.dispatcher,
+        context.worker.system_statement(until),
+    );
+    dispatcher
+        .done(
+            dispatcher
+                .send_to(shard, &statement, Op::WaitLogged { until })
+                .await,
+        )
+        .await
+}

@@ -1,0 +1,71 @@
+//! What `CREATE INDEX … USING gin` and `USING gist` check beyond their contract.
+
+use nodedb_bridge::op::inverted::{Class, GIST, is_its};
+use nodedb_bridge::op::{Contract, spatial, vector};
+use nodedb_sql::statement::index::CreateIndex;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState};
+
+/// Chooses the index method for the given columns, and returns its contract. This is the method `named` in the statement,
+/// except that `gist` on a geometry or geography column becomes an R-tree.
+pub(super) fn contract_for(
+    named: &'static Contract,
+    table: &Collection,
+    columns: &[usize],
+) -> &'static Contract {
+    let is_shape = |at: &usize| {
+        matches!(
+            table.columns[*at].data_type,
+            DataType::Geometry(_) | DataType::Geography(_)
+        )
+    };
+    match named.method == GIST.method && columns.iter().any(is_shape) {
+        true => &spatial::CONTRACT,
+        false => named,
+    }
+}
+
+/// Fails with 22023 for a bad parameter of an operator class. The only parameter is `siglen`, which has no effect.
+pub(super) fn check_class_options(create: &CreateIndex, index: &Index) -> Result<()> {
+    for element in &create.elements {
+        for (at, (name, value)) in element.class_options.iter().enumerate() {
+            if name != "siglen" || at > 0 || index.method != GIST.method {
+                let message = format!("unrecognized parameter \"{name}\"");
+                return Err(Failure::new(SqlState::InvalidParameterValue, message));
+            }
+            vector::integer_option(name, value, 1..=2024)?;
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 42704 for an operator class whose extension is not installed.
+pub(super) fn check_extensions(
+    table: &Collection,
+    index: &Index,
+    catalog: &Snapshot,
+) -> Result<()> {
+    let method = &*index.method;
+    if !is_its(index) {
+        return Ok(());
+    }
+    let installed = catalog.extensions();
+    for (at, class) in Class::of_columns(table, index)?.into_iter().enumerate() {
+        let data_type = table.columns[index.columns[at]].data_type;
+        if let Some(needed) = class.extension(method, data_type)
+            && !installed.iter().any(|own| own.package.name == needed)
+        {
+            let missing = match index.operator_class_at(at) {
+                Some(name) => format!("operator class \"{name}\" does not exist"),
+                None => format!(
+                    "data type {} has no default operator class",
+                    data_type.plain_name()
+                ),
+            };
+            let message = format!("{missing} for access method \"{method}\"");
+            return Err(Failure::new(SqlState::UndefinedObject, message)
+                .with_hint(format!("It needs the extension \"{needed}\".")));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,235 @@
+//! `CREATE` and `ALTER AUTH PROVIDER`, `GRANT` and `REVOKE RESTRICTED ACCESS`, and `ALTER ROLE … BUDGET`.
+
+use std::sync::Arc;
+
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::end_user::{EndUserStatement, Keys, ProviderClauses};
+use nodedb_sql::statement::grant::Objects;
+use nodedb_transaction::catalog::model::invalid;
+use nodedb_transaction::catalog::object::{AuthProvider, Kind, Object};
+use nodedb_transaction::catalog::stream;
+use nodedb_types::access::{Access, Part};
+use nodedb_types::limits::KEY_SET_BYTES_MAX;
+use nodedb_types::role::{Right, Role};
+use nodedb_types::role_budget::Limit;
+use nodedb_types::{Failure, RelationName, Result, SqlState, untrusted_json};
+use serde_json::Value as Json;
+
+use super::{owned, routine};
+use crate::change::{DdlContext, Outcome, exists};
+use crate::stop::Stop;
+use crate::{grant, role};
+
+/// The cluster version that introduced these statements and restricted tokens. An older node would ignore a restriction.
+const VERSION: u16 = 5;
+/// The shortest secret of a provider, as RFC 7518 demands for HS256.
+const SECRET_BYTES_MIN: usize = 32;
+
+/// Fails with 55000 while the cluster may have a node that knows no end users (R8).
+pub fn check_version(ddl: &DdlContext) -> Result<()> {
+    ddl.require_cluster_version(VERSION, "this statement")
+}
+
+/// Fails with 22023 for a role that can have neither restricted sessions nor a budget.
+pub fn check_restrictable(role: &Role) -> Result<()> {
+    match role.has(Right::Superuser) || role.id.is_predefined() {
+        true => Err(invalid(format!(
+            "role \"{}\" is a superuser or predefined, and cannot be limited",
+            role.name
+        ))),
+        false => Ok(()),
+    }
+}
+
+pub async fn run(
+    ddl: &DdlContext,
+    statement: EndUserStatement,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    check_version(ddl)?;
+    match statement {
+        EndUserStatement::Access { is_grant, on } => open(ddl, &on, is_grant, stop).await?,
+        _ if !ddl.who().is_superuser => {
+            let message = "must be superuser to define auth providers and budgets";
+            return Err(Failure::new(SqlState::InsufficientPrivilege, message));
+        }
+        EndUserStatement::CreateProvider {
+            name,
+            if_not_exists,
+            clauses,
+        } => {
+            let name = RelationName::new("", fold(&name)?);
+            match owned::reserve_name(ddl, (Kind::AuthProvider, &name), stop).await {
+                Err(failure) if failure.code() == SqlState::DuplicateObject => {
+                    return exists(failure, if_not_exists);
+                }
+                reserved => reserved?,
+            }
+            let blank = AuthProvider {
+                id: super::new_id(ddl, stop).await?,
+                name,
+                issuer: String::new(),
+                audience: String::new(),
+                keys: Keys::Set(String::new()),
+                roles: Vec::new(),
+                role_claim: "role".to_owned(),
+                // It belongs to the built-in superuser, so it never passes to an ordinary role.
+                access: Access::default(),
+            };
+            super::insert(ddl, configured(ddl, blank, *clauses, stop).await?).await?;
+        }
+        EndUserStatement::AlterProvider { name, clauses } => {
+            let name = RelationName::new("", fold(&name)?);
+            if let Object::AuthProvider(old) =
+                owned::require_own(ddl, Kind::AuthProvider, &name, stop).await?
+            {
+                let new = configured(ddl, Arc::unwrap_or_clone(old), *clauses, stop).await?;
+                super::replace(ddl, new).await?;
+            }
+        }
+        EndUserStatement::Budget {
+            role: name,
+            is_total,
+            limits,
+        } => {
+            let mut held =
+                role::held(ddl, &ddl.role(&name)?.name, check_restrictable, stop).await?;
+            set_budget(&mut held, is_total, &limits)?;
+            role::write(ddl, held).await?;
+        }
+    }
+    Ok(Outcome::Done)
+}
+
+/// Applies the clauses of a statement to a provider, and checks the result.
+async fn configured(
+    ddl: &DdlContext,
+    mut own: AuthProvider,
+    clauses: ProviderClauses,
+    stop: &mut Stop,
+) -> Result<Object> {
+    own.issuer = clauses.issuer.unwrap_or(own.issuer);
+    own.audience = clauses.audience.unwrap_or(own.audience);
+    own.keys = clauses.keys.unwrap_or(own.keys);
+    if let Keys::Set(text) = &mut own.keys {
+        // The first character tells a key set from a URL.
+        *text = text.trim().to_owned();
+    }
+    own.role_claim = clauses.role_claim.unwrap_or(own.role_claim);
+    if !clauses.roles.is_empty() {
+        own.roles.clear();
+    }
+    for name in &clauses.roles {
+        let role = ddl.role(name)?;
+        check_restrictable(&role)?;
+        ddl.keep_role(role.id, stop).await?;
+        own.roles.push(role.id);
+    }
+    if own.issuer.is_empty()
+        || own.audience.is_empty()
+        || own.roles.is_empty()
+        || own.keys == Keys::Set(String::new())
+    {
+        return Err(invalid(
+            "an auth provider needs ISSUER, AUDIENCE, ROLES, and JWKS or SECRET",
+        ));
+    }
+    match &own.keys {
+        Keys::Secret(secret) if secret.0.len() < SECRET_BYTES_MIN => {
+            return Err(invalid(format!(
+                "the secret must have at least {SECRET_BYTES_MIN} bytes"
+            )));
+        }
+        Keys::Secret(_) => {}
+        Keys::Set(set) if set.starts_with('{') => check_key_set(set)?,
+        Keys::Set(url) => ddl
+            .worker()
+            .node
+            .sessions
+            .consumers
+            .outbound()?
+            .check(url)?,
+    }
+    Ok(Object::AuthProvider(Arc::new(own)))
+}
+
+/// Every role can read a key set in `ndb_auth_providers`, so it must have no private or symmetric key.
+fn check_key_set(text: &str) -> Result<()> {
+    let is_public = |key: &Json| key.get("d").or(key.get("k")).is_none();
+    let set: Json = untrusted_json::parse(text).unwrap_or_default();
+    match set["keys"].as_array() {
+        Some(keys) if text.len() <= KEY_SET_BYTES_MAX && keys.iter().all(is_public) => Ok(()),
+        _ => Err(invalid(
+            "JWKS must be a URL, or a JSON Web Key Set of public keys",
+        )),
+    }
+}
+
+fn set_budget(role: &mut Role, is_total: bool, given: &[(String, String)]) -> Result<()> {
+    let limits = match is_total {
+        true => &mut role.budget.total,
+        false => &mut role.budget.each,
+    };
+    if given.is_empty() {
+        limits.clear();
+    }
+    for (name, value) in given {
+        let limit = Limit::named(name)?;
+        if is_total && !limit.is_sum() {
+            return Err(invalid(format!("{name} cannot be part of a total budget")));
+        }
+        match value.eq_ignore_ascii_case("default") {
+            true => limits.remove(&limit),
+            false => limits.insert(limit, limit.parse(value)?),
+        };
+    }
+    Ok(())
+}
+
+/// Opens objects to restricted sessions, or closes them. Only their owner can.
+async fn open(ddl: &DdlContext, on: &Objects, is_open: bool, stop: &mut Stop) -> Result<()> {
+    let (catalog, mut all) = (ddl.catalog(), Vec::new());
+    let unsupported = || {
+        Failure::unsupported("RESTRICTED ACCESS on these objects")
+            .with_hint("Name each table, view, topic, change stream or routine.")
+    };
+    match on {
+        Objects::Tables(names) => {
+            for name in names {
+                match grant::relation(ddl, catalog.relation(name)?)? {
+                    grant::Object::Sequence(_) => return Err(unsupported()),
+                    relation => all.push((relation, Part::Whole)),
+                }
+            }
+        }
+        Objects::Routines(signatures) => {
+            for signature in signatures {
+                all.push((
+                    grant::Object::Routine(routine::find(ddl, signature)?),
+                    Part::Whole,
+                ));
+            }
+        }
+        Objects::Streams(names) => {
+            for name in names {
+                for one in stream::readable(&catalog, &ddl.who(), &fold(name)?)? {
+                    all.push((
+                        grant::Object::Table(one.table.name.clone()),
+                        Part::Stream(one.stream.id),
+                    ));
+                }
+            }
+        }
+        _ => return Err(unsupported()),
+    }
+    for (object, part) in all {
+        let (kind, name) = object.shown();
+        let change = |access: &mut Access| {
+            access.opened.retain(|other| *other != part);
+            access.opened.extend(is_open.then_some(part));
+            ddl.owns(access, kind, name)
+        };
+        grant::change(ddl, &object, change, stop).await?;
+    }
+    Ok(())
+}

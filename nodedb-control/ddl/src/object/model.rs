@@ -1,0 +1,166 @@
+//! `CREATE MODEL` and `ALTER MODEL`.
+//!
+//! Like a webhook, a model makes the server connect to other machines, so it takes the privilege `CREATE` on the database.
+//! A local model reads the server's files and uses its processors, so only a superuser can define one.
+
+use std::sync::Arc;
+
+use nodedb_expr::name::denied;
+use nodedb_sql::name::fold;
+use nodedb_sql::statement::model::{Action, ModelStatement};
+use nodedb_transaction::catalog::model::{self, Model, Options, Provider, invalid};
+use nodedb_transaction::catalog::object::{Kind, Object};
+use nodedb_transaction::catalog::pending::Change;
+use nodedb_transaction::catalog::system;
+use nodedb_types::access::{Access, ObjectKind, Privilege};
+use nodedb_types::{Failure, RelationName, Result, SqlState};
+
+use super::owned;
+use crate::change::{DdlContext, Outcome, exists};
+use crate::stop::Stop;
+
+pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -> Result<Outcome> {
+    let name = Model::key(&fold(&statement.name)?);
+    match statement.action {
+        Action::Create {
+            if_not_exists,
+            options,
+        } => match create(ddl, name, &options, stop).await {
+            Err(failure) if failure.code() == SqlState::DuplicateObject => {
+                return exists(failure, if_not_exists);
+            }
+            created => created?,
+        },
+        Action::Set(given) => {
+            let mut changed = lock_own(ddl, &name, stop).await?;
+            let before = changed.options.clone();
+            configure(ddl, &mut changed.options, &given, stop).await?;
+            check_same_vectors(ddl, &name, &before, &changed.options)?;
+            let keeps_key =
+                before.api_key.is_some() && given.iter().all(|(name, _)| name != "api_key");
+            if keeps_key && before.url != changed.options.url && !ddl.who().is_superuser {
+                // The new endpoint would get a key that the owner may not know.
+                return Err(invalid("api_key must be specified again when url changes")
+                    .with_hint("Specify the key, or '' for none."));
+            }
+            replace(ddl, changed).await?;
+        }
+        Action::Rename(to) => {
+            let (old, to) = (lock_own(ddl, &name, stop).await?, Model::key(&fold(&to)?));
+            owned::reserve_name(ddl, (Kind::Model, &to), stop).await?;
+            ddl.delete(system::NAMES, owned::name_key(ddl, Kind::Model, &name))
+                .await?;
+            ddl.note(Change::DropObject(Object::Model(Arc::new(old.clone()))));
+            replace(ddl, Model { name: to, ..old }).await?;
+        }
+        Action::Owner(to) => owned::change_owner(ddl, Kind::Model, &name, &to, stop).await?,
+    }
+    Ok(Outcome::Done)
+}
+
+/// Locks a model until the transaction ends. Fails with 42704 if it does not exist.
+pub(crate) async fn lock(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<Model> {
+    super::lock(ddl, Kind::Model, &Model::key(name), stop).await?;
+    ddl.catalog().model(name).map(|model| Model::clone(model))
+}
+
+async fn lock_own(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Result<Model> {
+    owned::require_own(ddl, Kind::Model, name, stop).await?;
+    ddl.catalog().model(name).map(|model| Model::clone(model))
+}
+
+/// Replaces the stored definition of a locked model.
+async fn replace(ddl: &DdlContext, model: Model) -> Result<()> {
+    super::replace(ddl, Object::Model(Arc::new(model))).await
+}
+
+async fn create(
+    ddl: &DdlContext,
+    name: RelationName,
+    given: &[(String, String)],
+    stop: &mut Stop,
+) -> Result<()> {
+    let (catalog, who) = (ddl.catalog(), ddl.who());
+    let database = catalog.database();
+    if !database
+        .access
+        .allows(ObjectKind::Database, &who)
+        .has(Privilege::Create)
+    {
+        return Err(denied("database", &database.name)
+            .with_hint("A model needs the privilege CREATE on the database."));
+    }
+    ddl.keep_role(who.role, stop).await?;
+    owned::reserve_name(ddl, (Kind::Model, &name), stop).await?;
+    let mut options = Options::default();
+    configure(ddl, &mut options, given, stop).await?;
+    let model = Model {
+        id: super::new_id(ddl, stop).await?,
+        name,
+        options,
+        access: Access::of(who.role),
+    };
+    super::insert(ddl, Object::Model(Arc::new(model))).await
+}
+
+/// A local model without `dimensions` is loaded to find them.
+async fn configure(
+    ddl: &DdlContext,
+    options: &mut Options,
+    given: &[(String, String)],
+    stop: &mut Stop,
+) -> Result<()> {
+    given
+        .iter()
+        .try_for_each(|(name, value)| options.set(name, value))?;
+    let consumers = &ddl.worker().node.sessions.consumers;
+    if options.provider == Provider::OpenAi {
+        return match &options.url {
+            Some(url) if options.dimensions > 0 => consumers.outbound()?.check(url),
+            _ => Err(invalid(
+                "a model at an endpoint needs the options url and dimensions",
+            )),
+        };
+    }
+    if !ddl.who().is_superuser {
+        return Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            "must be superuser to define a local model",
+        ));
+    }
+    let models = consumers.local_models()?;
+    if options.url.is_some() || options.api_key.is_some() || options.send_dimensions {
+        return Err(invalid(
+            "a local model has no url, api_key or send_dimensions",
+        ));
+    }
+    let Some(model) = &options.model else {
+        return Err(invalid("a local model needs the option model")
+            .with_hint("Specify a name such as 'sentence-transformers/all-MiniLM-L6-v2', or the absolute path of a directory."));
+    };
+    if options.dimensions == 0 {
+        let sample = stop
+            .unless(models.embed(model, vec!["sample".to_owned()]))
+            .await??;
+        options.set("dimensions", &sample.concat().len().to_string())?;
+    }
+    Ok(())
+}
+
+/// Fails with 2BP01 if a column would hold the vectors of two models, whose distances mean nothing.
+fn check_same_vectors(ddl: &DdlContext, name: &str, old: &Options, new: &Options) -> Result<()> {
+    let is_same =
+        (old.provider, &old.model, old.dimensions) == (new.provider, &new.model, new.dimensions);
+    let Some(used) = model::dependents(&ddl.catalog(), name)
+        .pop()
+        .filter(|_| !is_same)
+    else {
+        return Ok(());
+    };
+    let message = format!(
+        "cannot change provider, model or dimensions of model {name}, because a column uses it"
+    );
+    Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+        .with_detail(format!("{used} depends on model {name}"))
+        .with_hint("Create another model, and a column for it."))
+}

@@ -1,0 +1,164 @@
+//! Limits the memory that the definitions of roles take (B2).
+//!
+//! An uncommitted definition is charged to its transaction, like rows that a statement holds. Committed definitions of all
+//! databases share a limit, which is divided among their owners. It is checked by the statement that adds to them, never
+//! when the catalog is loaded (N1). Statements of superusers are not limited, so a dump always loads.
+//!
+//! A count visits all definitions. It leaves a credit of bytes that any owner may add without another count.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use nodedb_bridge::share::{Claimant, allowance};
+use nodedb_planner::plan::Cost;
+use nodedb_transaction::catalog::pending::Change;
+use nodedb_transaction::catalog::{Snapshot, footprint};
+use nodedb_transaction::transaction::StatementContext;
+use nodedb_types::limits::{
+    CATALOG_SHARE_OF_NODE, DEFINITION_BYTES_MAX, DEFINITION_BYTES_MIN, DEFINITION_COPIES,
+};
+use nodedb_types::{Failure, Result, RoleId, SqlState};
+
+use super::change::DdlContext;
+
+const HINT: &str = "Drop objects that are not needed, or start the server with more --memory.";
+/// All definitions are counted again at the latest when this fraction of the limit was added.
+const RECOUNT_SHARE: usize = 64;
+
+/// Returns how many more objects of one kind the owner `own` may have, given its fair share of `capacity`. `owners` yields
+/// the owner of each existing object.
+pub(super) fn room<T: PartialEq>(
+    ddl: &DdlContext,
+    capacity: usize,
+    owners: impl Iterator<Item = T>,
+    own: T,
+) -> usize {
+    let (total, held) = owners.fold((0, 0), |(total, held), owner| {
+        (total + 1, held + usize::from(owner == own))
+    });
+    allowance(ddl.context.deadline.claimant(), capacity, total, held)
+}
+
+/// Charges the transaction for the memory of the catalog definitions that it has created since the last call. Fails with
+/// 53200 if that exceeds the memory limit.
+pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
+    if ddl.context.deadline.claimant() == Claimant::Superuser {
+        return Ok(());
+    }
+    let footprints = &ddl.worker().node.footprints;
+    let bytes = |change: &Change| footprints.of_change(change);
+    (ddl.command.transaction.schema).charge(|| ddl.context.account(), bytes)
+}
+
+/// Checks that the definitions that a DDL statement has added or changed fit the catalog's memory limits. Call it at
+/// the end of the statement. `before` is the catalog at its start. `is_loading` is true while a superuser loads a dump,
+/// and turns off the size limit for single definitions.
+pub async fn check_statement(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    is_loading: bool,
+) -> Result<()> {
+    let (transaction, number) = (
+        &ddl.command.transaction,
+        ddl.command.transaction_ref.command,
+    );
+    let changes = transaction.schema.since(number);
+    if !is_loading {
+        changes
+            .iter()
+            .try_for_each(|change| check_size(ddl, before, change))?;
+    }
+    if ddl.context.deadline.claimant() == Claimant::Superuser {
+        // It may have given definitions to other roles.
+        ddl.worker().node.footprints.set_credit(0);
+        return Ok(());
+    }
+    charge_pending(ddl)?;
+    check(
+        &ddl.context,
+        before.clone(),
+        transaction.catalog(),
+        &changes,
+    )
+    .await
+}
+
+/// Fails with 54000 if a change makes a definition that leaves no room in its row for a dump and a load (C1). A load may
+/// have made it that large, so it may keep the size that it has in `before`.
+fn check_size(ddl: &DdlContext, before: &Snapshot, change: &Change) -> Result<()> {
+    let most = DEFINITION_BYTES_MIN + DEFINITION_COPIES * DEFINITION_BYTES_MAX;
+    let footprints = &ddl.worker().node.footprints;
+    if footprints.of_change(change)? <= most {
+        return Ok(());
+    }
+    let dumped = |change: &Change| footprints.of_change(&footprint::as_dumped(change));
+    if let Some(old) = footprint::replaced(before, change)
+        && dumped(change)? <= dumped(&old)?
+    {
+        return Ok(());
+    }
+    let message = format!("the definition is larger than {DEFINITION_BYTES_MAX} bytes");
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+}
+
+/// Fails with 54000 if `changes` grow an owner's definitions beyond that owner's share of the memory limit. `before` and
+/// `after` are the catalog without and with the changes.
+pub(super) async fn check(
+    context: &StatementContext,
+    before: Arc<Snapshot>,
+    after: Arc<Snapshot>,
+    changes: &[Change],
+) -> Result<()> {
+    let owners = changes.iter();
+    let owners: BTreeSet<_> = (owners.filter_map(|new| footprint::owner(&after, new))).collect();
+    if owners.is_empty() || context.deadline.claimant() == Claimant::Superuser {
+        return Ok(());
+    }
+    let node = &context.worker.node;
+    let added = changes.iter().map(|new| node.footprints.of_change(new));
+    if (node.footprints).spend_credit(added.sum::<Result<usize>>()?) {
+        return Ok(());
+    }
+    let (footprints, mut others) = (node.footprints.clone(), node.catalogs.snapshots());
+    others.retain(|other| other.database_id() != after.database_id());
+    let capacity = node.memory.limit() / CATALOG_SHARE_OF_NODE;
+    let check = move || {
+        let with = |own: &Arc<Snapshot>| {
+            footprints.by_owner(&[&others[..], std::slice::from_ref(own)].concat())
+        };
+        let of = |all: &BTreeMap<RoleId, usize>, owner| all.get(&owner).copied().unwrap_or(0);
+        let now = with(&after)?;
+        let total = now.values().sum();
+        let largest = now.iter().max_by_key(|(_, own)| **own);
+        let least = largest.map_or(0, |(owner, own)| {
+            allowance(Claimant::Role(*owner), capacity, total, *own)
+        });
+        footprints.set_credit(least.min(capacity / RECOUNT_SHARE));
+        for &owner in &owners {
+            let own = of(&now, owner);
+            if allowance(Claimant::Role(owner), capacity, total, own) == 0
+                && own > of(&with(&before)?, owner)
+            {
+                return Err(exceeded(&after, owner, own, capacity));
+            }
+        }
+        Ok(())
+    };
+    context.computer().run(Cost::Unknown, check).await
+}
+
+fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) -> Failure {
+    let role = catalog.role_by_id(owner);
+    let name = role.as_ref().map_or("", |role| &role.name);
+    let message = format!("the definitions of role \"{name}\" take too much memory");
+    Failure::new(SqlState::ProgramLimitExceeded, message)
+        .with_detail(format!(
+            "They would take {bytes} bytes, which is more than its share of {capacity} bytes."
+        ))
+        .with_hint(HINT)
+}
+
+/// Whether a failure is the error for an owner whose catalog definitions have used up their share of the memory limit.
+pub fn is_exceeded(failure: &Failure) -> bool {
+    failure.hint() == Some(HINT)
+}

@@ -1,0 +1,438 @@
+//! `CREATE`, `ALTER` and `DROP ROLE`.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use nodedb_sql::statement::database::StoredSetting;
+use nodedb_sql::statement::role::Options;
+use nodedb_transaction::catalog::pending::Change;
+use nodedb_transaction::catalog::role::row;
+use nodedb_transaction::catalog::system;
+use nodedb_transaction::execute::compute::offload;
+use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::random::random;
+use nodedb_types::datetime::parse_timestamptz_in;
+use nodedb_types::limits::{ROW_BYTES_MAX, SETTINGS_BYTES_MAX};
+use nodedb_types::role::{OWNER, Right, Role};
+use nodedb_types::scram::Verifier;
+use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
+
+use super::attempt::Definition;
+use super::change::{DdlContext, Outcome};
+use super::stop::Stop;
+use super::{grant, locks, owner};
+
+/// The longest SCRAM verifier, in bytes. Its salt is sent to clients that have not logged in.
+const VERIFIER_BYTES_MAX: usize = 512;
+
+fn undefined(name: &str) -> Failure {
+    let message = format!("role \"{name}\" does not exist");
+    Failure::new(SqlState::UndefinedObject, message)
+}
+
+fn taken(name: &str) -> Failure {
+    let message = format!("role \"{name}\" already exists");
+    Failure::new(SqlState::DuplicateObject, message)
+}
+
+fn required(name: &str) -> Failure {
+    let message = format!("cannot drop role {name} because it is required by the database system");
+    Failure::new(SqlState::DependentObjectsStillExist, message)
+}
+
+/// Fails with 42939 for a name that means something else.
+fn check_name(name: &str) -> Result<()> {
+    let failure = |message: String| Err(Failure::new(SqlState::ReservedName, message));
+    if name.starts_with("pg_") {
+        return failure(format!("role name \"{name}\" is reserved"))
+            .map_err(|f| f.with_detail("Role names starting with \"pg_\" are reserved."));
+    }
+    match name {
+        "public" | "none" => failure(format!("role name \"{name}\" is reserved")),
+        _ => Ok(()),
+    }
+}
+
+fn refused(message: &str) -> Failure {
+    Failure::new(SqlState::InsufficientPrivilege, message)
+}
+
+/// Fails with 42501 unless the changer's role may make, change or drop this one. `options`: what is to change;
+/// `None` for everything else than that.
+fn check_may(ddl: &DdlContext, role: &Role, options: Option<&Options>, what: &str) -> Result<()> {
+    let who = ddl.who();
+    if who.is_superuser {
+        return Ok(());
+    }
+    let changes = |right: Right| {
+        let mut given = options.into_iter().flat_map(|options| &options.rights);
+        role.has(right) || given.any(|(known, _)| *known == right)
+    };
+    if changes(Right::Superuser) {
+        let message = "must be superuser to alter superuser roles or change superuser attribute";
+        return Err(refused(message));
+    }
+    if changes(Right::Replication) {
+        let message =
+            "must be superuser to alter replication roles or change replication attribute";
+        return Err(refused(message));
+    }
+    if changes(Right::BypassRls) {
+        return Err(refused("must be superuser to change bypassrls attribute"));
+    }
+    if role.id != who.role && ddl.catalog().runs_scripts(role.id) {
+        return Err(refused(
+            "must be superuser to alter roles that may run scripts",
+        ));
+    }
+    let own = ddl.catalog().role_by_id(who.role);
+    let is_password_only = options.is_some_and(Options::is_password_only);
+    match own.is_some_and(|own| own.has(Right::CreateRole))
+        || role.id == who.role && is_password_only
+    {
+        true => Ok(()),
+        false => Err(refused(what)),
+    }
+}
+
+/// Sets what a statement says; gives notices.
+async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Vec<Failure>> {
+    let mut notices = Vec::new();
+    let is_cleared = matches!(options.password, Some(None));
+    for (right, is_given) in options.rights {
+        role.set(right, is_given);
+    }
+    if let Some(most) = options.connections_max {
+        role.connections_max = most;
+    }
+    if let Some(until) = options.valid_until {
+        let zone = &ddl.context.info.style.zone;
+        role.valid_until = match until.trim().eq_ignore_ascii_case("infinity") {
+            true => None,
+            false => Some(parse_timestamptz_in(&until, zone)?),
+        };
+    }
+    if let Some(password) = options.password {
+        role.password = match password {
+            None => None,
+            Some(secret) => verifier(ddl, secret.0).await?,
+        };
+        let mut notice = |message: &str| {
+            notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
+        };
+        if role.password.is_none() && !is_cleared {
+            notice("empty string is not a valid password, clearing password");
+        }
+        if role.password.is_none() && role.id == RoleId::OWNER {
+            notice("any user of this machine can now connect as superuser without a password");
+        }
+    }
+    let is_on_network = ddl.worker().node.is_on_network.load(Ordering::Relaxed);
+    if role.id == RoleId::OWNER && role.password.is_none() && is_on_network {
+        let message =
+            format!("role \"{OWNER}\" needs a password while the server listens on a network");
+        return Err(Failure::new(SqlState::ObjectInUse, message));
+    }
+    let is_usable = role.has(Right::Superuser) && role.has(Right::Login);
+    if role.id == RoleId::OWNER && !(is_usable && role.valid_until.is_none()) {
+        let message = format!("permission denied to alter role \"{OWNER}\"");
+        return Err(
+            Failure::new(SqlState::InsufficientPrivilege, message).with_detail(
+                "This role must remain a superuser that can always log in, so that access can be recovered.",
+            ),
+        );
+    }
+    Ok(notices)
+}
+
+/// A verifier as clients send it that do not want to say the password, or that of a password; `None` for the
+/// empty one.
+async fn verifier(ddl: &DdlContext, password: String) -> Result<Option<Verifier>> {
+    if password.is_empty() {
+        return Ok(None);
+    }
+    if let Some(verifier) = Verifier::parse(&password) {
+        if password.len() > VERIFIER_BYTES_MAX {
+            return Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                "encrypted password is too long",
+            )
+            .with_detail(format!(
+                "Encrypted passwords can have at most {VERIFIER_BYTES_MAX} bytes."
+            )));
+        }
+        let not_empty = move || Ok((!verifier.fits("")).then_some(verifier));
+        return offload(ddl.worker(), &ddl.context.deadline, not_empty).await;
+    }
+    let is_digest = |text: &str| text.len() == 32 && text.bytes().all(|b| b.is_ascii_hexdigit());
+    if password.strip_prefix("md5").is_some_and(is_digest) {
+        return Err(Failure::unsupported("a password as an MD5 digest"));
+    }
+    let salt = random()?;
+    let new = move || Ok(Some(Verifier::new(&password, salt)));
+    offload(ddl.worker(), &ddl.context.deadline, new).await
+}
+
+/// Only a superuser can make the row of a role more than half full, so a superuser can always change the role.
+fn check_size(ddl: &DdlContext, role: &Role, values: &[Value]) -> Result<()> {
+    let bytes = |row: &[Value]| {
+        row.iter()
+            .map(nodedb_expr::expr::simple::value_bytes)
+            .sum::<usize>()
+    };
+    let before = ddl
+        .catalog()
+        .role_by_id(role.id)
+        .map(|old| row(&old))
+        .transpose()?;
+    let most = bytes(&before.unwrap_or_default()).max(ROW_BYTES_MAX / 2);
+    if bytes(values) <= most || ddl.who().is_superuser {
+        return Ok(());
+    }
+    let message = format!("the definition of role \"{}\" is too large", role.name);
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message)
+        .with_hint("Remove some of its settings, tokens or default privileges."))
+}
+
+pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
+    ddl.lock(Definition::Role(role.id)).await?;
+    let values = row(&role)?;
+    check_size(ddl, &role, &values)?;
+    let replaced = store::row_replace(system::ROLES, &values)?;
+    // The superuser has no row before something of it is changed.
+    if ddl.write(system::ROLES, vec![replaced]).await? == 0 {
+        let new = store::row_write(system::ROLES, &values)?;
+        ddl.write(system::ROLES, vec![new]).await?;
+    }
+    ddl.note(Change::MakeRole(Arc::new(role)));
+    Ok(())
+}
+
+/// Locks the role `name` until the transaction ends, and returns its definition. `may` checks that the current role is
+/// allowed to change it. Fails with 42939 for a predefined role.
+pub(super) async fn held(
+    ddl: &DdlContext,
+    name: &str,
+    may: impl Fn(&Role) -> Result<()>,
+    stop: &mut Stop,
+) -> Result<Role> {
+    let found = ddl.catalog().role(name).ok_or_else(|| undefined(name))?;
+    check_name(name)?;
+    // Also before the lock, so that a role without rights cannot block others.
+    may(&found)?;
+    stop.unless(ddl.lock(Definition::Role(found.id))).await??;
+    may(&found).map(|()| Arc::unwrap_or_clone(found))
+}
+
+/// Locks the memberships of the role `of`, and of all roles that it is a member of, until the transaction ends. Otherwise
+/// two concurrent grants could create a membership cycle.
+pub(super) async fn keep_memberships(ddl: &DdlContext, of: RoleId, stop: &mut Stop) -> Result<()> {
+    let above = ddl.catalog().roles_of(of, false);
+    for id in &above {
+        ddl.share(locks::role(*id), stop).await?;
+    }
+    match ddl.catalog().roles_of(of, false) == above {
+        true => Ok(()),
+        false => Err(ddl.outdated()),
+    }
+}
+
+pub async fn create(
+    ddl: &DdlContext,
+    name: String,
+    options: Options,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    check_name(&name)?;
+    if ddl.catalog().role(&name).is_some() {
+        return Err(taken(&name));
+    }
+    let mut role = Role {
+        id: RoleId(0),
+        name: (&*name).into(),
+        rights: vec![Right::Inherit],
+        connections_max: None,
+        valid_until: None,
+        password: None,
+        member_of: Vec::new(),
+        defaults: Vec::new(),
+        settings: Default::default(),
+        tokens: Vec::new(),
+        budget: Default::default(),
+        comment: None,
+    };
+    check_may(
+        ddl,
+        &role,
+        Some(&options),
+        "permission denied to create role",
+    )?;
+    role.member_of = grant::entered(ddl, &options.in_roles)?;
+    let notices = apply(ddl, &mut role, options).await?;
+    for membership in &role.member_of {
+        ddl.keep_role(membership.of, stop).await?;
+    }
+    role.id = RoleId(boot::next_id(ddl.worker(), "role", RoleId::MADE_MIN).await?);
+    insert(ddl, role, stop).await?;
+    Ok(Outcome::noted(notices))
+}
+
+/// Stores a role under a new name. Fails with 42710 if another transaction has taken that name.
+async fn insert(ddl: &DdlContext, role: Role, stop: &mut Stop) -> Result<()> {
+    let row = store::row_write(system::ROLES, &row(&role)?)?;
+    let written = stop.unless(ddl.write(system::ROLES, vec![row])).await?;
+    written.map_err(|failure| match failure.code() {
+        SqlState::UniqueViolation => taken(&role.name),
+        _ => failure,
+    })?;
+    ddl.note(Change::MakeRole(Arc::new(role)));
+    Ok(())
+}
+
+pub async fn alter(
+    ddl: &DdlContext,
+    name: &str,
+    options: Options,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let may = |role: &Role| check_may(ddl, role, Some(&options), "permission denied");
+    let mut role = held(ddl, name, may, stop).await?;
+    let notices = apply(ddl, &mut role, options).await?;
+    write(ddl, role).await?;
+    Ok(Outcome::noted(notices))
+}
+
+/// Runs `ALTER ROLE … SET` or `RESET`. A role may change its own settings.
+pub async fn set(
+    ddl: &DdlContext,
+    name: &str,
+    database: Option<String>,
+    setting: &StoredSetting,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let may = |role: &Role| match role.id == ddl.context.info.role {
+        true => Ok(()),
+        false => check_may(ddl, role, None, "permission denied"),
+    };
+    let mut role = held(ddl, name, may, stop).await?;
+    let catalog = ddl.catalog();
+    let database = database
+        .map(|name| catalog.database_named(&name).map(|found| found.id))
+        .transpose()?;
+    super::database::store_setting(ddl, role.settings.entry(database).or_default(), setting)?;
+    role.settings.retain(|_, own| !own.is_empty());
+    // Roles have no owner, so the quota of the catalog does not count them (B2).
+    let all = role.settings.values().flatten();
+    let bytes: usize = all.map(|(name, value)| name.len() + value.len()).sum();
+    let is_limited = matches!(setting, StoredSetting::Set { .. }) && !ddl.who().is_superuser;
+    if is_limited && bytes > SETTINGS_BYTES_MAX / 2 {
+        let message = "the stored settings of the role are too large";
+        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+    }
+    write(ddl, role).await?;
+    Ok(Outcome::Done)
+}
+
+/// `COMMENT ON ROLE`.
+pub(super) async fn describe(
+    ddl: &DdlContext,
+    name: &str,
+    text: Option<String>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let may = |role: &Role| check_may(ddl, role, None, "must have CREATEROLE privilege");
+    let mut role = held(ddl, name, may, stop).await?;
+    role.comment = text;
+    write(ddl, role).await
+}
+
+pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
+    check_name(&to)?;
+    let may = |role: &Role| check_may(ddl, role, None, "permission denied to rename role");
+    let mut role = held(ddl, name, may, stop).await?;
+    if role.id == RoleId::OWNER {
+        return Err(Failure::unsupported(format!(
+            "renaming the role \"{OWNER}\""
+        )));
+    }
+    let info = &ddl.context.info;
+    if [&*info.user, &*info.session_user].contains(&&*role.name) {
+        return Err(Failure::unsupported("renaming the session's own user"));
+    }
+    if ddl.catalog().role(&to).is_some() {
+        return Err(taken(&to));
+    }
+    remove(ddl, name).await?;
+    role.name = to.into();
+    insert(ddl, role, stop).await?;
+    Ok(Outcome::Done)
+}
+
+async fn remove(ddl: &DdlContext, name: &str) -> Result<()> {
+    let key = Value::Text(name.to_owned());
+    ddl.delete(system::ROLES, key).await?;
+    ddl.note(Change::DropRole(name.into()));
+    Ok(())
+}
+
+pub async fn drop_roles(
+    ddl: &DdlContext,
+    names: &[String],
+    if_exists: bool,
+    stop: &mut Stop,
+) -> Result<Outcome> {
+    let mut notices = Vec::new();
+    for name in names {
+        let may = |role: &Role| check_may(ddl, role, None, "permission denied to drop role");
+        if let Some(role) = ddl
+            .catalog()
+            .role(name)
+            .filter(|own| own.id.is_predefined())
+        {
+            return may(&role).and(Err(required(name)));
+        }
+        let role = match held(ddl, name, may, stop).await {
+            Err(failure) if if_exists && failure.code() == SqlState::UndefinedObject => {
+                let message = format!("{}, skipping", failure.message());
+                notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
+                continue;
+            }
+            role => role?,
+        };
+        let info = &ddl.context.info;
+        if [&info.user, &info.session_user].contains(&&role.name.to_string()) {
+            return Err(Failure::new(
+                SqlState::ObjectInUse,
+                "current user cannot be dropped",
+            ));
+        }
+        if role.id == RoleId::OWNER {
+            return Err(required(name));
+        }
+        ddl.end_role(role.id, stop).await?;
+        let dependents = owner::dependents(ddl, role.id);
+        if !dependents.is_empty() {
+            let message =
+                format!("role \"{name}\" cannot be dropped because some objects depend on it");
+            let hint = "Use REASSIGN OWNED to transfer its objects to another role, then DROP OWNED to revoke its privileges.";
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_detail(dependents.join("\n"))
+                .with_hint(hint));
+        }
+        remove(ddl, name).await?;
+        for other in ddl.catalog().all_roles() {
+            if other
+                .member_of
+                .iter()
+                .any(|membership| membership.of == role.id)
+            {
+                let mut changed = Role::clone(&other);
+                changed
+                    .member_of
+                    .retain(|membership| membership.of != role.id);
+                write(ddl, changed).await?;
+            }
+        }
+    }
+    Ok(Outcome::noted(notices))
+}

@@ -1,0 +1,217 @@
+//! The options `sync`, `sync_counters` and `sync_retention`, and what other schema changes do to a table in sync.
+
+use nodedb_expr::array::is_array;
+use nodedb_sql::name::fold;
+use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::sync::shared_columns;
+use nodedb_types::limits::SYNC_RETENTION_SECONDS;
+use nodedb_types::properties::Synced;
+use nodedb_types::schema::{Column, Identity};
+use nodedb_types::{Collection, DataType, Engine, Failure, Result, SqlState, Value, budget, text};
+
+use super::columns;
+
+/// The names of a table's sync options, in the order in which they are applied.
+pub(super) const OPTIONS: [&str; 3] = ["sync", "sync_counters", "sync_retention"];
+/// A longer retention is as good as an endless one, and its microseconds still fit.
+const RETENTION_SECONDS_MAX: i128 = 1 << 40;
+
+fn invalid(message: String) -> Failure {
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+fn is_on(value: &str) -> Result<bool> {
+    match &*value.to_lowercase() {
+        "true" | "on" | "yes" | "1" => Ok(true),
+        "false" | "off" | "no" | "0" => Ok(false),
+        _ => Err(invalid(format!(
+            "invalid value for boolean option \"sync\": {value}"
+        ))),
+    }
+}
+
+fn counters(table: &Collection, list: &str) -> Result<Vec<usize>> {
+    let names = nodedb_sql::parse::names(list)
+        .map_err(|_| invalid("sync_counters must be a list of columns".into()))?;
+    let mut all = names
+        .iter()
+        .map(|name| columns::require(table, &fold(name)?))
+        .collect::<Result<Vec<_>>>()?;
+    all.sort_unstable();
+    all.dedup();
+    Ok(all)
+}
+
+fn retention_seconds(value: &str) -> Result<u64> {
+    match budget::scope(|| text::parse(value, &DataType::Interval))? {
+        Value::Interval(time) if time.span() >= 1_000_000 => {
+            Ok((time.span() / 1_000_000).min(RETENTION_SECONDS_MAX) as u64)
+        }
+        _ => Err(invalid("sync_retention must be at least one second".into())),
+    }
+}
+
+/// Applies sync options to a table's definition. An option whose value is `None` is reset.
+pub(super) fn configure(table: &mut Collection, given: &[(String, Option<String>)]) -> Result<()> {
+    let mut synced = table.properties.synced.clone();
+    for (name, value) in OPTIONS
+        .iter()
+        .flat_map(|wanted| given.iter().filter(move |(name, _)| name == wanted))
+    {
+        match (&**name, value.as_deref(), &mut synced) {
+            ("sync", Some(value), synced) if is_on(value)? => {
+                synced.get_or_insert(Synced {
+                    epoch: 0,
+                    counters: Vec::new(),
+                    retention_seconds: SYNC_RETENTION_SECONDS,
+                });
+            }
+            ("sync", _, synced) => *synced = None,
+            (_, None, None) => {}
+            (_, Some(_), None) => return Err(invalid(format!("{name} needs the option sync"))),
+            ("sync_counters", list, Some(own)) => {
+                own.counters = list.map_or(Ok(Vec::new()), |list| counters(table, list))?;
+            }
+            (_, time, Some(own)) => {
+                own.retention_seconds =
+                    time.map_or(Ok(SYNC_RETENTION_SECONDS), retention_seconds)?
+            }
+        }
+    }
+    table.properties.synced = synced;
+    Ok(())
+}
+
+/// Marks a table's foreign keys as `NOT VALID` if a sync subscription fills the referencing or the referenced table. Rows
+/// pulled from the server are not checked against foreign keys. So neither the planner nor the loading of a dump may rely
+/// on these keys (C1).
+pub(crate) fn invalidate_references(table: &mut Collection, catalog: &Snapshot) {
+    let is_replica = |table: &Collection| table.properties.subscribed.is_some();
+    let is_from_replica = is_replica(table);
+    for key in &mut table.references {
+        let to = catalog.collection_by_id(key.to);
+        key.is_valid &= !is_from_replica && !to.is_some_and(|to| is_replica(to));
+    }
+}
+
+/// Checks the definition of a synced or subscribed table, and fails if sync does not support it. It also removes dropped
+/// columns from the option `sync_counters`. `epoch` is called if the table's merge metadata needs a new epoch number.
+pub(crate) fn fit(table: &mut Collection, epoch: impl FnOnce() -> u64) -> Result<()> {
+    if !table.properties.takes_part_in_sync() {
+        return Ok(());
+    }
+    let has_plain_rows =
+        matches!(table.engine, Engine::DocumentStrict | Engine::Columnar) && !is_array(table);
+    let is_unwritable = |(at, column): (usize, &Column)| {
+        column.identity == Some(Identity::Always) && !table.is_key(at)
+    };
+    let rules = [
+        (
+            table.properties.subscribed.is_some() && table.shown().any(is_unwritable),
+            "a GENERATED ALWAYS identity column outside of a replica's key",
+        ),
+        (
+            table.properties.subscribed.is_some() && table.has_object_names(),
+            "a column of regclass or another OID alias type",
+        ),
+        (
+            !has_plain_rows,
+            "a table whose engine is not document_strict or columnar",
+        ),
+        (
+            table.is_partitioned() || table.bound().is_some(),
+            "a partitioned table or a partition",
+        ),
+        (table.name.is_temporary(), "a temporary table"),
+        (table.is_topic(), "a topic"),
+        (table.materialized.is_some(), "a materialized view"),
+        (!table.has_primary_key(), "a table without a primary key"),
+        (
+            table.properties.synced.is_some() && table.properties.subscribed.is_some(),
+            "one table as server and as replica",
+        ),
+    ];
+    if let Some((_, what)) = rules.iter().find(|(is_broken, _)| *is_broken) {
+        return Err(Failure::unsupported(format!("sync of {what}")));
+    }
+    let Some(own) = &mut table.properties.synced else {
+        return Ok(());
+    };
+    if own.epoch == 0 {
+        own.epoch = epoch();
+    }
+    own.counters.retain(|at| !table.columns[*at].is_hidden);
+    for (at, column) in own.counters.iter().map(|at| (at, &table.columns[*at])) {
+        let is_integer = matches!(
+            column.data_type,
+            DataType::Int2 | DataType::Int4 | DataType::Int8
+        );
+        if !is_integer || column.is_generated || table.key.contains(at) {
+            let what = format!(
+                "a counter that is not a plain integer column outside of the key (\"{}\")",
+                column.name
+            );
+            return Err(Failure::unsupported(what));
+        }
+    }
+    Ok(())
+}
+
+/// Fails with 42501 if a schema change adds or renames a synced column of a subscribed table. The subscription would then
+/// read another column from the server. Its login there may have more privileges than the table's owner is meant to use.
+pub(super) fn refuse_new_columns(old: &Collection, new: &Collection) -> Result<()> {
+    if new.properties.subscribed.is_none() {
+        return Ok(());
+    }
+    let known = shared_columns(old);
+    let is_known =
+        |at: &usize| known.contains(at) && old.columns[*at].name == new.columns[*at].name;
+    match shared_columns(new).iter().all(is_known) {
+        true => Ok(()),
+        false => Err(Failure::new(
+            SqlState::InsufficientPrivilege,
+            format!(
+                "must be superuser to add or rename a synced column of subscribed table \"{}\"",
+                new.name
+            ),
+        )),
+    }
+}
+
+/// Fails with 0A000 if a sync subscription fills the table. `what` names the refused operation, which would change the
+/// table's rows without telling the server.
+pub(super) fn refuse_subscribed(table: &Collection, what: &str) -> Result<()> {
+    match &table.properties.subscribed {
+        Some(own) => Err(Failure::unsupported(format!("{what} a subscribed table"))
+            .with_hint(format!("Drop the subscription \"{}\" first.", own.name))),
+        None => Ok(()),
+    }
+}
+
+/// Adjusts the sync properties of `new`, the replacement of `old` in a table rewrite. The rows' merge metadata (stamps)
+/// stays valid only if the rewrite keeps the rows and their keys.
+pub(super) fn rewrite(old: &Collection, new: &mut Collection, keeps_rows: bool) -> Result<()> {
+    let key = |table: &Collection| {
+        Vec::from_iter(
+            table
+                .key
+                .iter()
+                .map(|at| (*at, table.columns[*at].data_type)),
+        )
+    };
+    if keeps_rows && key(old) == key(new) {
+        return Ok(());
+    }
+    new.properties
+        .synced
+        .iter_mut()
+        .for_each(|own| own.epoch = 0);
+    refuse_subscribed(
+        old,
+        if keeps_rows {
+            "changing the key of"
+        } else {
+            "TRUNCATE of"
+        },
+    )
+}
