@@ -75,9 +75,10 @@ impl Clock {
         let wall = CommitTs::at_unix_us(self.time.unix_us())
             .0
             .min(self.ceiling.load(Ordering::Relaxed));
-        let counter = match self.is_following.load(Ordering::Acquire) {
-            true => &self.local,
-            false => &self.last,
+        let counter = if self.is_following.load(Ordering::Acquire) {
+            &self.local
+        } else {
+            &self.last
         };
         let previous = counter
             .fetch_update(Ordering::SeqCst, Ordering::SeqCst, |last| {

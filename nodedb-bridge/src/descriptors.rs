@@ -42,9 +42,10 @@ pub fn for_connections() -> usize {
 /// descriptors, closes it and fails with `EMFILE`.
 pub fn check<T: AsRawFd>(opened: T) -> io::Result<T> {
     let limit = ffi::descriptor_limit();
-    match (opened.as_raw_fd() as usize) < limit - reserve_of(limit) {
-        true => Ok(opened),
-        false => Err(io::Error::from_raw_os_error(libc::EMFILE)),
+    if (opened.as_raw_fd() as usize) < limit - reserve_of(limit) {
+        Ok(opened)
+    } else {
+        Err(io::Error::from_raw_os_error(libc::EMFILE))
     }
 }
 

@@ -87,12 +87,13 @@ impl Stop {
 
     /// Fails with 57014 if the computation was told to stop.
     pub fn check(&self) -> Result<()> {
-        match self.0.load(Ordering::Relaxed) {
-            false => Ok(()),
-            true => Err(Failure::new(
+        if self.0.load(Ordering::Relaxed) {
+            Err(Failure::new(
                 SqlState::QueryCanceled,
                 "canceling statement because its result is no longer needed",
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 }

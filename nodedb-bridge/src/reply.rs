@@ -214,9 +214,10 @@ impl ReplyWriter {
         // Each adds its frames before it takes itself off, so the last has seen all of them.
         let is_last = is_over && !was_ended && gathering.left.one_done();
         let is_short = self.ring.slots() <= self.ring.buffer().capacity() / 2;
-        match is_last || is_failure || is_short {
-            true => Ok(Sent::News),
-            false => Ok(Sent::Quietly),
+        if is_last || is_failure || is_short {
+            Ok(Sent::News)
+        } else {
+            Ok(Sent::Quietly)
         }
     }
 

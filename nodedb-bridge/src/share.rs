@@ -37,9 +37,10 @@ pub enum Claimant {
 
 impl Claimant {
     pub fn of_role(role: &Role) -> Claimant {
-        match role.has(Right::Superuser) {
-            true => Claimant::Superuser,
-            false => Claimant::Role(role.id),
+        if role.has(Right::Superuser) {
+            Claimant::Superuser
+        } else {
+            Claimant::Role(role.id)
         }
     }
 

@@ -135,9 +135,10 @@ async fn write_file(client: &Client, dump: &Dump, path: &Path) -> Result<Exit> {
 async fn set_aside(client: &Client, tables: &[Table], versioned: &[String]) -> Vec<String> {
     let mut found = Vec::new();
     for Table { name, .. } in tables {
-        let past = match versioned.contains(name) {
-            true => format!("; SELECT 1 FROM {name} FOR SYSTEM_TIME ALL LIMIT 1"),
-            false => String::new(),
+        let past = if versioned.contains(name) {
+            format!("; SELECT 1 FROM {name} FOR SYSTEM_TIME ALL LIMIT 1")
+        } else {
+            String::new()
         };
         let probe = format!("SELECT 1 FROM {name} LIMIT 1{past}");
         // Any other failure comes again when the rows are read.
@@ -207,9 +208,10 @@ async fn write_statements(
     writeln!(out, "SET check_function_bodies = off;\n")?;
     out.append(&models.definitions)?;
     out.append(&schema.before)?;
-    let (tables, sequences) = match dump.schema_only {
-        true => (&[][..], &[][..]),
-        false => (&schema.tables[..], &schema.sequences[..]),
+    let (tables, sequences) = if dump.schema_only {
+        (&[][..], &[][..])
+    } else {
+        (&schema.tables[..], &schema.sequences[..])
     };
     let lost = set_aside(client, tables, &history::tables(client).await?).await;
     for name in &lost {
@@ -261,9 +263,10 @@ async fn write_statements(
     out.append(&events.retention)?;
     out.append(&schema.retention)?;
     out.append(&end_users)?;
-    Ok(match lost.is_empty() {
-        true => Exit::Good,
-        false => Exit::CommandFailed,
+    Ok(if lost.is_empty() {
+        Exit::Good
+    } else {
+        Exit::CommandFailed
     })
 }
 

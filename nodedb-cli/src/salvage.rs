@@ -43,9 +43,10 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
     node.close()?;
     writeln!(std::io::stdout(), "wrote {}", path.display())?;
     Ok(
-        match dumped? && losses.rows.is_empty() && losses.unknown.is_empty() {
-            true => Exit::Good,
-            false => Exit::CommandFailed,
+        if dumped? && losses.rows.is_empty() && losses.unknown.is_empty() {
+            Exit::Good
+        } else {
+            Exit::CommandFailed
         },
     )
 }
@@ -104,9 +105,12 @@ async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
 
 /// Percent-encodes a name for a URL and for a file.
 fn escaped(name: &str) -> String {
-    let byte = |byte: u8| match byte.is_ascii_alphanumeric() || b"_-".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let byte = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b"_-".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     name.bytes().map(byte).collect()
 }

@@ -30,12 +30,11 @@ pub struct Load {
 /// Runs the statements of a script and stops at the first that fails. A failed refresh of a materialized view does not stop
 /// it.
 pub async fn run(load: &Load) -> Result<Exit> {
-    let input: Box<dyn Read> = match load.file == Path::new("-") {
-        true => Box::new(std::io::stdin()),
-        false => {
-            let file = std::fs::File::open(&load.file);
-            Box::new(file.with_context(|| format!("cannot read {}", load.file.display()))?)
-        }
+    let input: Box<dyn Read> = if load.file == Path::new("-") {
+        Box::new(std::io::stdin())
+    } else {
+        let file = std::fs::File::open(&load.file);
+        Box::new(file.with_context(|| format!("cannot read {}", load.file.display()))?)
     };
     let client = login::connect_postgres(&load.url).await?;
     let mut script = Script {
@@ -91,9 +90,10 @@ impl<R: Read> Script<R> {
                 let rest = text.split_off(end);
                 let statement = std::mem::replace(&mut text, rest);
                 let statement = statement.trim_end().trim_end_matches(';');
-                let done = match copies_in(statement) {
-                    true => self.copy(client, statement).await?,
-                    false => client.simple_query(statement).await.map(drop),
+                let done = if copies_in(statement) {
+                    self.copy(client, statement).await?
+                } else {
+                    client.simple_query(statement).await.map(drop)
                 };
                 if let Err(error) = done {
                     // In a transaction block, every further statement fails too.
@@ -108,9 +108,10 @@ impl<R: Read> Script<R> {
                 begin = self.line;
             }
         }
-        match split::is_blank(&text) {
-            true => Ok(None),
-            false => Ok(Some((begin, "unterminated statement".to_owned()))),
+        if split::is_blank(&text) {
+            Ok(None)
+        } else {
+            Ok(Some((begin, "unterminated statement".to_owned())))
         }
     }
 

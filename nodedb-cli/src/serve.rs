@@ -38,9 +38,10 @@ impl Args for Settings {
                 .long(flag(setting.name))
                 .value_name("VALUE")
                 .help(format!("{} [default: {}]", setting.help, setting.default));
-            command.arg(match SWITCHES.contains(&setting.name) {
-                true => argument.num_args(0..=1).default_missing_value("on"),
-                false => argument,
+            command.arg(if SWITCHES.contains(&setting.name) {
+                argument.num_args(0..=1).default_missing_value("on")
+            } else {
+                argument
             })
         })
     }

@@ -111,9 +111,10 @@ impl<'t> Words<'t> {
     }
 
     fn since(&self, first: usize) -> &'t str {
-        match first < self.at {
-            true => &self.text[self.tokens[first].start..self.tokens[self.at - 1].end()],
-            false => "",
+        if first < self.at {
+            &self.text[self.tokens[first].start..self.tokens[self.at - 1].end()]
+        } else {
+            ""
         }
     }
 }

@@ -42,9 +42,10 @@ impl Channel {
         let mut newest = newest.lock().await;
         let last = newest.as_ref().unwrap_or(&self.connection).clone();
         let is_usable = !last.has_failed() && !servers.needs_new_login(&last).await?;
-        Ok(Cow::Owned(match is_usable {
-            true => last,
-            false => newest.insert(Box::pin(servers.open()).await?).clone(),
+        Ok(Cow::Owned(if is_usable {
+            last
+        } else {
+            newest.insert(Box::pin(servers.open()).await?).clone()
         }))
     }
 

@@ -97,12 +97,13 @@ async fn log_in(
             _ => return Err(target.not_native()),
         };
         if challenge.is_done {
-            return match expected.is_none_or(|expected| expected == challenge.data) {
-                true => Ok(()),
-                false => Err(Failure::new(
+            return if expected.is_none_or(|expected| expected == challenge.data) {
+                Ok(())
+            } else {
+                Err(Failure::new(
                     SqlState::InvalidAuthorization,
                     "the server could not prove that it knows the user's password",
-                )),
+                ))
             };
         }
         if expected.is_some() {

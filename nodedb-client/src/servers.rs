@@ -114,12 +114,13 @@ impl Servers {
             target.address.pass.clone_from(&token);
             async move {
                 // Without a token, a server that has no password would let the client in as the superuser.
-                match target.address.has_token() {
-                    true => Connection::open(&target).await,
-                    false => Err(Failure::new(
+                if target.address.has_token() {
+                    Connection::open(&target).await
+                } else {
+                    Err(Failure::new(
                         SqlState::InvalidAuthorization,
                         "the token function has not returned a token",
-                    )),
+                    ))
                 }
             }
         };

@@ -257,9 +257,10 @@ impl<'a, R: Relation> Table<'a, R> {
             names.push(name);
             values.push(bind(&mut params, value));
         }
-        let source = match names.is_empty() {
-            true => "DEFAULT VALUES".to_owned(),
-            false => format!("({}) VALUES ({})", names.join(", "), values.join(", ")),
+        let source = if names.is_empty() {
+            "DEFAULT VALUES".to_owned()
+        } else {
+            format!("({}) VALUES ({})", names.join(", "), values.join(", "))
         };
         let columns = R::COLUMNS.join(", ");
         let text = format!("INSERT INTO {} {source} RETURNING {columns}", R::TABLE);

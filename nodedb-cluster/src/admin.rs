@@ -243,16 +243,18 @@ pub fn join(data_dir: &Path, address: &str, token: &str, own: &NodeRecord) -> Re
             return Ok(Response::Refused(why));
         };
         let (secret, own_address) = (token.secret, own.address.clone());
-        let hello = match own.is_replica {
-            true if version < READ_REPLICAS => return Ok(replicas_unsupported()),
-            true => Hello::JoinAsReplica {
+        let hello = if !own.is_replica {
+            Hello::Join {
                 secret,
                 address: own_address,
-            },
-            false => Hello::Join {
+            }
+        } else if version < READ_REPLICAS {
+            return Ok(replicas_unsupported());
+        } else {
+            Hello::JoinAsReplica {
                 secret,
                 address: own_address,
-            },
+            }
         };
         let preamble = Purpose::Requests.at(version);
         let name = server_name(token.cluster, node);

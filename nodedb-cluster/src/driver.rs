@@ -248,9 +248,10 @@ impl Driver {
     fn lease(&self) -> Option<(LeaderId, Duration)> {
         self.shared.metrics(|metrics| {
             let is_alone = metrics.membership_config.voter_ids().eq([metrics.id]);
-            let age = match is_alone || self.link.faults.no_lease_check {
-                true => Duration::ZERO,
-                false => openraft::Instant::elapsed(&*metrics.last_quorum_acked?),
+            let age = if is_alone || self.link.faults.no_lease_check {
+                Duration::ZERO
+            } else {
+                openraft::Instant::elapsed(&*metrics.last_quorum_acked?)
             };
             let left = TRUSTED_LEASE.checked_sub(age)?;
             (metrics.state == ServerState::Leader).then_some((metrics.vote.leader_id, left))

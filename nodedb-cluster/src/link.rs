@@ -527,13 +527,12 @@ impl Link {
             "gathered records belong to proposals"
         );
         let mut counts = vec![0; self.delivered.len()];
-        let body = match std::mem::take(&mut tenure.wants_check) {
-            true => Body::Check,
-            false => {
-                std::mem::swap(&mut counts, &mut tenure.gathered_counts);
-                let records = std::mem::take(&mut tenure.gathered);
-                Body::of_records(records, self.ends.replica.active_version())
-            }
+        let body = if std::mem::take(&mut tenure.wants_check) {
+            Body::Check
+        } else {
+            std::mem::swap(&mut counts, &mut tenure.gathered_counts);
+            let records = std::mem::take(&mut tenure.gathered);
+            Body::of_records(records, self.ends.replica.active_version())
         };
         tenure.number += 1;
         tenure.ceiling = tenure.ceiling.max(ceiling);
@@ -542,9 +541,10 @@ impl Link {
             number: tenure.number,
             ceiling,
             // Until then, committed transactions of earlier tenures may lack their outcomes.
-            closed: match self.ends.replica.is_promoted() {
-                true => closed_timestamp(&self.clock, &self.ends.low).0,
-                false => 0,
+            closed: if self.ends.replica.is_promoted() {
+                closed_timestamp(&self.clock, &self.ends.low).0
+            } else {
+                0
             },
             body,
         };

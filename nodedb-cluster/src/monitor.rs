@@ -191,9 +191,10 @@ async fn change(shared: &Shared, change: ChangeMembers<NodeId, NodeRecord>) -> b
 pub async fn remove(shared: &Shared, node: NodeId) -> bool {
     let nodes = BTreeSet::from([node]);
     let is_voter = shared.members().iter().any(|m| m.id == node && m.is_voter);
-    let removal = match is_voter {
-        true => ChangeMembers::RemoveVoters(nodes),
-        false => ChangeMembers::RemoveNodes(nodes),
+    let removal = if is_voter {
+        ChangeMembers::RemoveVoters(nodes)
+    } else {
+        ChangeMembers::RemoveNodes(nodes)
     };
     let is_done = change(shared, removal).await;
     if is_done {

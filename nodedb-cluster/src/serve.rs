@@ -108,9 +108,10 @@ async fn serve(
     let (node, address) = match hello {
         Hello::Member { node, address } => (node, address),
         Hello::Join { secret, address } | Hello::JoinAsReplica { secret, address } => {
-            let response = match shared.identity.admits(&secret) {
-                true => admit(shared, address, version, is_replica).await?,
-                false => Response::Refused("the join token is wrong".to_owned()),
+            let response = if shared.identity.admits(&secret) {
+                admit(shared, address, version, is_replica).await?
+            } else {
+                Response::Refused("the join token is wrong".to_owned())
             };
             return wire::send(&mut stream, &response).await;
         }
@@ -121,9 +122,10 @@ async fn serve(
     loop {
         let request = within(IDLE_MAX, wire::receive(&mut stream, MESSAGE_BYTES_MAX)).await?;
         let is_removed = shared.committed.borrow().is_removed(node);
-        let response = match is_removed {
-            true => Response::Removed,
-            false => answer(shared, &mut stream, request).await?,
+        let response = if is_removed {
+            Response::Removed
+        } else {
+            answer(shared, &mut stream, request).await?
         };
         within(IDLE_MAX, wire::send(&mut stream, &response)).await?;
     }
@@ -240,9 +242,10 @@ async fn admit(
     if added.await.is_err() {
         return Ok(ask_leader(shared));
     }
-    match is_replica {
-        true => tracing::info!(node, address, "a node has joined as a read replica"),
-        false => tracing::info!(node, address, "a node has joined as a learner"),
+    if is_replica {
+        tracing::info!(node, address, "a node has joined as a read replica");
+    } else {
+        tracing::info!(node, address, "a node has joined as a learner");
     }
     Ok(Response::Joined(Box::new(shared.identity.issue(node)?)))
 }
@@ -277,9 +280,10 @@ async fn remove(shared: &Arc<Shared>, node: NodeId) -> Response {
             other => other,
         };
     }
-    match monitor::remove(shared, node).await {
-        true => Response::Done,
-        false => ask_leader(shared),
+    if monitor::remove(shared, node).await {
+        Response::Done
+    } else {
+        ask_leader(shared)
     }
 }
 

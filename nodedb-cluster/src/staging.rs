@@ -102,9 +102,10 @@ impl Staging {
         self.staged.pieces += 1;
         self.staged.bytes += bytes.len() as u64;
         self.unsynced += bytes.len() as u64;
-        match self.unsynced >= SYNC_BYTES {
-            true => self.save(),
-            false => Ok(()),
+        if self.unsynced >= SYNC_BYTES {
+            self.save()
+        } else {
+            Ok(())
         }
     }
 

@@ -114,9 +114,10 @@ impl<T> Chunks<T> {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low + (high - low) / 2;
-            match before(&self[middle]) {
-                true => low = middle + 1,
-                false => high = middle,
+            if before(&self[middle]) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
         low
@@ -200,9 +201,10 @@ impl<K, V, S: Default> Default for SplitMap<K, V, S> {
 fn place(hash: u64, maps: usize) -> usize {
     let mask = maps.next_power_of_two() - 1;
     let place = (hash >> 24) as usize & mask;
-    match place < maps {
-        true => place,
-        false => place & (mask >> 1),
+    if place < maps {
+        place
+    } else {
+        place & (mask >> 1)
     }
 }
 

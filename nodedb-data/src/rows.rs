@@ -268,8 +268,9 @@ pub(crate) fn poll_next<R: Rows + ?Sized>(
         Ok(())
     };
     let read = rows.poll_read(surrogate, snapshot, reading, turn, &mut show);
-    Poll::Ready(match ready!(read)? {
-        true => Ok(goes_on),
-        false => Err(Failure::internal(format!("row {id} is no longer visible"))),
+    Poll::Ready(if ready!(read)? {
+        Ok(goes_on)
+    } else {
+        Err(Failure::internal(format!("row {id} is no longer visible")))
     })
 }

@@ -98,9 +98,10 @@ fn level() -> LevelFilter {
 }
 
 fn format() -> LogFormat {
-    match IS_JSON.load(Ordering::Relaxed) {
-        true => LogFormat::Json,
-        false => LogFormat::Text,
+    if IS_JSON.load(Ordering::Relaxed) {
+        LogFormat::Json
+    } else {
+        LogFormat::Text
     }
 }
 

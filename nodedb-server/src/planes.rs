@@ -590,17 +590,16 @@ pub(crate) fn check_listen(config: &Config, node: &nodedb_transaction::node::Nod
         return refused("connections would not be encrypted")
             .map_err(|f| f.with_hint("Specify a certificate with --tls-cert and --tls-key."));
     }
-    match node.catalogs.shared().owner().password.is_some() {
-        true => {
-            node.is_on_network
-                .store(true, std::sync::atomic::Ordering::Relaxed);
-            Ok(())
-        }
-        false => refused("the superuser has no password").map_err(|f| {
+    if node.catalogs.shared().owner().password.is_some() {
+        node.is_on_network
+            .store(true, std::sync::atomic::Ordering::Relaxed);
+        Ok(())
+    } else {
+        refused("the superuser has no password").map_err(|f| {
             f.with_hint(
                 "Start the server on 127.0.0.1 and run ndb passwd, or specify --superuser-password-file.",
             )
-        }),
+        })
     }
 }
 

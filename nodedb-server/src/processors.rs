@@ -47,9 +47,10 @@ impl Pinning {
         };
         let cores = usize::from(cores);
         let claimed: Vec<_> = allowed.iter().filter_map(claim).take(cores).collect();
-        match claimed.len() == cores {
-            true => Pinning(claimed),
-            false => Pinning::default(),
+        if claimed.len() == cores {
+            Pinning(claimed)
+        } else {
+            Pinning::default()
         }
     }
 

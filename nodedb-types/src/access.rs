@@ -341,9 +341,10 @@ impl Access {
     pub fn allows_part(&self, part: Part, who: &Authority) -> Privileges {
         let parts = self.parts.iter().filter(|grant| grant.part == part);
         parts.fold(Privileges::NONE, |all, grant| {
-            match who.has_role(grant.to) {
-                true => all.and(grant.what),
-                false => all,
+            if who.has_role(grant.to) {
+                all.and(grant.what)
+            } else {
+                all
             }
         })
     }

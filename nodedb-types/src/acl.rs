@@ -21,9 +21,10 @@ fn is_plain(c: char) -> bool {
 }
 
 fn write_name(f: &mut fmt::Formatter<'_>, name: &str) -> fmt::Result {
-    match name.chars().all(is_plain) {
-        true => f.write_str(name),
-        false => write!(f, "\"{}\"", name.replace('"', "\"\"")),
+    if name.chars().all(is_plain) {
+        f.write_str(name)
+    } else {
+        write!(f, "\"{}\"", name.replace('"', "\"\""))
     }
 }
 

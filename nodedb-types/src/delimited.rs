@@ -139,10 +139,12 @@ impl Dialect {
         loop {
             if at >= row.len() || row[at] == self.delimiter {
                 let raw = &row[from..at.min(row.len())];
-                fields.push(match has_escapes {
-                    _ if raw == self.null.as_bytes() => None,
-                    false => Some(Cow::Borrowed(raw)),
-                    true => Some(Cow::Owned(unescaped(raw))),
+                fields.push(if raw == self.null.as_bytes() {
+                    None
+                } else if has_escapes {
+                    Some(Cow::Owned(unescaped(raw)))
+                } else {
+                    Some(Cow::Borrowed(raw))
                 });
                 if at >= row.len() {
                     return fields;
@@ -348,12 +350,11 @@ impl Rows {
         let from = self.start;
         (self.start, self.scanned) = (next, next);
         self.has_begun = false;
-        let marker = match self.dialect.is_csv() {
-            true => {
-                let is_mark = self.dialect.has_end_mark && self.buffer[from..end] == *b"\\.";
-                is_mark.then_some(from)
-            }
-            false => self.marker.take(),
+        let marker = if self.dialect.is_csv() {
+            let is_mark = self.dialect.has_end_mark && self.buffer[from..end] == *b"\\.";
+            is_mark.then_some(from)
+        } else {
+            self.marker.take()
         };
         if let Some(marker) = marker {
             self.has_ended = true;
@@ -462,11 +463,12 @@ impl Rows {
             b'\r' => ("carriage return", "\\r"),
             _ => ("newline", "\\n"),
         };
-        match self.dialect.is_csv() {
-            true => bad(format!("unquoted {name} found in data"))
-                .with_hint(format!("Use quoted CSV field to represent {name}.")),
-            false => bad(format!("literal {name} found in data"))
-                .with_hint(format!("Use \"{escape}\" to represent {name}.")),
+        if self.dialect.is_csv() {
+            bad(format!("unquoted {name} found in data"))
+                .with_hint(format!("Use quoted CSV field to represent {name}."))
+        } else {
+            bad(format!("literal {name} found in data"))
+                .with_hint(format!("Use \"{escape}\" to represent {name}."))
         }
     }
 }

@@ -151,9 +151,10 @@ impl Numeric {
     /// Creates the numeric with the value `unscaled / 10^scale`.
     #[inline]
     pub fn new(unscaled: i128, scale: u8) -> Result<Numeric> {
-        match scale <= DIGITS_MAX && is_narrow(unscaled) {
-            true => Ok(Numeric(Form::Narrow(unscaled, scale))),
-            false => Digits::of_integer(&unscaled.to_string(), scale.into()).finish(),
+        if scale <= DIGITS_MAX && is_narrow(unscaled) {
+            Ok(Numeric(Form::Narrow(unscaled, scale)))
+        } else {
+            Digits::of_integer(&unscaled.to_string(), scale.into()).finish()
         }
     }
 
@@ -264,9 +265,10 @@ impl Numeric {
     }
 
     pub fn infinity(is_negative: bool) -> Numeric {
-        match is_negative {
-            true => Numeric::NEGATIVE_INFINITY,
-            false => Numeric::INFINITY,
+        if is_negative {
+            Numeric::NEGATIVE_INFINITY
+        } else {
+            Numeric::INFINITY
         }
     }
 
@@ -346,9 +348,10 @@ impl Numeric {
             Form::Infinity | Form::NegativeInfinity => false,
             _ => rounded.is_zero() || rounded.weight() < whole,
         };
-        match fits {
-            true => Ok(rounded),
-            false => Err(field_overflow(precision, scale, self.is_infinite())),
+        if fits {
+            Ok(rounded)
+        } else {
+            Err(field_overflow(precision, scale, self.is_infinite()))
         }
     }
 

@@ -510,12 +510,13 @@ impl Collection {
 /// Checks a table's number of columns against `COLUMNS_MAX`, and fails with 54011 if it is larger. `columns` must
 /// include dropped and hidden columns.
 pub fn check_width(columns: usize) -> Result<()> {
-    match columns > COLUMNS_MAX {
-        false => Ok(()),
-        true => Err(Failure::new(
+    if columns > COLUMNS_MAX {
+        Err(Failure::new(
             SqlState::TooManyColumns,
             format!("tables can have at most {COLUMNS_MAX} columns"),
-        )),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -692,11 +693,12 @@ impl Index {
             ..Column::new(name, data_type)
         };
         let columns = indexed.map(|c| column(&c.name, c.data_type));
-        let mut columns: Vec<Column> = match unique.nulls_are_equal {
-            true => vec![column("", DataType::Bytea)],
-            false => columns
+        let mut columns: Vec<Column> = if unique.nulls_are_equal {
+            vec![column("", DataType::Bytea)]
+        } else {
+            columns
                 .chain(unique.guard.map(|_| column("", DataType::Bool)))
-                .collect(),
+                .collect()
         };
         let key = (0..columns.len()).collect();
         columns.push(column("", DataType::Bytea));
@@ -752,9 +754,10 @@ impl Index {
     /// an index on `(a DESC, b ASC)` is then read backwards, so `b` descends.
     pub fn walk_order(&self, at: usize) -> ColumnOrder {
         let declared = self.declared_order(at);
-        match self.declared_order(0).descending {
-            true => declared.reversed(),
-            false => declared,
+        if self.declared_order(0).descending {
+            declared.reversed()
+        } else {
+            declared
         }
     }
 }

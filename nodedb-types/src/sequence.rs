@@ -65,9 +65,10 @@ impl Sequence {
         }
         let next = position.last_value.checked_add(self.increment);
         let next = next.filter(|next| (self.min..=self.max).contains(next));
-        let (end, bound, first) = match self.increment > 0 {
-            true => ("maximum", self.max, self.min),
-            false => ("minimum", self.min, self.max),
+        let (end, bound, first) = if self.increment > 0 {
+            ("maximum", self.max, self.min)
+        } else {
+            ("minimum", self.min, self.max)
         };
         match next {
             Some(next) => Ok(next),

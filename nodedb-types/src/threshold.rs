@@ -19,8 +19,9 @@ pub fn lower_thresholds() {
 /// In a debug build it is `low` after [`lower_thresholds`], so that tests reach that path with little data.
 #[inline]
 pub fn threshold<T>(usual: T, low: T) -> T {
-    match cfg!(debug_assertions) && ARE_LOW.load(Ordering::Relaxed) {
-        true => low,
-        false => usual,
+    if cfg!(debug_assertions) && ARE_LOW.load(Ordering::Relaxed) {
+        low
+    } else {
+        usual
     }
 }

@@ -107,9 +107,10 @@ fn translate(source: &str, out: &mut String) -> Result<()> {
 /// Takes the lines of a comment.
 fn commented(lines: &mut Vec<&str>, indent: &str) -> String {
     let text = std::mem::take(lines).join(&format!("\n{indent} *"));
-    match text.is_empty() {
-        true => text,
-        false => format!("{indent}/*{text} */\n"),
+    if text.is_empty() {
+        text
+    } else {
+        format!("{indent}/*{text} */\n")
     }
 }
 
@@ -124,9 +125,10 @@ fn structure<'a>(name: &str, lines: impl Iterator<Item = &'a str>) -> Result<Str
         let field = declaration(field)?;
         fields += &format!("{}    {field};\n", commented(&mut comment, "    "));
     }
-    Ok(match name.starts_with("Arrow") {
-        true => format!("struct {name} {{\n{fields}}};"),
-        false => format!("typedef struct {name} {{\n{fields}}} {name};"),
+    Ok(if name.starts_with("Arrow") {
+        format!("struct {name} {{\n{fields}}};")
+    } else {
+        format!("typedef struct {name} {{\n{fields}}} {name};")
     })
 }
 
@@ -148,9 +150,10 @@ fn function(text: &str) -> Result<String> {
     }
     let head = followed(&returned, name);
     let line = format!("{head}({});", parameters.join(", "));
-    Ok(match line.len() <= LINE_MAX {
-        true => line,
-        false => format!("{head}(\n    {});", parameters.join(",\n    ")),
+    Ok(if line.len() <= LINE_MAX {
+        line
+    } else {
+        format!("{head}(\n    {});", parameters.join(",\n    "))
     })
 }
 

@@ -103,9 +103,10 @@ impl Answer {
     /// Fails with 57014 if the request was cancelled before it was sent.
     pub fn check_wanted(&self) -> Result<()> {
         let message = "canceling statement due to user request";
-        match self.state().is_cancelled {
-            true => Err(Failure::new(SqlState::QueryCanceled, message)),
-            false => Ok(()),
+        if self.state().is_cancelled {
+            Err(Failure::new(SqlState::QueryCanceled, message))
+        } else {
+            Ok(())
         }
     }
 

@@ -85,9 +85,10 @@ impl Reader {
 
     /// Waits for rows or for the end of the request, like [`Answer::wait`]. Returns false on timeout.
     pub fn wait(&self, until: Until, timeout: Option<std::time::Duration>) -> Result<bool> {
-        match until == Until::Rows && lock(&self.position).rest.is_some() {
-            true => Ok(true),
-            false => self.answer.wait(until, timeout),
+        if until == Until::Rows && lock(&self.position).rest.is_some() {
+            Ok(true)
+        } else {
+            self.answer.wait(until, timeout)
         }
     }
 
@@ -121,9 +122,10 @@ impl Reader {
         let Some((batch, columns)) = self.batch()? else {
             return Ok(None);
         };
-        let write = match quotes_bigints {
-            true => quoted_bigint_json,
-            false => value_json,
+        let write = if quotes_bigints {
+            quoted_bigint_json
+        } else {
+            value_json
         };
         let mut out = String::from("[");
         for row in 0..batch.num_rows() {

@@ -58,9 +58,10 @@ pub fn set_query(text: &str, params: &[Value]) -> Result<SetQuery> {
             _ => return Err(invalid(format!("\"{name}\" is not a member of a search"))),
         }
     }
-    match query.collection.is_empty() {
-        true => Err(invalid("the search lacks \"from\"")),
-        false => Ok(query),
+    if query.collection.is_empty() {
+        Err(invalid("the search lacks \"from\""))
+    } else {
+        Ok(query)
     }
 }
 

@@ -83,14 +83,14 @@ impl Timing {
     pub fn every(interval: &str) -> Result<Timing> {
         let parsed = parse_interval(interval)?;
         let (seconds, fraction) = (parsed.span() / 1_000_000, parsed.span() % 1_000_000);
-        match parsed.months == 0 && fraction == 0 && (1..=i128::from(366 * DAY)).contains(&seconds)
-        {
-            true => Ok(Timing::Every(seconds as i64)),
-            false => Err(
+        if parsed.months == 0 && fraction == 0 && (1..=i128::from(366 * DAY)).contains(&seconds) {
+            Ok(Timing::Every(seconds as i64))
+        } else {
+            Err(
                 invalid(format!("invalid interval for a schedule: \"{interval}\"")).with_hint(
                     "Use whole seconds, from 1 second to 366 days. For months, use CRON.",
                 ),
-            ),
+            )
         }
     }
 
@@ -153,9 +153,10 @@ impl Cron {
         let mut same = (changed - DAY).max(from - 1);
         while same + 1 < changed {
             let middle = same.midpoint(changed);
-            match self.offset(middle) == offset {
-                true => same = middle,
-                false => changed = middle,
+            if self.offset(middle) == offset {
+                same = middle;
+            } else {
+                changed = middle;
             }
         }
         Some(changed)

@@ -130,9 +130,10 @@ impl Inbox {
     pub async fn filled(&self) {
         poll_fn(|cx| {
             self.reader.register(cx.waker());
-            match self.lock().is_empty() {
-                true => Poll::Pending,
-                false => Poll::Ready(()),
+            if self.lock().is_empty() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
             }
         })
         .await;

@@ -194,9 +194,10 @@ fn check_index(collection: &Collection, index: &Index) -> Result<IndexOptions> {
     }
     Class::of_columns(collection, index)?;
     // They tune PostgreSQL's storage, and cannot change a result.
-    let known = match index.method == GIN.method {
-        true => ["fastupdate", "gin_pending_list_limit"],
-        false => ["buffering", "fillfactor"],
+    let known = if index.method == GIN.method {
+        ["fastupdate", "gin_pending_list_limit"]
+    } else {
+        ["buffering", "fillfactor"]
     };
     match index
         .options

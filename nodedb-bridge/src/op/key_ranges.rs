@@ -71,9 +71,10 @@ pub(super) fn between(
         let behind = &[u8::MAX][..usize::from(is_behind)];
         Ok([prefix, &key, behind].concat().into())
     };
-    let (first, last) = match order.descending {
-        true => (high, low),
-        false => (low, high),
+    let (first, last) = if order.descending {
+        (high, low)
+    } else {
+        (low, high)
     };
     let low = match first {
         Bound::Included(value) => end(value, false)?,
@@ -146,9 +147,10 @@ impl KeyRanges {
         let (mut low, mut high) = (0, self.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.get(middle).is_some_and(|range| *range.1 <= *entry) {
-                true => low = middle + 1,
-                false => high = middle,
+            if self.get(middle).is_some_and(|range| *range.1 <= *entry) {
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
         low

@@ -201,9 +201,10 @@ impl Op {
                     Bound::Unbounded => None,
                 };
                 let bounds: Vec<String> = low.into_iter().chain(high).collect();
-                match bounds.is_empty() {
-                    true => format!("{column} IS NOT NULL"),
-                    false => bounds.join(" AND "),
+                if bounds.is_empty() {
+                    format!("{column} IS NOT NULL")
+                } else {
+                    bounds.join(" AND ")
                 }
             }
             Op::IsNull => format!("{column} IS NULL"),
@@ -392,9 +393,10 @@ impl Leading {
         };
         let mut spans = Vec::from_iter(self.first.iter().take(SHOWN_MAX).map(show));
         spans.extend((self.first.len() > SHOWN_MAX).then(|| "…".to_owned()));
-        match spans.is_empty() {
-            true => "false".to_owned(),
-            false => spans.join(" OR "),
+        if spans.is_empty() {
+            "false".to_owned()
+        } else {
+            spans.join(" OR ")
         }
     }
 }

@@ -233,13 +233,12 @@ fn query_of(
         Argument::Column(column) if index.columns == [*column] => {}
         _ => return Ok(None),
     }
-    let query = match function.is_web {
-        true => parse_web(text),
-        false => {
-            let columns = index.columns.iter();
-            let columns = columns.map(|column| collection.columns[*column].name.as_str());
-            parse(text, &columns.collect::<Vec<_>>())?
-        }
+    let query = if function.is_web {
+        parse_web(text)
+    } else {
+        let columns = index.columns.iter();
+        let columns = columns.map(|column| collection.columns[*column].name.as_str());
+        parse(text, &columns.collect::<Vec<_>>())?
     };
     Ok(Some(Arc::new(query)))
 }

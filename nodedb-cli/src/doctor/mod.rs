@@ -283,9 +283,10 @@ fn sync_time(config: &Config) -> io::Result<Finding> {
     let ms = |time: Duration| time.as_secs_f64() * 1e3;
     let fact = format!("median {:.2} ms, slowest {:.2} ms", ms(median), ms(slowest));
     let advice = "Each commit waits for a sync. Use an SSD, or write more rows per transaction.";
-    match median > SYNC_SLOW {
-        true => finding(Level::Warning, fact, advice),
-        false => good(fact),
+    if median > SYNC_SLOW {
+        finding(Level::Warning, fact, advice)
+    } else {
+        good(fact)
     }
 }
 
@@ -316,9 +317,10 @@ fn measure_syncs(folder: &Path) -> io::Result<Vec<Duration>> {
 fn clock(_: &Config) -> io::Result<Finding> {
     let advice =
         "Run chrony or systemd-timesyncd. Expiry, schedules and clusters depend on the clock.";
-    match ffi::is_clock_synchronized().ok_or_else(io::Error::last_os_error)? {
-        true => good("synchronized".into()),
-        false => finding(Level::Warning, "not synchronized".into(), advice),
+    if ffi::is_clock_synchronized().ok_or_else(io::Error::last_os_error)? {
+        good("synchronized".into())
+    } else {
+        finding(Level::Warning, "not synchronized".into(), advice)
     }
 }
 

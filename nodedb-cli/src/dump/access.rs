@@ -161,11 +161,12 @@ async fn write_masks(
 
 /// In a dump for PostgreSQL, makes a query leave `UNMASK` out of its access control lists.
 fn for_target(query: &str, dump: &Dump) -> String {
-    match dump.postgres {
-        false => query.to_owned(),
-        true => query
+    if dump.postgres {
+        query
             .replace("array_to_string(", "regexp_replace(array_to_string(")
-            .replace(r"E'\n')", r"E'\n'), '(=[A-Za-z*]*)M[*]?/', '\1/', 'g')"),
+            .replace(r"E'\n')", r"E'\n'), '(=[A-Za-z*]*)M[*]?/', '\1/', 'g')")
+    } else {
+        query.to_owned()
     }
 }
 

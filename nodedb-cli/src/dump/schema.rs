@@ -173,9 +173,10 @@ impl Schema {
         edges.extend(dependencies.iter().cloned());
         let postponed = break_cycles(&all.views, &mut edges);
         sort_views(&mut all.views, &edges);
-        let left_out = match dump.postgres {
-            true => all.leave_out_foreign(&dependencies),
-            false => BTreeSet::new(),
+        let left_out = if dump.postgres {
+            all.leave_out_foreign(&dependencies)
+        } else {
+            BTreeSet::new()
         };
         all.take_tile_indexes();
         all.refuse_shadowed(&ask(client, SHADOWED).await?)?;
@@ -190,12 +191,12 @@ impl Schema {
         routines.write_ready(&mut before)?;
         let mut defaults = all.take_calling_defaults(&routines)?;
         for (expression, statement) in &types.constraints {
-            let out = match needs_relation(expression, &routines)
-                || routines.must_follow_rows(expression)
-            {
-                true => &mut defaults,
-                false => &mut before,
-            };
+            let out =
+                if needs_relation(expression, &routines) || routines.must_follow_rows(expression) {
+                    &mut defaults
+                } else {
+                    &mut before
+                };
             writeln!(out, "{statement};\n")?;
         }
         all.postpone_calling_checks(&routines);
@@ -315,9 +316,10 @@ impl Definitions {
             // The rows of a partitioned table are those of its partitions.
             tables.extend(table.field(4).is_none().then_some(written));
             // The body of a routine may search the table.
-            let out = match routines.require(table.text(0)) {
-                true => &mut *before,
-                false => &mut text_indexes,
+            let out = if routines.require(table.text(0)) {
+                &mut *before
+            } else {
+                &mut text_indexes
             };
             self.write_text_indexes(table.text(0), out)?;
             routines.after(table.text(0), before)?;

@@ -329,21 +329,23 @@ fn find(location: &Location) -> Result<Vec<Input>> {
         Location::Bucket(url) => in_bucket(url)?,
     };
     files.sort_by_cached_key(Input::name);
-    match files.is_empty() {
-        false => Ok(files),
-        true => Err(Failure::new(
+    if files.is_empty() {
+        Err(Failure::new(
             SqlState::UndefinedFile,
             format!("no file matches \"{location}\""),
-        )),
+        ))
+    } else {
+        Ok(files)
     }
 }
 
 fn in_bucket(url: &Url) -> Result<Vec<Input>> {
     let bucket = remote::bucket(url)?;
     let (prefix, name) = url.key.rsplit_once('/').unwrap_or(("", &url.key));
-    let mut entries = match name.contains(['*', '?']) {
-        true => bucket.list(prefix)?.0,
-        false => Vec::from_iter(bucket.entry(&url.key)?),
+    let mut entries = if name.contains(['*', '?']) {
+        bucket.list(prefix)?.0
+    } else {
+        Vec::from_iter(bucket.entry(&url.key)?)
     };
     entries.retain(|entry| is_like(&entry.key, &url.key));
     let object = |entry| remote::Object {

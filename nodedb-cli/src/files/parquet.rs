@@ -243,9 +243,10 @@ fn is_native(data_type: &DataType) -> bool {
 impl Writer {
     pub(super) fn create(location: Location, columns: &[ResultColumn]) -> Result<Writer> {
         let fields = columns.iter().map(|column| {
-            let data_type = match is_native(&column.data_type) {
-                true => arrow_type(&column.data_type),
-                false => Arrow::Utf8,
+            let data_type = if is_native(&column.data_type) {
+                arrow_type(&column.data_type)
+            } else {
+                Arrow::Utf8
             };
             Field::new(&column.name, data_type, true)
         });
@@ -280,19 +281,21 @@ impl Writer {
 impl FileWriter for Writer {
     fn write(&mut self, batch: &RecordBatch) -> Result<()> {
         let arrays = batch.columns().iter().zip(&self.types);
-        let arrays = arrays.map(|(array, data_type)| match is_native(data_type) {
-            true if array
+        let arrays = arrays.map(|(array, data_type)| {
+            if !is_native(data_type) {
+                texts(array, data_type)
+            } else if array
                 .as_primitive_opt::<Decimal128Type>()
-                .is_some_and(|all| all.iter().any(|n| n == Some(DECIMAL_NAN))) =>
+                .is_some_and(|all| all.iter().any(|n| n == Some(DECIMAL_NAN)))
             {
                 Err(
                     Failure::unsupported("NaN in a decimal column of a Parquet file").with_hint(
                         "Cast the column to numeric without a precision, which is written as text.",
                     ),
                 )
+            } else {
+                Ok(array.clone())
             }
-            true => Ok(array.clone()),
-            false => texts(array, data_type),
         });
         let arrays = arrays.collect::<Result<Vec<_>>>()?;
         let options = RecordBatchOptions::new().with_row_count(Some(batch.num_rows()));

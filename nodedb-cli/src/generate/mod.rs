@@ -132,10 +132,11 @@ fn identifier(name: &str, reserved: &[&str], taken: &mut HashSet<String>) -> Str
             spaced.push(' ');
         }
         was_lower = c.is_ascii_lowercase();
-        match has_letters {
-            true => spaced.push(c.to_ascii_lowercase()),
+        if has_letters {
+            spaced.push(c.to_ascii_lowercase())
+        } else {
             // A number instead would change with the other names.
-            false => spaced.push_str(&format!(" u{:x} ", u32::from(c))),
+            spaced.push_str(&format!(" u{:x} ", u32::from(c)))
         }
     }
     let words = spaced.split(|c: char| !c.is_ascii_alphanumeric());

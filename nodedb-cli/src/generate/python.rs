@@ -29,9 +29,10 @@ fn mapped(column: &Column) -> String {
         _ if of.is_dense_vector() => "list[float]",
         _ => "str",
     };
-    let name = match is_array {
-        true => format!("list[{name} | None]"),
-        false => name.to_owned(),
+    let name = if is_array {
+        format!("list[{name} | None]")
+    } else {
+        name.to_owned()
     };
     name + if column.nullable { " | None" } else { "" }
 }
@@ -57,9 +58,10 @@ fn condition(column: &Column) -> String {
 }
 
 fn inserted(column: &Column) -> String {
-    match is_optional(column) {
-        true => optional(column),
-        false => mapped(column),
+    if is_optional(column) {
+        optional(column)
+    } else {
+        mapped(column)
     }
 }
 

@@ -30,13 +30,15 @@ fn mapped(column: &Column) -> String {
         DataType::Vector(_) => "Vec<f32>",
         _ => "String",
     };
-    let name = match is_array {
-        true => format!("Vec<Option<{name}>>"),
-        false => name.to_owned(),
+    let name = if is_array {
+        format!("Vec<Option<{name}>>")
+    } else {
+        name.to_owned()
     };
-    match column.nullable {
-        true => format!("Option<{name}>"),
-        false => name,
+    if column.nullable {
+        format!("Option<{name}>")
+    } else {
+        name
     }
 }
 
@@ -131,15 +133,19 @@ impl typed::Keyed for {name}Row {{
 fn writable(named: &Named, fields: &[Field<'_>]) -> String {
     let name = &named.pascal;
     let fields = || fields.iter().filter(|(column, _)| !column.generated);
-    let members = lines(fields(), |column, field| match column.default {
-        true => format!("    pub {field}: Option<{}>,", mapped(column)),
-        false => format!("    pub {field}: {},", mapped(column)),
+    let members = lines(fields(), |column, field| {
+        if column.default {
+            format!("    pub {field}: Option<{}>,", mapped(column))
+        } else {
+            format!("    pub {field}: {},", mapped(column))
+        }
     });
     let assignments = lines(fields(), |column, field| {
         let set = format!("Self::{}.set", field.to_uppercase());
-        match column.default {
-            true => format!("            row.{field}.map(|value| {set}(value)),"),
-            false => format!("            Some({set}(row.{field})),"),
+        if column.default {
+            format!("            row.{field}.map(|value| {set}(value)),")
+        } else {
+            format!("            Some({set}(row.{field})),")
         }
     });
     // A default value for a required column would hide that it was forgotten.

@@ -24,9 +24,10 @@ fn mapped(column: &Column) -> (String, &'static str) {
         _ if of.is_dense_vector() => ("number[]", "plain"),
         _ => ("string", "plain"),
     };
-    let name = match is_array {
-        true => format!("({name} | null)[]"),
-        false => name.to_owned(),
+    let name = if is_array {
+        format!("({name} | null)[]")
+    } else {
+        name.to_owned()
     };
     let or_null = if column.nullable { " | null" } else { "" };
     (name + or_null, codec)

@@ -295,9 +295,10 @@ impl<'a> Loader<'a> {
         };
         self.pending = Cells::default();
         (self.pending_rows, self.pending_bytes) = (0, 0);
-        let failure = match is_of_a_row(&failure) {
-            true => self.up_to_the_fault(&cells, rows).await,
-            false => Err((rows, failure)),
+        let failure = if is_of_a_row(&failure) {
+            self.up_to_the_fault(&cells, rows).await
+        } else {
+            Err((rows, failure))
         };
         let Err((rows, failure)) = failure else {
             return Ok(());
@@ -423,9 +424,10 @@ fn insert(
     let mut count = 0;
     let mut mark = |is_given: &bool| {
         count += usize::from(*is_given);
-        match is_given {
-            true => format!("${count}"),
-            false => "DEFAULT".to_owned(),
+        if *is_given {
+            format!("${count}")
+        } else {
+            "DEFAULT".to_owned()
         }
     };
     let tuple = |row: &[bool]| format!("({})", Vec::from_iter(row.iter().map(&mut mark)).join(","));

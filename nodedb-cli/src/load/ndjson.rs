@@ -28,12 +28,11 @@ pub(super) async fn load(
     if is_document && !mapping.is_default() {
         bail!("--column and --date-format are not for a collection of documents");
     }
-    let names = match is_document {
-        true => vec![DOCUMENT.to_owned()],
-        false => {
-            let columns = columns_of(client, collection).await?;
-            columns.into_iter().map(|(name, _)| name).collect()
-        }
+    let names = if is_document {
+        vec![DOCUMENT.to_owned()]
+    } else {
+        let columns = columns_of(client, collection).await?;
+        columns.into_iter().map(|(name, _)| name).collect()
     };
     let mut loader = Loader::new(client, collection, &names, None, progress).await?;
     loader.notation = mapping.notation.clone();

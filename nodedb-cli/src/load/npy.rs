@@ -94,9 +94,10 @@ impl Header {
 
     fn value(&self, bytes: &[u8]) -> Value {
         let push = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
-        let bits = match self.is_big_endian {
-            true => bytes.iter().fold(0, push),
-            false => bytes.iter().rev().fold(0, push),
+        let bits = if self.is_big_endian {
+            bytes.iter().fold(0, push)
+        } else {
+            bytes.iter().rev().fold(0, push)
         };
         let unused = 64 - 8 * bytes.len();
         match (self.kind, bytes.len()) {
@@ -274,9 +275,10 @@ impl Cells {
             *at = positions.start;
         }
         let has_more = |at: &usize| self.tile[*at].end < self.axes[*at].length;
-        let next = match self.cell.is_empty() {
-            true => Some(0),
-            false => (0..self.axes.len()).rfind(has_more),
+        let next = if self.cell.is_empty() {
+            Some(0)
+        } else {
+            (0..self.axes.len()).rfind(has_more)
         };
         let Some(moved) = next else {
             return Ok(false);

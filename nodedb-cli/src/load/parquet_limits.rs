@@ -136,9 +136,10 @@ pub(super) fn signed(input: &mut impl Read) -> io::Result<i64> {
 }
 
 pub(super) fn require(holds: bool, problem: &str) -> io::Result<()> {
-    match holds {
-        true => Ok(()),
-        false => Err(io::Error::other(problem.to_owned())),
+    if holds {
+        Ok(())
+    } else {
+        Err(io::Error::other(problem.to_owned()))
     }
 }
 

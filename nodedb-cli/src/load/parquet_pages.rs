@@ -212,9 +212,10 @@ impl<R: ChunkReader> PageReader for Pages<R> {
         };
         let bytes = decoded_bytes(&page, &self.column)?;
         self.memory.add(bytes)?;
-        let held = match page.is_dictionary_page() {
-            true => &mut self.dictionary_bytes,
-            false => &mut self.page_bytes,
+        let held = if page.is_dictionary_page() {
+            &mut self.dictionary_bytes
+        } else {
+            &mut self.page_bytes
         };
         self.memory
             .finished

@@ -116,16 +116,18 @@ pub async fn file(
     progress: &Arc<Progress>,
 ) -> Result<u64> {
     let is_stdin = path == Path::new("-");
-    let (known, compressed) = match is_stdin {
-        true => (None, false),
-        false => by_ending(path),
+    let (known, compressed) = if is_stdin {
+        (None, false)
+    } else {
+        by_ending(path)
     };
     let Some(format) = format.or(known) else {
         bail!(
             "{}: unknown file format\n  specify it with --format csv, tsv, json, ndjson, parquet or npy",
-            match is_stdin {
-                true => "standard input".into(),
-                false => path.display().to_string(),
+            if is_stdin {
+                "standard input".into()
+            } else {
+                path.display().to_string()
             }
         );
     };
@@ -146,9 +148,10 @@ pub async fn file(
         }
         _ => {}
     }
-    let mut file = match is_stdin {
-        true => File::from(io::stdin().as_fd().try_clone_to_owned()?),
-        false => File::open(path).with_context(|| format!("cannot open {}", path.display()))?,
+    let mut file = if is_stdin {
+        File::from(io::stdin().as_fd().try_clone_to_owned()?)
+    } else {
+        File::open(path).with_context(|| format!("cannot open {}", path.display()))?
     };
     let cannot = || format!("cannot read {}", path.display());
     let mut first = Vec::new();

@@ -50,9 +50,10 @@ impl Progress {
 
     /// Fails if the import was told to stop.
     pub(super) fn check(&self) -> Result<(), Interrupted> {
-        match self.stopped.load(Ordering::Relaxed) {
-            true => Err(self.interrupted()),
-            false => Ok(()),
+        if self.stopped.load(Ordering::Relaxed) {
+            Err(self.interrupted())
+        } else {
+            Ok(())
         }
     }
 

@@ -185,9 +185,12 @@ impl Grid {
         let Some(most) = self.width_max() else {
             return widths.iter().copied().map(Some).collect();
         };
-        let capped = |at: usize, cap: usize| match is_number(&self.columns[at].1) {
-            true => widths[at].min(cap.max(NUMBER_WIDTH_MIN)),
-            false => widths[at].min(cap),
+        let capped = |at: usize, cap: usize| {
+            if is_number(&self.columns[at].1) {
+                widths[at].min(cap.max(NUMBER_WIDTH_MIN))
+            } else {
+                widths[at].min(cap)
+            }
         };
         let count = widths.len();
         let fits = |kept: &[usize], cap: usize| {

@@ -50,10 +50,8 @@ pub fn header(format: Format, columns: &Columns) -> Option<String> {
     match format {
         Format::Csv | Format::Tsv => Some(joined(format, names)),
         Format::Markdown => {
-            let rule = |(_, of): &(String, DataType)| match grid::is_number(of) {
-                true => "---:|",
-                false => "---|",
-            };
+            let rule =
+                |(_, of): &(String, DataType)| if grid::is_number(of) { "---:|" } else { "---|" };
             let rules: String = columns.iter().map(rule).collect();
             Some(format!("{}\n|{rules}", joined(format, names)))
         }

@@ -98,9 +98,10 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
     let cleaned = target.clean_up().await;
     let (plan, present) = planned?;
     cleaned.map_err(|error| anyhow!("cannot drop a scratch database: {error}"))?;
-    match input.json {
-        true => writeln!(std::io::stdout(), "{:#}", plan.json(input.show_secrets))?,
-        false => write!(std::io::stdout(), "{}", plan.sql(input.show_secrets))?,
+    if input.json {
+        writeln!(std::io::stdout(), "{:#}", plan.json(input.show_secrets))?;
+    } else {
+        write!(std::io::stdout(), "{}", plan.sql(input.show_secrets))?;
     }
     match &schema.action {
         _ if plan.0.is_empty() => Ok(Exit::Good),

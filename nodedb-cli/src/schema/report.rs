@@ -129,9 +129,10 @@ impl Plan {
                     .iter()
                     .map(|own| format!("-- {}\n{};\n", own.remark(), own.sql(shows_secrets))),
             );
-            text += &match steps[0].step.is_alone {
-                true => lines.concat(),
-                false => format!("BEGIN;\n{}COMMIT;\n", lines.concat()),
+            text += &if steps[0].step.is_alone {
+                lines.concat()
+            } else {
+                format!("BEGIN;\n{}COMMIT;\n", lines.concat())
             };
         }
         text
@@ -159,9 +160,10 @@ impl Plan {
 
 impl Graded {
     pub fn sql(&self, shows_secrets: bool) -> String {
-        match shows_secrets {
-            true => self.step.sql.clone(),
-            false => without_secrets(&self.step.sql),
+        if shows_secrets {
+            self.step.sql.clone()
+        } else {
+            without_secrets(&self.step.sql)
         }
     }
 

@@ -65,9 +65,10 @@ impl Rows {
 
     fn duplicates(keys: &[&str], are_nulls_equal: bool, condition: &str) -> Rows {
         let keys = keys.join(", ");
-        let condition = match are_nulls_equal {
-            true => condition.to_owned(),
-            false => format!("num_nulls({keys}) = 0 AND ({condition})"),
+        let condition = if are_nulls_equal {
+            condition.to_owned()
+        } else {
+            format!("num_nulls({keys}) = 0 AND ({condition})")
         };
         Rows::Duplicates { keys, condition }
     }
@@ -93,9 +94,10 @@ impl Rows {
                     let matches =
                         Vec::from_iter(pairs.map(|(other, own)| format!("p.{other} = {own}")))
                             .join(" AND ");
-                    let condition = match words.sees("MATCH FULL") {
-                        true => format!("num_nonnulls({}) > 0", own.join(", ")),
-                        false => format!("num_nulls({}) = 0", own.join(", ")),
+                    let condition = if words.sees("MATCH FULL") {
+                        format!("num_nonnulls({}) > 0", own.join(", "))
+                    } else {
+                        format!("num_nulls({}) = 0", own.join(", "))
                     };
                     Rows::Orphans {
                         condition,

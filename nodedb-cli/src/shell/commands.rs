@@ -283,9 +283,10 @@ impl Shell {
         if let Some(sql) = input.take_pending() {
             self.last = sql;
         }
-        match self.last.is_empty() {
-            true => refuse("there is no statement to run"),
-            false => Ok(self.last.clone()),
+        if self.last.is_empty() {
+            refuse("there is no statement to run")
+        } else {
+            Ok(self.last.clone())
         }
     }
 

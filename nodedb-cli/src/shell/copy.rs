@@ -100,9 +100,10 @@ struct Process(Child);
 impl Process {
     fn start(line: &str, is_load: bool) -> Outcome<Process> {
         let mut command = program(line);
-        match is_load {
-            true => command.stdout(Stdio::piped()),
-            false => command.stdin(Stdio::piped()),
+        if is_load {
+            command.stdout(Stdio::piped());
+        } else {
+            command.stdin(Stdio::piped());
         };
         let child = command.spawn();
         Ok(Process(
@@ -256,9 +257,12 @@ impl Exchange for Unload {
             Unload::Program(program) => Box::new(program.0.stdin.take().expect("a pipe")),
         };
         // Only the shell's own reader may stop early. A cut export must not look complete.
-        let sent = |outcome: io::Result<()>| match is_output {
-            true => written(outcome),
-            false => outcome.map_err(|e| cannot("write", "the rows".as_ref(), &e)),
+        let sent = |outcome: io::Result<()>| {
+            if is_output {
+                written(outcome)
+            } else {
+                outcome.map_err(|e| cannot("write", "the rows".as_ref(), &e))
+            }
         };
         while let Some(piece) = next {
             if let Err(error) = out.write_all(&piece) {

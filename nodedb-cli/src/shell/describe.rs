@@ -257,9 +257,10 @@ impl Shell {
         pattern: Option<&str>,
         modifiers: Modifiers,
     ) -> Outcome {
-        let columns = match modifiers.has_details {
-            true => format!("{}, {}", of.columns, of.details),
-            false => of.columns.to_owned(),
+        let columns = if modifiers.has_details {
+            format!("{}, {}", of.columns, of.details)
+        } else {
+            of.columns.to_owned()
         };
         let sql = of.query(&columns, pattern, modifiers.has_system);
         let text = self.result(&qualified(&sql), true).await?;
@@ -328,9 +329,10 @@ impl Shell {
             filter: OWN_SCHEMA,
             ..FUNCTIONS
         };
-        let sql = match name.contains('(') {
-            true => format!("SELECT pg_get_functiondef({}::regprocedure)", literal(name)),
-            false => own.query("pg_get_functiondef(p.oid), p.oid", Some(name), true),
+        let sql = if name.contains('(') {
+            format!("SELECT pg_get_functiondef({}::regprocedure)", literal(name))
+        } else {
+            own.query("pg_get_functiondef(p.oid), p.oid", Some(name), true)
         };
         self.show_definitions(&sql, "function", name).await
     }
@@ -350,19 +352,21 @@ impl Shell {
             .flat_map(|row| row.first())
             .filter(|d| !d.is_empty());
         let text = String::from_iter(definitions.map(|text| format!("{}\n", text.trim_end())));
-        match text.is_empty() {
-            true => Err(Stop::Command(format!(
+        if text.is_empty() {
+            Err(Stop::Command(format!(
                 "no {kind} with a definition matches \"{name}\""
-            ))),
-            false => self.output.show(&text),
+            )))
+        } else {
+            self.output.show(&text)
         }
     }
 }
 
 fn columns_query(oid: &str, modifiers: Modifiers) -> String {
-    let details = match modifiers.has_details {
-        true => ", col_description(a.attrelid, a.attnum) AS description",
-        false => "",
+    let details = if modifiers.has_details {
+        ", col_description(a.attrelid, a.attnum) AS description"
+    } else {
+        ""
     };
     format!(
         "SELECT a.attname AS \"column\", format_type(a.atttypid, a.atttypmod) AS type, NOT a.attnotnull AS nullable, \

@@ -163,9 +163,10 @@ struct Syntax;
 
 impl Validator for Syntax {
     fn validate(&self, text: &str) -> ValidationResult {
-        match is_complete(text) {
-            true => ValidationResult::Complete,
-            false => ValidationResult::Incomplete,
+        if is_complete(text) {
+            ValidationResult::Complete
+        } else {
+            ValidationResult::Incomplete
         }
     }
 }

@@ -42,9 +42,10 @@ fn plain(markdown: &str) -> String {
     for line in markdown.lines().filter(|line| !line.starts_with("```")) {
         let links = line.split("](../").skip(1);
         let paths = Vec::from_iter(links.filter_map(|link| link.split(')').next()));
-        let line = match line.starts_with("Guide") {
-            true => format!("    Documentation: {}", paths.join(", ")),
-            false => format!("    {line}"),
+        let line = if line.starts_with("Guide") {
+            format!("    Documentation: {}", paths.join(", "))
+        } else {
+            format!("    {line}")
         };
         text += line.trim_end();
         text.push('\n');

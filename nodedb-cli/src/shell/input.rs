@@ -59,9 +59,10 @@ impl Input<'_> {
             if rest.is_empty() {
                 return None;
             }
-            let boundary = match is_command(rest) {
-                true => Some((0, true)),
-                false => split::first_boundary(rest, true).map(|t| (t.start, t.is("\\"))),
+            let boundary = if is_command(rest) {
+                Some((0, true))
+            } else {
+                split::first_boundary(rest, true).map(|t| (t.start, t.is("\\")))
             };
             match boundary {
                 None => {

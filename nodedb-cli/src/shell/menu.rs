@@ -8,9 +8,10 @@ pub(super) struct QuietMenu(pub ColumnarMenu);
 
 impl Menu for QuietMenu {
     fn menu_string(&self, lines: u16, has_colors: bool) -> String {
-        match self.get_values().is_empty() {
-            true => String::new(),
-            false => self.0.menu_string(lines, has_colors),
+        if self.get_values().is_empty() {
+            String::new()
+        } else {
+            self.0.menu_string(lines, has_colors)
         }
     }
 

@@ -183,9 +183,10 @@ impl Shell {
                 let may_be_lost = [SqlState::IoError, SqlState::AdminShutdown];
                 let is_lost = self.client.is_closed()
                     || may_be_lost.contains(&failure.code()) && self.client.ping().await.is_err();
-                Stop::Reported(match is_lost {
-                    true => Exit::ConnectionLost,
-                    false => Exit::StatementFailed,
+                Stop::Reported(if is_lost {
+                    Exit::ConnectionLost
+                } else {
+                    Exit::StatementFailed
                 })
             }
             Stop::Command(message) => {
@@ -233,8 +234,9 @@ fn say(text: &str) {
 /// Writes lines to standard error. Messages may quote data.
 fn tell(text: &str) {
     let text = text.trim_end_matches('\n');
-    let _ = match io::stderr().is_terminal() {
-        true => writeln!(io::stderr(), "{}", render::printable(text)),
-        false => writeln!(io::stderr(), "{text}"),
+    let _ = if io::stderr().is_terminal() {
+        writeln!(io::stderr(), "{}", render::printable(text))
+    } else {
+        writeln!(io::stderr(), "{text}")
     };
 }

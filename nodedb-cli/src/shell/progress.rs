@@ -114,9 +114,12 @@ fn running_job(job: &Row) -> Option<String> {
 
 fn bar(done: u64, total: u64) -> String {
     let percent = (done.saturating_mul(100) / total.max(1)).min(100);
-    let cell = |at| match at < percent * BAR_CELLS / 100 {
-        true => '█',
-        false => '░',
+    let cell = |at| {
+        if at < percent * BAR_CELLS / 100 {
+            '█'
+        } else {
+            '░'
+        }
     };
     format!(
         "{} {percent} %",

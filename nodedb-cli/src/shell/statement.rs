@@ -239,12 +239,13 @@ impl Query {
         let mut out = BufWriter::new(output.writer());
         let is_screen = output.screen().is_some();
         let header = render::header(output.format, columns);
-        let write = |out: &mut dyn Write, line: String| match is_screen {
-            true => {
+        let write = |out: &mut dyn Write, line: String| {
+            if is_screen {
                 let fields = Vec::from_iter(line.split('\t').map(render::printable));
                 writeln!(out, "{}", fields.join("\t"))
+            } else {
+                writeln!(out, "{line}")
             }
-            false => writeln!(out, "{line}"),
         };
         let mut wrote = header.map_or(Ok(()), |header| write(&mut out, header));
         while wrote.is_ok() {

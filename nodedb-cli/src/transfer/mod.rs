@@ -221,9 +221,10 @@ async fn copy<S: Source>(mut source: S, target: &Target) -> Result<Exit> {
             writeln!(out, "{heading}:\n  {}", lines.join("\n  "))?;
         }
     }
-    Ok(match report.missing.is_empty() {
-        true => Exit::Good,
-        false => Exit::StatementFailed,
+    Ok(if report.missing.is_empty() {
+        Exit::Good
+    } else {
+        Exit::StatementFailed
     })
 }
 

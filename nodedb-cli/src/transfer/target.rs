@@ -274,9 +274,10 @@ impl<'a> Loader<'a> {
         rows: u64,
     ) -> Result<Loader<'a>> {
         let names: Vec<&str> = columns.iter().map(|at| &*table.columns[*at].name).collect();
-        let list = match names.is_empty() {
-            true => String::new(),
-            false => format!(" ({})", names.join(", ")),
+        let list = if names.is_empty() {
+            String::new()
+        } else {
+            format!(" ({})", names.join(", "))
         };
         let bar = progress(rows, "{msg} {bar:32} {pos} of {len} rows  {eta}")?;
         Ok(Loader {
@@ -309,9 +310,10 @@ impl<'a> Loader<'a> {
 impl Sink for Loader<'_> {
     async fn add(&mut self, piece: &[u8]) -> Result<()> {
         self.batch.extend_from_slice(piece);
-        match self.batch.len() >= COPY_BYTES && piece.ends_with(b"\n") {
-            true => self.flush().await,
-            false => Ok(()),
+        if self.batch.len() >= COPY_BYTES && piece.ends_with(b"\n") {
+            self.flush().await
+        } else {
+            Ok(())
         }
     }
 }

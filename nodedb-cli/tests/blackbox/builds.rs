@@ -46,9 +46,10 @@ async fn until(client: &Client, number: usize, state: &str) -> String {
     let look = async {
         loop {
             let jobs = rows(client, "SHOW JOBS").await;
-            let (now, error) = match jobs.len() >= number {
-                true => newest(client).await,
-                false => Default::default(),
+            let (now, error) = if jobs.len() >= number {
+                newest(client).await
+            } else {
+                Default::default()
             };
             // A build that is under way for sure, so that it is the build that is stopped.
             let has_rows = jobs

@@ -54,9 +54,10 @@ pub async fn ask(server: &Server, what: &str, headers: &str, body: &[u8]) -> Opt
     let _ = socket.read_to_end(&mut all).await;
     let text = String::from_utf8_lossy(&all).into_owned();
     let (head, body) = text.split_once("\r\n\r\n")?;
-    let body = match head.contains("transfer-encoding: chunked") {
-        true => joined(body)?,
-        false => body.to_owned(),
+    let body = if head.contains("transfer-encoding: chunked") {
+        joined(body)?
+    } else {
+        body.to_owned()
     };
     Some(Reply {
         status: head.split(' ').nth(1)?.parse().ok()?,

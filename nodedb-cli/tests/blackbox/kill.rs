@@ -76,9 +76,10 @@ async fn kill_repeatedly(folder: Folder) {
         reads += read;
         hit += u64::from(writers.iter().any(|w| w.known.in_flight.is_some()));
         server = Server::start(folder.path(), start(round));
-        slowest = slowest.max(match long {
-            true => server.opened_in,
-            false => server.opened_in.min(server.cpu_time()),
+        slowest = slowest.max(if long {
+            server.opened_in
+        } else {
+            server.opened_in.min(server.cpu_time())
         });
         let client = server.connect().await;
         for writer in &mut writers {

@@ -67,9 +67,12 @@ fn split_value(text: &str) -> Option<(String, &str)> {
 
 /// Percent-encodes a value for any part of a URL.
 fn encoded(value: &str) -> String {
-    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b".-_".contains(&byte) {
-        true => char::from(byte).to_string(),
-        false => format!("%{byte:02X}"),
+    let encode = |byte: u8| {
+        if byte.is_ascii_alphanumeric() || b".-_".contains(&byte) {
+            char::from(byte).to_string()
+        } else {
+            format!("%{byte:02X}")
+        }
     };
     value.bytes().map(encode).collect()
 }

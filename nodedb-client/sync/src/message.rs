@@ -94,12 +94,13 @@ impl Change {
         if let Some(problem) = problem {
             return Err(Error::invalid(problem));
         }
-        match self.time_us > now_us.saturating_add(CLOCK_AHEAD_US_MAX) {
-            true => Err(Error::new(
+        if self.time_us > now_us.saturating_add(CLOCK_AHEAD_US_MAX) {
+            Err(Error::new(
                 "22008",
                 "the timestamp of the change is too far ahead of the server's clock",
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }
@@ -147,11 +148,12 @@ impl PushRequest {
         let is_continued = |two: &[Change]| {
             two[0].ends_transaction() || two[0].transaction() == two[1].transaction()
         };
-        match self.changes.iter().all(is_within) && self.changes.windows(2).all(is_continued) {
-            true => Ok(()),
-            false => Err(Error::invalid(
+        if self.changes.iter().all(is_within) && self.changes.windows(2).all(is_continued) {
+            Ok(())
+        } else {
+            Err(Error::invalid(
                 "each transaction must end with the change that \"until\" names",
-            )),
+            ))
         }
     }
 }
@@ -256,16 +258,17 @@ impl PullRequest {
                 format!("a pull can have at most {PULL_TABLES_MAX} tables"),
             ));
         }
-        match self
+        if self
             .tables
             .iter()
             .any(|table| table.digests.len() > BUCKETS_MAX)
         {
-            true => Err(Error::new(
+            Err(Error::new(
                 "54000",
                 format!("a table can have at most {BUCKETS_MAX} digests"),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 }
@@ -338,11 +341,12 @@ pub struct PullReply {
 /// underscores.
 pub fn check_replica(id: &str) -> Result<(), Error> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
-    match (1..=REPLICA_ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_plain) {
-        true => Ok(()),
-        false => Err(Error::invalid(format!(
+    if (1..=REPLICA_ID_BYTES_MAX).contains(&id.len()) && id.bytes().all(is_plain) {
+        Ok(())
+    } else {
+        Err(Error::invalid(format!(
             "a replica id has 1 to {REPLICA_ID_BYTES_MAX} letters, digits, dashes and underscores"
-        ))),
+        )))
     }
 }
 

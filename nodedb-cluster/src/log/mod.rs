@@ -139,9 +139,10 @@ impl State {
     }
 
     fn last_log_id(&self) -> Option<LogId> {
-        match self.places.is_empty() {
-            true => self.marks.purged,
-            false => self.last,
+        if self.places.is_empty() {
+            self.marks.purged
+        } else {
+            self.last
         }
     }
 

@@ -162,8 +162,9 @@ pub fn read(
         let synced = whole(&rest[at..]).map(|record| u32_at(record, 16));
         synced.is_some_and(|synced| synced > end && synced as usize <= end as usize + at)
     };
-    match starts.any(proves) {
-        true => Err(damaged(format!("the record at byte {end} is damaged"))),
-        false => Ok(end),
+    if starts.any(proves) {
+        Err(damaged(format!("the record at byte {end} is damaged")))
+    } else {
+        Ok(end)
     }
 }

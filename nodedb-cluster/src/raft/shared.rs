@@ -337,9 +337,10 @@ impl Shared {
     pub fn members(&self) -> Vec<Member> {
         let (members, leader) = self.metrics(|m| (m.membership_config.clone(), m.current_leader));
         let member = |(&id, logged): (&NodeId, &NodeRecord)| {
-            let answer = match id == self.id() {
-                true => Some((self.status(), Instant::now())),
-                false => lock(&self.peers).get(&id).and_then(|p| p.status.clone()),
+            let answer = if id == self.id() {
+                Some((self.status(), Instant::now()))
+            } else {
+                lock(&self.peers).get(&id).and_then(|p| p.status.clone())
             };
             Member {
                 id,

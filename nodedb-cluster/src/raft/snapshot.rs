@@ -205,9 +205,12 @@ pub async fn send(
 async fn discard(shared: &Shared) -> io::Result<()> {
     let data_dir = shared.data_dir.clone();
     // An installation that has begun needs its files.
-    let discard = move || match marker(&data_dir).try_exists()? {
-        true => Ok(()),
-        false => staging::discard(&data_dir),
+    let discard = move || {
+        if marker(&data_dir).try_exists()? {
+            Ok(())
+        } else {
+            staging::discard(&data_dir)
+        }
     };
     spawn_blocking(discard).await?
 }
@@ -354,8 +357,9 @@ pub fn complete(data_dir: &Path, log: &RaftLog) -> io::Result<()> {
         fs::remove_file(marker)?;
         File::open(data_dir.join(crate::FOLDER))?.sync_all()?;
     }
-    match staging::is_resumable(data_dir) {
-        true => Ok(()),
-        false => remove(&incoming),
+    if staging::is_resumable(data_dir) {
+        Ok(())
+    } else {
+        remove(&incoming)
     }
 }

@@ -24,12 +24,13 @@ fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
         ..Interval::default()
     };
     let until = add_in(zone, now, valid_for, 1)?;
-    match now < until && until <= add_in(zone, now, most, 1)? {
-        true => Ok(until),
-        false => Err(Failure::new(
+    if now < until && until <= add_in(zone, now, most, 1)? {
+        Ok(until)
+    } else {
+        Err(Failure::new(
             SqlState::InvalidParameterValue,
             "the validity of a token must be positive and at most 10 years",
-        )),
+        ))
     }
 }
 
@@ -38,12 +39,13 @@ fn expiry(now: i64, valid_for: Interval, zone: &TimeZone) -> Result<i64> {
 fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
     let info = &ddl.context.info;
     let is_own = role.id == info.role && *role.name == *info.session_user;
-    match is_own || ddl.who().is_superuser {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if is_own || ddl.who().is_superuser {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::InsufficientPrivilege,
             format!("permission denied for the tokens of role \"{}\"", role.name),
-        )),
+        ))
     }
 }
 

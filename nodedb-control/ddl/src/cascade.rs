@@ -72,9 +72,10 @@ pub(super) async fn drop_dependents(
     cascade: bool,
     stop: &mut Stop,
 ) -> Result<Vec<Failure>> {
-    let dependents = match cascade {
-        true => lock_all(ddl, dependents, stop).await?,
-        false => dependents(),
+    let dependents = if cascade {
+        lock_all(ddl, dependents, stop).await?
+    } else {
+        dependents()
     };
     let edges = dependents.iter().map(|dependent| Edge {
         dependent: dependent.clone(),

@@ -56,9 +56,10 @@ pub enum Outcome {
 impl Outcome {
     /// Returns the outcome of a completed change, with any notices for the client.
     pub fn noted(notices: Vec<Failure>) -> Outcome {
-        match notices.is_empty() {
-            true => Outcome::Done,
-            false => Outcome::Noted(notices),
+        if notices.is_empty() {
+            Outcome::Done
+        } else {
+            Outcome::Noted(notices)
         }
     }
 
@@ -78,23 +79,25 @@ pub(super) fn duplicate(code: SqlState, what: &str, name: &str) -> Failure {
 /// Handles an object that exists already. With `if_not_exists` it returns [`Outcome::Skipped`] with `failure` as a notice.
 /// Otherwise it fails with `failure`.
 pub(super) fn exists(failure: Failure, if_not_exists: bool) -> Result<Outcome> {
-    match if_not_exists {
-        true => Ok(Outcome::Skipped(Failure::new(
+    if if_not_exists {
+        Ok(Outcome::Skipped(Failure::new(
             failure.code(),
             format!("{}, skipping", failure.message()),
-        ))),
-        false => Err(failure),
+        )))
+    } else {
+        Err(failure)
     }
 }
 
 pub(super) fn missing(code: SqlState, what: &str, name: &str, if_exists: bool) -> Result<Outcome> {
     let message = format!("{what} \"{name}\" does not exist");
-    match if_exists {
-        true => Ok(Outcome::Skipped(Failure::new(
+    if if_exists {
+        Ok(Outcome::Skipped(Failure::new(
             SqlState::SuccessfulCompletion,
             format!("{message}, skipping"),
-        ))),
-        false => Err(Failure::new(code, message)),
+        )))
+    } else {
+        Err(Failure::new(code, message))
     }
 }
 
@@ -418,9 +421,10 @@ pub async fn create_index(
         let failure = duplicate(SqlState::DuplicateTable, "relation", &index.name);
         return exists(failure, if_not_exists);
     }
-    let collection = match index.is_enforcing() {
-        true => ddl.lock_exclusive(index.collection, stop).await?,
-        false => ddl.hold(index.collection, stop).await?,
+    let collection = if index.is_enforcing() {
+        ddl.lock_exclusive(index.collection, stop).await?
+    } else {
+        ddl.hold(index.collection, stop).await?
     };
     match ddl.name(vec![index.name.clone()], stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
@@ -615,9 +619,10 @@ pub async fn drop_index(
         )));
     }
     // Open transactions write the entries of a unique one, and hidden columns.
-    let table = match index.is_enforcing() || computed::uses(&now, &index) {
-        true => ddl.lock_exclusive(index.collection, stop).await?,
-        false => ddl.hold(index.collection, stop).await?,
+    let table = if index.is_enforcing() || computed::uses(&now, &index) {
+        ddl.lock_exclusive(index.collection, stop).await?
+    } else {
+        ddl.hold(index.collection, stop).await?
     };
     super::table::array::check_droppable(&ddl.catalog(), &index)?;
     let what = Address::part(&table.name, Part::Index, name);

@@ -217,9 +217,10 @@ fn check_may(ddl: &DdlContext, catalog: &Snapshot, subject: &Subject) -> Result<
             return Ok(());
         }
     };
-    match name.0.is_empty() {
-        true => Ok(()),
-        false => ddl.owns_relation(&catalog.relation(&name)?),
+    if name.0.is_empty() {
+        Ok(())
+    } else {
+        ddl.owns_relation(&catalog.relation(&name)?)
     }
 }
 
@@ -342,12 +343,13 @@ async fn constraint(
     let catalog = ddl.catalog();
     let mut unique = catalog.indexes_of(collection.id);
     let is_meant = |i: &Arc<Index>| *i.name == *name && i.is_constraint();
-    match unique.any(is_meant) {
-        true => of_index(ddl, &table.beside(name), Described::Key, text).await,
-        false => Err(undefined(
+    if unique.any(is_meant) {
+        of_index(ddl, &table.beside(name), Described::Key, text).await
+    } else {
+        Err(undefined(
             SqlState::UndefinedObject,
             format!("constraint \"{name}\" for table \"{table}\" does not exist"),
-        )),
+        ))
     }
 }
 

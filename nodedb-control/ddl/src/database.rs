@@ -60,12 +60,13 @@ pub async fn run(
                     .iter()
                     .try_for_each(|(name, value)| set_option(database, name, value))?;
                 let is_needed = [ddl.database(), DatabaseId::DEFAULT].contains(&database.id);
-                match is_needed && !database.allows_connections {
-                    true => Err(invalid(
+                if is_needed && !database.allows_connections {
+                    Err(invalid(
                         "cannot disallow connections for the current or the default database"
                             .to_owned(),
-                    )),
-                    false => Ok(()),
+                    ))
+                } else {
+                    Ok(())
                 }
             };
             redefine(ddl, &name, change, stop).await?;
@@ -135,12 +136,13 @@ fn invalid(message: String) -> Failure {
 /// database".
 pub(super) fn check_may_create(ddl: &DdlContext, action: &str) -> Result<()> {
     let role = ddl.catalog().role_by_id(ddl.context.info.role);
-    match role.is_some_and(|role| role.has(Right::Superuser) || role.has(Right::CreateDb)) {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if role.is_some_and(|role| role.has(Right::Superuser) || role.has(Right::CreateDb)) {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::InsufficientPrivilege,
             format!("permission denied to {action} database"),
-        )),
+        ))
     }
 }
 
@@ -189,11 +191,10 @@ fn is_fixed_option(name: &str, value: &str) -> Result<bool> {
         ),
         _ => return Ok(false),
     };
-    match known.contains(&&*plain.to_lowercase()) {
-        true => Ok(true),
-        false => {
-            Err(Failure::unsupported(format!("a database with {name} \"{value}\"")).with_hint(hint))
-        }
+    if known.contains(&&*plain.to_lowercase()) {
+        Ok(true)
+    } else {
+        Err(Failure::unsupported(format!("a database with {name} \"{value}\"")).with_hint(hint))
     }
 }
 
@@ -223,17 +224,18 @@ pub(super) fn store_setting(
         StoredSetting::Current(_) => return Err(Failure::internal("a setting without its value")),
     }
     // A session gets three such lists.
-    match all
+    if all
         .iter()
         .map(|(name, value)| name.len() + value.len() + 64)
         .sum::<usize>()
         > SETTINGS_BYTES_MAX / 4
     {
-        true => Err(Failure::new(
+        Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             "the stored settings are too large",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -423,14 +425,16 @@ async fn create(
             "the owner of the database was dropped concurrently",
         ));
     }
-    let may_copy =
-        |found: &Database| match found.is_template || found.access.is_owned_by(&ddl.who()) {
-            true => Ok(()),
-            false => Err(Failure::new(
+    let may_copy = |found: &Database| {
+        if found.is_template || found.access.is_owned_by(&ddl.who()) {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 SqlState::InsufficientPrivilege,
                 format!("permission denied to copy database \"{template}\""),
-            )),
-        };
+            ))
+        }
+    };
     let source = lock(ddl, template, may_copy, stop)
         .await
         .map_err(|failure| match failure.code() {
@@ -466,12 +470,13 @@ async fn create(
 /// The rights to drop or rename a database.
 fn check_may_remove(ddl: &DdlContext, database: &Database, action: &str) -> Result<()> {
     ddl.owns(&database.access, "database", &database.name)?;
-    match database.is_built_in() {
-        true => Err(Failure::unsupported(format!(
+    if database.is_built_in() {
+        Err(Failure::unsupported(format!(
             "{action} the database \"{}\"",
             database.name
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -495,12 +500,15 @@ async fn rename(ddl: &DdlContext, name: &str, to: &str, stop: &mut Stop) -> Resu
 }
 
 async fn drop(ddl: &DdlContext, name: &str, is_forced: bool, stop: &mut Stop) -> Result<()> {
-    let may = |found: &Database| match found.is_template {
-        true => Err(Failure::new(
-            SqlState::WrongObjectType,
-            "cannot drop a template database",
-        )),
-        false => check_may_remove(ddl, found, "dropping"),
+    let may = |found: &Database| {
+        if found.is_template {
+            Err(Failure::new(
+                SqlState::WrongObjectType,
+                "cannot drop a template database",
+            ))
+        } else {
+            check_may_remove(ddl, found, "dropping")
+        }
     };
     let database = lock(ddl, name, may, stop).await?;
     if database.id != ddl.database() {

@@ -137,9 +137,10 @@ async fn user_type(
 ) -> Result<Target> {
     let may = |own: &UserType| {
         let schema = ddl.catalog().schema(own.name.schema());
-        match schema.is_some_and(|schema| schema.access.is_owned_by(&ddl.who())) {
-            true => Ok(()),
-            false => ddl.owns(&own.access, "type", &own.name),
+        if schema.is_some_and(|schema| schema.access.is_owned_by(&ddl.who())) {
+            Ok(())
+        } else {
+            ddl.owns(&own.access, "type", &own.name)
         }
     };
     match object::user_type::find_and_lock(ddl, written, kind == DropKind::Domain, may, stop)
@@ -192,10 +193,9 @@ async fn schema(
     if let Some(namespace) = ddl.catalog().schema(&name) {
         ddl.owns(&namespace.access, "schema", &name)?;
     }
-    match namespace::lock(ddl, &name, stop).await? {
-        true => Ok(Target::Locked(Address::Schema(name))),
-        false => {
-            missing(SqlState::InvalidSchemaName, "schema", &name, if_exists).map(Target::Finished)
-        }
+    if namespace::lock(ddl, &name, stop).await? {
+        Ok(Target::Locked(Address::Schema(name)))
+    } else {
+        missing(SqlState::InvalidSchemaName, "schema", &name, if_exists).map(Target::Finished)
     }
 }

@@ -1,6 +1,9 @@
-//! `GRANT`, `REVOKE` and default privileges. Ownership is in [`super::owner`].
+//! `GRANT` and `REVOKE` on objects. Ownership is in [`super::owner`].
 //!
 //! A grantee is locked, so that it is not dropped before the commit ([`super::locks`]).
+
+mod default_privileges;
+mod membership;
 
 use std::sync::Arc;
 
@@ -13,16 +16,18 @@ use nodedb_transaction::catalog::object::{Kind, Ownership};
 use nodedb_types::access::{
     Access, Authority, Grant, ObjectKind, Part, Privilege, Privileges, merge,
 };
-use nodedb_types::role::{DefaultGrant, Membership, Right, Role};
-use nodedb_types::{
-    Collection, DatabaseId, Failure, NamespaceId, RelationName, Result, RoleId, SqlState, budget,
-};
+use nodedb_types::role::{DefaultGrant, Role};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState, budget};
 use sqlparser::ast::Ident;
 
+use self::default_privileges::defaults;
+use self::membership::memberships;
 use super::change::{DdlContext, Outcome};
 use super::object::routine;
 use super::stop::Stop;
-use super::{comment, namespace, owner, role, sequence};
+use super::{comment, namespace, owner, sequence};
+
+pub(super) use self::membership::entered;
 
 /// A catalog object that has an owner and grants.
 #[derive(Clone, Debug)]
@@ -73,12 +78,11 @@ impl DdlContext {
 
     /// Fails with 42501 unless the current role owns the object. `kind` is the word for it in the message, such as `table`.
     pub fn owns(&self, access: &Access, kind: &str, name: &str) -> Result<()> {
-        match access.is_owned_by(&self.who()) {
-            true => Ok(()),
-            false => {
-                let message = format!("must be owner of {kind} {name}");
-                Err(Failure::new(SqlState::InsufficientPrivilege, message))
-            }
+        if access.is_owned_by(&self.who()) {
+            Ok(())
+        } else {
+            let message = format!("must be owner of {kind} {name}");
+            Err(Failure::new(SqlState::InsufficientPrivilege, message))
         }
     }
 
@@ -86,9 +90,10 @@ impl DdlContext {
     /// schema that contains it.
     pub fn may_drop(&self, name: &RelationName) -> Result<()> {
         let schema = self.catalog().schema(name.schema());
-        match schema.is_some_and(|schema| schema.access.is_owned_by(&self.who())) {
-            true => Ok(()),
-            false => self.owns_relation(name),
+        if schema.is_some_and(|schema| schema.access.is_owned_by(&self.who())) {
+            Ok(())
+        } else {
+            self.owns_relation(name)
         }
     }
 
@@ -121,9 +126,10 @@ impl DdlContext {
             single.has(Privilege::References)
         };
         let whole = to.access.allows(ObjectKind::Table, &who);
-        match whole.has(Privilege::References) || columns.iter().all(may) {
-            true => to.require_unmasked(columns.iter().copied(), &who, "A foreign key"),
-            false => Err(denied("table", &to.name)),
+        if whole.has(Privilege::References) || columns.iter().all(may) {
+            to.require_unmasked(columns.iter().copied(), &who, "A foreign key")
+        } else {
+            Err(denied("table", &to.name))
         }
     }
 
@@ -132,24 +138,26 @@ impl DdlContext {
         let (catalog, who) = (self.catalog(), self.who());
         if RelationName::new(schema, "").is_temporary() {
             let may = catalog.database().access.allows(ObjectKind::Database, &who);
-            return match may.has(Privilege::Temporary) {
-                true => Ok(()),
-                false => Err(Failure::new(
+            return if may.has(Privilege::Temporary) {
+                Ok(())
+            } else {
+                Err(Failure::new(
                     SqlState::InsufficientPrivilege,
                     format!(
                         "permission denied to create temporary tables in database \"{}\"",
                         catalog.database().name
                     ),
-                )),
+                ))
             };
         }
         let Some(schema) = catalog.schema(schema) else {
             return Ok(());
         };
         let may = schema.access.allows(ObjectKind::Schema, &who);
-        match may.has(Privilege::Create) {
-            true => Ok(()),
-            false => Err(denied("schema", &schema.name)),
+        if may.has(Privilege::Create) {
+            Ok(())
+        } else {
+            Err(denied("schema", &schema.name))
         }
     }
 
@@ -210,9 +218,10 @@ impl DdlContext {
 
     /// Resolves a grantee's name to a role id. It accepts `PUBLIC` as well as the name of a role.
     pub(super) fn grantee(&self, name: &Ident) -> Result<RoleId> {
-        match name.quote_style.is_none() && name.value.eq_ignore_ascii_case("public") {
-            true => Ok(RoleId::PUBLIC),
-            false => Ok(self.role(name)?.id),
+        if name.quote_style.is_none() && name.value.eq_ignore_ascii_case("public") {
+            Ok(RoleId::PUBLIC)
+        } else {
+            Ok(self.role(name)?.id)
         }
     }
 }
@@ -545,9 +554,10 @@ fn pass(
     }
     let (kind, name) = object.shown();
     let by = grantor(access, part, what, who);
-    let mine = match by == access.owner {
-        true => what,
-        false => what.common(passable_by(access, part, by)),
+    let mine = if by == access.owner {
+        what
+    } else {
+        what.common(passable_by(access, part, by))
     };
     let mut notices = Vec::new();
     let any = access
@@ -561,9 +571,10 @@ fn pass(
         return Err(Failure::new(SqlState::InvalidGrantOperation, message));
     }
     if mine.is_empty() {
-        let (code, verb) = match passing.is_grant {
-            true => (SqlState::PrivilegeNotGranted, "granted"),
-            false => (SqlState::PrivilegeNotRevoked, "revoked"),
+        let (code, verb) = if passing.is_grant {
+            (SqlState::PrivilegeNotGranted, "granted")
+        } else {
+            (SqlState::PrivilegeNotRevoked, "revoked")
         };
         let message = format!("no privileges could be {verb} for \"{name}\"");
         notices.push(Failure::new(code, message));
@@ -656,9 +667,10 @@ pub(super) fn settle(
                 all.and(*passable)
             })
         };
-        let next = all.iter().map(|grant| match grant.by == owner {
-            true => (grant.what, grant.passable),
-            false => {
+        let next = all.iter().map(|grant| {
+            if grant.by == owner {
+                (grant.what, grant.passable)
+            } else {
                 let held = held(grant.by, grant.part);
                 (grant.what.common(held), grant.passable.common(held))
             }
@@ -681,226 +693,6 @@ pub(super) fn settle(
     Ok(())
 }
 
-/// Whether the current role may grant membership in a role.
-fn administers(
-    who: &Authority,
-    catalog: &nodedb_transaction::catalog::Snapshot,
-    of: &Role,
-) -> bool {
-    let own = catalog.role_by_id(who.role);
-    let is_admin = |role: &Arc<Role>| {
-        let mut all = role.member_of.iter();
-        all.any(|membership| membership.of == of.id && membership.is_admin)
-    };
-    let may_create = own.as_ref().is_some_and(|own| own.has(Right::CreateRole));
-    who.is_superuser
-        || may_create && !of.has(Right::Superuser) && !catalog.runs_scripts(of.id)
-        || own.as_ref().is_some_and(is_admin)
-}
-
-/// Builds the memberships that make a new role a member of each of `roles`. Fails unless the current role may administer
-/// all of `roles`.
-pub(super) fn entered(ddl: &DdlContext, roles: &[Ident]) -> Result<Vec<Membership>> {
-    let (catalog, who) = (ddl.catalog(), ddl.who());
-    let mut all: Vec<Membership> = Vec::new();
-    for name in roles {
-        let of = ddl.role(name)?;
-        if !administers(&who, &catalog, &of) {
-            return Err(not_admin(&of));
-        }
-        if all.iter().all(|known| known.of != of.id) {
-            all.push(Membership {
-                of: of.id,
-                by: who.role,
-                is_admin: false,
-            });
-        }
-    }
-    Ok(all)
-}
-
-fn not_admin(of: &Role) -> Failure {
-    let message = format!("must have admin option on role \"{}\"", of.name);
-    Failure::new(SqlState::InsufficientPrivilege, message)
-}
-
-async fn memberships(
-    ddl: &DdlContext,
-    roles: &[Ident],
-    passing: &Passing,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let mut notices = Vec::new();
-    for member in &passing.roles {
-        for role in roles {
-            let (of, member) = (ddl.role(role)?, ddl.role(member)?);
-            let (catalog, who) = (ddl.catalog(), ddl.who());
-            if !administers(&who, &catalog, &of) {
-                return Err(not_admin(&of));
-            }
-            ddl.keep_role(of.id, stop).await?;
-            if passing.is_grant {
-                role::keep_memberships(ddl, of.id, stop).await?;
-            }
-            let name = member.name.clone();
-            let member = role::held(ddl, &name, |_| Ok(()), stop).await?;
-            let catalog = ddl.catalog();
-            let mut changed = member.clone();
-            let known = changed.member_of.iter().position(|m| m.of == of.id);
-            if passing.is_grant && catalog.roles_of(of.id, false).contains(&member.id) {
-                let message = format!(
-                    "role \"{}\" is a member of role \"{}\"",
-                    of.name, member.name
-                );
-                return Err(Failure::new(SqlState::InvalidGrantOperation, message));
-            }
-            match (passing.is_grant, known) {
-                (true, Some(at)) if passing.option => changed.member_of[at].is_admin = true,
-                (true, Some(_)) => {
-                    let message = format!(
-                        "role \"{}\" is already a member of role \"{}\"",
-                        member.name, of.name
-                    );
-                    notices.push(Failure::new(SqlState::SuccessfulCompletion, message));
-                }
-                (true, None) => changed.member_of.push(Membership {
-                    of: of.id,
-                    by: who.role,
-                    is_admin: passing.option,
-                }),
-                (false, Some(at)) if passing.option => changed.member_of[at].is_admin = false,
-                (false, Some(at)) => {
-                    changed.member_of.remove(at);
-                }
-                (false, None) => {
-                    let message = format!(
-                        "role \"{}\" is not a member of role \"{}\"",
-                        member.name, of.name
-                    );
-                    notices.push(Failure::new(SqlState::PrivilegeNotRevoked, message));
-                }
-            }
-            if changed != member {
-                role::write(ddl, changed).await?;
-            }
-        }
-    }
-    Ok(Outcome::noted(notices))
-}
-
-/// `ALTER DEFAULT PRIVILEGES`.
-async fn defaults(
-    ddl: &DdlContext,
-    by: &[Ident],
-    schemas: &[Ident],
-    what: &[Wanted],
-    (kind, passing): (ObjectKind, &Passing),
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let (whole, columns) = privileges(what, kind, passing.is_grant)?;
-    if !columns.is_empty() {
-        let message = "default privileges cannot be set for columns";
-        return Err(Failure::new(SqlState::InvalidGrantOperation, message));
-    }
-    let to = passing.roles.iter().map(|role| ddl.grantee(role));
-    let to: Vec<RoleId> = to.collect::<Result<_>>()?;
-    for role in &to {
-        ddl.keep_role(*role, stop).await?;
-    }
-    let (catalog, who) = (ddl.catalog(), ddl.who());
-    let mut places = Vec::new();
-    for name in schemas {
-        let name = fold(name)?;
-        let schema = catalog.schema(&name).ok_or_else(|| {
-            let message = format!("schema \"{name}\" does not exist");
-            Failure::new(SqlState::InvalidSchemaName, message)
-        })?;
-        namespace::share(ddl, &name, stop).await?;
-        places.push(Some(schema.id));
-    }
-    if places.is_empty() {
-        places.push(None);
-    }
-    let own = || catalog.role_by_id(who.role).ok_or_else(gone);
-    let makers = match by.is_empty() {
-        true => vec![own()?],
-        false => by
-            .iter()
-            .map(|role| ddl.role(role))
-            .collect::<Result<_>>()?,
-    };
-    for maker in makers {
-        if !who.is_superuser && !who.has_role(maker.id) {
-            return Err(Failure::new(
-                SqlState::InsufficientPrivilege,
-                "permission denied to change default privileges",
-            ));
-        }
-        let maker = role::held(ddl, &maker.name, |_| Ok(()), stop).await?;
-        let mut changed = maker.clone();
-        for schema in &places {
-            for to in &to {
-                stop.step().await?;
-                change_default(
-                    &mut changed.defaults,
-                    (ddl.database(), *schema),
-                    kind,
-                    *to,
-                    whole,
-                    passing,
-                );
-            }
-        }
-        if changed != maker {
-            role::write(ddl, changed).await?;
-        }
-    }
-    Ok(Outcome::Done)
-}
-
 fn gone() -> Failure {
     Failure::new(SqlState::UndefinedObject, "the current role does not exist")
-}
-
-fn change_default(
-    all: &mut Vec<DefaultGrant>,
-    (database, schema): (DatabaseId, Option<NamespaceId>),
-    kind: ObjectKind,
-    to: RoleId,
-    what: Privileges,
-    passing: &Passing,
-) {
-    let is_same = |grant: &DefaultGrant| {
-        (grant.database, grant.schema, grant.kind, grant.to) == (database, schema, kind, to)
-    };
-    let mut grant = DefaultGrant {
-        database,
-        schema,
-        kind,
-        to,
-        what: Privileges::NONE,
-        passable: Privileges::NONE,
-    };
-    if let Some(at) = all.iter().position(is_same) {
-        grant = all.remove(at);
-    }
-    match (passing.is_grant, passing.option) {
-        (true, option) => {
-            grant.what = grant.what.and(what);
-            if option {
-                grant.passable = grant.passable.and(what);
-            }
-        }
-        (false, only_option) => {
-            grant.passable = grant.passable.without(what);
-            if !only_option {
-                grant.what = grant.what.without(what);
-            }
-        }
-    }
-    // An empty entry takes away what everybody gets by default.
-    let is_withheld = schema.is_none() && to == RoleId::PUBLIC && !kind.of_public().is_empty();
-    if grant.what.is_empty() == is_withheld {
-        all.push(grant);
-    }
 }

@@ -40,9 +40,10 @@ pub(super) fn fix_expression(ddl: &DdlContext, place: Place<'_>, e: &mut Expr) -
 pub(super) fn fix_table(ddl: &DdlContext, table: &mut Collection) -> Result<()> {
     let written = Arc::new(table.clone());
     for column in table.columns.iter_mut().filter(|column| !column.is_hidden) {
-        let place = match column.is_generated {
-            true => Place::Row(&written, Some(column.data_type)),
-            false => Place::Default(column.data_type),
+        let place = if column.is_generated {
+            Place::Row(&written, Some(column.data_type))
+        } else {
+            Place::Default(column.data_type)
         };
         if let Some(text) = &mut column.default {
             fix_text(ddl, place, text)?;

@@ -95,9 +95,10 @@ pub(super) fn schema_changes_in(id: DatabaseId) -> CollectionId {
 /// Fails with 3D000 if the worker's database is gone, or if `DROP DATABASE` has begun to empty it.
 pub fn check_not_dropped(worker: &Worker) -> Result<()> {
     let (node, id) = (&worker.node, worker.database());
-    match node.relations.is_taken(contents_of(id)) {
-        true => Err(dropped_database()),
-        false => check_exists(worker),
+    if node.relations.is_taken(contents_of(id)) {
+        Err(dropped_database())
+    } else {
+        check_exists(worker)
     }
 }
 

@@ -39,13 +39,14 @@ pub(super) async fn share(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Resu
     }
     let namespace = ddl.catalog().schema(name).ok_or_else(|| undefined(name))?;
     ddl.share(lock_id(&namespace), stop).await?;
-    match ddl
+    if ddl
         .catalog()
         .schema(name)
         .is_some_and(|now| now.id == namespace.id)
     {
-        true => Ok(()),
-        false => Err(ddl.outdated()),
+        Ok(())
+    } else {
+        Err(ddl.outdated())
     }
 }
 

@@ -29,9 +29,10 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
         Object::Routine(routine) => &routine.name,
         Object::Schema(_) | Object::Stored(..) => {
             let may = catalog.database().access.allows(ObjectKind::Database, who);
-            return match may.has(create) {
-                true => Ok(()),
-                false => Err(denied("database", &ddl.catalog().database().name)),
+            return if may.has(create) {
+                Ok(())
+            } else {
+                Err(denied("database", &ddl.catalog().database().name))
             };
         }
         Object::Database(_) => {
@@ -42,9 +43,10 @@ fn may_own(ddl: &DdlContext, object: &Object, who: &Authority, to: RoleId) -> Re
     let may = |schema: &Arc<nodedb_types::schema::Namespace>| {
         schema.access.allows(ObjectKind::Schema, &owner).has(create)
     };
-    match schema.is_none_or(|schema| may(&schema)) {
-        true => Ok(()),
-        false => Err(denied("schema", name.schema())),
+    if schema.is_none_or(|schema| may(&schema)) {
+        Ok(())
+    } else {
+        Err(denied("schema", name.schema()))
     }
 }
 

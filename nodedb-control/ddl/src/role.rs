@@ -87,11 +87,11 @@ fn check_may(ddl: &DdlContext, role: &Role, options: Option<&Options>, what: &st
     }
     let own = ddl.catalog().role_by_id(who.role);
     let is_password_only = options.is_some_and(Options::is_password_only);
-    match own.is_some_and(|own| own.has(Right::CreateRole))
-        || role.id == who.role && is_password_only
+    if own.is_some_and(|own| own.has(Right::CreateRole)) || role.id == who.role && is_password_only
     {
-        true => Ok(()),
-        false => Err(refused(what)),
+        Ok(())
+    } else {
+        Err(refused(what))
     }
 }
 
@@ -107,9 +107,10 @@ async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Ve
     }
     if let Some(until) = options.valid_until {
         let zone = &ddl.context.info.style.zone;
-        role.valid_until = match until.trim().eq_ignore_ascii_case("infinity") {
-            true => None,
-            false => Some(parse_timestamptz_in(&until, zone)?),
+        role.valid_until = if until.trim().eq_ignore_ascii_case("infinity") {
+            None
+        } else {
+            Some(parse_timestamptz_in(&until, zone)?)
         };
     }
     if let Some(password) = options.password {
@@ -231,9 +232,10 @@ pub(super) async fn keep_memberships(ddl: &DdlContext, of: RoleId, stop: &mut St
     for id in &above {
         ddl.share(locks::role(*id), stop).await?;
     }
-    match ddl.catalog().roles_of(of, false) == above {
-        true => Ok(()),
-        false => Err(ddl.outdated()),
+    if ddl.catalog().roles_of(of, false) == above {
+        Ok(())
+    } else {
+        Err(ddl.outdated())
     }
 }
 
@@ -310,9 +312,12 @@ pub async fn set(
     setting: &StoredSetting,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let may = |role: &Role| match role.id == ddl.context.info.role {
-        true => Ok(()),
-        false => check_may(ddl, role, None, "permission denied"),
+    let may = |role: &Role| {
+        if role.id == ddl.context.info.role {
+            Ok(())
+        } else {
+            check_may(ddl, role, None, "permission denied")
+        }
     };
     let mut role = held(ddl, name, may, stop).await?;
     let catalog = ddl.catalog();

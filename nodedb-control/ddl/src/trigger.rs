@@ -200,9 +200,10 @@ async fn create(
 ) -> Result<()> {
     let may = |found: &Collection, kind: &str| {
         let allowed = found.access.allows(ObjectKind::Table, &ddl.who());
-        match allowed.has(Privilege::Trigger) {
-            true => found.require_unmasked(found.kept(), &ddl.who(), "Creating a trigger"),
-            false => Err(nodedb_expr::name::denied(kind, table)),
+        if allowed.has(Privilege::Trigger) {
+            found.require_unmasked(found.kept(), &ddl.who(), "Creating a trigger")
+        } else {
+            Err(nodedb_expr::name::denied(kind, table))
         }
     };
     let subject = Subject::lock(ddl, table, may, stop).await?;
@@ -534,9 +535,10 @@ pub(super) async fn switch(
     table: Arc<Collection>,
     switch: &Switch,
 ) -> Result<Outcome> {
-    let table = match switch.is_all {
-        true => super::table::unchecked::switch(ddl, table, switch.state.fires()).await?,
-        false => table,
+    let table = if switch.is_all {
+        super::table::unchecked::switch(ddl, table, switch.state.fires()).await?
+    } else {
+        table
     };
     let subject = Subject { table, view: None };
     let named = switch

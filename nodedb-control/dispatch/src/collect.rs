@@ -97,9 +97,10 @@ impl Gathered {
                     }
                 }
             }
-            match is_waiting {
-                true => Poll::Pending,
-                false => Poll::Ready(failed.take().map_or(Ok(()), Err)),
+            if is_waiting {
+                Poll::Pending
+            } else {
+                Poll::Ready(failed.take().map_or(Ok(()), Err))
             }
         })
         .await

@@ -63,9 +63,10 @@ impl Pace {
     /// Chooses whether a statement that locks `rows` rows visits the cores one after another or in parallel. A small
     /// statement visits them one after another, which avoids deadlocks across cores.
     pub fn for_locking(rows: usize) -> Pace {
-        match rows <= threshold(Pace::CORE_BY_CORE_ROWS_MAX, 1) {
-            true => Pace::CoreByCore,
-            false => Pace::Parallel,
+        if rows <= threshold(Pace::CORE_BY_CORE_ROWS_MAX, 1) {
+            Pace::CoreByCore
+        } else {
+            Pace::Parallel
         }
     }
 }

@@ -102,9 +102,10 @@ pub fn is_array(table: &Collection) -> bool {
 
 /// Returns the name of a table's storage engine, as written in `WITH (engine = …)`.
 pub fn engine_name(table: &Collection) -> &'static str {
-    match is_array(table) {
-        true => nodedb_sql::statement::array::ENGINE,
-        false => table.engine.name(),
+    if is_array(table) {
+        nodedb_sql::statement::array::ENGINE
+    } else {
+        table.engine.name()
     }
 }
 

@@ -568,12 +568,13 @@ impl ResultColumn {
     pub fn stored_type(&self) -> Declared {
         let declared = self.declared().stored();
         let own = self.data_type.element_or_self();
-        match matches!(own, DataType::Char(_)) || own.is_dense_vector() {
-            true => Declared {
+        if matches!(own, DataType::Char(_)) || own.is_dense_vector() {
+            Declared {
                 data_type: self.data_type,
                 ..declared
-            },
-            false => declared,
+            }
+        } else {
+            declared
         }
     }
 }

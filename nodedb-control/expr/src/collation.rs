@@ -283,9 +283,10 @@ fn stream_safe(text: &str) -> Cow<'_, str> {
     const RUN_MAX: usize = 30;
     let mut runs = text.split(|c: char| c.is_ascii() || !is_combining_mark(c));
     // No character decomposes into more marks than it has bytes.
-    match runs.any(|run| run.len() > RUN_MAX) {
-        true => Cow::Owned(budget::ticking(text.stream_safe()).collect::<String>()),
-        false => Cow::Borrowed(text),
+    if runs.any(|run| run.len() > RUN_MAX) {
+        Cow::Owned(budget::ticking(text.stream_safe()).collect::<String>())
+    } else {
+        Cow::Borrowed(text)
     }
 }
 

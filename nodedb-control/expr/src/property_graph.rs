@@ -114,9 +114,10 @@ impl PropertyGraph {
         let pairs = self.elements.iter().zip(items.unwrap_or_default());
         let all = pairs.filter_map(|(element, item)| self.element_query(element, item.relation));
         let all: Vec<_> = all.collect();
-        match all.len() == self.elements.len() {
-            true => Ok(all),
-            false => Err(Failure::internal("a property graph has an invalid query")),
+        if all.len() == self.elements.len() {
+            Ok(all)
+        } else {
+            Err(Failure::internal("a property graph has an invalid query"))
         }
     }
 

@@ -16,12 +16,13 @@ pub(crate) fn check_size(bytes: usize) -> Result<()> {
 
 /// Fails with 54000 if a value of `bytes` bytes exceeds the size limit of a statement.
 pub(crate) fn check_length(bytes: usize) -> Result<()> {
-    match bytes > limits::STATEMENT_BYTES_MAX {
-        true => Err(Failure::new(
+    if bytes > limits::STATEMENT_BYTES_MAX {
+        Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             "requested length too large",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -144,9 +144,10 @@ fn numeric(size: &ast::ExactNumberInfo) -> Result<DataType> {
     };
     DataType::numeric(precision.try_into().unwrap_or(0), scale).ok_or_else(|| {
         let max = limits::NUMERIC_PRECISION_MAX;
-        let message = match (1..=max.into()).contains(&precision) {
-            true => format!("NUMERIC scale {scale} must be between -{max} and {max}"),
-            false => format!("NUMERIC precision {precision} must be between 1 and {max}"),
+        let message = if (1..=max.into()).contains(&precision) {
+            format!("NUMERIC scale {scale} must be between -{max} and {max}")
+        } else {
+            format!("NUMERIC precision {precision} must be between 1 and {max}")
         };
         Failure::new(SqlState::InvalidParameterValue, message)
     })
@@ -227,9 +228,10 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
 fn with_length(of: DataType, length: i128) -> Result<DataType> {
     let sized = u32::try_from(length).ok().and_then(|n| of.with_length(n));
     sized.ok_or_else(|| {
-        let what = match bit::is_bit_string(of) {
-            true => "length",
-            false => "dimensions",
+        let what = if bit::is_bit_string(of) {
+            "length"
+        } else {
+            "dimensions"
         };
         let bound = match of.length_max() {
             Some(max) if length > 0 => format!("cannot exceed {max}"),

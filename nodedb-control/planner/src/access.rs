@@ -529,20 +529,19 @@ pub(crate) fn get_with(
     let Some((mut keys, rest)) = keys_of(scan, conjuncts.to_vec())? else {
         return Ok(None);
     };
-    let filter = match rest.is_empty() {
-        true => None,
-        false => {
-            let rest = Expr::all(rest);
-            if rest
-                .columns()
-                .iter()
-                .any(|(id, _)| scan.position(*id).is_none())
-            {
-                return Ok(None);
-            }
-            let compiled = Compiled::condition(&rest, scan)?;
-            Some(Arc::new(compiled) as Arc<dyn nodedb_bridge::expression::BatchExpression>)
+    let filter = if rest.is_empty() {
+        None
+    } else {
+        let rest = Expr::all(rest);
+        if rest
+            .columns()
+            .iter()
+            .any(|(id, _)| scan.position(*id).is_none())
+        {
+            return Ok(None);
         }
+        let compiled = Compiled::condition(&rest, scan)?;
+        Some(Arc::new(compiled) as Arc<dyn nodedb_bridge::expression::BatchExpression>)
     };
     if !keys.is_sorted_by(|a, b| a < b) {
         let mut known = HashSet::with_capacity(keys.len());
@@ -759,9 +758,10 @@ pub(crate) fn merge_keys(
             output.len() - 1
         })
     };
-    let (last, data_type) = match scan.hints.is_key_hidden && !matches!(order, Order::Key(_)) {
-        true => (OutputColumn::Surrogate, DataType::Int8),
-        false => (OutputColumn::Key, DataType::Bytea),
+    let (last, data_type) = if scan.hints.is_key_hidden && !matches!(order, Order::Key(_)) {
+        (OutputColumn::Surrogate, DataType::Int8)
+    } else {
+        (OutputColumn::Key, DataType::Bytea)
     };
     let key = |place: &mut dyn FnMut(OutputColumn) -> usize, descending: bool| MergeKey {
         column: place(last.clone()),

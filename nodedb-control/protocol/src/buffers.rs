@@ -62,9 +62,10 @@ impl Buffers {
     /// `alone_bytes_max`: the size up to which the node's only large buffer may exceed the limit.
     fn take(self: &Arc<Self>, bytes: usize, alone_bytes_max: usize) -> Result<Reservation> {
         // An oversized buffer counts as the whole share of its role, so the other roles keep theirs.
-        let bytes = match bytes <= alone_bytes_max {
-            true => bytes.min(Holdings::default().room(self.claimant, self.limit)),
-            false => bytes,
+        let bytes = if bytes <= alone_bytes_max {
+            bytes.min(Holdings::default().room(self.claimant, self.limit))
+        } else {
+            bytes
         };
         if self
             .used

@@ -117,9 +117,10 @@ pub fn check_statement(parsed: &Parsed, is_trusted: bool) -> Result<()> {
         },
         _ => false,
     };
-    match is_listed && STATEMENTS.contains(&parsed.syntax.words) {
-        true => Ok(()),
-        false => Err(refused(parsed.syntax.tag)),
+    if is_listed && STATEMENTS.contains(&parsed.syntax.words) {
+        Ok(())
+    } else {
+        Err(refused(parsed.syntax.tag))
     }
 }
 
@@ -129,17 +130,19 @@ fn has(list: &[&str], name: &str) -> bool {
 
 /// Fails with 42501 unless the client of a restricted session may change the setting.
 pub fn check_set(name: &str) -> Result<()> {
-    match has(SETTINGS, name) {
-        true => Ok(()),
-        false => Err(refused(format_args!("parameter \"{name}\""))),
+    if has(SETTINGS, name) {
+        Ok(())
+    } else {
+        Err(refused(format_args!("parameter \"{name}\"")))
     }
 }
 
 /// Fails with 42501 unless the client of a restricted session may read the setting. Custom settings often hold secrets.
 pub(crate) fn check_show(name: &str) -> Result<()> {
-    match has(SHOWN_SETTINGS, name) {
-        true => Ok(()),
-        false => check_set(name),
+    if has(SHOWN_SETTINGS, name) {
+        Ok(())
+    } else {
+        check_set(name)
     }
 }
 

@@ -239,9 +239,10 @@ impl Settings {
         settings.reset("search_path")?;
         settings.accuracy = settings.read_accuracy();
         for (name, value) in parameters {
-            match name.eq_ignore_ascii_case(FOLLOWER_READS) {
-                true => settings.set_follower_reads(value)?,
-                false => settings.set(name, value)?,
+            if name.eq_ignore_ascii_case(FOLLOWER_READS) {
+                settings.set_follower_reads(value)?
+            } else {
+                settings.set(name, value)?
             }
         }
         settings.initial = settings.values.clone();
@@ -860,9 +861,10 @@ fn duration(value: &str) -> Checked {
 /// A timestamp, the number of a commit, or nothing.
 fn moment(value: &str) -> std::result::Result<String, Refusal> {
     let is_time = || nodedb_types::text::parse(value, &nodedb_types::DataType::TimestampTz).is_ok();
-    match value.is_empty() || value.parse::<i64>().is_ok() || is_time() {
-        true => Ok(value.to_owned()),
-        false => Err(Refusal::Invalid),
+    if value.is_empty() || value.parse::<i64>().is_ok() || is_time() {
+        Ok(value.to_owned())
+    } else {
+        Err(Refusal::Invalid)
     }
 }
 

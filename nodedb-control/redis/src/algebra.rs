@@ -117,9 +117,10 @@ pub async fn inputs(
     let mut all = vec![Scored::new(); inputs.len()];
     all[first] = inputs[first].all(client).await?;
     for (at, input) in inputs.iter().enumerate().filter(|(at, _)| *at != first) {
-        all[at] = match operation != Operation::Union && input.length > 2 * inputs[first].length {
-            true => input.among(client, &all[first]).await?,
-            false => input.all(client).await?,
+        all[at] = if operation != Operation::Union && input.length > 2 * inputs[first].length {
+            input.among(client, &all[first]).await?
+        } else {
+            input.all(client).await?
         };
     }
     Ok(all)
@@ -254,10 +255,12 @@ pub async fn combine(client: &mut Client, words: &[Bytes]) -> Answer {
     let each = members
         .iter()
         .map(|(name, score)| (Reply::bulk(name), Reply::Double(*score)));
-    Ok(match with_scores {
-        _ if name == "zintercard" => limited(members.len(), limit),
-        true => pairs(each, client.version()),
-        false => Reply::Array(each.map(|(name, _)| name).collect()),
+    Ok(if name == "zintercard" {
+        limited(members.len(), limit)
+    } else if with_scores {
+        pairs(each, client.version())
+    } else {
+        Reply::Array(each.map(|(name, _)| name).collect())
     })
 }
 
@@ -267,9 +270,10 @@ pub async fn store_range(client: &mut Client, words: &[Bytes]) -> Answer {
         return syntax();
     }
     let names = ask_all(client, "zrange", &words[2], words[3..].iter().cloned()).await?;
-    let scores = match names.is_empty() {
-        true => Vec::new(),
-        false => ask_all(client, "zmscore", &words[2], names.iter().cloned()).await?,
+    let scores = if names.is_empty() {
+        Vec::new()
+    } else {
+        ask_all(client, "zmscore", &words[2], names.iter().cloned()).await?
     };
     let scores = scores.iter().map(|score| float(score).unwrap_or(0.0));
     store(client, &words[1], names.into_iter().zip(scores).collect()).await

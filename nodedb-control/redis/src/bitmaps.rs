@@ -30,9 +30,10 @@ fn selected(value: &[u8], words: &[Bytes]) -> Answer<Range<usize>> {
         }
     };
     let (start, end) = (from_end(start), from_end(end).min(length - 1));
-    Ok(match start <= end {
-        true => (start * unit) as usize..((end + 1) * unit) as usize,
-        false => 0..0,
+    Ok(if start <= end {
+        (start * unit) as usize..((end + 1) * unit) as usize
+    } else {
+        0..0
     })
 }
 

@@ -149,9 +149,10 @@ fn parse_read(words: &[Bytes]) -> Answer<Request> {
     Ok(Request {
         keys: reading.keys.to_vec(),
         kind: Kind::Stream,
-        action: match is(&words[0], "xread") {
-            true => Action::Read(ids.collect::<Answer<_>>()?, reading.count),
-            false => Action::ReadGroup(words.to_vec()),
+        action: if is(&words[0], "xread") {
+            Action::Read(ids.collect::<Answer<_>>()?, reading.count)
+        } else {
+            Action::ReadGroup(words.to_vec())
         },
         timeout: reading.timeout,
     })

@@ -115,11 +115,12 @@ pub fn check_name(name: &[u8]) -> Result<(), Reply> {
             "ERR Client names cannot be longer than {NAME_BYTES_MAX} bytes."
         )));
     }
-    match name.iter().all(u8::is_ascii_graphic) {
-        true => Ok(()),
-        false => Err(Reply::error(
+    if name.iter().all(u8::is_ascii_graphic) {
+        Ok(())
+    } else {
+        Err(Reply::error(
             "ERR Client names cannot contain spaces, newlines or special characters.",
-        )),
+        ))
     }
 }
 
@@ -291,9 +292,10 @@ fn kill(client: &mut Client, own_id: u32, options: &[Bytes]) -> Answer {
         }
     }
     for listed in &chosen {
-        match listed.id == own_id {
-            true => client.close(),
-            false => listed.cancel.terminate(),
+        if listed.id == own_id {
+            client.close()
+        } else {
+            listed.cancel.terminate()
         }
     }
     match (options.len(), chosen.len()) {

@@ -264,9 +264,10 @@ pub fn named(name: &[u8]) -> Option<&'static Command> {
 }
 
 pub fn fits(arity: i32, words: usize) -> bool {
-    match arity < 0 {
-        true => words >= arity.unsigned_abs() as usize,
-        false => words == arity as usize,
+    if arity < 0 {
+        words >= arity.unsigned_abs() as usize
+    } else {
+        words == arity as usize
     }
 }
 

@@ -269,9 +269,10 @@ impl Client {
         let words = words.into();
         let command = named(words.first()?)?;
         let bytes = bytes_of(&words);
-        match fits(command.arity, words.len()) && !parts::is_long(&words, bytes) {
-            true => command.unit(self.call(words, is_together), bytes),
-            false => None,
+        if fits(command.arity, words.len()) && !parts::is_long(&words, bytes) {
+            command.unit(self.call(words, is_together), bytes)
+        } else {
+            None
         }
     }
 
@@ -376,9 +377,10 @@ impl Client {
         while let Some(words) = requests.next() {
             let is_plain =
                 self.is_known() && self.multi.queued.is_none() && !self.is_only_subscriber();
-            let unit = match is_plain && !notify::is_wanted(self, &words) {
-                true => self.unit(words.clone(), false),
-                false => None,
+            let unit = if is_plain && !notify::is_wanted(self, &words) {
+                self.unit(words.clone(), false)
+            } else {
+                None
             };
             if unit.as_ref().is_none_or(|unit| !group.takes(unit)) {
                 self.run(std::mem::take(&mut group), out).await;
@@ -432,12 +434,11 @@ impl Client {
         match self.run_units(units).await {
             Ok(answers) => {
                 for (unit, answers) in units.iter().zip(answers) {
-                    match answers.first().is_some_and(|answer| **answer == *LARGE) {
-                        true => {
-                            let reply = Box::pin(large::answer(self, unit.words())).await;
-                            shown(reply).encode(self.version, out);
-                        }
-                        false => unit.reply(answers, out),
+                    if answers.first().is_some_and(|answer| **answer == *LARGE) {
+                        let reply = Box::pin(large::answer(self, unit.words())).await;
+                        shown(reply).encode(self.version, out);
+                    } else {
+                        unit.reply(answers, out);
                     }
                     if !self.hold_replies(out) {
                         return;
@@ -506,12 +507,12 @@ impl Client {
         let is_login = ["auth", "hello", "quit", "reset"]
             .iter()
             .any(|login| is(&name, login));
-        let refused = match self.is_known() || is_login {
-            true if self.multi.queued.is_some() && pubsub::changes_subscriptions(&name) => {
-                Some(Reply::error("ERR Command not allowed inside a transaction"))
-            }
-            true => check(&words).err().or_else(|| pubsub::refusal(self, &name)),
-            false => Some(Reply::error("NOAUTH Authentication required.")),
+        let refused = if !(self.is_known() || is_login) {
+            Some(Reply::error("NOAUTH Authentication required."))
+        } else if self.multi.queued.is_some() && pubsub::changes_subscriptions(&name) {
+            Some(Reply::error("ERR Command not allowed inside a transaction"))
+        } else {
+            check(&words).err().or_else(|| pubsub::refusal(self, &name))
         };
         if let Some(refused) = refused {
             self.multi.has_refused |= self.multi.queued.is_some();
@@ -602,10 +603,11 @@ impl Client {
             _ if is_in(blocking::COMMANDS) => blocking::answer(self, &name, words).await?,
             _ if is_in(pubsub::COMMANDS) => pubsub::answer(self, &name, words).await?,
             _ if named(&name).is_some() => {
-                match parts::is_long(words, bytes_of(words)) || self.unit(words, false).is_some() {
-                    true => Reply::Raw(self.alone(words.to_vec()).await?.into()),
+                if parts::is_long(words, bytes_of(words)) || self.unit(words, false).is_some() {
+                    Reply::Raw(self.alone(words.to_vec()).await?.into())
+                } else {
                     // A value is missing.
-                    false => wrong_number(&name),
+                    wrong_number(&name)
                 }
             }
             _ => match several(&name) {

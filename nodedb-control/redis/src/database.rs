@@ -265,9 +265,10 @@ impl Databases {
         writes: bool,
     ) -> Result<Vec<Box<[u8]>>> {
         for _ in 0..TRIES_MAX {
-            let tables = match writes {
-                true => Some(self.make(session, database).await?),
-                false => self.tables(session, database)?,
+            let tables = if writes {
+                Some(self.make(session, database).await?)
+            } else {
+                self.tables(session, database)?
             };
             let Some(tables) = tables else {
                 let now_us = now_us(&session.worker().node.clock);
@@ -388,12 +389,11 @@ fn about(key: &Bytes, version: u64) -> Call {
 /// Fails everything that runs with it when a key has changed since its `WATCH`.
 fn unchanged(keys: &mut super::keys::Keys<'_>, call: &Call) -> super::keys::Answer {
     let version = keys.version(call.word(1))?.to_le_bytes();
-    match version == *call.word(2) {
-        true => Ok(super::reply::OK),
-        false => {
-            let failure = Failure::new(SqlState::SerializationFailure, WATCHED);
-            Err(failure.without_retry().into())
-        }
+    if version == *call.word(2) {
+        Ok(super::reply::OK)
+    } else {
+        let failure = Failure::new(SqlState::SerializationFailure, WATCHED);
+        Err(failure.without_retry().into())
     }
 }
 

@@ -104,9 +104,10 @@ fn others() -> impl Iterator<Item = Definition> {
     let several =
         several.map(|(name, arity, writes, _)| (*name, *arity, effect_of(*writes), [1; 3]));
     let waiting = blocking::COMMANDS.iter().map(|&(name, arity)| {
-        match name.starts_with('b') && !name.ends_with("mpop") {
-            true => (name, arity, Effect::Waits, [1, -2, 1]),
-            false => (name, arity, effect_of(name != "xread"), NO_KEYS),
+        if name.starts_with('b') && !name.ends_with("mpop") {
+            (name, arity, Effect::Waits, [1, -2, 1])
+        } else {
+            (name, arity, effect_of(name != "xread"), NO_KEYS)
         }
     });
     let channels = pubsub::COMMANDS.iter().map(|&(name, arity)| match name {

@@ -36,9 +36,10 @@ pub fn kind(keys: &mut Keys<'_>, call: &Call) -> Answer {
 /// The internal command that deletes a key if it has expired. It replies with the key then, and otherwise with null.
 /// Clients cannot send it.
 pub fn collect(keys: &mut Keys<'_>, call: &Call) -> Answer {
-    Ok(match keys.collect(call.word(1))? {
-        true => Reply::bulk(call.word(1)),
-        false => Reply::Null,
+    Ok(if keys.collect(call.word(1))? {
+        Reply::bulk(call.word(1))
+    } else {
+        Reply::Null
     })
 }
 

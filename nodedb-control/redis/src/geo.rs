@@ -228,11 +228,10 @@ impl Area {
             latitude: point.latitude,
             ..centre
         };
-        match self.is_box {
-            true => {
-                point.distance(level) <= self.reach[0] && level.distance(centre) <= self.reach[1]
-            }
-            false => centre.distance(point) <= self.reach[0],
+        if self.is_box {
+            point.distance(level) <= self.reach[0] && level.distance(centre) <= self.reach[1]
+        } else {
+            centre.distance(point) <= self.reach[0]
         }
     }
 

@@ -112,9 +112,12 @@ pub fn random(items: &[Item], call: &Call) -> Answer<Done> {
     let Some(are_scores) = shows else {
         return kept(Reply::Array(chosen.map(name).collect()));
     };
-    let second = |item: &Item| match are_scores {
-        true => Reply::Double(item.score),
-        false => value(item),
+    let second = |item: &Item| {
+        if are_scores {
+            Reply::Double(item.score)
+        } else {
+            value(item)
+        }
     };
     kept(pairs(
         chosen.map(|item| (name(item), second(item))),
@@ -228,22 +231,24 @@ impl Wanted {
 
     fn show(self, items: &[Item], call: &Call) -> Answer<Done> {
         let chosen = &items[self.places];
-        let chosen: Vec<&Item> = match self.descends {
-            true => chosen
+        let chosen: Vec<&Item> = if self.descends {
+            chosen
                 .iter()
                 .rev()
                 .skip(self.offset)
                 .take(self.count)
-                .collect(),
-            false => chosen.iter().skip(self.offset).take(self.count).collect(),
+                .collect()
+        } else {
+            chosen.iter().skip(self.offset).take(self.count).collect()
         };
         let chosen = chosen.into_iter();
-        kept(match self.with_scores {
-            true => pairs(
+        kept(if self.with_scores {
+            pairs(
                 chosen.map(|item| (name(item), Reply::Double(item.score))),
                 call.version,
-            ),
-            false => Reply::Array(chosen.map(name).collect()),
+            )
+        } else {
+            Reply::Array(chosen.map(name).collect())
         })
     }
 }
@@ -263,9 +268,12 @@ pub fn score_of(text: &[u8]) -> Answer<(f64, bool)> {
 /// The first place from a score on.
 fn score_bound(items: &[Item], text: &[u8], is_upper: bool) -> Answer<usize> {
     let (bound, excludes) = score_of(text)?;
-    Ok(items.partition_point(|item| match excludes == is_upper {
-        true => item.score < bound,
-        false => item.score <= bound,
+    Ok(items.partition_point(|item| {
+        if excludes == is_upper {
+            item.score < bound
+        } else {
+            item.score <= bound
+        }
     }))
 }
 
@@ -279,9 +287,12 @@ fn name_bound(items: &[Item], text: &[u8], is_upper: bool) -> Answer<usize> {
         [b'(', rest @ ..] => (rest, true),
         _ => return fail("ERR min or max not valid string range item"),
     };
-    Ok(items.partition_point(|item| match excludes == is_upper {
-        true => *item.name < *bound,
-        false => *item.name <= *bound,
+    Ok(items.partition_point(|item| {
+        if excludes == is_upper {
+            *item.name < *bound
+        } else {
+            *item.name <= *bound
+        }
     }))
 }
 
@@ -356,9 +367,10 @@ pub fn asked(call: &Call, mut by: By, mut descends: bool) -> Answer<Asked> {
         with_scores,
         limit,
         // The larger bound comes first where the order descends.
-        bounds: match descends && by != By::Rank {
-            true => [3, 2],
-            false => [2, 3],
+        bounds: if descends && by != By::Rank {
+            [3, 2]
+        } else {
+            [2, 3]
         },
     })
 }

@@ -247,9 +247,10 @@ impl Entry {
 pub fn place(name: &[u8]) -> Answer<Vec<u8>> {
     let mut bytes = Vec::with_capacity(name.len() + 4);
     key::encode_bytes(name, &mut bytes);
-    match bytes.len() <= KEY_BYTES_MAX {
-        true => Ok(bytes),
-        false => fail("ERR the key is too long, the limit is 2712 bytes"),
+    if bytes.len() <= KEY_BYTES_MAX {
+        Ok(bytes)
+    } else {
+        fail("ERR the key is too long, the limit is 2712 bytes")
     }
 }
 
@@ -273,9 +274,10 @@ fn place_of_item(name: &[u8], id: i64, item: &[u8]) -> Answer<Vec<u8>> {
     key::encode_bytes(name, &mut bytes);
     key::encode(&Value::Int8(id), &mut bytes)?;
     key::encode_bytes(item, &mut bytes);
-    match bytes.len() <= KEY_BYTES_MAX {
-        true => Ok(bytes),
-        false => fail("ERR the key is too long for a list, hash, set, sorted set or stream"),
+    if bytes.len() <= KEY_BYTES_MAX {
+        Ok(bytes)
+    } else {
+        fail("ERR the key is too long for a list, hash, set, sorted set or stream")
     }
 }
 

@@ -153,9 +153,10 @@ async fn within(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
 /// The items of a key, in their order.
 async fn all(client: &mut Client, container: Container) -> Result<Vec<Item>> {
     let is_sorted = container.table == Table::Scores;
-    let query = match is_sorted {
-        true => Query::AllMembers,
-        false => Query::AllItems,
+    let query = if is_sorted {
+        Query::AllMembers
+    } else {
+        Query::AllItems
     };
     let key = vec![container.key, Value::Int8(container.id)];
     let batches = client.query(client.database, query, key).await?;
@@ -266,9 +267,10 @@ async fn remove(
         return Ok(Reply::Integer(0));
     };
     let count = places.len() as i64;
-    let (moved, start, end) = match last < length - first {
-        true => (0..last + 1, count, LEFT),
-        false => (first..length, first, RIGHT),
+    let (moved, start, end) = if last < length - first {
+        (0..last + 1, count, LEFT)
+    } else {
+        (first..length, first, RIGHT)
     };
     let values = elements(client, key, &moved).await?;
     let kept = moved

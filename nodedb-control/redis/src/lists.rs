@@ -66,9 +66,10 @@ fn read(keys: &mut Keys<'_>, name: &[u8], list: &Entry, at: i64) -> Answer<Vec<u
 
 /// Fails where a key operation would have to look at too many elements.
 fn check_size(places: Range<i64>) -> Answer<()> {
-    match places.end - places.start > ITEMS_MAX as i64 {
-        true => Err(Halt::Large),
-        false => Ok(()),
+    if places.end - places.start > ITEMS_MAX as i64 {
+        Err(Halt::Large)
+    } else {
+        Ok(())
     }
 }
 

@@ -113,9 +113,10 @@ impl Broker {
     pub fn deliver(&self, deliveries: Vec<Delivery>) {
         for Delivery(mailbox, message) in deliveries {
             let mut backlog = locked(&mailbox.backlog);
-            let most = match self.backlog_bytes.load(Ordering::Relaxed) > BACKLOGS_BYTES_MAX {
-                true => SMALL_BACKLOG_BYTES_MAX,
-                false => BACKLOG_BYTES_MAX,
+            let most = if self.backlog_bytes.load(Ordering::Relaxed) > BACKLOGS_BYTES_MAX {
+                SMALL_BACKLOG_BYTES_MAX
+            } else {
+                BACKLOG_BYTES_MAX
             };
             if backlog.is_closed || backlog.bytes > most {
                 self.close(&mut backlog);
@@ -359,16 +360,14 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
         b"publish" | b"spublish" => {
             let deliveries = broker.address(kind, &words[1], &words[2]).await;
             let count = deliveries.len();
-            match client.is_in_transaction() {
-                true if client.deferred.messages.len() + count > UNSENT_MAX => {
-                    return Ok(Reply::error("ERR too many messages in one transaction"));
-                }
-                true => {
-                    // A script can publish much more than it has sent.
-                    client.hold_more(Held::Transaction, count.min(1) * words[2].len())?;
-                    client.deferred.messages.extend(deliveries);
-                }
-                false => broker.deliver(deliveries),
+            if !client.is_in_transaction() {
+                broker.deliver(deliveries);
+            } else if client.deferred.messages.len() + count > UNSENT_MAX {
+                return Ok(Reply::error("ERR too many messages in one transaction"));
+            } else {
+                // A script can publish much more than it has sent.
+                client.hold_more(Held::Transaction, count.min(1) * words[2].len())?;
+                client.deferred.messages.extend(deliveries);
             }
             Reply::Integer(count as i64)
         }

@@ -184,9 +184,12 @@ pub async fn find(client: &mut Client, set: &Container, call: &Call) -> Result<F
     let (by, descends) = match &name[..] {
         b"zrank" | b"zrevrank" if !set.has_long_names => {
             let rank = set.rank(client, &call.words[2]).await?;
-            let rank = rank.map(|rank| match name == b"zrank" {
-                true => rank,
-                false => set.length - 1 - rank,
+            let rank = rank.map(|rank| {
+                if name == b"zrank" {
+                    rank
+                } else {
+                    set.length - 1 - rank
+                }
             });
             return Ok(Found::Reply(rank.map_or(Reply::Null, Reply::Integer)));
         }
@@ -260,9 +263,10 @@ async fn by_rank(
         .members(client, Condition::default(), descends, window)
         .await?;
     // The ranks among the members that were read.
-    let first = match is_near {
-        true => offset - skipped,
-        false => members.len() as i64 - window.1,
+    let first = if is_near {
+        offset - skipped
+    } else {
+        members.len() as i64 - window.1
     };
     let mut words = call.words.to_vec();
     words[2] = first.to_string().into();

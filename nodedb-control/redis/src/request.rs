@@ -122,9 +122,10 @@ impl Parser {
 }
 
 fn too_much(limits: Limits, what: &str) -> Broken {
-    let why = match limits.words == UNKNOWN.words {
-        true => "unauthenticated",
-        false => "invalid",
+    let why = if limits.words == UNKNOWN.words {
+        "unauthenticated"
+    } else {
+        "invalid"
     };
     format!("Protocol error: {why} {what}")
 }
@@ -159,9 +160,10 @@ fn number(buffer: &[u8], at: usize, what: &str) -> Result<Option<(i64, usize)>, 
         _ => {}
     }
     let Some(end) = rest.iter().take(32).position(|byte| *byte == b'\r') else {
-        return match rest.len() < 32 {
-            true => Ok(None),
-            false => Err(format!("Protocol error: {what}")),
+        return if rest.len() < 32 {
+            Ok(None)
+        } else {
+            Err(format!("Protocol error: {what}"))
         };
     };
     if rest.len() < end + 2 {
@@ -179,9 +181,10 @@ fn inline(buffer: &mut BytesMut, known: &mut usize) -> Result<Option<Words>, Bro
     let rest = buffer.get(*known..).unwrap_or_default();
     let Some(end) = rest.iter().position(|byte| *byte == b'\n') else {
         *known = buffer.len();
-        return match buffer.len() > LINE_MAX {
-            true => Err("Protocol error: too big inline request".to_owned()),
-            false => Ok(None),
+        return if buffer.len() > LINE_MAX {
+            Err("Protocol error: too big inline request".to_owned())
+        } else {
+            Ok(None)
         };
     };
     let end = std::mem::take(known) + end;

@@ -238,8 +238,9 @@ fn config(words: &[Bytes], notifications: &Setting, may_set: bool) -> Reply {
         let mut all = SETTINGS.iter();
         all.any(|(name, value)| pair.len() == 2 && is(&pair[0], name) && is(&pair[1], value))
     };
-    match words[2..].chunks(2).all(is_present) {
-        true => OK,
-        false => Reply::error("ERR settings can only be changed in the server's configuration"),
+    if words[2..].chunks(2).all(is_present) {
+        OK
+    } else {
+        Reply::error("ERR settings can only be changed in the server's configuration")
     }
 }

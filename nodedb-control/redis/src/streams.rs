@@ -147,11 +147,14 @@ impl<'w> Reading<'w> {
     pub fn parse(words: &'w [Bytes]) -> Answer<Reading<'w>> {
         let (mut count, mut timeout, mut rest) = (usize::MAX, None, &words[1..]);
         let (mut group, mut needs_acknowledgement) = (None, true);
-        let only_for_groups = |option: &str| match is(&words[0], "xread") {
-            true => fail_with(format!(
-                "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
-            )),
-            false => Ok(()),
+        let only_for_groups = |option: &str| {
+            if is(&words[0], "xread") {
+                fail_with(format!(
+                    "ERR The {option} option is only supported by XREADGROUP. You called XREAD instead."
+                ))
+            } else {
+                Ok(())
+            }
         };
         let streams = loop {
             rest = match rest {
@@ -310,9 +313,10 @@ impl Options {
                     let has_sign = rest.len() > 2 && matches!(&rest[1][..], b"~" | b"=");
                     is_approximate = has_sign && *rest[1] == *b"~";
                     let at = 1 + usize::from(has_sign);
-                    match is(word, "minid") {
-                        true => options.id_min = Some(parse_id(&rest[at], 0)?),
-                        false => options.length_max = Some(integer(&rest[at])?),
+                    if is(word, "minid") {
+                        options.id_min = Some(parse_id(&rest[at], 0)?);
+                    } else {
+                        options.length_max = Some(integer(&rest[at])?);
                     }
                     if options.length_max.is_some_and(i64::is_negative) {
                         return fail("ERR The MAXLEN argument must be >= 0.");

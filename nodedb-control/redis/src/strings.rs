@@ -273,10 +273,12 @@ pub fn sum(value: &[u8], by: &[u8]) -> Answer<String> {
         return Ok(text.trim_end_matches('0').trim_end_matches('.').to_owned());
     }
     let sum = a + b;
-    match sum.is_finite() {
-        true if sum.abs() < 1e17 => Ok(shown(sum)),
-        true => Ok(format!("{sum}")),
-        false => fail("ERR increment would produce NaN or Infinity"),
+    if !sum.is_finite() {
+        fail("ERR increment would produce NaN or Infinity")
+    } else if sum.abs() < 1e17 {
+        Ok(shown(sum))
+    } else {
+        Ok(format!("{sum}"))
     }
 }
 
@@ -296,9 +298,10 @@ pub fn get_range(keys: &mut Keys<'_>, call: &Call) -> Answer {
         }
     };
     let (start, end) = (from_end(start), from_end(end).min(length - 1));
-    let part = match start <= end {
-        true => &value[start as usize..=end as usize],
-        false => &[][..],
+    let part = if start <= end {
+        &value[start as usize..=end as usize]
+    } else {
+        &[][..]
     };
     Ok(Reply::Bulk(part.to_vec()))
 }

@@ -21,9 +21,10 @@ fn matches(a: &[u8], b: &[u8]) -> Vec<Match> {
         budget::spend(width);
         for (j, other) in b.iter().enumerate() {
             let at = (i + 1) * width + j + 1;
-            lengths[at] = match own == other {
-                true => lengths[at - width - 1] + 1,
-                false => lengths[at - width].max(lengths[at - 1]),
+            lengths[at] = if own == other {
+                lengths[at - width - 1] + 1
+            } else {
+                lengths[at - width].max(lengths[at - 1])
             };
         }
     }

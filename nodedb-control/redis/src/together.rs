@@ -56,19 +56,21 @@ pub async fn run(
 
 async fn once(client: &mut Client, words: &[Bytes], writes: bool, steps: Steps) -> Result<Reply> {
     if client.is_in_transaction() {
-        return match writes {
-            true => after_savepoint(client, words, steps).await,
-            false => steps(client, words).await,
+        return if writes {
+            after_savepoint(client, words, steps).await
+        } else {
+            steps(client, words).await
         };
     }
     if writes {
         client.make_tables_of(client.database).await?;
     }
-    let isolation = match writes || named(&words[0]).is_none() {
+    let isolation = if writes || named(&words[0]).is_none() {
         // Each step locks its keys, and reads them as they are then.
-        true => Isolation::ReadCommitted,
+        Isolation::ReadCommitted
+    } else {
         // Queries read one large value, and take no lock.
-        false => Isolation::RepeatableRead,
+        Isolation::RepeatableRead
     };
     begin(client, isolation).await?;
     let done = steps(client, words).await;

@@ -144,9 +144,10 @@ pub fn range(start: i64, end: i64, length: usize) -> std::ops::Range<usize> {
         }
     };
     let (start, end) = (from_end(start).max(0), from_end(end).min(length - 1));
-    match start <= end {
-        true => start as usize..end as usize + 1,
-        false => 0..0,
+    if start <= end {
+        start as usize..end as usize + 1
+    } else {
+        0..0
     }
 }
 

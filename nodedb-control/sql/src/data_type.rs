@@ -37,9 +37,10 @@ pub(crate) fn data_type(parser: &mut Parser) -> Result<DataType, ParserError> {
 fn national(parser: &mut Parser, is_varying: bool) -> Result<DataType, ParserError> {
     let length = parser.parse_optional_precision()?;
     let length = length.map(|length| CharacterLength::IntegerLength { length, unit: None });
-    Ok(match is_varying {
-        true => DataType::CharacterVarying(length),
-        false => DataType::Character(length),
+    Ok(if is_varying {
+        DataType::CharacterVarying(length)
+    } else {
+        DataType::Character(length)
     })
 }
 

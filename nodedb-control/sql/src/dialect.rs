@@ -357,9 +357,10 @@ fn is_named_operator(parser: &Parser) -> bool {
 
 /// Reads `OPERATOR([pg_catalog.]symbol)` in front of an operand, up to its closing parenthesis.
 fn named_prefix_operator(parser: &mut Parser) -> Option<UnaryOperator> {
-    let at = match parser.sees("operator ( pg_catalog .") {
-        true => 4,
-        false => 2,
+    let at = if parser.sees("operator ( pg_catalog .") {
+        4
+    } else {
+        2
     };
     let is_enclosed = is(parser.ahead(1), "(") && is(parser.ahead(at + 1), ")");
     let op = prefix_operator(parser.ahead(at)).filter(|_| is_enclosed)?;
@@ -527,11 +528,12 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
         access_chain: vec![ast::AccessExpr::Dot(field)],
     };
     let mut parse = || {
-        let mut row = for_hook(match select::is_subquery(parser, 0) {
-            true => select::enclosed(parser).map(Expr::Subquery),
-            false => parser
+        let mut row = for_hook(if select::is_subquery(parser, 0) {
+            select::enclosed(parser).map(Expr::Subquery)
+        } else {
+            parser
                 .in_parentheses(Grammar::expr)
-                .map(|row| Expr::Nested(Box::new(row))),
+                .map(|row| Expr::Nested(Box::new(row)))
         })?;
         for _ in 0..=ROW_DEPTH_MAX {
             parser.expect_token(&Token::Period)?;

@@ -207,9 +207,10 @@ pub(crate) trait Grammar: Sized {
 
     /// Parses an optional list of names in parentheses. Returns an empty list if there is none.
     fn optional_names(&mut self) -> ParseResult<Vec<Ident>> {
-        match self.sees("(") {
-            true => self.names(),
-            false => Ok(Vec::new()),
+        if self.sees("(") {
+            self.names()
+        } else {
+            Ok(Vec::new())
         }
     }
 

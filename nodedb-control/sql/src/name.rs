@@ -25,9 +25,10 @@ pub fn field(ident: &Ident) -> String {
 
 /// Builds the identifier for a name, with quotes only if they are needed.
 pub fn ident(name: &str) -> Ident {
-    match quoted(name) == name {
-        true => Ident::new(name),
-        false => Ident::with_quote('"', name),
+    if quoted(name) == name {
+        Ident::new(name)
+    } else {
+        Ident::with_quote('"', name)
     }
 }
 

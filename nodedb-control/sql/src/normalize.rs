@@ -71,15 +71,15 @@ fn rewritten(text: &str, keeps_comments: bool) -> String {
         }
     });
     let mut out = String::new();
-    scan(text, |piece, kind, is_constant| match is_constant {
-        true => {
+    scan(text, |piece, kind, is_constant| {
+        if is_constant {
             last += 1;
             out.push_str(&format!("${last}"));
-        }
-        false if kind == Kind::Blank && !keeps_comments && piece.starts_with(['-', '/']) => {
+        } else if kind == Kind::Blank && !keeps_comments && piece.starts_with(['-', '/']) {
             out.push(' ')
+        } else {
+            out.push_str(piece)
         }
-        false => out.push_str(piece),
     });
     out.truncate(out.floor_char_boundary(STATEMENT_STATISTICS_TEXT_BYTES_MAX));
     out.trim().to_owned()
@@ -97,10 +97,11 @@ fn scan(mut text: &str, mut visit: impl FnMut(&str, Kind, bool)) {
             Kind::Word => text.starts_with('-') && is_any(before, &BEFORE_OPERAND),
             _ => false,
         };
-        let (kind, length) = match braces > 0 && text.starts_with('"') {
+        let (kind, length) = if braces > 0 && text.starts_with('"') {
             // In an object literal this is a string of JSON, not a name.
-            true => (Kind::String, quoted(text.as_bytes(), 0, true)),
-            false => next(text.as_bytes(), may_be_signed),
+            (Kind::String, quoted(text.as_bytes(), 0, true))
+        } else {
+            next(text.as_bytes(), may_be_signed)
         };
         let (piece, rest) = text.split_at(text.ceil_char_boundary(length));
         let is_constant = match kind {

@@ -60,30 +60,32 @@ pub(crate) fn membership(parser: &mut Parser, left: &Expr) -> Option<ParseResult
     }
     (0..open).for_each(|_| parser.skip());
     let expr = Box::new(left.clone());
-    Some(match is_query {
-        true => enclosed(parser).map(|subquery| Expr::InSubquery {
+    Some(if is_query {
+        enclosed(parser).map(|subquery| Expr::InSubquery {
             expr,
             subquery,
             negated,
-        }),
-        false => {
-            let list = parser.in_parentheses(|parser| parser.list(Grammar::expr));
-            list.map(|list| Expr::InList {
-                expr,
-                list,
-                negated,
-            })
-        }
+        })
+    } else {
+        let list = parser.in_parentheses(|parser| parser.list(Grammar::expr));
+        list.map(|list| Expr::InList {
+            expr,
+            list,
+            negated,
+        })
     })
 }
 
 /// Parses `operator ANY (…)` or `operator ALL (…)` after `left`.
 pub(crate) fn quantified(parser: &mut Parser, left: &Expr) -> Option<ParseResult<Expr>> {
     // The position of the operator's symbol, and the number of the operator's tokens. It may be written `OPERATOR(schema.=)`.
-    let (at, length) = match is(parser.ahead(0), "operator") && is(parser.ahead(1), "(") {
-        true if is(parser.ahead(3), ".") && is(parser.ahead(5), ")") => (4, 6),
-        true if is(parser.ahead(3), ")") => (2, 4),
-        _ => (0, 1),
+    let is_spelled_out = is(parser.ahead(0), "operator") && is(parser.ahead(1), "(");
+    let (at, length) = if is_spelled_out && is(parser.ahead(3), ".") && is(parser.ahead(5), ")") {
+        (4, 6)
+    } else if is_spelled_out && is(parser.ahead(3), ")") {
+        (2, 4)
+    } else {
+        (0, 1)
     };
     let word = parser.ahead(length);
     if !is(parser.ahead(length + 1), "(") || !is_any(word, "any all some") {
@@ -103,22 +105,26 @@ pub(crate) fn quantified(parser: &mut Parser, left: &Expr) -> Option<ParseResult
     for _ in 0..=length {
         parser.skip();
     }
-    let right = match is_subquery(parser, 0) {
-        true => enclosed(parser).map(Expr::Subquery),
-        false => parser.in_parentheses(Grammar::expr),
+    let right = if is_subquery(parser, 0) {
+        enclosed(parser).map(Expr::Subquery)
+    } else {
+        parser.in_parentheses(Grammar::expr)
     };
     let left = Box::new(left.clone());
-    Some(right.map(Box::new).map(|right| match is_all {
-        true => Expr::AllOp {
-            left,
-            compare_op,
-            right,
-        },
-        false => Expr::AnyOp {
-            left,
-            compare_op,
-            right,
-            is_some,
-        },
+    Some(right.map(Box::new).map(|right| {
+        if is_all {
+            Expr::AllOp {
+                left,
+                compare_op,
+                right,
+            }
+        } else {
+            Expr::AnyOp {
+                left,
+                compare_op,
+                right,
+                is_some,
+            }
+        }
     }))
 }

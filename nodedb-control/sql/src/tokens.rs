@@ -146,9 +146,10 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
 /// Where the signs at the end of an operator begin that are not part of it: in `a>-1` and `j->-1` the sign belongs to
 /// the number. As in PostgreSQL, an operator with one of the rarer characters keeps its signs.
 fn signs_begin(operator: &str) -> usize {
-    match operator.contains(['~', '!', '@', '#', '%', '^', '&', '|', '`', '?']) {
-        true => operator.len(),
-        false => operator.trim_end_matches(['+', '-']).len().max(1),
+    if operator.contains(['~', '!', '@', '#', '%', '^', '&', '|', '`', '?']) {
+        operator.len()
+    } else {
+        operator.trim_end_matches(['+', '-']).len().max(1)
     }
 }
 
@@ -340,9 +341,10 @@ impl<'a> LineStarts<'a> {
             self.last = (0, self.start);
         }
         let column = at.column.saturating_sub(1) as usize;
-        let (passed, from) = match self.last.0 <= column {
-            true => self.last,
-            false => (0, self.start),
+        let (passed, from) = if self.last.0 <= column {
+            self.last
+        } else {
+            (0, self.start)
         };
         let rest = &self.text[from..];
         let within = rest.char_indices().nth(column - passed);

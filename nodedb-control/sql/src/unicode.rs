@@ -64,9 +64,10 @@ pub(crate) fn decode_all<'a>(
                 location: first.span.start,
             });
         };
-        let token = match is_name {
-            true => Token::make_word(&decoded, Some('"')),
-            false => Token::SingleQuotedString(decoded),
+        let token = if is_name {
+            Token::make_word(&decoded, Some('"'))
+        } else {
+            Token::SingleQuotedString(decoded)
         };
         let last = &tokens[tokens.len() - rest.len() - 1];
         done.push(TokenWithSpan::new(

@@ -30,12 +30,11 @@ use super::Session;
 pub fn may_connect(catalog: &Snapshot, role: &Role) -> Result<()> {
     let who = catalog.authority(role.id);
     let may = catalog.database().access.allows(ObjectKind::Database, &who);
-    match may.has(Privilege::Connect) {
-        true => Ok(()),
-        false => {
-            let failure = denied("database", &format!("\"{}\"", catalog.database().name));
-            Err(failure.with_detail("User does not have CONNECT privilege."))
-        }
+    if may.has(Privilege::Connect) {
+        Ok(())
+    } else {
+        let failure = denied("database", &format!("\"{}\"", catalog.database().name));
+        Err(failure.with_detail("User does not have CONNECT privilege."))
     }
 }
 
@@ -54,9 +53,10 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
     };
     // A row of a partition may have been written through a table above it.
     let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));
-    match session.end_user.is_restricted || tables.any(hides) {
-        true => failure.without_detail(),
-        false => failure,
+    if session.end_user.is_restricted || tables.any(hides) {
+        failure.without_detail()
+    } else {
+        failure
     }
 }
 
@@ -99,17 +99,19 @@ fn not_owner(kind: &str, name: &str) -> Failure {
 impl Session {
     /// The author of the session's writes: its current role, or the system for the node's own maintenance.
     pub(super) fn actor(&self) -> ActorId {
-        match self.login.is_of_node {
-            true => ActorId::SYSTEM,
-            false => ActorId::new(self.info.role, self.login.event_depth),
+        if self.login.is_of_node {
+            ActorId::SYSTEM
+        } else {
+            ActorId::new(self.info.role, self.login.event_depth)
         }
     }
 
     /// Returns the privileges with which statements call sequences. `None` means that they may call any sequence.
     pub(super) fn sequence_rights(&self) -> Option<Arc<Authority>> {
-        match self.login.is_of_node {
-            true => Some(Arc::new(Authority::new(NOBODY, []))),
-            false => Some(self.who()).filter(|who| !who.is_superuser),
+        if self.login.is_of_node {
+            Some(Arc::new(Authority::new(NOBODY, [])))
+        } else {
+            Some(self.who()).filter(|who| !who.is_superuser)
         }
     }
 
@@ -214,12 +216,11 @@ impl Session {
         })?;
         let own = self.login.id;
         let is_member = catalog.roles_of(own, false).contains(&role.id);
-        match is_member || catalog.authority(own).is_superuser {
-            true => Ok(role),
-            false => {
-                let message = format!("permission denied to set role \"{name}\"");
-                Err(Failure::new(SqlState::InsufficientPrivilege, message))
-            }
+        if is_member || catalog.authority(own).is_superuser {
+            Ok(role)
+        } else {
+            let message = format!("permission denied to set role \"{name}\"");
+            Err(Failure::new(SqlState::InsufficientPrivilege, message))
         }
     }
 
@@ -233,12 +234,13 @@ impl Session {
                 format!("role \"{name}\" does not exist"),
             )
         })?;
-        match role.id == first || catalog.authority(first).is_superuser && !self.login.is_of_node {
-            true => Ok(role.id),
-            false => Err(Failure::new(
+        if role.id == first || catalog.authority(first).is_superuser && !self.login.is_of_node {
+            Ok(role.id)
+        } else {
+            Err(Failure::new(
                 SqlState::InsufficientPrivilege,
                 "permission denied to set session authorization",
-            )),
+            ))
         }
     }
 
@@ -365,9 +367,12 @@ impl Session {
             return Ok(());
         }
         let catalog = self.catalog();
-        let owns = |of: &Collection| match of.access.is_owned_by(&who) {
-            true => Ok(()),
-            false => Err(not_owner("table", &of.name)),
+        let owns = |of: &Collection| {
+            if of.access.is_owned_by(&who) {
+                Ok(())
+            } else {
+                Err(not_owner("table", &of.name))
+            }
         };
         if parsed.syntax.class == Class::Superuser {
             let message = format!("must be superuser to run {}", parsed.syntax.tag);
@@ -429,9 +434,10 @@ impl Session {
                 }
                 _ => continue,
             };
-            let who = match role == self.info.role {
-                true => self.who(),
-                false => Arc::new(catalog.authority(role)),
+            let who = if role == self.info.role {
+                self.who()
+            } else {
+                Arc::new(catalog.authority(role))
             };
             if access
                 .allows(ObjectKind::Table, &who)
@@ -444,9 +450,10 @@ impl Session {
                 tables.push(name);
                 continue;
             };
-            let reader = match view.options.is_invoker() {
-                true => self.info.role,
-                false => view.access.owner,
+            let reader = if view.options.is_invoker() {
+                self.info.role
+            } else {
+                view.access.owner
             };
             for (read, _) in &view.reads {
                 if !all.contains(&(read.clone(), reader)) {

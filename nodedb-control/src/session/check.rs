@@ -164,16 +164,15 @@ async fn problems_of(
             .guard(Box::pin(violated_constraints(&reader, catalog, collection)))
             .await?
     };
-    problems.extend(match catalog.has_routines() {
+    problems.extend(if catalog.has_routines() {
         // The statements of routines need a transaction of the session.
-        true => {
-            let owner = catalog.role_of_rules(context.info.role, collection);
-            let run = async |session: &mut Session, _| {
-                session.run_restricted(owner, deadline, violated).await
-            };
-            Box::pin(session.in_transaction(deadline, run)).await?
-        }
-        false => violated(session.statement_context([].into(), deadline)).await?,
+        let owner = catalog.role_of_rules(context.info.role, collection);
+        let run = async |session: &mut Session, _| {
+            session.run_restricted(owner, deadline, violated).await
+        };
+        Box::pin(session.in_transaction(deadline, run)).await?
+    } else {
+        violated(session.statement_context([].into(), deadline)).await?
     });
     batches.extend(utility::rows(&columns(), problems)?);
     Ok(batches)

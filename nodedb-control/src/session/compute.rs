@@ -78,9 +78,10 @@ impl Session {
             cancel: self.registered.cancel.clone(),
             deadline_ns: left.map(|ns| self.worker.runtime.now_ns().saturating_add(ns)),
             runtime: self.worker.runtime.clone(),
-            pool: Some(match self.is_pausing {
-                true => self.kept.cursors.clone(),
-                false => self.kept.statements.clone(),
+            pool: Some(if self.is_pausing {
+                self.kept.cursors.clone()
+            } else {
+                self.kept.statements.clone()
             }),
             trace: self.inner.tracing.current(),
             examined: None,
@@ -240,11 +241,12 @@ impl Session {
     /// parameters of the enclosing statement `of`. It may also be that whole statement, in order to prepare it again.
     pub async fn prepare_part(&self, part: &Arc<Parsed>, of: &Prepared) -> Result<Rc<Prepared>> {
         let prepared = self.prepare_declared(part, of.declared()).await?;
-        match prepared.variable_uses() == of.variable_uses() {
-            true => Ok(prepared),
-            false => Err(Failure::unsupported(
+        if prepared.variable_uses() == of.variable_uses() {
+            Ok(prepared)
+        } else {
+            Err(Failure::unsupported(
                 "a change of a statement's variables while it runs",
-            )),
+            ))
         }
     }
 
@@ -373,9 +375,10 @@ impl<'a> Planner<'a> {
     }
 
     async fn measure_sizes(&self) -> Result<()> {
-        match self.bound.shows_sizes() {
-            true => Box::pin(space::measure(self.worker, self.deadline)).await,
-            false => Ok(()),
+        if self.bound.shows_sizes() {
+            Box::pin(space::measure(self.worker, self.deadline)).await
+        } else {
+            Ok(())
         }
     }
 

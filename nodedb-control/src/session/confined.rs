@@ -49,9 +49,10 @@ impl Session {
             Statement::ExplainAlter(_) => false,
             _ => parsed.syntax.class == Class::Inspection,
         };
-        match reads {
-            true => Ok(()),
-            false => Err(Mode::Confined.refusal(parsed.syntax.tag)),
+        if reads {
+            Ok(())
+        } else {
+            Err(Mode::Confined.refusal(parsed.syntax.tag))
         }
     }
 

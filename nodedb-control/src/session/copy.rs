@@ -520,9 +520,10 @@ impl CopyIn {
 
     async fn send_full(&mut self) -> Result<()> {
         let load_bytes_min = self.context.worker.node.config.load_bytes_min;
-        let held_max = match self.expects_duplicates {
-            true => threshold(MERGED_POINTS_BYTES_MAX, 128),
-            false => load_bytes_min,
+        let held_max = if self.expects_duplicates {
+            threshold(MERGED_POINTS_BYTES_MAX, 128)
+        } else {
+            load_bytes_min
         };
         if self.load.is_none() && !self.is_held && self.held.bytes > held_max {
             self.merge_held().await?;

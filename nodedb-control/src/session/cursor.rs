@@ -99,13 +99,12 @@ impl Cursor {
                 break;
             };
             let bytes = self.execution.kept_bytes(&rows);
-            let memory = match self.is_held || session.principal().is_restricted() {
-                true => session.keep(bytes)?,
-                false => {
-                    let mut memory = Charge::new(self.account.clone());
-                    memory.add(bytes)?;
-                    memory
-                }
+            let memory = if self.is_held || session.principal().is_restricted() {
+                session.keep(bytes)?
+            } else {
+                let mut memory = Charge::new(self.account.clone());
+                memory.add(bytes)?;
+                memory
             };
             self.read += rows.num_rows() as u64;
             self.batches.push_back(Batch {
@@ -124,9 +123,10 @@ impl Cursor {
     async fn go(&mut self, direction: Direction, session: &Session) -> Result<Span> {
         match direction {
             Direction::Forward(Some(0)) | Direction::Relative(0) => {
-                return Ok(match self.stands_on_row() {
-                    true => Span::Up(self.position, self.position),
-                    false => Span::None,
+                return Ok(if self.stands_on_row() {
+                    Span::Up(self.position, self.position)
+                } else {
+                    Span::None
                 });
             }
             Direction::Forward(count) => {
@@ -171,21 +171,23 @@ impl Cursor {
         }
         self.read_to(Some(to), session).await?;
         self.position = to.min(self.read + 1);
-        Ok(match self.stands_on_row() {
-            true => Span::Up(to, to),
-            false => Span::None,
+        Ok(if self.stands_on_row() {
+            Span::Up(to, to)
+        } else {
+            Span::None
         })
     }
 
     /// Fails with 55000 unless it can go back to the position `to`.
     fn check_scrolls(&self, to: u64) -> Result<()> {
-        match self.scrolls.unwrap_or(to.max(1) >= self.first) {
-            true => Ok(()),
-            false => Err(Failure::new(
+        if self.scrolls.unwrap_or(to.max(1) >= self.first) {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 SqlState::ObjectNotInPrerequisiteState,
                 "cursor can only scan forward",
             )
-            .with_hint("Declare it with SCROLL option to enable backward scan.")),
+            .with_hint("Declare it with SCROLL option to enable backward scan."))
         }
     }
 
@@ -328,12 +330,13 @@ impl Named {
     }
 
     pub fn check_room(&self) -> Result<()> {
-        match self.cursors.len() + self.statements.len() < PREPARED_PER_SESSION_MAX {
-            true => Ok(()),
-            false => Err(Failure::new(
+        if self.cursors.len() + self.statements.len() < PREPARED_PER_SESSION_MAX {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 SqlState::ProgramLimitExceeded,
                 format!("a session has at most {PREPARED_PER_SESSION_MAX} cursors and statements"),
-            )),
+            ))
         }
     }
 }
@@ -543,9 +546,10 @@ impl Session {
     /// Returns a cursor's query with the hidden columns that `WHERE CURRENT OF` needs, if it can have them.
     async fn with_row_keys(&self, query: &Rc<Prepared>) -> Result<Rc<Prepared>> {
         // The tree of a shared plan has parameters in place of literals, so its text is no key for it.
-        let query = &match query.instance.is_some() {
-            true => Box::pin(self.prepare_again(query)).await?,
-            false => query.clone(),
+        let query = &if query.instance.is_some() {
+            Box::pin(self.prepare_again(query)).await?
+        } else {
+            query.clone()
         };
         let keyed = match &query.parsed.statement {
             Statement::Sql(statement) => clauses::with_row_keys(statement),
@@ -582,17 +586,19 @@ impl Session {
             return Err(Failure::new(SqlState::DuplicateCursor, message));
         }
         self.named.check_room()?;
-        let query = &match is_held || query.writes() {
-            true => query.clone(),
-            false => self.with_row_keys(query).await?,
+        let query = &if is_held || query.writes() {
+            query.clone()
+        } else {
+            self.with_row_keys(query).await?
         };
         let paused = (!is_held).then(|| self.pause()).transpose()?;
         // The time for a statement is that of each FETCH.
         let own = Deadline {
             deadline_ns: None,
-            pool: Some(match is_held {
-                true => self.kept.statements.clone(),
-                false => self.kept.cursors.clone(),
+            pool: Some(if is_held {
+                self.kept.statements.clone()
+            } else {
+                self.kept.cursors.clone()
             }),
             ..deadline.clone()
         };

@@ -256,25 +256,26 @@ impl Session {
                 message,
             ));
         }
-        let check =
-            |most: Option<u32>, kind: &str, name: &str, counts: &dyn Fn(&Activity) -> bool| {
-                let sessions = || {
-                    node.sessions
-                        .activities()
-                        .iter()
-                        .filter(|of| of.origin.client.is_some() && counts(of))
-                        .count()
-                };
-                match most
-                    .is_some_and(|most| !role.has(Right::Superuser) && sessions() > most as usize)
-                {
-                    true => Err(Failure::new(
-                        SqlState::TooManyConnections,
-                        format!("too many connections for {kind} \"{name}\""),
-                    )),
-                    false => Ok(()),
-                }
+        let check = |most: Option<u32>,
+                     kind: &str,
+                     name: &str,
+                     counts: &dyn Fn(&Activity) -> bool| {
+            let sessions = || {
+                node.sessions
+                    .activities()
+                    .iter()
+                    .filter(|of| of.origin.client.is_some() && counts(of))
+                    .count()
             };
+            if most.is_some_and(|most| !role.has(Right::Superuser) && sessions() > most as usize) {
+                Err(Failure::new(
+                    SqlState::TooManyConnections,
+                    format!("too many connections for {kind} \"{name}\""),
+                ))
+            } else {
+                Ok(())
+            }
+        };
         check(role.connections_max, "role", &role.name, &|of| {
             of.role == role.id
         })?;

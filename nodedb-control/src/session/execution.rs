@@ -352,14 +352,15 @@ impl Execution {
         self.is_continued = self.rest.is_some();
         let next = match (self.rest.take(), &self.deadline) {
             (Some(rest), Some(deadline)) => {
-                let paced = match self
+                let paced = if self
                     .measured
                     .slot
                     .as_ref()
                     .is_some_and(|own| own.limits_cpu())
                 {
-                    true => Box::pin(deadline.yield_now()).await,
-                    false => Ok(()),
+                    Box::pin(deadline.yield_now()).await
+                } else {
+                    Ok(())
                 };
                 paced.and_then(|()| deadline.check()).map(|()| Some(rest))
             }
@@ -401,11 +402,12 @@ impl Execution {
     /// Returns the memory that it takes to keep `batch`, the last result of [`Execution::next`], beside the earlier ones.
     /// The parts of a large batch share its buffers, which count with the first.
     pub fn kept_bytes(&self, batch: &RecordBatch) -> usize {
-        match self.is_continued {
-            true => (0..batch.num_rows())
+        if self.is_continued {
+            (0..batch.num_rows())
                 .map(|row| encoded::row_bytes(batch, row))
-                .sum(),
-            false => batch.get_array_memory_size(),
+                .sum()
+        } else {
+            batch.get_array_memory_size()
         }
     }
 

@@ -56,9 +56,10 @@ pub(super) async fn explain(
         ),
         None => None,
     };
-    let analyzed = match options.analyze {
-        false => None,
-        true => Some(analyze(session, bound, parameters, planned.clone(), deadline).await?),
+    let analyzed = if options.analyze {
+        Some(analyze(session, bound, parameters, planned.clone(), deadline).await?)
+    } else {
+        None
     };
     let outline = planned.as_ref().and_then(Reports::outline);
     let explained = || {
@@ -155,9 +156,12 @@ async fn analyze(
     if let Plan::Write(write) = &plan {
         session.check_writable(word(write.command))?;
     }
-    let again = async || match bound.calls_routines() {
-        true => written_again(planner.plan(&environment).await?),
-        false => written_again(planner.plan_again(&environment).await?),
+    let again = async || {
+        if bound.calls_routines() {
+            written_again(planner.plan(&environment).await?)
+        } else {
+            written_again(planner.plan_again(&environment).await?)
+        }
     };
     let (from, work) = (worker.runtime.now_ns(), run(&context, plan, again));
     let mut analyzed = match requests {
@@ -213,9 +217,10 @@ async fn explain_parts(
     parameters: &Arc<[Value]>,
     deadline: &Deadline,
 ) -> Result<Execution> {
-    let analyzed = match options.analyze {
-        true => Some(analyze_parts(session, bound, parameters, deadline).await?),
-        false => None,
+    let analyzed = if options.analyze {
+        Some(analyze_parts(session, bound, parameters, deadline).await?)
+    } else {
+        None
     };
     // It has run, so it must not run again.
     let explained = plans_of_parts(session, bound, options, parameters, deadline).await;

@@ -333,9 +333,10 @@ impl Session {
             _ => parsed.syntax.tag,
         };
         let levels = self.inner.levels.borrow();
-        match levels.last().is_some_and(|level| level.reads_as.is_some()) {
-            true => refused(format!("{tag} is not allowed in a non-volatile function")),
-            false => self.check_unrestricted(tag),
+        if levels.last().is_some_and(|level| level.reads_as.is_some()) {
+            refused(format!("{tag} is not allowed in a non-volatile function"))
+        } else {
+            self.check_unrestricted(tag)
         }
     }
 }

@@ -132,9 +132,10 @@ impl Kept {
         let is_limited = spending
             .as_ref()
             .is_some_and(|own| own.allowance.limit(Limit::Memory).is_some());
-        let (pool, share) = match is_limited {
-            true => (statements.clone(), statements.clone()),
-            false => (node.kept.clone(), node.kept.share_of(claimant)),
+        let (pool, share) = if is_limited {
+            (statements.clone(), statements.clone())
+        } else {
+            (node.kept.clone(), node.kept.share_of(claimant))
         };
         let account = Arc::new(MemoryAccount::of(share, all / KEPT_SHARE_OF_SESSION));
         Kept {
@@ -234,9 +235,10 @@ impl Session {
         let account = &self.kept.account;
         let mut charge = Charge::new(account.clone());
         charge.add(bytes).map_err(|_| {
-            let detail = match account.used().saturating_add(bytes) > account.limit() {
-                true => format!("A session may keep {} bytes.", account.limit()),
-                false => "The memory limit for all sessions together has been reached.".to_owned(),
+            let detail = if account.used().saturating_add(bytes) > account.limit() {
+                format!("A session may keep {} bytes.", account.limit())
+            } else {
+                "The memory limit for all sessions together has been reached.".to_owned()
             };
             Failure::new(SqlState::OutOfMemory, "out of memory")
                 .with_detail(detail)

@@ -286,9 +286,10 @@ fn check(table: &Collection, shape: &Shape) -> Result<()> {
         && table.bound().is_none()
         && table.references.is_empty()
         && table.columns.iter().all(|c| c.domain.is_none());
-    match same && columns.next().is_none() && is_key && table.has_key() && is_plain {
-        true => Ok(()),
-        false => Err(other_definition(&shape.name)),
+    if same && columns.next().is_none() && is_key && table.has_key() && is_plain {
+        Ok(())
+    } else {
+        Err(other_definition(&shape.name))
     }
 }
 

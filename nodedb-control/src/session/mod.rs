@@ -664,9 +664,10 @@ impl Session {
             plan => {
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
                 let cursor = context.command.as_ref().map(Command::cursor);
-                let mut rows = match self.preparing.is_export {
-                    true => Box::pin(export::start(context, plan, &columns)).await?,
-                    false => Box::pin(read::start(context, plan)).await?,
+                let mut rows = if self.preparing.is_export {
+                    Box::pin(export::start(context, plan, &columns)).await?
+                } else {
+                    Box::pin(read::start(context, plan)).await?
                 };
                 if let Some(calls) = sequences.clone() {
                     rows = calls.before(rows, self.worker.clone());

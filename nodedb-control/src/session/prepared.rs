@@ -165,9 +165,10 @@ impl Session {
             }
             PreparedStatement::Deallocate { name: Some(name) } => {
                 let name = fold(name)?;
-                match self.close_statement(&name) {
-                    true => Ok(Execution::done(Tag::Plain("DEALLOCATE"))),
-                    false => Err(no_statement(&name)),
+                if self.close_statement(&name) {
+                    Ok(Execution::done(Tag::Plain("DEALLOCATE")))
+                } else {
+                    Err(no_statement(&name))
                 }
             }
             PreparedStatement::Execute {

@@ -107,9 +107,10 @@ impl Session {
             return None;
         }
         let name = name();
-        let kind = match own.is_some() || parent.is_none() {
-            true => SpanKind::Server,
-            false => SpanKind::Internal,
+        let kind = if own.is_some() || parent.is_none() {
+            SpanKind::Server
+        } else {
+            SpanKind::Internal
         };
         let mut span = tracer.span(context, parent, name.clone(), kind);
         span.text("nodedb.plane", "control");

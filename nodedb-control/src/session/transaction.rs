@@ -178,9 +178,10 @@ impl Session {
 
     /// Commits the implicit transaction that [`Session::begin_implicit`] began, if there is one.
     pub async fn end_implicit(&mut self) -> Result<()> {
-        match self.block.is_implicit {
-            true => self.commit_traced().await,
-            false => Ok(()),
+        if self.block.is_implicit {
+            self.commit_traced().await
+        } else {
+            Ok(())
         }
     }
 
@@ -221,20 +222,22 @@ impl Session {
                 Control::Commit { .. } | Control::Rollback { .. } | Control::RollbackTo(_)
             )
         );
-        match self.block.has_failed && !ends {
-            false => Ok(()),
-            true => Err(Failure::new(
+        if self.block.has_failed && !ends {
+            Err(Failure::new(
                 SqlState::InFailedTransaction,
                 "current transaction is aborted, commands ignored until end of transaction block",
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 
     /// Fails with 25006 in a read-only transaction. `what` names the command in the error message.
     pub fn check_writable(&self, what: &str) -> Result<()> {
-        let is_read_only = match self.is_in_transaction() {
-            true => self.block.is_read_only,
-            false => self.settings.is_read_only(),
+        let is_read_only = if self.is_in_transaction() {
+            self.block.is_read_only
+        } else {
+            self.settings.is_read_only()
         };
         if self.info.system_time.is_some() {
             let message = format!("cannot execute {what} while system_time is set");
@@ -242,20 +245,22 @@ impl Session {
                 Failure::new(SqlState::ReadOnly, message).with_hint("Use RESET system_time.")
             );
         }
-        match is_read_only || self.login.is_read_only {
-            false => Ok(()),
-            true => Err(Failure::new(
+        if is_read_only || self.login.is_read_only {
+            Err(Failure::new(
                 SqlState::ReadOnly,
                 format!("cannot execute {what} in a read-only transaction"),
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 
     /// Fails with 25006 for a write in a read-only transaction, unless the write goes to a temporary table.
     pub(super) fn check_may_write(&self, write: &WritePlan) -> Result<()> {
-        match write.collection.name.is_temporary() {
-            true => Ok(()),
-            false => self.check_writable(nodedb_transaction::write::word(write.command)),
+        if write.collection.name.is_temporary() {
+            Ok(())
+        } else {
+            self.check_writable(nodedb_transaction::write::word(write.command))
         }
     }
 
@@ -311,10 +316,11 @@ impl Session {
             }
         }
         self.settings.show_transaction(None);
-        match undoes || !block.local.is_empty() {
-            true => self.settings_changed(),
+        if undoes || !block.local.is_empty() {
+            self.settings_changed()
+        } else {
             // The modes of the transaction are settings, too.
-            false => self.settings_version += 1,
+            self.settings_version += 1;
         }
     }
 
@@ -453,9 +459,10 @@ impl Session {
                 let modes = self.modes();
                 let commits = matches!(control, Control::Commit { .. });
                 let commits = commits && !self.block.has_failed;
-                match commits {
-                    true => self.commit(deadline).await?,
-                    false => self.roll_back().await,
+                if commits {
+                    self.commit(deadline).await?;
+                } else {
+                    self.roll_back().await;
                 }
                 if *chain {
                     self.begin(modes);
@@ -484,9 +491,10 @@ impl Session {
                 "ROLLBACK"
             }
             Control::Set(modes) => {
-                match self.is_in_transaction() {
-                    true => self.shape(modes)?,
-                    false => notices.push(no_transaction("SET TRANSACTION")),
+                if self.is_in_transaction() {
+                    self.shape(modes)?;
+                } else {
+                    notices.push(no_transaction("SET TRANSACTION"));
                 }
                 "SET"
             }
@@ -499,11 +507,10 @@ impl Session {
                 names,
                 are_deferred,
             } => {
-                match self.is_in_transaction() {
-                    true => {
-                        Box::pin(self.set_constraints(names, *are_deferred, deadline)).await?;
-                    }
-                    false => notices.push(no_transaction("SET CONSTRAINTS")),
+                if self.is_in_transaction() {
+                    Box::pin(self.set_constraints(names, *are_deferred, deadline)).await?;
+                } else {
+                    notices.push(no_transaction("SET CONSTRAINTS"));
                 }
                 "SET CONSTRAINTS"
             }
@@ -607,9 +614,10 @@ impl Session {
             Modes::default()
         };
         let mut ended = Ok(());
-        match commits {
-            true => ended = self.commit(deadline).await,
-            false => self.roll_back().await,
+        if commits {
+            ended = self.commit(deadline).await;
+        } else {
+            self.roll_back().await;
         }
         self.begin(modes);
         self.block.is_implicit = true;
@@ -758,10 +766,11 @@ impl Session {
 
     /// Fails with 0A000 if this node is a follower in a cluster. `what` names the command in the error message.
     pub fn check_leading(&self, what: &str) -> Result<()> {
-        match self.worker.node.is_following() {
-            true => Err(Failure::unsupported(format!("{what} on a follower"))
-                .with_hint("Connect without follower_reads.")),
-            false => Ok(()),
+        if self.worker.node.is_following() {
+            Err(Failure::unsupported(format!("{what} on a follower"))
+                .with_hint("Connect without follower_reads."))
+        } else {
+            Ok(())
         }
     }
 }

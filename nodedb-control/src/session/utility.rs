@@ -250,12 +250,13 @@ impl Session {
 
     /// Fails with 25001 inside a transaction. `what` names the command that must run outside of one.
     pub fn check_alone(&self, what: &str) -> Result<()> {
-        match self.is_in_transaction() {
-            false => Ok(()),
-            true => Err(Failure::new(
+        if self.is_in_transaction() {
+            Err(Failure::new(
                 SqlState::ActiveTransaction,
                 format!("{what} cannot run inside a transaction block"),
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 

@@ -69,12 +69,13 @@ pub(super) async fn vacuum(
     while let Err(due_ns) = start() {
         deadline.guard(runtime.sleep_until(due_ns)).await?;
     }
-    let scopes = match named.is_empty() && owns_all {
-        true => vec![Scope::Database(worker.database())],
-        false => tables
+    let scopes = if named.is_empty() && owns_all {
+        vec![Scope::Database(worker.database())]
+    } else {
+        tables
             .iter()
             .map(|table| Scope::Table(table.first_id()))
-            .collect(),
+            .collect()
     };
     let retained = timed(session, deadline, vacuum::full(worker, &scopes)).await?;
     notices.extend(of_files(session, &retained));
@@ -171,12 +172,12 @@ fn readers(session: &Session) -> String {
     let (worker, mut names) = (&session.worker, Vec::new());
     for catalog in worker.node.catalogs.snapshots() {
         names.extend(log_readers(&catalog).into_iter().map(|own| {
-            match catalog.database_id() == worker.database() {
-                true => format!("{} {}", own.kind, own.name),
-                false if sees_all_sizes(&session.who()) => {
-                    format!("{} {} in database {}", own.kind, own.name, own.database)
-                }
-                false => "another database".to_owned(),
+            if catalog.database_id() == worker.database() {
+                format!("{} {}", own.kind, own.name)
+            } else if sees_all_sizes(&session.who()) {
+                format!("{} {} in database {}", own.kind, own.name, own.database)
+            } else {
+                "another database".to_owned()
             }
         }));
     }

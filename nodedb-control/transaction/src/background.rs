@@ -154,9 +154,10 @@ impl Submit for JobRunner {
                     stop,
                     spawn,
                 };
-                let outcome = match context.must_stop() {
-                    true => Ok(()),
-                    false => job.lock().await.run(&context).await,
+                let outcome = if context.must_stop() {
+                    Ok(())
+                } else {
+                    job.lock().await.run(&context).await
                 };
                 // The scheduler may have ended.
                 let _ = done.send(outcome);

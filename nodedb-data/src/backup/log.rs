@@ -198,9 +198,10 @@ impl<'a> LogCopy<'a> {
             .into_iter()
             .filter(|(id, _)| id.epoch >= last_epoch)
         {
-            let end = match id.epoch == source.epoch {
-                true => source.log_end(id.core),
-                false => ends.get(&id).copied(),
+            let end = if id.epoch == source.epoch {
+                source.log_end(id.core)
+            } else {
+                ends.get(&id).copied()
             };
             let Some(end) = end else { return Ok(false) };
             let from = self.end.chains.get(&id).copied().unwrap_or(Position::START);

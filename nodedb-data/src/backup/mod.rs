@@ -53,11 +53,12 @@ pub type Wanted<'a> = &'a dyn Fn() -> Result<()>;
 
 /// Fails with 57014 once the backup has been cancelled.
 pub fn check_wanted(cancelled: &AtomicBool) -> Result<()> {
-    match cancelled.load(Ordering::Relaxed) {
-        false => Ok(()),
-        true => Err(Failure::new(
+    if cancelled.load(Ordering::Relaxed) {
+        Err(Failure::new(
             SqlState::QueryCanceled,
             "canceling the backup due to user request",
-        )),
+        ))
+    } else {
+        Ok(())
     }
 }

@@ -213,12 +213,15 @@ impl State {
         let mut sums = Hashes::new();
         let mut hash_scan = index.method.borrow().hash_scan();
         self.budget
-            .drive(|turn| match reply.is_cancelled() {
-                true => Poll::Ready(Err(crate::offload::cancelled())),
-                false => index
-                    .method
-                    .borrow()
-                    .poll_hashes(&mut hash_scan, &mut sums, turn),
+            .drive(|turn| {
+                if reply.is_cancelled() {
+                    Poll::Ready(Err(crate::offload::cancelled()))
+                } else {
+                    index
+                        .method
+                        .borrow()
+                        .poll_hashes(&mut hash_scan, &mut sums, turn)
+                }
             })
             .await?;
         let mut from = 0;

@@ -339,9 +339,10 @@ impl State {
     pub async fn flush_loop(self: Rc<State>) {
         let wal = self.wal().clone();
         loop {
-            let pause_ns = match wal.has_begun() {
-                true => wal.needs_seal().then_some(SEAL_AFTER_NS),
-                false => Some(SPACE_AFTER_NS),
+            let pause_ns = if wal.has_begun() {
+                wal.needs_seal().then_some(SEAL_AFTER_NS)
+            } else {
+                Some(SPACE_AFTER_NS)
             };
             let idle_at = pause_ns.map(|pause| self.timers.now_ns() + pause);
             let flushed = if first_of(wal.ready(), self.timers.until(idle_at)).await {

@@ -65,9 +65,10 @@ impl State {
                 }
             };
             offset += bytes;
-            let units = match is_moved {
-                true => MOVE_UNITS + (bytes / COPY_BYTES_PER_UNIT) as u32,
-                false => ROW_READ,
+            let units = if is_moved {
+                MOVE_UNITS + (bytes / COPY_BYTES_PER_UNIT) as u32
+            } else {
+                ROW_READ
             };
             spent += units;
             self.spend(units).await;

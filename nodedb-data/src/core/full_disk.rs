@@ -41,9 +41,10 @@ pub(super) fn allowance_of(part: &Part, effects: &[RowEffect]) -> Allowance {
         }
         EventOp::Update => false,
     };
-    match part.loaded.is_empty() && effects.iter().all(frees) {
-        true => Allowance::Deletion,
-        false => Allowance::Nothing,
+    if part.loaded.is_empty() && effects.iter().all(frees) {
+        Allowance::Deletion
+    } else {
+        Allowance::Nothing
     }
 }
 
@@ -106,9 +107,10 @@ impl State {
         if let Some(reserve) = self.wal().reserve() {
             reserve.refill(&self.io, false).await;
         }
-        match self.is_reserve_short() {
-            true => Err(WalError::NoSpace.into()),
-            false => Ok(()),
+        if self.is_reserve_short() {
+            Err(WalError::NoSpace.into())
+        } else {
+            Ok(())
         }
     }
 

@@ -51,11 +51,11 @@ impl State {
             let pages = index.method.borrow().pages().clone();
             match table.paged(|_| pages.check_pinned()).await {
                 Err(cause) if cause.code() == SqlState::DataCorrupted => {
-                    match self.recovered.get() {
-                        true => index.method.borrow_mut().invalidate(cause),
-                        false => self
-                            .shard(table.shard)?
-                            .reset_index(table, index.definition.id),
+                    if self.recovered.get() {
+                        index.method.borrow_mut().invalidate(cause);
+                    } else {
+                        self.shard(table.shard)?
+                            .reset_index(table, index.definition.id);
                     }
                     any = true;
                 }

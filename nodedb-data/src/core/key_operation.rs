@@ -40,9 +40,10 @@ impl State {
         }
         loop {
             // Two batches often have a key in common. Side by side, one would have to begin again.
-            let place = match run.is_batch {
-                true => Some(self.batches.enter().await),
-                false => None,
+            let place = if run.is_batch {
+                Some(self.batches.enter().await)
+            } else {
+                None
             };
             self.read_only.check()?;
             self.check_schema_versions(statement)?;

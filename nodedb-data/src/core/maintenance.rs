@@ -313,16 +313,14 @@ impl State {
                 .has_caught_up
                 .update(|has| has || is_behind);
             let least;
-            let budget = match self.budget.is_spent() {
-                false => &*self.budget,
-                true if is_behind && std::mem::take(&mut has_share) => {
-                    least = Budget::new(CATCH_UP_UNITS);
-                    &least
-                }
-                true => {
-                    more = true;
-                    continue;
-                }
+            let budget = if !self.budget.is_spent() {
+                &*self.budget
+            } else if is_behind && std::mem::take(&mut has_share) {
+                least = Budget::new(CATCH_UP_UNITS);
+                &least
+            } else {
+                more = true;
+                continue;
             };
             match index.method.borrow_mut().work(budget) {
                 Ok(()) => {}

@@ -63,9 +63,10 @@ impl State {
     /// Updates the core's count of the memory that this table holds outside the buffer pool, such as in its indexes. Then
     /// resizes the buffer pool to fit into the memory that remains.
     pub fn measure(&self, table: &Table) {
-        let bytes = match table.is_dropped() {
-            true => 0,
-            false => table.fixed_bytes(),
+        let bytes = if table.is_dropped() {
+            0
+        } else {
+            table.fixed_bytes()
         };
         let before = table.measured.replace(bytes);
         let all = &self.fixed_memory.tables;
@@ -206,9 +207,10 @@ impl State {
         if more.has_temporary_rows {
             self.check_temporary(more.bytes)?;
         }
-        match more.has_rows {
-            true => self.check_fixed_memory(more.bytes),
-            false => Ok(()),
+        if more.has_rows {
+            self.check_fixed_memory(more.bytes)
+        } else {
+            Ok(())
         }
     }
 }

@@ -254,9 +254,10 @@ impl State {
         for own in transaction.own_tables() {
             let mut at = own.rows.borrow().steps_from(undo.from);
             loop {
-                let undone = match undo.keeps_locks {
-                    true => own.rows.borrow_mut().undo_at(at, undo.from),
-                    false => own.rows.borrow_mut().undo_last(undo.from),
+                let undone = if undo.keeps_locks {
+                    own.rows.borrow_mut().undo_at(at, undo.from)
+                } else {
+                    own.rows.borrow_mut().undo_last(undo.from)
                 };
                 let Some((undone, bytes)) = undone else {
                     break;
@@ -338,9 +339,10 @@ impl Writer<'_> {
     /// Fails if the transaction has ended or the request was cancelled.
     pub fn check(&self) -> Result<()> {
         let is_over = self.transaction().owner.phase() != Phase::Planning;
-        match is_over || self.reply.is_cancelled() {
-            true => Err(cancelled()),
-            false => Ok(()),
+        if is_over || self.reply.is_cancelled() {
+            Err(cancelled())
+        } else {
+            Ok(())
         }
     }
 
@@ -518,9 +520,10 @@ impl Writer<'_> {
             newest,
             is_own: row.is_some_and(|row| row.is_changed()),
             is_again: row.is_some_and(|row| {
-                match self.transaction_ref.first < self.transaction_ref.command {
-                    true => row.is_written_since(self.transaction_ref.first),
-                    false => row.is_written_by(self.transaction_ref.command),
+                if self.transaction_ref.first < self.transaction_ref.command {
+                    row.is_written_since(self.transaction_ref.first)
+                } else {
+                    row.is_written_by(self.transaction_ref.command)
                 }
             }),
         }
@@ -735,12 +738,13 @@ impl Writer<'_> {
             .newest
             .as_ref()
             .is_some_and(|row| row.version > snapshot);
-        match failure.code() == SqlState::UniqueViolation
+        if failure.code() == SqlState::UniqueViolation
             && self.transaction_ref.keeps_snapshot
             && is_new
         {
-            true => failure.retryable(),
-            false => failure,
+            failure.retryable()
+        } else {
+            failure
         }
     }
 
@@ -808,8 +812,9 @@ fn changed(is_again: bool) -> Failure {
         SqlState::SerializationFailure,
         "could not serialize access due to concurrent update",
     );
-    match is_again {
-        true => failure,
-        false => failure.without_retry(),
+    if is_again {
+        failure
+    } else {
+        failure.without_retry()
     }
 }

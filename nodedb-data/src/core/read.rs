@@ -70,9 +70,8 @@ impl State {
         for (n, (shard, key)) in get.keys.iter().enumerate() {
             let table = self.table(*shard, get.collection)?;
             self.wait_key_applied(&table, key, statement, reply).await?;
-            self.find(&table, key, statement, |row| match holds {
-                false => output.push(row),
-                true => {
+            self.find(&table, key, statement, |row| {
+                if holds {
                     held_bytes += row.row.len();
                     held.push(BufferedRow {
                         shard: row.shard,
@@ -82,6 +81,8 @@ impl State {
                         row: row.row.into(),
                     });
                     Ok(())
+                } else {
+                    output.push(row)
                 }
             })
             .await?;
@@ -121,9 +122,10 @@ impl State {
             .await?;
         let mut found = None;
         self.find(&table, &get.key, statement, |row| {
-            found = Some(match is_stub(row.row) {
-                true => row.row.into(),
-                false => row::project(row.row, &get.columns)?,
+            found = Some(if is_stub(row.row) {
+                row.row.into()
+            } else {
+                row::project(row.row, &get.columns)?
             });
             Ok(())
         })

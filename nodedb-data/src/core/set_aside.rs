@@ -125,12 +125,11 @@ impl State {
     /// user table.
     pub fn planted_failure(&self, table: &Table, effects: &[RowEffect]) -> Result<()> {
         let is_update = |effect: &RowEffect| effect.op == EventOp::Update;
-        match self.config.faults.fail_updates
-            && !table.id.is_system()
-            && effects.iter().any(is_update)
+        if self.config.faults.fail_updates && !table.id.is_system() && effects.iter().any(is_update)
         {
-            true => Err(Failure::internal("a fault that a test asked for")),
-            false => Ok(()),
+            Err(Failure::internal("a fault that a test asked for"))
+        } else {
+            Ok(())
         }
     }
 

@@ -510,14 +510,13 @@ impl State {
     ) -> Result<Option<CommitTs>> {
         transaction.loaded.until_idle().await;
         self.read_only.check()?;
-        let checked = match transaction.is_open {
-            true => self.own_rows_of(transaction).await,
-            false => {
-                let mut checked = self.check_staged(transaction, dependencies).await?;
-                self.give_surrogates(&mut checked, &transaction.owner)
-                    .await?;
-                checked
-            }
+        let checked = if transaction.is_open {
+            self.own_rows_of(transaction).await
+        } else {
+            let mut checked = self.check_staged(transaction, dependencies).await?;
+            self.give_surrogates(&mut checked, &transaction.owner)
+                .await?;
+            checked
         };
         assert!(
             self.config.faults.panics_in != Some(PanicIn::Prepare),

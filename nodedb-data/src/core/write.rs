@@ -426,9 +426,10 @@ impl Plan<'_> {
             parts,
             decides: None,
         };
-        let appended = match self.is_lazy {
-            true => self.state.append_lazily(&drafts, what),
-            false => self.state.append(&drafts, what),
+        let appended = if self.is_lazy {
+            self.state.append_lazily(&drafts, what)
+        } else {
+            self.state.append(&drafts, what)
         };
         match appended {
             Ok(ticket) => {

@@ -13,9 +13,10 @@ use crate::shard::effect::Piece;
 /// Returns the full length in bytes of a large row, including its out-of-line values. `image` is the row's stub (the row
 /// without those values). Returns 0 if the image is not a stub.
 pub fn large_bytes(image: &[u8]) -> Result<usize> {
-    match is_stub(image) {
-        true => Ok(image.len() + RowView::new(image)?.out_of_line_bytes()),
-        false => Ok(0),
+    if is_stub(image) {
+        Ok(image.len() + RowView::new(image)?.out_of_line_bytes())
+    } else {
+        Ok(0)
     }
 }
 

@@ -81,9 +81,10 @@ impl<'a> Reader<'a> {
 
     /// Fails with XX001 if unread bytes remain.
     pub fn end(&self) -> Result<()> {
-        match self.is_at_end() {
-            true => Ok(()),
-            false => Err(malformed("it has trailing bytes")),
+        if self.is_at_end() {
+            Ok(())
+        } else {
+            Err(malformed("it has trailing bytes"))
         }
     }
 }
@@ -162,13 +163,16 @@ pub fn read_ids_among(reader: &mut Reader<'_>, len: usize, wanted: &BlockSet) ->
         return Ok(ids);
     }
     let bytes = reader.take(ids_bytes(len))?;
-    let is_there = |low: &u16| match len <= LIST_MAX {
-        true => bytes
-            .as_chunks()
-            .0
-            .binary_search_by_key(low, |own| u16::from_le_bytes(*own))
-            .is_ok(),
-        false => bytes[usize::from(low / 8)] >> (low % 8) & 1 == 1,
+    let is_there = |low: &u16| {
+        if len <= LIST_MAX {
+            bytes
+                .as_chunks()
+                .0
+                .binary_search_by_key(low, |own| u16::from_le_bytes(*own))
+                .is_ok()
+        } else {
+            bytes[usize::from(low / 8)] >> (low % 8) & 1 == 1
+        }
     };
     Ok(BlockSet::from_ascending(
         wanted.iter().filter(is_there).collect(),
@@ -188,9 +192,10 @@ pub fn read_ids(reader: &mut Reader<'_>, len: usize) -> Result<BlockSet> {
             .collect();
         // Without an early end the comparisons become vector instructions.
         let pairs = lows.iter().zip(lows.get(1..).unwrap_or_default());
-        return match pairs.fold(true, |ascend, (a, b)| ascend & (a < b)) {
-            true => Ok(BlockSet::from_ascending(lows)),
-            false => Err(malformed("ids of a set are not in order")),
+        return if pairs.fold(true, |ascend, (a, b)| ascend & (a < b)) {
+            Ok(BlockSet::from_ascending(lows))
+        } else {
+            Err(malformed("ids of a set are not in order"))
         };
     }
     let mut ids = BlockBuilder::default();
@@ -198,9 +203,10 @@ pub fn read_ids(reader: &mut Reader<'_>, len: usize) -> Result<BlockSet> {
         ids.insert_word(at, u64::from_le_bytes(*word));
     }
     let ids = ids.finish();
-    match ids.len() == len {
-        true => Ok(ids),
-        false => Err(malformed("a block of a set holds another number of ids")),
+    if ids.len() == len {
+        Ok(ids)
+    } else {
+        Err(malformed("a block of a set holds another number of ids"))
     }
 }
 

@@ -125,9 +125,10 @@ impl<E: IndexMethod> Erased<E> {
 
     /// Runs a change that may take several turns. A failure makes the index invalid.
     fn poll(&mut self, poll: impl FnOnce(&mut E) -> Poll<Result<()>>) -> Poll<()> {
-        match self.change(|method| Ok(poll(method)?.is_pending())) {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
+        if self.change(|method| Ok(poll(method)?.is_pending())) {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
         }
     }
 }

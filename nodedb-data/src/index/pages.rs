@@ -155,9 +155,10 @@ impl Pages {
                     && let Page::Decoded(content) = &*page
                     && let Some(content) = (&**content as &dyn Any).downcast_ref::<T>()
                 {
-                    match is_last_pass {
-                        false => prefetch_shared(content),
-                        true => see(content, *value),
+                    if is_last_pass {
+                        see(content, *value)
+                    } else {
+                        prefetch_shared(content)
                     }
                 }
             }
@@ -342,9 +343,10 @@ impl Pages {
 
     /// Like [`Pages::adopt`], for an id that has been read.
     pub fn adopt_id(&self, id: u32) -> Result<PageId> {
-        match self.0.unreferenced.borrow_mut().remove(id) {
-            true => Ok(PageId(id)),
-            false => Err(malformed("a directory names a page that is not there")),
+        if self.0.unreferenced.borrow_mut().remove(id) {
+            Ok(PageId(id))
+        } else {
+            Err(malformed("a directory names a page that is not there"))
         }
     }
 

@@ -37,9 +37,10 @@ impl From<Failure> for Stop {
 /// Deducts `units` of estimated CPU work from the turn's budget. Returns [`Stop::Spent`] if that uses it up, so that
 /// `?` pauses the index operation.
 pub fn pay(budget: &Budget, units: u32) -> Step<()> {
-    match budget.spend(units) {
-        true => Ok(()),
-        false => Err(Stop::Spent),
+    if budget.spend(units) {
+        Ok(())
+    } else {
+        Err(Stop::Spent)
     }
 }
 

@@ -194,12 +194,15 @@ impl<'a> Log<'a> {
         let behind = Vec::from_iter(behind.map(|entry| entry.collection.id));
         // The first pass has reported these.
         let known = &mut Vec::new();
-        let mut skipped = async |record: &Record<'_>| match record.header.shard == shard
-            && record.header.kind != RecordKind::Schema
-            && behind.contains(&record.header.collection)
-        {
-            true => self.apply(record, target, &mut pieces, losses).await,
-            false => Ok(()),
+        let mut skipped = async |record: &Record<'_>| {
+            if record.header.shard == shard
+                && record.header.kind != RecordKind::Schema
+                && behind.contains(&record.header.collection)
+            {
+                self.apply(record, target, &mut pieces, losses).await
+            } else {
+                Ok(())
+            }
         };
         self.each_skipped(known, &mut skipped).await?;
         let last = Cell::new(stored);

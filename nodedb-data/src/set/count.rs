@@ -50,9 +50,10 @@ pub(super) async fn by_index(part: &Part, cx: &Context) -> Result<Option<u64>> {
                         Ok(())
                     };
                     let (rows, reading) = (&part.rows, &mut reading);
-                    let seen = match is_applied {
-                        true => rows.poll_applied(row, reading, turn, &mut see),
-                        false => rows.poll_read(row, cx.snapshot(), reading, turn, &mut see),
+                    let seen = if is_applied {
+                        rows.poll_applied(row, reading, turn, &mut see)
+                    } else {
+                        rows.poll_read(row, cx.snapshot(), reading, turn, &mut see)
                     };
                     Poll::Ready(ready!(seen).map(drop))
                 })

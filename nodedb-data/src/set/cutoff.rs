@@ -21,9 +21,12 @@ impl Cutoff {
 
     /// Takes note of the best rows of a shard, best first, for a query that wants `k` rows.
     pub(super) fn note(&mut self, rows: &[(f64, u32)], k: usize, smallest_first: bool) {
-        let order = |a: &f64, b: &f64| match smallest_first {
-            true => a.total_cmp(b),
-            false => b.total_cmp(a),
+        let order = |a: &f64, b: &f64| {
+            if smallest_first {
+                a.total_cmp(b)
+            } else {
+                b.total_cmp(a)
+            }
         };
         let kth = match k {
             0 => None,

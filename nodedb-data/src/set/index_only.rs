@@ -177,9 +177,10 @@ impl<'a> Reader<'a> {
         if is_over && !sink.skipped.is_empty() {
             sink.skipped.subtract(&sink.taken.finish());
         }
-        self.phase = match is_over {
-            true => Phase::Changed(Some(0), Vec::new()),
-            false => Phase::Entries(mark),
+        self.phase = if is_over {
+            Phase::Changed(Some(0), Vec::new())
+        } else {
+            Phase::Entries(mark)
         };
         Ok(())
     }

@@ -156,9 +156,10 @@ impl Keys {
         };
         Estimate {
             rows,
-            setup: match self.done {
-                true => 0,
-                false => left + (self.ranges.len() - self.passed) as u64 * u64::from(descent),
+            setup: if self.done {
+                0
+            } else {
+                left + (self.ranges.len() - self.passed) as u64 * u64::from(descent)
             },
             whole: 0,
             row: 1,

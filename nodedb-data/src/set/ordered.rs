@@ -54,9 +54,10 @@ fn sort_key(
 
 /// Returns the bytes that order a row among rows that are equal otherwise.
 pub(super) fn tie_bytes<'v>(part: &Part, version: &Version<'v>) -> Cow<'v, [u8]> {
-    match part.hints.breaks_ties_by_id {
-        true => Cow::Owned(version.surrogate.get().to_be_bytes().into()),
-        false => Cow::Borrowed(version.key),
+    if part.hints.breaks_ties_by_id {
+        Cow::Owned(version.surrogate.get().to_be_bytes().into())
+    } else {
+        Cow::Borrowed(version.key)
     }
 }
 

@@ -526,9 +526,10 @@ impl Part {
         found: &mut MatchCollector,
     ) -> Result<()> {
         let mut columns = Columns::new(&self.collection, &expression.inputs)?;
-        let rows_max = match expression.expression.is_light() {
-            true => ROWS_MAX,
-            false => EXPRESSION_ROWS_MAX,
+        let rows_max = if expression.expression.is_light() {
+            ROWS_MAX
+        } else {
+            EXPRESSION_ROWS_MAX
         };
         let rows = rows.to_surrogates(block);
         let mut left = &rows[..];

@@ -100,13 +100,13 @@ pub(super) struct Method {
 impl Method {
     /// The description for `EXPLAIN ANALYZE`.
     pub(super) fn describe(self) -> String {
-        let hows = self
-            .hows
-            .into_iter()
-            .map(|(how, (rows, scored))| match rows == scored {
-                true => format!("{how} of {rows} rows"),
-                false => format!("{how} of {rows} rows ({scored} scored)"),
-            });
+        let hows = self.hows.into_iter().map(|(how, (rows, scored))| {
+            if rows == scored {
+                format!("{how} of {rows} rows")
+            } else {
+                format!("{how} of {rows} rows ({scored} scored)")
+            }
+        });
         Vec::from_iter(hows.chain(self.walked.map(describe))).join("; ")
     }
 }

@@ -92,13 +92,12 @@ impl Trial<'_> {
         if let Some(walked) = found.walked {
             sample.classes[walked.class] = true;
         }
-        let exact = match is_exact(&found) {
-            true => found.rows.clone(),
-            false => {
-                self.ranked(Search::Sample, &cutoffs[EFFORT_STEPS])
-                    .await?
-                    .rows
-            }
+        let exact = if is_exact(&found) {
+            found.rows.clone()
+        } else {
+            self.ranked(Search::Sample, &cutoffs[EFFORT_STEPS])
+                .await?
+                .rows
         };
         let mut rows: Vec<_> = exact.iter().map(|row| (row.0, EFFORT_STEPS)).collect();
         for (step, cutoff) in cutoffs.iter_mut().enumerate() {

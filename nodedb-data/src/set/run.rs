@@ -210,9 +210,10 @@ async fn groups(
                 }
             }
         }
-        match is_count {
-            true => cx.send(Frame::Count(groups.rows)).await?,
-            false => groups.send().await?,
+        if is_count {
+            cx.send(Frame::Count(groups.rows)).await?;
+        } else {
+            groups.send().await?;
         }
         totals.set_rows = Some(groups.rows);
         totals.fetched = if is_count { 0 } else { groups.fetched };
@@ -240,10 +241,12 @@ async fn rows_of_entries(
     let sources = without_expressions(query).1;
     let conditions = Conditions::new(&sources, &parts[0], &mut inputs)?;
     let limit = query.limit.unwrap_or(u64::MAX);
-    let rows_max = match conditions.is_light() {
-        true if sources.is_empty() => limit.clamp(1, ROWS_MAX as u64) as usize,
-        true => ROWS_MAX,
-        false => EXPRESSION_ROWS_MAX,
+    let rows_max = if !conditions.is_light() {
+        EXPRESSION_ROWS_MAX
+    } else if sources.is_empty() {
+        limit.clamp(1, ROWS_MAX as u64) as usize
+    } else {
+        ROWS_MAX
     };
     let mut reader = index_only::Reader::new(cx, parts, &inputs.0, rows_max)?;
     let mut sent = 0;

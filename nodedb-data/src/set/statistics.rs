@@ -77,15 +77,17 @@ async fn correct(
                 own = of_row(&RowView::new(version.row)?)?;
                 Ok(())
             };
-            match is_applied {
-                true => rows.poll_applied(row, &mut reading, turn, &mut see),
-                false => rows.poll_read(row, cx.snapshot(), &mut reading, turn, &mut see),
+            if is_applied {
+                rows.poll_applied(row, &mut reading, turn, &mut see)
+            } else {
+                rows.poll_read(row, cx.snapshot(), &mut reading, turn, &mut see)
             }
         })
         .await?;
-        match is_applied {
-            true => counted.subtract(&own),
-            false => counted.merge(&own),
+        if is_applied {
+            counted.subtract(&own);
+        } else {
+            counted.merge(&own);
         }
         cx.spend(ROW_READ).await?;
     }

@@ -193,9 +193,10 @@ impl Table {
             }
             EventOp::Update | EventOp::Delete => known == Some(effect.surrogate),
         };
-        match right {
-            true => Ok(()),
-            false => Err(malformed("a row change conflicts with earlier records")),
+        if right {
+            Ok(())
+        } else {
+            Err(malformed("a row change conflicts with earlier records"))
         }
     }
 

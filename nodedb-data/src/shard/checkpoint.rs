@@ -137,9 +137,10 @@ impl Table {
                 continue;
             }
             // One that is not public yet becomes so by a record behind this checkpoint, or goes.
-            let index_snapshot = match index.built.get() == u32::MAX {
-                true => index.method.borrow_mut().save(),
-                false => None,
+            let index_snapshot = if index.built.get() == u32::MAX {
+                index.method.borrow_mut().save()
+            } else {
+                None
             };
             let pages = index.method.borrow().pages().save();
             indexes.push((index.definition.clone(), index_snapshot, pages));

@@ -177,13 +177,16 @@ impl Table {
                 return RangeAction::All;
             }
         }
-        let enough = match is_quiet {
-            true => rows_min,
+        let enough = if is_quiet {
+            rows_min
+        } else if (first..end).contains(&ids.next()) {
             // Ids of the id range are being given out.
-            false if (first..end).contains(&ids.next()) => return RangeAction::Nothing,
+            return RangeAction::Nothing;
+        } else if self.is_loading(first..end) {
             // Rows that have ids of it are not applied yet.
-            false if self.is_loading(first..end) => return RangeAction::Nothing,
-            false => (ids_per_range / BUSY_ROWS_MIN_PART).max(1),
+            return RangeAction::Nothing;
+        } else {
+            (ids_per_range / BUSY_ROWS_MIN_PART).max(1)
         };
         let tail = locations.used_in(first + u64::from(fill.end)..end);
         match logged {

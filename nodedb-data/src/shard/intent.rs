@@ -203,9 +203,10 @@ impl IntentRow {
     /// How firmly the row is held.
     fn lock(&self) -> Lock {
         let keeps_key = self.birth.is_some() && self.row.is_some();
-        match keeps_key && !self.is_whole {
-            true => Lock::NoKeyUpdate,
-            false => Lock::Update,
+        if keeps_key && !self.is_whole {
+            Lock::NoKeyUpdate
+        } else {
+            Lock::Update
         }
     }
 

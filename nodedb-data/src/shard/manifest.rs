@@ -356,13 +356,14 @@ impl TableEntry {
             keys_len: fields.u64()?,
             pages: list(fields, table)?,
             locations: list(fields, table)?,
-            columns: match has_columns {
-                false => None,
-                true => Some(ColumnsEntry {
+            columns: if has_columns {
+                Some(ColumnsEntry {
                     heads: list(fields, table)?,
                     parts: list(fields, table)?,
                     next: fields.u32()?,
-                }),
+                })
+            } else {
+                None
             },
             indexes: list(fields, IndexEntry::decode)?,
         })
@@ -405,16 +406,18 @@ impl IndexEntry {
         let SchemaRecord::AddIndex(definition) = decode_step(blob(fields)?)? else {
             return Err(malformed("an index without its definition"));
         };
-        let index_snapshot = match flag(fields)? {
-            false => None,
-            true => Some(SnapshotEntry {
+        let index_snapshot = if flag(fields)? {
+            Some(SnapshotEntry {
                 header: blob(fields)?.to_vec(),
-                pages: match flag(fields)? {
-                    false => None,
-                    true => Some(list(fields, table)?),
+                pages: if flag(fields)? {
+                    Some(list(fields, table)?)
+                } else {
+                    None
                 },
                 parts: list(fields, |f| Ok((f.u64()?, list(f, extent)?)))?,
-            }),
+            })
+        } else {
+            None
         };
         Ok(IndexEntry {
             definition,

@@ -139,9 +139,10 @@ impl OwnRow {
         from: CommandNumber,
         is_needed: impl Fn(CommandNumber, Option<CommandNumber>) -> bool,
     ) -> usize {
-        let first = match self.is_ascending {
-            true => self.versions.partition_point(|(at, _)| *at < from),
-            false => 0,
+        let first = if self.is_ascending {
+            self.versions.partition_point(|(at, _)| *at < from)
+        } else {
+            0
         };
         let (mut kept, mut bytes) = (first, 0);
         for at in first..self.versions.len() {

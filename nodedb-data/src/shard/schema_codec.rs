@@ -290,15 +290,17 @@ fn put_index(out: &mut Vec<u8>, index: &Index) -> Result<()> {
 fn index(fields: &mut Fields<'_>) -> Result<Index> {
     let id = IndexId(fields.u32()?);
     let collection = CollectionId(fields.u32()?);
-    let state = match boolean(fields)? {
-        false => IndexState::WriteOnly,
-        true => IndexState::Public,
+    let state = if boolean(fields)? {
+        IndexState::Public
+    } else {
+        IndexState::WriteOnly
     };
     let name = RelationName::from_spelling(&fields.text()?);
     let method = fields.text()?;
-    let operator_class = match boolean(fields)? {
-        true => Some(fields.text()?),
-        false => None,
+    let operator_class = if boolean(fields)? {
+        Some(fields.text()?)
+    } else {
+        None
     };
     let (mut columns, mut orders) = (Vec::new(), Vec::new());
     for _ in 0..fields.u16()? {

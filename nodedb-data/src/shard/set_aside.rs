@@ -177,9 +177,10 @@ impl Table {
 
     /// Fails with XX001 if this shard has set the table aside (taken it out of service as damaged).
     pub fn check_usable(&self) -> Result<()> {
-        match self.is_set_aside() {
-            true => Err(self.set_aside_failure()),
-            false => Ok(()),
+        if self.is_set_aside() {
+            Err(self.set_aside_failure())
+        } else {
+            Ok(())
         }
     }
 

@@ -433,9 +433,10 @@ impl Table {
         let columnar = columnar.into_iter();
         entries.extend(columnar.map(|(key, row)| (columns::keys::bytes(key).into(), row.get())));
         let all = &mut entries[before..];
-        match ascending {
-            true => all.sort_unstable(),
-            false => all.sort_unstable_by(|a, b| b.cmp(a)),
+        if ascending {
+            all.sort_unstable();
+        } else {
+            all.sort_unstable_by(|a, b| b.cmp(a));
         }
         entries.truncate(before + max);
         Ok(())
@@ -472,9 +473,10 @@ impl Table {
         at: &mut Location,
         see: impl FnOnce(Version<'_>) -> T,
     ) -> Result<Option<T>, PageMiss> {
-        let mut next = match at.is_none() {
-            true => self.newest_location(surrogate),
-            false => *at,
+        let mut next = if at.is_none() {
+            self.newest_location(surrogate)
+        } else {
+            *at
         };
         let log = self.log.borrow();
         while !next.is_none() {

@@ -384,9 +384,10 @@ impl BufferPool {
     pub(super) fn note_dirty(&self, kind: PageKind, bytes: usize, is_dirty: bool) {
         if kind.is_evictable() {
             let dirty = self.dirty.get();
-            self.dirty.set(match is_dirty {
-                true => dirty + bytes,
-                false => dirty - bytes,
+            self.dirty.set(if is_dirty {
+                dirty + bytes
+            } else {
+                dirty - bytes
             });
         }
         debug_assert!(self.dirty() <= self.bytes(), "dirty pages are in memory");
@@ -492,9 +493,10 @@ async fn read(page: &dyn PooledPage, extent: Extent, pending_free: &PendingFreeL
     let right = page.fill(&buf[..extent.bytes as usize]);
     file.io.recycle(buf);
     buffer_pool.count(|stats| stats.read += 1);
-    match right {
-        true => Ok(()),
-        false => Err(damaged(file.shard, "a page has the wrong format")),
+    if right {
+        Ok(())
+    } else {
+        Err(damaged(file.shard, "a page has the wrong format"))
     }
 }
 

@@ -63,9 +63,10 @@ impl Compressor {
         let mut chunks = content;
         if is_segment {
             spend(budget, content.len() / DELTA_ENCODED_PER_UNIT).await;
-            match delta_encode(content, &mut self.deltas) {
-                true => chunks = &self.deltas,
-                false => self.deltas.clear(),
+            if delta_encode(content, &mut self.deltas) {
+                chunks = &self.deltas;
+            } else {
+                self.deltas.clear()
             }
         }
         self.compressed.clear();

@@ -735,9 +735,10 @@ impl<'a> ExtentReader<'a> {
             return Ok(stored);
         }
         self.decompressed.resize(extent.bytes as usize, 0);
-        match decompress(stored, &mut self.decompressed) {
-            true => Ok(&self.decompressed),
-            false => Err(not_written(self.file.shard, extent)),
+        if decompress(stored, &mut self.decompressed) {
+            Ok(&self.decompressed)
+        } else {
+            Err(not_written(self.file.shard, extent))
         }
     }
 

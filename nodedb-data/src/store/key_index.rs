@@ -590,16 +590,20 @@ mod tests {
                 let entries: Vec<(&[u8], u32)> = keys.iter().map(|k| (&k[..], value(k))).collect();
                 let mut rest = &entries[..];
                 while !rest.is_empty() {
-                    let done = retry(&store, |store| match removes {
-                        true => index.remove_some(store, rest.iter().copied()),
-                        false => index.insert_some(store, rest),
+                    let done = retry(&store, |store| {
+                        if removes {
+                            index.remove_some(store, rest.iter().copied())
+                        } else {
+                            index.insert_some(store, rest)
+                        }
                     });
                     (rest, calls, changed) = (&rest[done..], calls + 1, changed + done);
                 }
                 for key in keys {
-                    match removes {
-                        true => model.remove(&key),
-                        false => model.insert(key, run),
+                    if removes {
+                        model.remove(&key);
+                    } else {
+                        model.insert(key, run);
                     };
                 }
                 assert_eq!(index.len(), model.len());

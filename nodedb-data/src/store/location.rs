@@ -262,11 +262,12 @@ impl LocationTable {
             let (number, slot) = split(from);
             let end = ordinals.end.min(from + CHUNK as u64 - slot as u64);
             if let Some(chunk) = self.chunks.peek(number) {
-                used += match end - from == CHUNK as u64 {
-                    true => chunk.used,
-                    false => (from..end)
+                used += if end - from == CHUNK as u64 {
+                    chunk.used
+                } else {
+                    (from..end)
                         .filter(|p| !chunk.get(split(*p).1).is_none())
-                        .count(),
+                        .count()
                 } as u64;
             }
             from = end;

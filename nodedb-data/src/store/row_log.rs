@@ -242,9 +242,10 @@ impl Segment {
     pub fn version(&self, location: Location) -> Version<'_> {
         let (at, len) = (location.offset(), location.bytes());
         // Short versions ahead are prefetched whole. Behind a long one, only the start of the next is.
-        let ahead = match len < AHEAD_BYTES {
-            true => at + 4 * AHEAD_BYTES..at + 4 * AHEAD_BYTES + len,
-            false => at + len..at + len + AHEAD_BYTES,
+        let ahead = if len < AHEAD_BYTES {
+            at + 4 * AHEAD_BYTES..at + 4 * AHEAD_BYTES + len
+        } else {
+            at + len..at + len + AHEAD_BYTES
         };
         prefetch(self.0.get(ahead).unwrap_or_default());
         Version::decode(&self.0[at..at + len])

@@ -194,9 +194,10 @@ impl<T> Wal<T> {
             let is_over = !state.is_preparing() || state.failure.is_some() || state.closed;
             is_over.then_some(state.is_full)
         };
-        match self.changed.until(is_known).await {
-            true => Err(WalError::NoSpace),
-            false => Ok(()),
+        if self.changed.until(is_known).await {
+            Err(WalError::NoSpace)
+        } else {
+            Ok(())
         }
     }
 

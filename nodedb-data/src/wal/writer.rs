@@ -504,9 +504,10 @@ impl<T> Wal<T> {
                 return Err(self.abandon(error, Vec::new()));
             }
         }
-        let mut frames = match self.take_switch() {
-            true => Vec::new(),
-            false => self.take_frames(),
+        let mut frames = if self.take_switch() {
+            Vec::new()
+        } else {
+            self.take_frames()
         };
         if frames.is_empty() {
             while let Err(error) = self.enter_next_segment().await {

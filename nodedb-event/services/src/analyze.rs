@@ -47,9 +47,10 @@ impl Watch {
         let is_quiet = std::mem::replace(&mut self.written, written) == written;
         let (is_used, is_stale) = (statistics.take_use(), statistics.is_stale());
         self.postponed = if is_stale { self.postponed + 1 } else { 0 };
-        match is_stale && !self.has_failed {
-            true => is_quiet || self.postponed > POSTPONED_RUNS_MAX,
-            false => is_used && run >= self.next_check,
+        if is_stale && !self.has_failed {
+            is_quiet || self.postponed > POSTPONED_RUNS_MAX
+        } else {
+            is_used && run >= self.next_check
         }
     }
 }

@@ -47,9 +47,10 @@ pub fn read(json: &str, data_type: &DataType) -> Result<Value> {
                     None => Ok(Value::Null),
                 });
             let values = values.collect::<Result<Vec<Value>>>()?;
-            match members.is_empty() {
-                true => Record::new(*of, &values).map(Value::Record),
-                false => Err(mismatch()),
+            if members.is_empty() {
+                Record::new(*of, &values).map(Value::Record)
+            } else {
+                Err(mismatch())
             }
         }
         (Some(b'[' | b'{'), _) => Err(mismatch()),

@@ -54,9 +54,10 @@ impl Intervals {
     pub(super) fn holding(&self, point: u128) -> impl Iterator<Item = u64> {
         self.levels.keys().flat_map(move |&level| {
             let below = u128::MAX.checked_shr(u128::BITS - level).unwrap_or(0);
-            let (ends, from, to) = match point & below > below / 2 {
-                true => (&self.by_high, point, point | below),
-                false => (&self.by_low, point & !below, point),
+            let (ends, from, to) = if point & below > below / 2 {
+                (&self.by_high, point, point | below)
+            } else {
+                (&self.by_low, point & !below, point)
             };
             let entries = ends.range((level, from, 0)..=(level, to, u64::MAX));
             entries.map(|(_, _, owner)| *owner)

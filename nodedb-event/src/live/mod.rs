@@ -200,9 +200,10 @@ pub(crate) async fn route(shared: Rc<Shared>, mut commands: mpsc::Receiver<Comma
         shared.live.set(!watches.all.is_empty());
         let is_behind = {
             let bus = shared.bus.borrow();
-            next = match watches.all.is_empty() {
-                true => bus.final_before().max(bus.window().start()),
-                false => watches.step(&bus, next),
+            next = if watches.all.is_empty() {
+                bus.final_before().max(bus.window().start())
+            } else {
+                watches.step(&bus, next)
             };
             next < bus.final_before()
         };

@@ -35,9 +35,10 @@ impl SchedulerHandle {
 
 async fn run(mut scheduler: Scheduler, mut is_started: watch::Receiver<bool>) {
     loop {
-        match *is_started.borrow_and_update() {
-            true => scheduler.start(),
-            false => scheduler.stop(),
+        if *is_started.borrow_and_update() {
+            scheduler.start();
+        } else {
+            scheduler.stop();
         }
         tokio::select! {
             biased;

@@ -126,9 +126,10 @@ fn join<T>(thread: JoinHandle<Result<T>>) -> Result<T> {
 /// Fails with 53100 while the disk reserve is short. A base holds blocks that SQL must be able to free then.
 fn check_space(backups: &NodeBackups) -> Result<()> {
     let message = "the archive takes no full backup while the disk is full";
-    match backups.reserve.is_short() {
-        true => Err(Failure::new(SqlState::DiskFull, message).with_hint("Free some disk space.")),
-        false => Ok(()),
+    if backups.reserve.is_short() {
+        Err(Failure::new(SqlState::DiskFull, message).with_hint("Free some disk space."))
+    } else {
+        Ok(())
     }
 }
 

@@ -94,13 +94,14 @@ impl Cores for NodeCores {
                 }
             }
             // At the end of a tenure the cores also pass commits whose outcome is unknown.
-            match worker
+            if worker
                 .node
                 .cluster()
                 .is_some_and(|cluster| cluster.replica.is_over())
             {
-                true => Err(shutdown::stopping()),
-                false => Ok(cut),
+                Err(shutdown::stopping())
+            } else {
+                Ok(cut)
             }
         })
     }

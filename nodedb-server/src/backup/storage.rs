@@ -153,9 +153,10 @@ impl Storage {
                 || Name::parse(name).is_some()
                 || data_dir::VOLUME_ENTRIES.contains(&name.as_str())
         };
-        match backups.is_empty() && !objects.list()?.iter().all(is_own) {
-            true => Err(unusable(&*objects, "is neither empty nor a backup")),
-            false => Ok(unreadable),
+        if backups.is_empty() && !objects.list()?.iter().all(is_own) {
+            Err(unusable(&*objects, "is neither empty nor a backup"))
+        } else {
+            Ok(unreadable)
         }
     }
 }

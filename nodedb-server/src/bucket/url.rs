@@ -17,9 +17,10 @@ pub struct Url {
 impl Url {
     /// The key of `name` under this prefix.
     pub fn key_of(&self, name: &str) -> String {
-        match self.key.is_empty() {
-            true => name.to_owned(),
-            false => format!("{}/{name}", self.key),
+        if self.key.is_empty() {
+            name.to_owned()
+        } else {
+            format!("{}/{name}", self.key)
         }
     }
 }

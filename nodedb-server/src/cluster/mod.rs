@@ -61,14 +61,15 @@ pub(crate) fn refuse_lost_identity(data_dir: &Path) -> Result<()> {
 
 /// Locks the data directory of a cluster node. The directory may be empty if the node is about to join.
 pub(crate) fn lock(config: &Config) -> Result<File> {
-    match is_member(&config.data_dir) {
-        true => data_dir::lock(&config.data_dir),
-        false => data_dir::open_empty(&config.data_dir).map_err(|failure| match failure.code() {
+    if is_member(&config.data_dir) {
+        data_dir::lock(&config.data_dir)
+    } else {
+        data_dir::open_empty(&config.data_dir).map_err(|failure| match failure.code() {
             SqlState::ObjectNotInPrerequisiteState => failure.with_hint(
                 "A node can join only with an empty data directory. To turn existing data into a cluster, run ndb cluster init.",
             ),
             _ => failure,
-        }),
+        })
     }
 }
 

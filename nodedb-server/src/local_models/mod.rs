@@ -72,9 +72,10 @@ impl Models {
     }
 
     async fn load(&self, model: &str) -> Result<Arc<SentenceModel>> {
-        let folder = match Path::new(model).is_absolute() {
-            true => PathBuf::from(model),
-            false => hub::fetch(&self.http, model, &self.folder).await?,
+        let folder = if Path::new(model).is_absolute() {
+            PathBuf::from(model)
+        } else {
+            hub::fetch(&self.http, model, &self.folder).await?
         };
         self.compute(move || SentenceModel::read(&folder))
             .await?

@@ -53,9 +53,10 @@ fn read(folder: &Path, file: &str) -> Result<Vec<u8>> {
     let (path, failed) = (folder.join(file), |error| {
         unusable(format!("{file}: {error}"))
     });
-    match std::fs::metadata(&path).map_err(failed)?.len() > file_bytes_max(file) as u64 {
-        true => Err(unusable(format!("{file} is too large"))),
-        false => std::fs::read(path).map_err(failed),
+    if std::fs::metadata(&path).map_err(failed)?.len() > file_bytes_max(file) as u64 {
+        Err(unusable(format!("{file} is too large")))
+    } else {
+        std::fs::read(path).map_err(failed)
     }
 }
 
@@ -128,11 +129,13 @@ impl SentenceModel {
 
     /// Computes one embedding vector per text. Texts are truncated to the model's maximum number of tokens.
     pub fn embed(&self, texts: &[String]) -> Vec<Vec<f32>> {
-        let tokens = |text: &String| match self.sentences.do_lower_case {
-            true => self
-                .tokenizer
-                .encode(&text.to_lowercase(), self.sentences.max_seq_length),
-            false => self.tokenizer.encode(text, self.sentences.max_seq_length),
+        let tokens = |text: &String| {
+            if self.sentences.do_lower_case {
+                self.tokenizer
+                    .encode(&text.to_lowercase(), self.sentences.max_seq_length)
+            } else {
+                self.tokenizer.encode(text, self.sentences.max_seq_length)
+            }
         };
         let tokens = Vec::from_iter(texts.iter().map(tokens));
         let (states, width) = (self.encoder.encode(&tokens), self.encoder.width());

@@ -122,10 +122,11 @@ impl Tokenizer {
                 .replace_all(&text.nfd().collect::<String>(), "")
                 .into_owned();
         }
-        match self.lowercases {
+        if self.lowercases {
             // Letter by letter, so that a sigma at the end of a word is like any other.
-            true => text.chars().flat_map(char::to_lowercase).collect(),
-            false => text,
+            text.chars().flat_map(char::to_lowercase).collect()
+        } else {
+            text
         }
     }
 

@@ -38,9 +38,10 @@ pub fn ask(
         .expect("a status")
         .parse()
         .expect("a number");
-    let body = match head.to_lowercase().contains("transfer-encoding: chunked") {
-        true => unchunked(body),
-        false => body.to_owned(),
+    let body = if head.to_lowercase().contains("transfer-encoding: chunked") {
+        unchunked(body)
+    } else {
+        body.to_owned()
     };
     (status, body)
 }

@@ -419,9 +419,10 @@ fn a_copy_fails_if_a_rule_of_its_table_changes_after_it_began() {
             pin_mut!(sink);
             other.batch_execute(change).await.expect(change);
             sink.send(lines(id..=id)).await.expect("is taken");
-            match is_harmless {
-                true => assert_eq!(sink.finish().await.expect(change), 1),
-                false => assert_eq!(code(sink.finish().await), "55006", "{change}"),
+            if is_harmless {
+                assert_eq!(sink.finish().await.expect(change), 1)
+            } else {
+                assert_eq!(code(sink.finish().await), "55006", "{change}")
             }
         }
     });

@@ -368,9 +368,10 @@ fn locks_are_waited_for_and_deadlocks_end() {
         .await
         .expect("one of them is the victim");
         assert!(one.is_ok() != two.is_ok(), "{one:?} {two:?}");
-        let (winner, loser, failed) = match one.is_ok() {
-            true => (&a, &b, two),
-            false => (&b, &a, one),
+        let (winner, loser, failed) = if one.is_ok() {
+            (&a, &b, two)
+        } else {
+            (&b, &a, one)
         };
         assert_eq!(code(failed), "40P01");
         run(loser, "ROLLBACK").await;

@@ -361,9 +361,12 @@ fn on<T>(world: &Shared, at: usize, work: impl FnOnce(&mut Server) -> T) -> T {
 /// Stops polling a client when the tenure is over, as its closed connection would.
 async fn connected(replica: Arc<Replica>, client: impl Future<Output = ()>) {
     let mut client = std::pin::pin!(client);
-    let poll = |cx: &mut std::task::Context<'_>| match replica.is_over() {
-        true => Poll::Pending,
-        false => client.as_mut().poll(cx),
+    let poll = |cx: &mut std::task::Context<'_>| {
+        if replica.is_over() {
+            Poll::Pending
+        } else {
+            client.as_mut().poll(cx)
+        }
     };
     std::future::poll_fn(poll).await;
 }
@@ -414,17 +417,16 @@ async fn load(mut client: Client, rows: Rc<Cell<[u64; 2]>>) {
     client.lines_at_a_time = 4;
     loop {
         let [before, _] = rows.get();
-        let (sql, after) = match before < 4 * LOAD_ROWS {
-            true => {
-                let lines: String = (before..before + LOAD_ROWS)
-                    .map(|id| format!("{id}\n"))
-                    .collect();
-                (
-                    format!("COPY loaded FROM STDIN\n{lines}"),
-                    before + LOAD_ROWS,
-                )
-            }
-            false => ("DELETE FROM loaded".to_owned(), 0),
+        let (sql, after) = if before < 4 * LOAD_ROWS {
+            let lines: String = (before..before + LOAD_ROWS)
+                .map(|id| format!("{id}\n"))
+                .collect();
+            (
+                format!("COPY loaded FROM STDIN\n{lines}"),
+                before + LOAD_ROWS,
+            )
+        } else {
+            ("DELETE FROM loaded".to_owned(), 0)
         };
         rows.set([before, after]);
         rows.set(match client.sql(&sql).await {

@@ -76,9 +76,10 @@ fn full_at(seed: u64, point: u64, states: &[Rows]) -> Result<(), String> {
         }
     }
     let found = shown(&mut server).expect("no power fails here");
-    match found == states[STATEMENTS.len()] {
-        true => Ok(()),
-        false => Err(format!("the script ended with {found:#?}")),
+    if found == states[STATEMENTS.len()] {
+        Ok(())
+    } else {
+        Err(format!("the script ended with {found:#?}"))
     }
 }
 
@@ -101,11 +102,12 @@ fn broken_at(seed: u64, point: u64, states: &[Rows]) -> Result<(), String> {
     });
     let mut server = machine.start(1).expect("no power fails here");
     let found = shown(&mut server).expect("no power fails here");
-    match states[done..(done + 2).min(states.len())].contains(&found) {
-        true => Ok(()),
-        false => Err(format!(
+    if states[done..(done + 2).min(states.len())].contains(&found) {
+        Ok(())
+    } else {
+        Err(format!(
             "{done} were acknowledged; after a restart {found:#?}"
-        )),
+        ))
     }
 }
 
@@ -191,9 +193,10 @@ fn full_start_at(seed: u64, point: u64, states: &[Rows]) -> Result<bool, String>
             let read = within_a_second(&mut server, sql);
             read.is_err_and(|failure| failure.code() == SqlState::QueryCanceled)
         });
-    let first = match waits {
-        true => None,
-        false => Some(shown(&mut server).expect("no power fails here")),
+    let first = if waits {
+        None
+    } else {
+        Some(shown(&mut server).expect("no power fails here"))
     };
     if first.as_ref().is_some_and(|found| !allowed.contains(found)) {
         return Err(format!(
@@ -223,9 +226,10 @@ fn full_start_at(seed: u64, point: u64, states: &[Rows]) -> Result<bool, String>
     server
         .rows("DROP TABLE later")
         .expect("no power fails here");
-    match shown(&mut server).expect("no power fails here") == found {
-        true => Ok(!waits),
-        false => Err("a start after that shows something else".to_owned()),
+    if shown(&mut server).expect("no power fails here") == found {
+        Ok(!waits)
+    } else {
+        Err("a start after that shows something else".to_owned())
     }
 }
 

@@ -258,9 +258,10 @@ fn post(address: SocketAddr, sql: &str) -> (u16, Vec<u8>) {
         .and_then(|word| word.parse().ok())
         .expect("a status");
     let body = reply[end + 4..].to_vec();
-    match head.contains("transfer-encoding: chunked") {
-        true => (status, unchunked(&body)),
-        false => (status, body),
+    if head.contains("transfer-encoding: chunked") {
+        (status, unchunked(&body))
+    } else {
+        (status, body)
     }
 }
 

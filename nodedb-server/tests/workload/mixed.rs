@@ -98,11 +98,10 @@ impl Entries {
         let write = |(name, factor): (&str, i64)| {
             let value = amount * factor;
             *self.values.entry((name.to_owned(), id)).or_default() += value;
-            match exists {
-                true => format!("UPDATE {name} SET value = value + {value} WHERE id = {id}"),
-                false => format!(
-                    "INSERT INTO {name} (id, writer, value) VALUES ({id}, {writer}, {value})"
-                ),
+            if exists {
+                format!("UPDATE {name} SET value = value + {value} WHERE id = {id}")
+            } else {
+                format!("INSERT INTO {name} (id, writer, value) VALUES ({id}, {writer}, {value})")
             }
         };
         COLLECTIONS.map(write).into()

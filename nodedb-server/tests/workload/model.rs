@@ -108,11 +108,10 @@ impl Model {
             (false, 0..5) | (_, 0) => {
                 after.rows.insert(a, (x, note.clone()));
                 after.rows.insert(b, (-x, note.clone()));
-                let conflict = match there {
-                    true => {
-                        " ON CONFLICT (id) DO UPDATE SET value = excluded.value, note = excluded.note"
-                    }
-                    false => "",
+                let conflict = if there {
+                    " ON CONFLICT (id) DO UPDATE SET value = excluded.value, note = excluded.note"
+                } else {
+                    ""
                 };
                 format!(
                     "INSERT INTO ledger (id, writer, value, note) VALUES \
@@ -293,12 +292,11 @@ impl Model {
             ),
         ];
         let (name, rest) = random.pick(&indexes);
-        let sql = match after.indexes.remove(*name) {
-            true => format!("DROP INDEX {name}"),
-            false => {
-                after.indexes.insert((*name).to_owned());
-                format!("CREATE INDEX {name} ON ledger {rest}")
-            }
+        let sql = if after.indexes.remove(*name) {
+            format!("DROP INDEX {name}")
+        } else {
+            after.indexes.insert((*name).to_owned());
+            format!("CREATE INDEX {name} ON ledger {rest}")
         };
         Step { sql, after }
     }

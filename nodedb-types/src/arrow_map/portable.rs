@@ -50,9 +50,10 @@ pub fn portable(array: &dyn ArrowArray, data_type: DataType) -> Result<ArrayRef>
 /// Converts a value of `data_type` for a client that lacks the definitions of enums and row types. An enum value
 /// becomes its label, and a composite value becomes a JSON object. The result has the [`portable_type`].
 pub fn portable_value(value: Value, data_type: DataType) -> Result<Value> {
-    match portable_type(data_type) != data_type {
-        true => converted(value, portable_type(data_type), json::write_text),
-        false => Ok(value),
+    if portable_type(data_type) != data_type {
+        converted(value, portable_type(data_type), json::write_text)
+    } else {
+        Ok(value)
     }
 }
 

@@ -86,9 +86,10 @@ impl Rules {
             let Change { day, seconds } = self.0[at];
             day.in_year(year) * DAY_SECONDS + i64::from(seconds - offsets[at])
         });
-        match start <= end {
-            true => (start..end).contains(&unix_seconds),
-            false => !(end..start).contains(&unix_seconds),
+        if start <= end {
+            (start..end).contains(&unix_seconds)
+        } else {
+            !(end..start).contains(&unix_seconds)
         }
     }
 }

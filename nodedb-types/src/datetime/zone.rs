@@ -204,9 +204,10 @@ impl TimeZone {
                 offset(KNOWN_UNTIL - 1),
                 offset(KNOWN_UNTIL - DAY_SECONDS * 183),
             );
-            match winter.fix() == summer.fix() {
-                true => winter,
-                false => offset(same_calendar(unix_seconds)),
+            if winter.fix() == summer.fix() {
+                winter
+            } else {
+                offset(same_calendar(unix_seconds))
             }
         };
         let seconds = found.fix().local_minus_utc();

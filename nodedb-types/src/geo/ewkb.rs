@@ -90,9 +90,10 @@ impl Writer<'_> {
     fn header(&mut self, kind: Kind, srid: i32) {
         self.out.push(u8::from(!self.format.is_big_endian));
         let (z, m) = (self.dimensions.has_z, self.dimensions.has_m);
-        let marks = match self.format.is_iso {
-            true => u32::from(z) * 1000 + u32::from(m) * 2000,
-            false => u32::from(z) * FLAG_Z + u32::from(m) * FLAG_M,
+        let marks = if self.format.is_iso {
+            u32::from(z) * 1000 + u32::from(m) * 2000
+        } else {
+            u32::from(z) * FLAG_Z + u32::from(m) * FLAG_M
         };
         self.u32(kind.code() + marks + u32::from(srid != 0) * FLAG_SRID);
         if srid != 0 {
@@ -123,9 +124,10 @@ impl Writer<'_> {
         self.f64(c.x);
         self.f64(c.y);
         if self.dimensions != Dimensions::XY {
-            let extra = match c.x.is_nan() {
-                true => [f64::NAN; 2],
-                false => *self.extra.next().expect("each vertex has its Z and M"),
+            let extra = if c.x.is_nan() {
+                [f64::NAN; 2]
+            } else {
+                *self.extra.next().expect("each vertex has its Z and M")
             };
             self.dimensions.present(extra).for_each(|c| self.f64(c));
         }
@@ -136,16 +138,18 @@ impl Writer<'_> {
     }
 
     fn u32(&mut self, n: u32) {
-        self.out.extend(match self.format.is_big_endian {
-            true => n.to_be_bytes(),
-            false => n.to_le_bytes(),
+        self.out.extend(if self.format.is_big_endian {
+            n.to_be_bytes()
+        } else {
+            n.to_le_bytes()
         });
     }
 
     fn f64(&mut self, c: f64) {
-        self.out.extend(match self.format.is_big_endian {
-            true => c.to_be_bytes(),
-            false => c.to_le_bytes(),
+        self.out.extend(if self.format.is_big_endian {
+            c.to_be_bytes()
+        } else {
+            c.to_le_bytes()
         });
     }
 }

@@ -258,12 +258,15 @@ pub(super) fn onto_globe(shape: Shape) -> Shape {
     if shape.coords_iter().all(on) {
         return shape;
     }
-    shape.map_coords(|c| match c.x.is_nan() {
-        true => c,
-        false => ::geo::Coord {
-            x: longitude(c.x),
-            y: latitude(c.y),
-        },
+    shape.map_coords(|c| {
+        if c.x.is_nan() {
+            c
+        } else {
+            ::geo::Coord {
+                x: longitude(c.x),
+                y: latitude(c.y),
+            }
+        }
     })
 }
 

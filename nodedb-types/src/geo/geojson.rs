@@ -201,9 +201,10 @@ pub fn format_as(geometry: &Geometry, decimals: usize, options: i32) -> String {
     if has(WITH_BOX) {
         let [x0, y0, x1, y1] = super::bbox(&geometry.to_ewkb()).unwrap_or_default();
         let [[z0, _], [z1, _]] = geometry.extra_range();
-        let corners = match has_z {
-            true => vec![x0, y0, z0, x1, y1, z1],
-            false => vec![x0, y0, x1, y1],
+        let corners = if has_z {
+            vec![x0, y0, z0, x1, y1, z1]
+        } else {
+            vec![x0, y0, x1, y1]
         };
         let digits = decimals.min(BOX_DECIMALS_MAX);
         let corners: Vec<String> = corners.iter().map(|c| format!("{c:.digits$}")).collect();

@@ -91,9 +91,10 @@ impl Origin {
         };
         let square = square(south, from_south.1).min(square(north, from_north.1));
         let angle = 2.0 * square.clamp(0.0, 1.0).sqrt().asin();
-        match square > 0.99 {
-            true => angle - STEEP_MARGIN,
-            false => angle,
+        if square > 0.99 {
+            angle - STEEP_MARGIN
+        } else {
+            angle
         }
     }
 }

@@ -208,9 +208,10 @@ impl Geometry {
     /// Checks that this geometry and `other` have the same SRID (spatial reference id), and fails with 22023 otherwise.
     pub fn check_srid(&self, other: &Geometry) -> Result<()> {
         let system = |of: &Geometry| (of.kind(), of.srid);
-        match self.srid == other.srid {
-            true => Ok(()),
-            false => Err(mixed_srids(system(self), system(other))),
+        if self.srid == other.srid {
+            Ok(())
+        } else {
+            Err(mixed_srids(system(self), system(other)))
         }
     }
 
@@ -338,21 +339,26 @@ fn mixed_srids((a, a_srid): (Kind, i32), (b, b_srid): (Kind, i32)) -> Failure {
 fn check_shape(shape: &Shape, depth: usize) -> Result<()> {
     let finite = |points: &[::geo::Coord]| {
         crate::budget::spend(1 + points.len() / 4);
-        match points.iter().all(|c| c.x.is_finite() && c.y.is_finite()) {
-            true => Ok(()),
-            false => Err("coordinates must be finite"),
+        if points.iter().all(|c| c.x.is_finite() && c.y.is_finite()) {
+            Ok(())
+        } else {
+            Err("coordinates must be finite")
         }
     };
-    let point = |p: &::geo::Point| match p.x().is_nan() && p.y().is_nan() {
-        true => Ok(()),
-        false => finite(&[p.0]),
+    let point = |p: &::geo::Point| {
+        if p.x().is_nan() && p.y().is_nan() {
+            Ok(())
+        } else {
+            finite(&[p.0])
+        }
     };
     let line = |line: &::geo::LineString| finite(&line.0).and(check_line(line.0.len()));
     let polygon = |polygon: &::geo::Polygon| {
         let mut all = std::iter::once(polygon.exterior()).chain(polygon.interiors());
-        match polygon.exterior().0.is_empty() && polygon.interiors().is_empty() {
-            true => Ok(()),
-            false => all.try_for_each(|ring| finite(&ring.0).and(check_ring(&ring.0))),
+        if polygon.exterior().0.is_empty() && polygon.interiors().is_empty() {
+            Ok(())
+        } else {
+            all.try_for_each(|ring| finite(&ring.0).and(check_ring(&ring.0)))
         }
     };
     let is_single = matches!(

@@ -476,9 +476,10 @@ impl Prepared {
         if self.is_end(c) {
             return Location::Boundary;
         }
-        match self.near(&bounds::between(c, c), |_, s| s.has(c)) {
-            true => Location::Interior,
-            false => Location::Exterior,
+        if self.near(&bounds::between(c, c), |_, s| s.has(c)) {
+            Location::Interior
+        } else {
+            Location::Exterior
         }
     }
 

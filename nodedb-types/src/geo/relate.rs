@@ -63,10 +63,11 @@ fn symbols_match(matrix: &[u8], pattern: &[u8]) -> bool {
 pub fn matches(matrix: &str, pattern: &str) -> Result<bool> {
     let checked = |text: &str| {
         let is_symbol = |c: u8| b"TF*012".contains(&c.to_ascii_uppercase());
-        match text.len() == 9 && text.bytes().all(is_symbol) {
-            true => Ok(text.to_ascii_uppercase()),
-            false => Err(invalid("invalid intersection matrix")
-                .with_hint("A matrix has nine of the symbols T, F, *, 0, 1 and 2.")),
+        if text.len() == 9 && text.bytes().all(is_symbol) {
+            Ok(text.to_ascii_uppercase())
+        } else {
+            Err(invalid("invalid intersection matrix")
+                .with_hint("A matrix has nine of the symbols T, F, *, 0, 1 and 2."))
         }
     };
     let (matrix, pattern) = (checked(matrix)?, checked(pattern)?);
@@ -75,9 +76,10 @@ pub fn matches(matrix: &str, pattern: &str) -> Result<bool> {
 
 /// Checks that two shapes have the same SRID (spatial reference id), and fails with 22023 otherwise.
 pub fn check_srids(a: &Prepared, b: &Prepared) -> Result<()> {
-    match a.srid == b.srid {
-        true => Ok(()),
-        false => Err(mixed_srids((a.kind, a.srid), (b.kind, b.srid))),
+    if a.srid == b.srid {
+        Ok(())
+    } else {
+        Err(mixed_srids((a.kind, a.srid), (b.kind, b.srid)))
     }
 }
 
@@ -169,9 +171,10 @@ fn locate_on(shape: &Prepared, s: &Segment, c: Coord, is_rounded: bool) -> Locat
             location => return location,
         }
     }
-    match s.role == Role::Ring || shape.is_end(c) {
-        true => Boundary,
-        false => Interior,
+    if s.role == Role::Ring || shape.is_end(c) {
+        Boundary
+    } else {
+        Interior
     }
 }
 

@@ -117,9 +117,12 @@ impl Arc {
             let foot = unit(added(p, normal, -dot(p, normal)))?;
             self.spans(normal, foot).then_some(foot)
         });
-        foot.unwrap_or_else(|| match chord(p, self.a) <= chord(p, self.b) {
-            true => self.a,
-            false => self.b,
+        foot.unwrap_or_else(|| {
+            if chord(p, self.a) <= chord(p, self.b) {
+                self.a
+            } else {
+                self.b
+            }
         })
     }
 

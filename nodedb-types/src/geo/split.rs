@@ -24,9 +24,12 @@ pub enum Meeting {
 /// lines or polygons, not points. Swapping or reversing them does not change the result.
 pub fn meeting(s: &Segment, t: &Segment) -> Option<Meeting> {
     budget::spend(4);
-    let line = |s: &Segment| match by_position(&s.a, &s.b).is_le() {
-        true => Line::new(s.a, s.b),
-        false => Line::new(s.b, s.a),
+    let line = |s: &Segment| {
+        if by_position(&s.a, &s.b).is_le() {
+            Line::new(s.a, s.b)
+        } else {
+            Line::new(s.b, s.a)
+        }
     };
     let (p, q) = (line(s), line(t));
     let order = by_position(&p.start, &q.start).then_with(|| by_position(&p.end, &q.end));
@@ -150,9 +153,12 @@ impl<'a, const N: usize> Splitter<'a, N> {
     /// `self.pieces`, and the meeting points in `self.contacts`.
     pub fn split(&mut self, s: &Segment) {
         let along = s.b - s.a;
-        let position = |c: Coord| match along.x.abs() >= along.y.abs() {
-            true => c.x * along.x.signum() + 0.0,
-            false => c.y * along.y.signum() + 0.0,
+        let position = |c: Coord| {
+            if along.x.abs() >= along.y.abs() {
+                c.x * along.x.signum() + 0.0
+            } else {
+                c.y * along.y.signum() + 0.0
+            }
         };
         self.find_contacts(s, position);
         let (start, end) = (position(s.a), position(s.b));
@@ -249,9 +255,10 @@ impl<'a, const N: usize> Splitter<'a, N> {
                 cover.line = cover.line.or(Some(overlap.segment));
                 continue;
             }
-            match s.has_direction_of(t) {
-                true => cover.left = true,
-                false => cover.right = true,
+            if s.has_direction_of(t) {
+                cover.left = true;
+            } else {
+                cover.right = true;
             }
             bordering.push(t.polygon);
         }

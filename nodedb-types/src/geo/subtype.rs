@@ -43,9 +43,10 @@ impl Subtype {
     /// Parses a name such as `PointZ` or `Geometry`, ignoring case. The kind is `None` for `Geometry`.
     pub fn parse_name(name: &str) -> Option<(Option<Kind>, Dimensions)> {
         let (name, dimensions) = Dimensions::split(name);
-        match name.eq_ignore_ascii_case("geometry") {
-            true => Some((None, dimensions)),
-            false => Some((Some(Kind::from_name(name)?), dimensions)),
+        if name.eq_ignore_ascii_case("geometry") {
+            Some((None, dimensions))
+        } else {
+            Some((Some(Kind::from_name(name)?), dimensions))
         }
     }
 
@@ -111,14 +112,17 @@ impl Subtype {
             )));
         }
         let (own, wanted) = (geometry.dimensions(), column.dimensions);
-        let (axis, is_present) = match own.has_z == wanted.has_z {
-            _ if own == wanted => return Ok(geometry),
-            false => ('Z', own.has_z),
-            true => ('M', own.has_m),
+        let (axis, is_present) = if own == wanted {
+            return Ok(geometry);
+        } else if own.has_z == wanted.has_z {
+            ('M', own.has_m)
+        } else {
+            ('Z', own.has_z)
         };
-        Err(invalid(match is_present {
-            true => format!("Geometry has {axis} dimension but column does not"),
-            false => format!("Column has {axis} dimension but geometry does not"),
+        Err(invalid(if is_present {
+            format!("Geometry has {axis} dimension but column does not")
+        } else {
+            format!("Column has {axis} dimension but geometry does not")
         }))
     }
 }

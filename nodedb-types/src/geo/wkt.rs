@@ -81,9 +81,10 @@ impl<'a> Parser<'a> {
 
     /// Fails unless all parts so far have these dimensions.
     fn require(&mut self, dimensions: Dimensions) -> Result<()> {
-        match *self.dimensions.get_or_insert(dimensions) == dimensions {
-            true => Ok(()),
-            false => Err(self.bad("can not mix dimensionality in a geometry")),
+        if *self.dimensions.get_or_insert(dimensions) == dimensions {
+            Ok(())
+        } else {
+            Err(self.bad("can not mix dimensionality in a geometry"))
         }
     }
 
@@ -375,12 +376,13 @@ impl Writer<'_> {
             Shape::Point(p) => self.point(p),
             Shape::LineString(line) => self.coords(&line.0),
             Shape::Polygon(p) => self.polygon(p),
-            Shape::MultiPoint(m) => {
-                self.list(m.0.iter(), |w, p| match w.is_extended && !p.x().is_nan() {
-                    true => w.coord(&p.0),
-                    false => w.point(p),
-                })
-            }
+            Shape::MultiPoint(m) => self.list(m.0.iter(), |w, p| {
+                if w.is_extended && !p.x().is_nan() {
+                    w.coord(&p.0)
+                } else {
+                    w.point(p)
+                }
+            }),
             Shape::MultiLineString(m) => self.list(m.0.iter(), |w, line| w.coords(&line.0)),
             Shape::MultiPolygon(m) => self.list(m.0.iter(), Self::polygon),
             Shape::GeometryCollection(c) => self.list(c.0.iter(), Self::shape),
@@ -413,9 +415,10 @@ impl Writer<'_> {
     }
 
     fn point(&mut self, point: &Point) {
-        match point.x().is_nan() {
-            true => self.coords(&[]),
-            false => self.coords(&[point.0]),
+        if point.x().is_nan() {
+            self.coords(&[])
+        } else {
+            self.coords(&[point.0])
         }
     }
 

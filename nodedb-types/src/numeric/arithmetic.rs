@@ -108,9 +108,10 @@ impl Numeric {
 
     #[must_use]
     pub fn abs(&self) -> Numeric {
-        match self.is_negative() {
-            true => self.negated(),
-            false => self.clone(),
+        if self.is_negative() {
+            self.negated()
+        } else {
+            self.clone()
         }
     }
 
@@ -142,12 +143,11 @@ impl Numeric {
             return Numeric::new(product, own + others);
         }
         if !self.is_finite() || !other.is_finite() {
-            return Ok(
-                match [self, other].iter().any(|n| n.is_nan() || n.is_zero()) {
-                    true => Numeric::NAN,
-                    false => Numeric::infinity(self.is_negative() != other.is_negative()),
-                },
-            );
+            return Ok(if [self, other].iter().any(|n| n.is_nan() || n.is_zero()) {
+                Numeric::NAN
+            } else {
+                Numeric::infinity(self.is_negative() != other.is_negative())
+            });
         }
         let scale = self.scale() + other.scale();
         let product = digits_of(&(self.to_big() * other.to_big()), scale);
@@ -258,9 +258,10 @@ impl Numeric {
             }
         }
         let scale = scale.clamp(-NUMERIC_WHOLE_DIGITS_MAX - 1, NUMERIC_SCALE_MAX);
-        match self.is_finite() {
-            true => self.digits().cut(scale.into(), rounds).finish(),
-            false => Ok(self.clone()),
+        if self.is_finite() {
+            self.digits().cut(scale.into(), rounds).finish()
+        } else {
+            Ok(self.clone())
         }
     }
 }

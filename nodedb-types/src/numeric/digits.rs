@@ -94,9 +94,10 @@ impl Digits {
         self.digits.truncate(kept.unwrap_or(0));
         let (is_negative, digits) = (self.is_negative, self.digits);
         let kept = Digits::new(is_negative, digits.into_iter(), scale);
-        match is_up {
-            true => kept.plus(Digits::new(is_negative, std::iter::once(b'1'), scale)),
-            false => kept,
+        if is_up {
+            kept.plus(Digits::new(is_negative, std::iter::once(b'1'), scale))
+        } else {
+            kept
         }
     }
 
@@ -125,9 +126,10 @@ impl Digits {
         };
         large.extend_to(small.scale);
         small.extend_to(large.scale);
-        let sign = match large.is_negative == small.is_negative {
-            true => 1,
-            false => -1,
+        let sign = if large.is_negative == small.is_negative {
+            1
+        } else {
+            -1
         };
         let mut carry = 0;
         for digit in large.digits.iter_mut().rev() {

@@ -245,12 +245,13 @@ impl crate::Collection {
 
     /// Fails with 0A000 if the table is partitioned. `what` names the unsupported feature, such as "a change stream".
     pub fn refuse_partitioned(&self, what: &str) -> Result<()> {
-        match self.is_partitioned() {
-            true => Err(Failure::unsupported(format!(
+        if self.is_partitioned() {
+            Err(Failure::unsupported(format!(
                 "{what} on the partitioned table \"{}\"",
                 self.name
-            ))),
-            false => Ok(()),
+            )))
+        } else {
+            Ok(())
         }
     }
 }

@@ -183,9 +183,10 @@ impl Index {
         let mut properties = table.placement();
         if let Sharding::Columns(columns) = &properties.sharding {
             let has_columns = self.unique.is_some_and(|unique| !unique.nulls_are_equal);
-            properties.sharding = match has_columns && self.columns.starts_with(columns) {
-                true => Sharding::Columns((0..columns.len()).collect()),
-                false => Sharding::Key,
+            properties.sharding = if has_columns && self.columns.starts_with(columns) {
+                Sharding::Columns((0..columns.len()).collect())
+            } else {
+                Sharding::Key
             };
         }
         properties

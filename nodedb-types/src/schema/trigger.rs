@@ -124,9 +124,10 @@ impl Trigger {
 
     /// Like [`Trigger::fires_on`], in a session whose `session_replication_role` is `replica` if `is_replica`.
     pub fn fires_in(&self, is_replica: bool, event: Event) -> bool {
-        let is_enabled = match is_replica {
-            true => matches!(self.state, State::Replica | State::Always),
-            false => self.state.fires(),
+        let is_enabled = if is_replica {
+            matches!(self.state, State::Replica | State::Always)
+        } else {
+            self.state.fires()
         };
         is_enabled && !self.is_async && self.events.contains(&event)
     }

@@ -308,9 +308,10 @@ impl Array {
 
     /// Returns the element at the 0-based position `at`, or NULL if `at` is past the end of the array.
     pub fn get(&self, at: usize) -> Result<Value> {
-        match at < self.len() {
-            true => Ok(self.view().get(at)?.to_owned()),
-            false => Ok(Value::Null),
+        if at < self.len() {
+            Ok(self.view().get(at)?.to_owned())
+        } else {
+            Ok(Value::Null)
         }
     }
 
@@ -338,9 +339,10 @@ impl<'a> ArrayView<'a> {
                 .and_then(|all| Dimension::elements(&all).ok());
             count == Some(view.len()) && !view.is_empty()
         };
-        match bytes.len() / WORD > view.len() && (word & SHAPED == 0 || has_its_shape()) {
-            true => Ok(view),
-            false => Err(malformed()),
+        if bytes.len() / WORD > view.len() && (word & SHAPED == 0 || has_its_shape()) {
+            Ok(view)
+        } else {
+            Err(malformed())
         }
     }
 

@@ -320,12 +320,13 @@ fn limited(mut string: String, limit: Option<u32>) -> Result<Value> {
 /// A value of `CHAR(n)`: 22001 when more than blanks is too much.
 fn blank_padded(mut string: String, length: u32) -> Result<Value> {
     string.truncate(string.trim_end_matches(' ').len());
-    match string.len() > length as usize && string.chars().count() > length as usize {
-        false => Ok(Value::Text(string)),
-        true => Err(Failure::new(
+    if string.len() > length as usize && string.chars().count() > length as usize {
+        Err(Failure::new(
             SqlState::StringTooLong,
             format!("value too long for type character({length})"),
-        )),
+        ))
+    } else {
+        Ok(Value::Text(string))
     }
 }
 

@@ -201,9 +201,10 @@ pub fn of_all<'a>(values: impl IntoIterator<Item = &'a Value>) -> Result<Vec<u8>
 /// Returns what a hash index stores for a key: the key itself if it is short, and else its SHA-256. A digest begins with a
 /// byte that no key begins with.
 pub fn digested(key: &[u8]) -> Box<[u8]> {
-    match key.len() <= UNDIGESTED_BYTES_MAX {
-        true => key.into(),
-        false => std::iter::once(END).chain(Sha256::digest(key)).collect(),
+    if key.len() <= UNDIGESTED_BYTES_MAX {
+        key.into()
+    } else {
+        std::iter::once(END).chain(Sha256::digest(key)).collect()
     }
 }
 

@@ -120,9 +120,10 @@ fn admit_large(lengths: impl Iterator<Item = usize>, bytes: usize) -> Result<()>
 
 /// Fails with 54000 if the row exceeds [`ROW_BYTES_MAX`]. It is for callers that cannot store values out of line.
 pub fn check_inline(row: &[u8]) -> Result<()> {
-    match row.len() <= ROW_BYTES_MAX {
-        true => Ok(()),
-        false => Err(too_big(row.len(), ROW_BYTES_MAX)),
+    if row.len() <= ROW_BYTES_MAX {
+        Ok(())
+    } else {
+        Err(too_big(row.len(), ROW_BYTES_MAX))
     }
 }
 
@@ -147,9 +148,12 @@ pub fn extended<'a>(row: &'a [u8], added: &[u8]) -> Cow<'a, [u8]> {
     if own.columns() >= more.columns() {
         return Cow::Borrowed(row);
     }
-    let all = assembled(more.columns(), |at| match at < own.columns() {
-        true => own.inline().column_bytes(at),
-        false => more.column_bytes(at),
+    let all = assembled(more.columns(), |at| {
+        if at < own.columns() {
+            own.inline().column_bytes(at)
+        } else {
+            more.column_bytes(at)
+        }
     });
     let all = all.map(|all| own.with_trailer(all));
     all.map_or(Cow::Borrowed(row), Cow::Owned)
@@ -228,9 +232,10 @@ fn put_end(row: &mut [u8], at: usize, width: usize, data_at: usize) {
 
 /// The width of an end offset for so many bytes of data.
 fn width_for(data: usize) -> usize {
-    match data <= usize::from(u16::MAX) {
-        true => NARROW,
-        false => WIDE,
+    if data <= usize::from(u16::MAX) {
+        NARROW
+    } else {
+        WIDE
     }
 }
 

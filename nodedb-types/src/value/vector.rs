@@ -142,9 +142,10 @@ pub fn check_same_dimensions(a: &[f32], b: &[f32]) -> Result<()> {
 /// Checks that two vectors have the same number of dimensions, given as `a` and `b`. Fails with 22000 otherwise.
 /// `name` is the vector type's name for the error message.
 pub fn check_same_as(name: &str, a: usize, b: usize) -> Result<()> {
-    match a == b {
-        true => Ok(()),
-        false => Err(data(format!("different {name} dimensions {a} and {b}"))),
+    if a == b {
+        Ok(())
+    } else {
+        Err(data(format!("different {name} dimensions {a} and {b}")))
     }
 }
 

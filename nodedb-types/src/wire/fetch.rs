@@ -131,12 +131,13 @@ impl Fetch {
             let below = level.relations.iter();
             pending.extend(below.map(|below| (&below.level, depth + 1, own, below.is_many)));
         }
-        match rows <= rows_max {
-            true => Ok(()),
-            false => Err(over_budget(format!(
+        if rows <= rows_max {
+            Ok(())
+        } else {
+            Err(over_budget(format!(
                 "the fetch could return {rows} rows, but its budget is {rows_max}"
             ))
-            .with_hint("Lower the limits of its levels, or raise the budget.")),
+            .with_hint("Lower the limits of its levels, or raise the budget."))
         }
     }
 }

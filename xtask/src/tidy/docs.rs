@@ -72,9 +72,10 @@ fn broken(tree: &Tree, from: &str, target: &str) -> Option<String> {
 /// `../x/y` seen from the file `from`. A link above the repository stays as written, so that it
 /// is reported.
 fn resolve(from: &str, link: &str) -> Option<String> {
-    let mut parts: Vec<&str> = match link.starts_with('/') {
-        true => Vec::new(),
-        false => from.split('/').collect(),
+    let mut parts: Vec<&str> = if link.starts_with('/') {
+        Vec::new()
+    } else {
+        from.split('/').collect()
     };
     if !link.starts_with('/') {
         parts.pop();

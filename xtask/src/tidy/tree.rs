@@ -78,9 +78,10 @@ impl Tree {
     }
 
     fn add(&mut self, path: &str, text: String) {
-        let lines = match path.ends_with(".rs") {
-            true => lexer::lines(&text),
-            false => Vec::new(),
+        let lines = if path.ends_with(".rs") {
+            lexer::lines(&text)
+        } else {
+            Vec::new()
         };
         self.files.insert(path.to_owned(), File { text, lines });
     }

@@ -59,9 +59,10 @@ pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
 /// A block or an implementation has to be argued for; `unsafe fn` is a demand on its callers.
 fn needs_reason(file: &File, at: usize, column: usize) -> bool {
     let rest = file.lines[at].code[column + "unsafe".len()..].trim_start();
-    let next = match rest.is_empty() {
-        true => file.lines.get(at + 1).map_or("", |l| l.code.trim_start()),
-        false => rest,
+    let next = if rest.is_empty() {
+        file.lines.get(at + 1).map_or("", |l| l.code.trim_start())
+    } else {
+        rest
     };
     next.starts_with('{') || next.starts_with("impl")
 }

@@ -229,9 +229,10 @@ fn has_path(line: &str, path: &str) -> bool {
 
 fn has_promise(line: &str, promise: &str) -> bool {
     // A task marker is written in capitals; the phrase counts in any case.
-    match promise.chars().any(char::is_uppercase) {
-        true => find_word(line, promise).next().is_some(),
-        false => find_word(&line.to_lowercase(), promise).next().is_some(),
+    if promise.chars().any(char::is_uppercase) {
+        find_word(line, promise).next().is_some()
+    } else {
+        find_word(&line.to_lowercase(), promise).next().is_some()
     }
 }
 

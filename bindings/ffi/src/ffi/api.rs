@@ -50,9 +50,10 @@ fn send(
     result.set(ResultHandle(0));
     status(error, || {
         let reader = Reader::new(connection.get()?.send(request()?)?);
-        match result.is_wanted() {
-            true => result.set(ResultHandle(RESULTS.insert(reader))),
-            false => while reader.answer.take()?.is_some() {},
+        if result.is_wanted() {
+            result.set(ResultHandle(RESULTS.insert(reader)));
+        } else {
+            while reader.answer.take()?.is_some() {}
         }
         Ok(NDB_OK)
     })

@@ -78,9 +78,10 @@ impl<T> Out<T> {
     }
 
     pub fn require(&self) -> Result<()> {
-        match self.is_wanted() {
-            true => Ok(()),
-            false => Err(invalid("the pointer for the outcome is NULL")),
+        if self.is_wanted() {
+            Ok(())
+        } else {
+            Err(invalid("the pointer for the outcome is NULL"))
         }
     }
 
@@ -139,9 +140,10 @@ fn value(given: &ndb_value) -> Result<Value> {
         NDB_TEXT => {
             let written = utf8(bytes()?)?;
             text::check_text(written)?;
-            match given.type_name.is_null() {
-                true => Value::Text(written.to_owned()),
-                false => text::parse(written, &named_type(Text(given.type_name).read()?)?)?,
+            if given.type_name.is_null() {
+                Value::Text(written.to_owned())
+            } else {
+                text::parse(written, &named_type(Text(given.type_name).read()?)?)?
             }
         }
         NDB_VECTOR => {

@@ -108,9 +108,10 @@ fn schema(field: &Field) -> Result<ArrowSchema> {
     Ok(ArrowSchema {
         format: parts.format.as_ptr(),
         name: parts.name.as_ptr(),
-        metadata: match field.metadata().is_empty() {
-            true => null(),
-            false => parts.metadata.as_ptr().cast(),
+        metadata: if field.metadata().is_empty() {
+            null()
+        } else {
+            parts.metadata.as_ptr().cast()
         },
         flags: if field.is_nullable() { NULLABLE } else { 0 },
         n_children: parts.children.pointers.len() as i64,
@@ -124,9 +125,10 @@ fn schema(field: &Field) -> Result<ArrowSchema> {
 fn array(data: &ArrayData) -> ArrowArray {
     let offset = data.offset();
     // The interface has one offset for all buffers.
-    let validity = data.nulls().map(|nulls| match nulls.offset() == offset {
-        true => nulls.buffer().clone(),
-        false => {
+    let validity = data.nulls().map(|nulls| {
+        if nulls.offset() == offset {
+            nulls.buffer().clone()
+        } else {
             let is_valid = |at| at >= offset && nulls.is_valid(at - offset);
             BooleanBuffer::collect_bool(offset + nulls.len(), is_valid).into_inner()
         }

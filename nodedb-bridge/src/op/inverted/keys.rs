@@ -45,9 +45,10 @@ impl Maker {
     }
 
     pub(super) fn whole(self, bytes: &[u8]) -> Key {
-        match bytes.len() <= PAYLOAD_BYTES_MAX {
-            true => self.key(Tag::Whole, bytes),
-            false => self.key(Tag::Hashed, &xxh3_64(bytes).to_le_bytes()),
+        if bytes.len() <= PAYLOAD_BYTES_MAX {
+            self.key(Tag::Whole, bytes)
+        } else {
+            self.key(Tag::Hashed, &xxh3_64(bytes).to_le_bytes())
         }
     }
 

@@ -14,9 +14,12 @@ pub type Trigram = [char; 3];
 fn scan(characters: impl Iterator<Item = Option<char>>, mut see: impl FnMut(Trigram)) {
     let mut before = [Some(' '); 2];
     for next in budget::ticking(characters.chain([Some(' ')])) {
-        let next = next.map(|c| match c.is_alphanumeric() {
-            true => c.to_lowercase().next().unwrap_or(c),
-            false => ' ',
+        let next = next.map(|c| {
+            if c.is_alphanumeric() {
+                c.to_lowercase().next().unwrap_or(c)
+            } else {
+                ' '
+            }
         });
         if let ([Some(first), Some(second)], Some(third)) = (before, next)
             && (second != ' ' || third != ' ')
@@ -48,13 +51,15 @@ pub(super) fn text_of(value: &Value) -> Option<&str> {
 
 /// Letters that `ILIKE` takes as equal have one key, although some have two forms in lower case.
 fn key(maker: Maker, trigram: Trigram) -> Key {
-    let fold = |c: char| match c.is_ascii() {
-        true => c,
-        false => c
-            .to_uppercase()
-            .flat_map(char::to_lowercase)
-            .next()
-            .unwrap_or(c),
+    let fold = |c: char| {
+        if c.is_ascii() {
+            c
+        } else {
+            c.to_uppercase()
+                .flat_map(char::to_lowercase)
+                .next()
+                .unwrap_or(c)
+        }
     };
     maker.word(&String::from_iter(trigram.map(fold)))
 }

@@ -298,9 +298,10 @@ impl Analyzer {
     /// the column that the position belongs to. It is 1 if the index has no column boosts.
     #[inline]
     pub fn weight(&self, position: u32) -> u32 {
-        match self.has_boosts() {
-            true => self.boosts[(position % self.columns) as usize],
-            false => 1,
+        if self.has_boosts() {
+            self.boosts[(position % self.columns) as usize]
+        } else {
+            1
         }
     }
 
@@ -345,12 +346,11 @@ fn read_boosts(list: &str, columns: u32) -> Result<(Vec<u32>, u32)> {
             "Give a number from 0.1 to 100, in steps of 0.1, for each column of the index: boosts = '3, 1'.",
         ));
     };
-    Ok(
-        match tenths.iter().all(|tenths| tenths.is_multiple_of(10)) {
-            true => (tenths.iter().map(|tenths| tenths / 10).collect(), 1),
-            false => (tenths, 10),
-        },
-    )
+    Ok(if tenths.iter().all(|tenths| tenths.is_multiple_of(10)) {
+        (tenths.iter().map(|tenths| tenths / 10).collect(), 1)
+    } else {
+        (tenths, 10)
+    })
 }
 
 /// Reads the tokens of one text one by one, so a long text can be indexed in steps.
@@ -437,9 +437,10 @@ impl Tokenizer {
             Method::Grams(_) => self.gram = Some(0),
             _ => words::shorten(&mut self.word),
         }
-        Some(match analyzer.stop_words.contains(self.word.as_str()) {
-            true => Kind::Stop,
-            false => Kind::Word,
+        Some(if analyzer.stop_words.contains(self.word.as_str()) {
+            Kind::Stop
+        } else {
+            Kind::Word
         })
     }
 

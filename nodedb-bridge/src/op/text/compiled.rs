@@ -313,9 +313,10 @@ impl Compiler<'_> {
                 continue;
             }
             if self.words == WORDS_MAX {
-                match place.is_required {
-                    true => break,
-                    false => return Err(too_many()),
+                if place.is_required {
+                    break;
+                } else {
+                    return Err(too_many());
                 }
             }
             self.words += 1;

@@ -51,9 +51,10 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
     let (mut is_plain, mut is_cut) = (true, false);
     while let Some(token) = lexer.operator_or_term(columns) {
         is_plain &= !matches!(token, Token::Or | Token::Not);
-        match tokens.len() < TERMS_MAX {
-            true => tokens.push(token),
-            false => is_cut = true,
+        if tokens.len() < TERMS_MAX {
+            tokens.push(token)
+        } else {
+            is_cut = true;
         }
     }
     if is_cut && !is_plain {
@@ -63,11 +64,12 @@ pub fn parse(text: &str, columns: &[&str]) -> Result<Query> {
     }
     if text.len() > BYTES_MAX {
         let (start, is_whole) = beginning(text);
-        return match is_whole || is_plain {
-            true => parse(&start, columns),
-            false => Err(too_complex(format!(
+        return if is_whole || is_plain {
+            parse(&start, columns)
+        } else {
+            Err(too_complex(format!(
                 "a text query with OR or NOT may have at most {BYTES_MAX} bytes"
-            ))),
+            )))
         };
     }
     let matched = matched_parentheses(&tokens);
@@ -127,9 +129,10 @@ pub fn parse_web(text: &str) -> Query {
     }
     let terms = terms.into_iter().map(|list| one_or(list, Query::Or));
     let terms: Vec<Query> = terms.collect();
-    match terms.is_empty() {
-        true => Query::Or(terms),
-        false => one_or(terms, Query::And),
+    if terms.is_empty() {
+        Query::Or(terms)
+    } else {
+        one_or(terms, Query::And)
     }
 }
 
@@ -300,9 +303,10 @@ impl<'a> Lexer<'a> {
     /// another only separates words.
     fn phrase(&mut self) -> Option<Query> {
         self.pass_character();
-        let end = match self.has_phrases {
-            true => self.text.find(is_quote),
-            false => None,
+        let end = if self.has_phrases {
+            self.text.find(is_quote)
+        } else {
+            None
         };
         let Some(end) = end else {
             self.has_phrases = false;
@@ -432,9 +436,10 @@ impl<'a> Lexer<'a> {
                 has_word(chunk).then(|| Query::Word(trimmed(chunk).to_owned()))
             };
             if let Some(term) = term {
-                return Some(Token::Leaf(match denied {
-                    true => Query::Not(Box::new(term)),
-                    false => term,
+                return Some(Token::Leaf(if denied {
+                    Query::Not(Box::new(term))
+                } else {
+                    term
                 }));
             }
         }
@@ -454,9 +459,10 @@ fn word_or_prefix(chunk: &str) -> Option<Query> {
     let word = trimmed(chunk);
     // What is left of a sentence may stand behind the star.
     let end = chunk.trim_end_matches(|c: char| c.is_ascii_punctuation() && c != '*');
-    Some(match end.ends_with('*') {
-        true => Query::Prefix(word.to_owned()),
-        false => Query::Word(word.to_owned()),
+    Some(if end.ends_with('*') {
+        Query::Prefix(word.to_owned())
+    } else {
+        Query::Word(word.to_owned())
     })
 }
 

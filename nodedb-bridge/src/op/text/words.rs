@@ -68,9 +68,10 @@ impl<'a> Token<'a> {
     /// Returns the token's text for use in a prefix search. If an overlong word was truncated and had a hash appended, the
     /// hash is left out.
     pub fn beginning(&self) -> &'a str {
-        match self.text.len() > TOKEN_BYTES_MAX && self.kind == Kind::Word {
-            true => &self.text[..self.text.len() - HASH_BYTES],
-            false => self.text,
+        if self.text.len() > TOKEN_BYTES_MAX && self.kind == Kind::Word {
+            &self.text[..self.text.len() - HASH_BYTES]
+        } else {
+            self.text
         }
     }
 }
@@ -99,9 +100,10 @@ impl Cursor {
             return Some((Kind::Word, start..self.at));
         }
         self.at = read_character(text, self.at, word);
-        Some(match text[self.at..].starts_with(is_unspaced) {
-            true => (Kind::Pair, start..read_character(text, self.at, word)),
-            false => (Kind::Last, start..self.at),
+        Some(if text[self.at..].starts_with(is_unspaced) {
+            (Kind::Pair, start..read_character(text, self.at, word))
+        } else {
+            (Kind::Last, start..self.at)
         })
     }
 
@@ -156,9 +158,10 @@ impl Cursor {
             let end = self.at + letters.count();
             let is_plain = bytes.get(end).is_none_or(u8::is_ascii);
             // Marks may stand on the last one.
-            let plain_end = match is_plain {
-                true => end,
-                false => end.saturating_sub(1).max(self.at),
+            let plain_end = if is_plain {
+                end
+            } else {
+                end.saturating_sub(1).max(self.at)
             };
             let from = word.len();
             word.push_str(&text[self.at..plain_end]);

@@ -103,9 +103,10 @@ impl Parser {
         self.add(item.removed_by(format!("DROP TABLE {table}")));
         for element in list(elements) {
             let words = &mut Words::printed(element);
-            match words.eat("CONSTRAINT") {
-                true => self.add_inline(constraint(table, words)?),
-                false => self.column(table, words, element)?,
+            if words.eat("CONSTRAINT") {
+                self.add_inline(constraint(table, words)?)
+            } else {
+                self.column(table, words, element)?
             }
         }
         for (name, value) in options.into_iter().filter(|(name, _)| *name != "engine") {

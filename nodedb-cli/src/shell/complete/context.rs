@@ -239,9 +239,10 @@ fn relations(tokens: &[Token<'_>], cursor: usize) -> Vec<Relation> {
             Some(second) if is(at + 2, ".") => (Some(first), second, at + 4),
             _ => (None, first, at + 2),
         };
-        let alias = match is(next, "as") {
-            true => name(next + 1),
-            false => name(next).filter(|_| !is_keyword(tokens[next].text)),
+        let alias = if is(next, "as") {
+            name(next + 1)
+        } else {
+            name(next).filter(|_| !is_keyword(tokens[next].text))
         };
         found.push(Relation {
             schema,
@@ -410,10 +411,12 @@ impl Context<'_> {
             return Some(vec![Wanted::Words(list(options))]);
         }
         if self.begins(&["create"]) && is_second && is_outermost {
-            return Some(match self.has("index") {
-                true => vec![Wanted::Words(list(words::OPERATOR_CLASSES))],
-                false if self.back_is(1, &["primary", "foreign"]) => return None,
-                false => types(),
+            return Some(if self.has("index") {
+                vec![Wanted::Words(list(words::OPERATOR_CLASSES))]
+            } else if self.back_is(1, &["primary", "foreign"]) {
+                return None;
+            } else {
+                types()
             });
         }
         let lists_columns =

@@ -75,9 +75,12 @@ impl SqlCompleter {
                 }
                 // A keyword such as `left` needs no quotes before a parenthesis.
                 let is_plain = |name: &str| quoted(&format!("{name}_")).ends_with('_');
-                each(&names, &|name| match is_plain(name) {
-                    true => format!("{name}("),
-                    false => format!("{}(", quoted(name)),
+                each(&names, &|name| {
+                    if is_plain(name) {
+                        format!("{name}(")
+                    } else {
+                        format!("{}(", quoted(name))
+                    }
                 })
             }
             Wanted::Qualifiers => each(&self.0.names(Names::Schemas, None), &|name| {

@@ -212,9 +212,10 @@ impl Sqlite {
         let step = |parts: &[(String, String, bool)]| {
             let element = |(_, column, ignores_case): &(String, String, bool)| {
                 let name = table.listed([column].into_iter());
-                match *ignores_case && table.is_text_with_case(column) {
-                    true => format!("lower({name})"),
-                    false => name,
+                if *ignores_case && table.is_text_with_case(column) {
+                    format!("lower({name})")
+                } else {
+                    name
                 }
             };
             let elements = parts.iter().map(element).collect::<Vec<_>>().join(", ");
@@ -322,9 +323,10 @@ fn select<'a>(table: &str, columns: impl Iterator<Item = &'a SourceColumn>) -> S
 
 impl SourceColumn {
     fn kind(&self) -> Kind {
-        match self.has_value || candidates(&self.declared).1 {
-            true => self.kinds[0],
-            false => Kind::Text,
+        if self.has_value || candidates(&self.declared).1 {
+            self.kinds[0]
+        } else {
+            Kind::Text
         }
     }
 

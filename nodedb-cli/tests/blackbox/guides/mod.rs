@@ -173,9 +173,10 @@ impl Place {
         match action {
             Action::File { name, text } => {
                 let is_program = name.ends_with(".py") || name.ends_with(".js");
-                let text = match is_program {
-                    true => self.addressed(text),
-                    false => text.clone(),
+                let text = if is_program {
+                    self.addressed(text)
+                } else {
+                    text.clone()
                 };
                 let written = std::fs::write(self.folder.path().join(name), text);
                 (String::new(), written.is_ok())
@@ -299,14 +300,13 @@ impl Place {
         let mut path = ndb.parent().expect("a folder").as_os_str().to_owned();
         path.push(":");
         path.push(std::env::var_os("PATH").unwrap_or_default());
-        let mut command = match prefix.starts_with("exec env") {
+        let mut command = if prefix.starts_with("exec env") {
             // The server ends with the test, not by the clock.
-            true => Command::new("sh"),
-            false => {
-                let mut command = Command::new("timeout");
-                command.args([COMMAND_SECONDS_MAX, "sh"]);
-                command
-            }
+            Command::new("sh")
+        } else {
+            let mut command = Command::new("timeout");
+            command.args([COMMAND_SECONDS_MAX, "sh"]);
+            command
         };
         command
             .arg("-c")

@@ -146,8 +146,9 @@ pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
             };
         }
     }
-    match changed == **collection {
-        true => Ok(()),
-        false => ddl.replace(changed).await,
+    if changed == **collection {
+        Ok(())
+    } else {
+        ddl.replace(changed).await
     }
 }

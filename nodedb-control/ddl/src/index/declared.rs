@@ -30,11 +30,12 @@ pub(super) fn take(create: &mut CreateIndex, is_exclusion: bool) -> Result<Index
         if !(AS_ORDERED.contains(&&*method)
             || is_exclusion && ["gist", "spgist"].contains(&&*method))
         {
-            return match is_exclusion {
-                true => Err(Failure::unsupported(format!(
+            return if is_exclusion {
+                Err(Failure::unsupported(format!(
                     "access method \"{method}\" for exclusion constraints"
-                ))),
-                false => Ok(properties),
+                )))
+            } else {
+                Ok(properties)
             };
         }
         let is_sorted = create

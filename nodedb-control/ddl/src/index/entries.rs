@@ -34,9 +34,10 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
             .map(|(entry, _)| entry.insertion(&own, &entries))
             .collect();
         // A transaction with one snapshot would not see entries that are committed beside it.
-        let written = match command.transaction_ref.keeps_snapshot {
-            true => put_hidden(&own, command, hidden, writes).await,
-            false => autocommit(&own, hidden, writes).await,
+        let written = if command.transaction_ref.keeps_snapshot {
+            put_hidden(&own, command, hidden, writes).await
+        } else {
+            autocommit(&own, hidden, writes).await
         };
         written.map_err(|failure| not_unique(&index.name, entries.failure(collection, failure)))
     })

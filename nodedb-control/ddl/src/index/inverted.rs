@@ -19,9 +19,10 @@ pub(super) fn contract_for(
             DataType::Geometry(_) | DataType::Geography(_)
         )
     };
-    match named.method == GIST.method && columns.iter().any(is_shape) {
-        true => &spatial::CONTRACT,
-        false => named,
+    if named.method == GIST.method && columns.iter().any(is_shape) {
+        &spatial::CONTRACT
+    } else {
+        named
     }
 }
 

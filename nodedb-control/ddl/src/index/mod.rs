@@ -103,9 +103,11 @@ pub fn index(
         contract.method == "btree" && exclusion.is_none() && collated::is_needed(catalog);
     let (columns, operator_class) =
         index_columns(create, &mut changed, predicate, has_keys, typed)?;
-    let contract = match declared::is_digested(&properties, &changed, &columns) {
-        true if exclusion.is_none() => &op::ordered::HASH,
-        _ => inverted::contract_for(contract, &changed, &columns),
+    let contract = if declared::is_digested(&properties, &changed, &columns) && exclusion.is_none()
+    {
+        &op::ordered::HASH
+    } else {
+        inverted::contract_for(contract, &changed, &columns)
     };
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {
@@ -151,16 +153,7 @@ pub fn index(
     index.options = (contract.check_index)(collection, &index)?;
     inverted::check_class_options(create, &index)?;
     inverted::check_extensions(collection, &index, catalog)?;
-    if create.is_unique {
-        let what = format!("access method \"{}\" for unique indexes", index.method);
-        refuse(index.method != "btree", &what)?;
-        index.unique = Some(Unique {
-            entries: CollectionId(0),
-            is_constraint: false,
-            guard,
-            nulls_are_equal: create.nulls_are_equal,
-        });
-    }
+    index.unique = uniqueness(create, &index.method, guard)?;
     nodedb_query::add_group_columns(&mut index, collection);
     nodedb_query::add_condition_columns(&mut index, collection, predicate);
     collated::fit(catalog, &mut changed, &mut index)?;
@@ -169,6 +162,22 @@ pub fn index(
         index,
         collection: is_changed.then_some(changed),
     })
+}
+
+/// What makes an index unique, if the statement asks for that. `guard` is the hidden column with a partial index's
+/// condition. Fails with 0A000 for any method but `btree`.
+fn uniqueness(create: &CreateIndex, method: &str, guard: Option<usize>) -> Result<Option<Unique>> {
+    if !create.is_unique {
+        return Ok(None);
+    }
+    let what = format!("access method \"{method}\" for unique indexes");
+    refuse(method != "btree", &what)?;
+    Ok(Some(Unique {
+        entries: CollectionId(0),
+        is_constraint: false,
+        guard,
+        nulls_are_equal: create.nulls_are_equal,
+    }))
 }
 
 /// Fails with 0A000 for an ordered index on a composite value.
@@ -414,10 +423,12 @@ fn free_name(collection: &Collection, columns: &[usize], catalog: &Snapshot) -> 
     };
     let mut names: Vec<String> = Vec::new();
     for column in columns.iter().map(|at| &collection.columns[*at]) {
-        let own = match column.is_hidden {
-            true if collection.document().is_none() => label(&column.name),
-            true => field(&column.name).or_else(|| label(&column.name)),
-            false => Some(column.name.clone()),
+        let own = if !column.is_hidden {
+            Some(column.name.clone())
+        } else if collection.document().is_none() {
+            label(&column.name)
+        } else {
+            field(&column.name).or_else(|| label(&column.name))
         };
         let own = own.unwrap_or_else(|| "expr".to_owned());
         let numbered = (1..).map(|number: usize| format!("{own}{number}"));
@@ -447,9 +458,12 @@ mod tests {
         let mut table = table.expect("a table");
         table.id = CollectionId(1024);
         let catalog = Snapshot::new(vec![table], Vec::new(), Vec::new());
-        let typed = |_: &Collection, text: &str| match text.starts_with("a >") {
-            true => Ok(DataType::Bool),
-            false => Ok(DataType::Text(None)),
+        let typed = |_: &Collection, text: &str| {
+            if text.starts_with("a >") {
+                Ok(DataType::Bool)
+            } else {
+                Ok(DataType::Text(None))
+            }
         };
         let new = |text: &str| match parsed(text)? {
             SchemaStatement::CreateIndex(create) => index(&create, None, &catalog, &typed),

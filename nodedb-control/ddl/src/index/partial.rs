@@ -14,9 +14,10 @@ pub(crate) async fn fitted(ddl: &DdlContext, table: &Collection, index: Index) -
     let fits = index.properties.condition_columns == 0
         || super::check_fits(table, &index, &ddl.catalog()).is_ok()
             && !has_long_texts(ddl, table, &index).await?;
-    Ok(match fits {
-        true => index,
-        false => index.declared().into_owned(),
+    Ok(if fits {
+        index
+    } else {
+        index.declared().into_owned()
     })
 }
 

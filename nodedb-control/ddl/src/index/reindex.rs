@@ -21,16 +21,16 @@ pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Ou
     let (tables, only) = match what {
         Reindex::Index(name) => {
             let name = catalog.relation(name)?;
-            let table =
-                catalog
-                    .table_of_index(&name)
-                    .ok_or_else(|| match catalog.has_relation(&name) {
-                        true => Failure::new(
-                            SqlState::WrongObjectType,
-                            format!("\"{name}\" is not an index"),
-                        ),
-                        false => nodedb_expr::name::no_relation(&name.wanted()),
-                    })?;
+            let table = catalog.table_of_index(&name).ok_or_else(|| {
+                if catalog.has_relation(&name) {
+                    Failure::new(
+                        SqlState::WrongObjectType,
+                        format!("\"{name}\" is not an index"),
+                    )
+                } else {
+                    nodedb_expr::name::no_relation(&name.wanted())
+                }
+            })?;
             (vec![table.name.clone()], Some(name))
         }
         Reindex::Table(name) => (vec![catalog.relation(name)?], None),

@@ -132,9 +132,12 @@ impl Uses {
     ) -> Vec<&'a Routine> {
         let info = &ddl.context.info;
         let seen = ddl.catalog().along(&info.path, info.role);
-        let is_in_reach = |name: &RelationName| match name.is_temporary() {
-            true => info.path.temporary.as_deref() == Some(name.schema()),
-            false => seen.check_uses(Some(name.schema())).is_ok(),
+        let is_in_reach = |name: &RelationName| {
+            if name.is_temporary() {
+                info.path.temporary.as_deref() == Some(name.schema())
+            } else {
+                seen.check_uses(Some(name.schema())).is_ok()
+            }
         };
         let mut others: Vec<&Routine> = catalog.all_routines().map(|own| &**own).collect();
         let mut all = Vec::new();
@@ -263,9 +266,10 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
             .flat_map(|name| now.routines_named(name))
             .all(is_known)
         && extensions.iter().all(|old| is_installed(&old.name));
-    match is_current && !has_new {
-        true => Ok(()),
-        false => Err(ddl.outdated()),
+    if is_current && !has_new {
+        Ok(())
+    } else {
+        Err(ddl.outdated())
     }
 }
 
@@ -344,10 +348,11 @@ pub fn refuse_temporary(ddl: &DdlContext) -> Result<()> {
             .iter()
             .any(|schema| uses.calls(&format!("{schema}.{}", &*own.name)))
     });
-    match is_found {
-        true => Err(Failure::unsupported(
+    if is_found {
+        Err(Failure::unsupported(
             "a permanent definition that needs a temporary object",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

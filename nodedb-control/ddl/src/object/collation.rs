@@ -207,9 +207,10 @@ impl Renamed<'_> {
 
 impl Edit for Renamed<'_> {
     fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
-        match self.is_in(text) {
-            true => edited(place, text, &|part, edits| self.edit(part, edits)),
-            false => Ok(text.to_owned()),
+        if self.is_in(text) {
+            edited(place, text, &|part, edits| self.edit(part, edits))
+        } else {
+            Ok(text.to_owned())
         }
     }
 
@@ -234,9 +235,10 @@ impl Edit for Renamed<'_> {
     }
 
     fn routine(&self, routine: &mut Routine) -> Result<()> {
-        match routine.form != Form::Quoted && self.is_in(&routine.source) {
-            true => edit_body(routine, &|part, edits| self.edit(part, edits)),
-            false => Ok(()),
+        if routine.form != Form::Quoted && self.is_in(&routine.source) {
+            edit_body(routine, &|part, edits| self.edit(part, edits))
+        } else {
+            Ok(())
         }
     }
 }
@@ -259,8 +261,5 @@ pub(super) async fn hold(ddl: &DdlContext, own: &UserCollation, stop: &mut Stop)
     let is_kept = catalog
         .collations()
         .any(|other| other.id == own.id && other.name == own.name);
-    match is_kept {
-        true => Ok(()),
-        false => Err(ddl.outdated()),
-    }
+    if is_kept { Ok(()) } else { Err(ddl.outdated()) }
 }

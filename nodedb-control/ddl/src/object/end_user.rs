@@ -32,12 +32,13 @@ pub fn check_version(ddl: &DdlContext) -> Result<()> {
 
 /// Fails with 22023 for a role that can have neither restricted sessions nor a budget.
 pub fn check_restrictable(role: &Role) -> Result<()> {
-    match role.has(Right::Superuser) || role.id.is_predefined() {
-        true => Err(invalid(format!(
+    if role.has(Right::Superuser) || role.id.is_predefined() {
+        Err(invalid(format!(
             "role \"{}\" is a superuser or predefined, and cannot be limited",
             role.name
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 
@@ -166,9 +167,10 @@ fn check_key_set(text: &str) -> Result<()> {
 }
 
 fn set_budget(role: &mut Role, is_total: bool, given: &[(String, String)]) -> Result<()> {
-    let limits = match is_total {
-        true => &mut role.budget.total,
-        false => &mut role.budget.each,
+    let limits = if is_total {
+        &mut role.budget.total
+    } else {
+        &mut role.budget.each
     };
     if given.is_empty() {
         limits.clear();
@@ -178,9 +180,10 @@ fn set_budget(role: &mut Role, is_total: bool, given: &[(String, String)]) -> Re
         if is_total && !limit.is_sum() {
             return Err(invalid(format!("{name} cannot be part of a total budget")));
         }
-        match value.eq_ignore_ascii_case("default") {
-            true => limits.remove(&limit),
-            false => limits.insert(limit, limit.parse(value)?),
+        if value.eq_ignore_ascii_case("default") {
+            limits.remove(&limit);
+        } else {
+            limits.insert(limit, limit.parse(value)?);
         };
     }
     Ok(())

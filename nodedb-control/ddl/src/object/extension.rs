@@ -58,9 +58,10 @@ fn check_schema(ddl: &DdlContext, package: &Package, schema: &str) -> Result<()>
         let message = "extension \"plpgsql\" must be installed in schema \"pg_catalog\"";
         return Err(Failure::new(SqlState::FeatureNotSupported, message));
     }
-    match RelationName::new(schema, "").is_temporary() {
-        true => Err(Failure::unsupported("an extension in a temporary schema")),
-        false => Ok(()),
+    if RelationName::new(schema, "").is_temporary() {
+        Err(Failure::unsupported("an extension in a temporary schema"))
+    } else {
+        Ok(())
     }
 }
 

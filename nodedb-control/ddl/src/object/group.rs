@@ -72,9 +72,10 @@ pub(super) async fn lock_source(
     };
     ddl.share(table, stop).await?;
     let now = ddl.catalog();
-    match now.collection_by_id(table).is_some() && source.is_of(&now, table) {
-        true => Ok(source),
-        false => Err(ddl.outdated()),
+    if now.collection_by_id(table).is_some() && source.is_of(&now, table) {
+        Ok(source)
+    } else {
+        Err(ddl.outdated())
     }
 }
 

@@ -217,8 +217,9 @@ async fn update(
         let trial = revalidate::test_as_author(ddl, &table, vec![RowRule::Generated(at)], stop);
         columns.extend(is_computed(trial.await)?.then_some(at));
     }
-    match columns.is_empty() {
-        true => Ok(()),
-        false => recompute(ddl, &table, &columns, stop).await,
+    if columns.is_empty() {
+        Ok(())
+    } else {
+        recompute(ddl, &table, &columns, stop).await
     }
 }

@@ -75,9 +75,10 @@ impl Renamed {
 
 impl Edit for Renamed {
     fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
-        match self.is_in(text) {
-            true => edited(place, text, &|part, edits| self.edit(part, edits)),
-            false => Ok(text.to_owned()),
+        if self.is_in(text) {
+            edited(place, text, &|part, edits| self.edit(part, edits))
+        } else {
+            Ok(text.to_owned())
         }
     }
 

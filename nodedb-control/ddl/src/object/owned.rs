@@ -72,9 +72,12 @@ pub(super) async fn lock_own(
     is_exempt: impl Fn(&Object) -> bool,
     stop: &mut Stop,
 ) -> Result<Option<Object>> {
-    let check = |object: &Object| match is_exempt(object) {
-        true => Ok(()),
-        false => ddl.owns(object.header().access, kind.name(), name),
+    let check = |object: &Object| {
+        if is_exempt(object) {
+            Ok(())
+        } else {
+            ddl.owns(object.header().access, kind.name(), name)
+        }
     };
     ddl.catalog().object(kind, name).map(check).transpose()?;
     let locked = super::lock(ddl, kind, name, stop).await?;

@@ -92,9 +92,10 @@ async fn create(ddl: &DdlContext, statement: &CreateGraph, stop: &mut Stop) -> R
     };
     let definition = graph.definition()?;
     super::insert(ddl, Object::Graph(Arc::new(graph))).await?;
-    match creates_indexes {
-        true => create_indexes(ddl, &definition, stop).await,
-        false => Ok(Outcome::Done),
+    if creates_indexes {
+        create_indexes(ddl, &definition, stop).await
+    } else {
+        Ok(Outcome::Done)
     }
 }
 

@@ -133,9 +133,10 @@ fn check_body(
     };
     // As in PostgreSQL, privileges are checked when the body runs. But binding opens the files that a body names, and
     // its errors show their columns, so only a superuser's body may name one (S2).
-    match ddl.who().is_superuser {
-        true => ddl.bind_as(ddl.who(), check),
-        false => ddl.bind(check),
+    if ddl.who().is_superuser {
+        ddl.bind_as(ddl.who(), check)
+    } else {
+        ddl.bind(check)
     }
 }
 

@@ -133,9 +133,12 @@ pub async fn find_and_lock(
         let message = format!("{name} is the row type of a relation");
         return Err(Failure::new(SqlState::WrongObjectType, message));
     }
-    let check = |own: &Arc<UserType>| match is_domain && own.as_domain().is_none() {
-        true => Err(wrong_kind(&name, "a domain")),
-        false => may(own),
+    let check = |own: &Arc<UserType>| {
+        if is_domain && own.as_domain().is_none() {
+            Err(wrong_kind(&name, "a domain"))
+        } else {
+            may(own)
+        }
     };
     catalog.user_type(&name).map(check).transpose()?;
     let locked = lock(ddl, &name, stop).await?;
@@ -243,12 +246,13 @@ fn check_free(catalog: &Snapshot, name: &RelationName) -> Result<()> {
     if name.is_temporary() {
         return Err(Failure::unsupported("a temporary type"));
     }
-    match catalog.user_type(name).is_some()
+    if catalog.user_type(name).is_some()
         || catalog.collection(name).is_some()
         || catalog.view(name).is_some()
     {
-        true => Err(duplicate(SqlState::DuplicateObject, "type", name)),
-        false => Ok(()),
+        Err(duplicate(SqlState::DuplicateObject, "type", name))
+    } else {
+        Ok(())
     }
 }
 

@@ -39,9 +39,10 @@ pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -
     let reads = || {
         let view = bind()?;
         // Two concurrent replacements could close a cycle, unless each locks all views below it.
-        Ok(match replace {
-            true => all_reads(&ddl.catalog(), &view),
-            false => view.reads.into_iter().map(|(name, _)| name).collect(),
+        Ok(if replace {
+            all_reads(&ddl.catalog(), &view)
+        } else {
+            view.reads.into_iter().map(|(name, _)| name).collect()
         })
     };
     if let Some(old) = ddl.catalog().view(&name).filter(|_| replace) {

@@ -184,13 +184,13 @@ pub(super) fn check_operation(table: &Collection, operation: &Operation) -> Resu
         Operation::ResetOptions(names) => names.iter().any(is_own),
         _ => false,
     };
-    match changes_shape {
-        false => Ok(()),
-        true => Err(Failure::unsupported(format!(
-            "changing the shape of array \"{}\"",
-            table.name
-        ))
-        .with_hint("Create another array, and copy the cells with INSERT … SELECT.")),
+    if changes_shape {
+        Err(
+            Failure::unsupported(format!("changing the shape of array \"{}\"", table.name))
+                .with_hint("Create another array, and copy the cells with INSERT … SELECT."),
+        )
+    } else {
+        Ok(())
     }
 }
 

@@ -37,11 +37,12 @@ use crate::{cascade, sequence};
 /// Fails with 0A000 if `name` is the column in which a document collection stores its fields. That column cannot be
 /// changed.
 pub fn refuse_document(collection: &Collection, name: &str) -> Result<()> {
-    match collection.document().is_some() && name == DOCUMENT {
-        true => Err(Failure::unsupported(format!(
+    if collection.document().is_some() && name == DOCUMENT {
+        Err(Failure::unsupported(format!(
             "changing the column \"{DOCUMENT}\" of a collection of documents"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

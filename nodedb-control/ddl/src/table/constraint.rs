@@ -208,9 +208,10 @@ pub(crate) fn free_name(
                 label.pop()
             };
         }
-        match label.is_empty() {
-            true => format!("{table}_{kind}"),
-            false => format!("{table}_{label}_{kind}"),
+        if label.is_empty() {
+            format!("{table}_{kind}")
+        } else {
+            format!("{table}_{label}_{kind}")
         }
     };
     (0..u64::MAX)
@@ -244,37 +245,36 @@ fn reference(
         table = collection.name.clone();
     }
     let is_own = table == collection.name;
-    let to = match is_own {
-        true => collection,
-        false => catalog.require(&table)?,
+    let to = if is_own {
+        collection
+    } else {
+        catalog.require(&table)?
     };
     check_referenced(collection, to)?;
-    let to_columns =
-        match constraint.to_columns.is_empty() {
-            false => positions(to, &constraint.to_columns, "foreign key constraint").map_err(
-                |failure| match failure.code() {
-                    SqlState::DuplicateColumn => {
-                        Failure::new(SqlState::InvalidForeignKey, failure.message())
-                    }
-                    _ => failure,
-                },
-            )?,
-            true if to.has_primary_key() => to.key.clone(),
-            true if super::exclusion::deferrable_key(catalog, to).is_some() => {
-                let message =
-                    format!("cannot use a deferrable primary key for referenced table \"{table}\"");
-                return Err(Failure::new(
-                    SqlState::ObjectNotInPrerequisiteState,
-                    message,
-                ));
+    let to_columns = if !constraint.to_columns.is_empty() {
+        positions(to, &constraint.to_columns, "foreign key constraint").map_err(|failure| {
+            match failure.code() {
+                SqlState::DuplicateColumn => {
+                    Failure::new(SqlState::InvalidForeignKey, failure.message())
+                }
+                _ => failure,
             }
-            true => {
-                return Err(Failure::new(
-                    SqlState::UndefinedObject,
-                    format!("there is no primary key for referenced table \"{table}\""),
-                ));
-            }
-        };
+        })?
+    } else if to.has_primary_key() {
+        to.key.clone()
+    } else if super::exclusion::deferrable_key(catalog, to).is_some() {
+        let message =
+            format!("cannot use a deferrable primary key for referenced table \"{table}\"");
+        return Err(Failure::new(
+            SqlState::ObjectNotInPrerequisiteState,
+            message,
+        ));
+    } else {
+        return Err(Failure::new(
+            SqlState::UndefinedObject,
+            format!("there is no primary key for referenced table \"{table}\""),
+        ));
+    };
     if columns.len() != to_columns.len() {
         return Err(Failure::new(
             SqlState::InvalidForeignKey,
@@ -335,9 +335,10 @@ fn check_referenced(collection: &Collection, to: &Collection) -> Result<()> {
         return Err(Failure::new(SqlState::WrongObjectType, message));
     }
     if collection.name.is_temporary() != to.name.is_temporary() {
-        let kind = match collection.name.is_temporary() {
-            true => "temporary",
-            false => "permanent",
+        let kind = if collection.name.is_temporary() {
+            "temporary"
+        } else {
+            "permanent"
         };
         let message = format!("constraints on {kind} tables may reference only {kind} tables");
         return Err(Failure::new(SqlState::InvalidTableDefinition, message));

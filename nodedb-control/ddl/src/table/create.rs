@@ -28,9 +28,10 @@ use crate::object::user_type::domain;
 const DOCUMENT_KEY: &str = "_id";
 
 pub fn refuse(present: bool, what: &str) -> Result<()> {
-    match present {
-        true => Err(Failure::unsupported(what)),
-        false => Ok(()),
+    if present {
+        Err(Failure::unsupported(what))
+    } else {
+        Ok(())
     }
 }
 
@@ -365,9 +366,10 @@ pub fn check_of(
 }
 
 pub(super) fn set_key(key: &mut Vec<usize>, columns: Vec<usize>, table: &str) -> Result<()> {
-    match std::mem::replace(key, columns).is_empty() {
-        true => Ok(()),
-        false => Err(super::exclusion::second_key(table)),
+    if std::mem::replace(key, columns).is_empty() {
+        Ok(())
+    } else {
+        Err(super::exclusion::second_key(table))
     }
 }
 
@@ -391,9 +393,10 @@ pub fn default_of(column: &Column, value: &Expr, catalog: &Snapshot) -> Result<O
 pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     let meant = |schema: Option<&str>, name: &str| {
         let found = catalog.find(schema, name);
-        match catalog.has_relation(&found) {
-            true => found,
-            false => serial::kept(schema, name),
+        if catalog.has_relation(&found) {
+            found
+        } else {
+            serial::kept(schema, name)
         }
     };
     let (_, text) = serial::called(

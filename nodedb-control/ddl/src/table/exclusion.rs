@@ -63,6 +63,15 @@ async fn prepare_primary(
     Ok(())
 }
 
+/// The part of a constraint's default name that stands for one of its elements.
+fn label(element: &Element) -> Result<String> {
+    match &element.value {
+        Expr::Identifier(column) => fold(column),
+        Expr::Function(call) => nodedb_sql::name::qualified(&call.name).map(|(_, name)| name),
+        _ => Ok("expr".to_owned()),
+    }
+}
+
 /// Adds an `EXCLUDE` or a deferrable `UNIQUE` constraint to a table, and checks the existing rows. It does nothing for
 /// other constraints.
 pub async fn add(
@@ -120,13 +129,6 @@ pub async fn add(
             constraint::free_name(table, "", "pkey", is_taken)
         }
         None => {
-            let label = |element: &Element| match &element.value {
-                Expr::Identifier(column) => fold(column),
-                Expr::Function(call) => {
-                    nodedb_sql::name::qualified(&call.name).map(|(_, name)| name)
-                }
-                _ => Ok("expr".to_owned()),
-            };
             let labels = elements.iter().map(label).collect::<Result<Vec<_>>>()?;
             let is_taken = |name: &str| catalog.has_relation(&table.beside(name));
             constraint::free_name(

@@ -46,10 +46,12 @@ pub async fn add_declared(
 ) -> Result<()> {
     let table = ddl.catalog().require(name)?.clone();
     let retention = options::set(&create.options, table.engine)?.history_retention;
-    let mut changed = match create.is_versioned {
-        true => with_history(ddl, &table, i64::MIN, stop).await?,
-        false if retention.is_none() => return Ok(()),
-        false => Collection::clone(&table),
+    let mut changed = if create.is_versioned {
+        with_history(ddl, &table, i64::MIN, stop).await?
+    } else if retention.is_none() {
+        return Ok(());
+    } else {
+        Collection::clone(&table)
     };
     set_retention(ddl, &mut changed, retention.flatten())?;
     publish(ddl, changed, stop).await
@@ -405,11 +407,14 @@ pub(super) async fn rewrite(
     let (catalog, all) = (ddl.catalog(), Sql::default());
     let copied = Box::pin(copy(ddl, (&from, &all), &to, &values, stop));
     let copied = placeholder::during(ddl, catalog.indexes_by_age(old.id), &to, copied).await;
-    copied.map_err(|failure| match failure.is_of_values() {
-        true => failure.with_hint(
-            "An old version of a row has this value. DELETE HISTORY erases such versions.",
-        ),
-        false => failure,
+    copied.map_err(|failure| {
+        if failure.is_of_values() {
+            failure.with_hint(
+                "An old version of a row has this value. DELETE HISTORY erases such versions.",
+            )
+        } else {
+            failure
+        }
     })
 }
 
@@ -555,14 +560,15 @@ pub(super) fn check(table: &Collection) -> Result<()> {
 /// Fails with 0A000 if a rewrite would fill a column of a system-versioned table from a volatile expression. A row and its
 /// copy in the history would get different values.
 pub(super) fn refuse_volatile(table: &Collection, is_volatile: bool) -> Result<()> {
-    match is_volatile && table.properties.versioning.is_some() {
-        false => Ok(()),
-        true => Err(Failure::unsupported(
+    if is_volatile && table.properties.versioning.is_some() {
+        Err(Failure::unsupported(
             "filling a column of a system-versioned table with a volatile function or a sequence",
         )
         .with_hint(
             "Add a column without a default, fill it with UPDATE, and set its default then.",
-        )),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -341,13 +341,14 @@ pub(super) async fn restart(ddl: &DdlContext, view: &Collection, has_written: bo
         return Ok(());
     };
     let mut state = state(ddl, id).await?;
-    state.meaning = match materialized.is_populated {
-        true => match Analysis::of(ddl.worker(), &ddl.catalog(), view) {
+    state.meaning = if materialized.is_populated {
+        match Analysis::of(ddl.worker(), &ddl.catalog(), view) {
             Ok(analysis) if !has_written => analysis.meaning,
             // A dump must load even if a policy has stopped the view. The consumer reports that.
             Ok(_) | Err(_) => State::OUTDATED,
-        },
-        false => State::UNPOPULATED,
+        }
+    } else {
+        State::UNPOPULATED
     };
     // The fill computes every key or fails, but it copies frozen buckets, which may be stale.
     let has_frozen = materialized.is_populated

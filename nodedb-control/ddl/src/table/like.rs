@@ -265,9 +265,10 @@ impl Copied<'_> {
             let (column, order) = (&self.source.columns[*column], index.declared_order(at));
             Ok(Element {
                 // The name of a hidden column is its expression.
-                value: match column.is_hidden {
-                    true => self.expression(&column.name)?,
-                    false => Expr::Identifier(ident(&column.name)),
+                value: if column.is_hidden {
+                    self.expression(&column.name)?
+                } else {
+                    Expr::Identifier(ident(&column.name))
                 },
                 operator_class: index.declared_class(at).map(|class| ident(class).into()),
                 class_options: Vec::new(),
@@ -314,9 +315,10 @@ impl Copied<'_> {
             .filter(|index| !index.is_constraint() && !is_tile_index(self.source, index))
         {
             let create = self.index(index)?;
-            let comments = match self.has("comments") {
-                true => index.comments.clone(),
-                false => Comments::new(),
+            let comments = if self.has("comments") {
+                index.comments.clone()
+            } else {
+                Comments::new()
             };
             indexes.push((create, comments));
         }

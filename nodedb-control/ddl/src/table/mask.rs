@@ -231,16 +231,19 @@ fn refuse_promoted_field(ddl: &DdlContext, table: &Collection) -> Result<()> {
     let is_masked = table
         .document()
         .is_some_and(|at| table.policies.masks.contains_key(&at));
-    match is_masked
+    if is_masked
         && table
             .shown()
             .any(|(at, own)| at >= width && !own.is_generated)
     {
-        true => Err(Failure::unsupported(
-            "adding a column to a collection whose documents are masked",
+        Err(
+            Failure::unsupported("adding a column to a collection whose documents are masked")
+                .with_hint(
+                    "In one transaction, drop the mask, add the column, and set the masks again.",
+                ),
         )
-        .with_hint("In one transaction, drop the mask, add the column, and set the masks again.")),
-        false => Ok(()),
+    } else {
+        Ok(())
     }
 }
 

@@ -222,9 +222,10 @@ pub async fn refresh(ddl: &DdlContext, statement: &Refresh, stop: &mut Stop) -> 
         new.materialized.as_ref().is_some_and(has_written),
     )
     .await?;
-    let rows = match statement.with_data {
-        true => Rows::OfQuery,
-        false => Rows::None,
+    let rows = if statement.with_data {
+        Rows::OfQuery
+    } else {
+        Rows::None
     };
     rewrite::rebuild(ddl, &old, new, rows, stop).await?;
     Ok(Outcome::Done)

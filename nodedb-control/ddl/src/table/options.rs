@@ -122,9 +122,10 @@ fn read<'a>(
     }
     let engine = given.engine.unwrap_or(engine);
     let own = ENGINES.iter().find(|(of, _)| *of == engine);
-    let (engine, own) = match given.is_array {
-        true => (ARRAY, array::OPTIONS),
-        false => (engine.name(), own.map_or(&[][..], |(_, names)| names)),
+    let (engine, own) = if given.is_array {
+        (ARRAY, array::OPTIONS)
+    } else {
+        (engine.name(), own.map_or(&[][..], |(_, names)| names))
     };
     for (name, value) in others {
         if !own.contains(&name.as_str()) {

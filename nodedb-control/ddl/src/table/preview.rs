@@ -396,9 +396,10 @@ impl Subject<'_> {
 
     /// Tries an expression on every row.
     async fn tried(&self, trial: &Trial) -> Result<u64> {
-        let columns = match trial.reads.is_empty() {
-            true => sql!("1"),
-            false => Sql::list(self.names(&trial.reads)),
+        let columns = if trial.reads.is_empty() {
+            sql!("1")
+        } else {
+            Sql::list(self.names(&trial.reads))
         };
         let select = sql!("SELECT {} FROM {}", columns, self.from);
         let mut context = self.ddl.reader();

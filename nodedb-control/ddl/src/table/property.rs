@@ -131,9 +131,10 @@ pub(crate) async fn follow_index(ddl: &DdlContext, index: &Index, new: Option<&s
     };
     let mut changed = Collection::clone(&table);
     rename_index(&mut changed, &index.name, new);
-    match changed == *table {
-        true => Ok(()),
-        false => ddl.replace(changed).await,
+    if changed == *table {
+        Ok(())
+    } else {
+        ddl.replace(changed).await
     }
 }
 

@@ -181,11 +181,12 @@ pub fn moved(ddl: &DdlContext, name: &RelationName, schema: &str) -> Result<Rela
     let new = ddl
         .catalog()
         .new_relation(&vec![ident(schema), ident(name)].into())?;
-    match name.is_temporary() || new.is_temporary() {
-        true => Err(Failure::unsupported(
+    if name.is_temporary() || new.is_temporary() {
+        Err(Failure::unsupported(
             "moving an object into or out of a temporary schema",
-        )),
-        false => Ok(new),
+        ))
+    } else {
+        Ok(new)
     }
 }
 

@@ -115,9 +115,12 @@ pub(crate) async fn after_type_change(
             let table = ddl.table(&table.name, |_| Ok(()), stop).await?;
             let owner = ddl.catalog().role_of_rules(ddl.context.info.role, &table);
             let tested = test(ddl, &table, rule, RunAs::role_with(owner, &table.name)).await;
-            tested.map_err(|failure| match failure.code().code().starts_with("22") {
-                true => violated(&table, rule, SqlState::CheckViolation),
-                false => failure,
+            tested.map_err(|failure| {
+                if failure.code().code().starts_with("22") {
+                    violated(&table, rule, SqlState::CheckViolation)
+                } else {
+                    failure
+                }
             })?;
         }
     }
@@ -179,9 +182,10 @@ async fn test(ddl: &DdlContext, table: &Collection, rule: RowRule, run: RunAs) -
         }
     };
     // While a dump is loaded, a superuser owns the domains of other roles. Their routines run as the table's owner (S3).
-    let reader = match ddl.catalog().authority(run.role()).is_superuser {
-        true => ddl.reader().testing(table),
-        false => ddl.reader(),
+    let reader = if ddl.catalog().authority(run.role()).is_superuser {
+        ddl.reader().testing(table)
+    } else {
+        ddl.reader()
     };
     match run.first_row(&reader, &query).await {
         Ok(Some(_)) if matches!(rule, RowRule::Check(_)) => {

@@ -180,9 +180,10 @@ pub(super) async fn rebuild(
             Box::pin(history::rewrite(ddl, old, &new, values, stop)).await?;
         }
     }
-    let event = match has_rows {
-        true => TableEvent::Reset,
-        false => TableEvent::Truncate,
+    let event = if has_rows {
+        TableEvent::Reset
+    } else {
+        TableEvent::Truncate
     };
     stream_history::record(ddl, old.id, new.id, event).await?;
     put_in_place(ddl, &catalog, old, &new, &indexes, stop).await
@@ -265,9 +266,10 @@ pub(super) async fn fill(
     let catalog = Arc::unwrap_or_clone(catalog).without_collection(old.id);
     let catalog = catalog.with_collection(Arc::new(source));
     let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
-    let columns = match values.is_empty() {
-        true => Sql::default(),
-        false => sql!("({})", Sql::list(names)),
+    let columns = if values.is_empty() {
+        Sql::default()
+    } else {
+        sql!("({})", Sql::list(names))
     };
     let insert = sql!(
         "INSERT INTO {} {} OVERRIDING SYSTEM VALUE SELECT {} FROM {} AS {} {}",
@@ -402,12 +404,13 @@ pub fn insert_of(table: &RelationName, query: Box<ast::Query>) -> Result<ast::St
 /// Fails with 0A000 if the transaction uses one snapshot for all its statements. Such a transaction would not see the rows
 /// that a table rewrite writes in separate commits.
 pub(super) fn check_snapshot(ddl: &DdlContext) -> Result<()> {
-    match ddl.command.transaction_ref.keeps_snapshot {
-        false => Ok(()),
-        true => Err(Failure::unsupported(
+    if ddl.command.transaction_ref.keeps_snapshot {
+        Err(Failure::unsupported(
             "rewriting a table in a REPEATABLE READ or SERIALIZABLE transaction",
         )
-        .with_hint("Use a transaction at READ COMMITTED.")),
+        .with_hint("Use a transaction at READ COMMITTED."))
+    } else {
+        Ok(())
     }
 }
 
@@ -508,16 +511,17 @@ pub fn truncated(
 ) -> Result<Vec<RelationName>> {
     let name = |(table, is_only): &(ast::ObjectName, bool)| {
         let name = catalog.relation(table)?;
-        match *is_only
+        if *is_only
             && catalog
                 .collection(&name)
                 .is_some_and(|own| own.is_partitioned())
         {
-            true => Err(Failure::new(
+            Err(Failure::new(
                 SqlState::WrongObjectType,
                 "cannot truncate only a partitioned table",
-            )),
-            false => Ok(name),
+            ))
+        } else {
+            Ok(name)
         }
     };
     tables.iter().map(name).collect()
@@ -538,9 +542,10 @@ pub async fn lock_to_truncate(
             return Err(history::cannot_truncate(table));
         }
         let may = table.access.allows(ObjectKind::Table, &ddl.who());
-        match may.has(Privilege::Truncate) {
-            true => Ok(()),
-            false => Err(denied("table", &table.name)),
+        if may.has(Privilege::Truncate) {
+            Ok(())
+        } else {
+            Err(denied("table", &table.name))
         }
     };
     for name in names {

@@ -240,11 +240,12 @@ fn expression(ddl: &DdlContext, table: &Arc<Collection>, written: &Expr) -> Resu
             .is_ok_and(|name| catalog.user_type(&name).is_some());
         None
     });
-    match needs_more {
-        true => Err(Failure::unsupported(
+    if needs_more {
+        Err(Failure::unsupported(
             "a user-defined object or a qualified name in a statistics expression",
-        )),
-        false => Ok(text),
+        ))
+    } else {
+        Ok(text)
     }
 }
 

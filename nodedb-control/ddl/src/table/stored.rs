@@ -48,9 +48,12 @@ pub(super) fn keep(
             own.is_generated && (own.data_type, &own.default) == (now.data_type, &now.default)
         })
     };
-    let is_unchanged = |at: &usize| match new.columns[*at].is_generated {
-        true => has_same_expression(*at) && values.iter().all(is_copied),
-        false => values.iter().any(|own| own.0 == *at && is_copied(own)),
+    let is_unchanged = |at: &usize| {
+        if new.columns[*at].is_generated {
+            has_same_expression(*at) && values.iter().all(is_copied)
+        } else {
+            values.iter().any(|own| own.0 == *at && is_copied(own))
+        }
     };
     let bound = Arc::new(target.clone());
     let rules = ddl.bind(|context| nodedb_query::calling_rules(&bound, context))?;

@@ -166,15 +166,16 @@ pub(super) fn refuse_new_columns(old: &Collection, new: &Collection) -> Result<(
     let known = shared_columns(old);
     let is_known =
         |at: &usize| known.contains(at) && old.columns[*at].name == new.columns[*at].name;
-    match shared_columns(new).iter().all(is_known) {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if shared_columns(new).iter().all(is_known) {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::InsufficientPrivilege,
             format!(
                 "must be superuser to add or rename a synced column of subscribed table \"{}\"",
                 new.name
             ),
-        )),
+        ))
     }
 }
 

@@ -60,11 +60,14 @@ impl Payer for Writer {
         if taken.is_ok() {
             self.paid.row_bytes.fetch_add(bytes, Relaxed);
         }
-        taken.map_err(|failure| match self.is_inverted {
-            true => failure.with_detail(format!(
+        taken.map_err(|failure| {
+            if self.is_inverted {
+                failure.with_detail(format!(
                 "Rows of a table with a fulltext or gin index count {INVERTED_WRITE_FACTOR} times."
-            )),
-            false => failure,
+            ))
+            } else {
+                failure
+            }
         })
     }
 }

@@ -85,9 +85,10 @@ pub(super) fn extreme(greatest: bool, of: DataType) -> Arc<AggregateUDF> {
 
 impl AggregateUDFImpl for Extreme {
     fn name(&self) -> &str {
-        match self.greatest {
-            true => "greatest_value",
-            false => "least_value",
+        if self.greatest {
+            "greatest_value"
+        } else {
+            "least_value"
         }
     }
 
@@ -275,9 +276,10 @@ impl AggregateUDFImpl for Exact {
             returns: arguments.return_field.data_type().clone(),
             sum: ExactSum::default(),
         });
-        Ok(match arguments.is_distinct {
-            true => Box::new(Distinct::new(argument, running)),
-            false => running,
+        Ok(if arguments.is_distinct {
+            Box::new(Distinct::new(argument, running))
+        } else {
+            running
         })
     }
 
@@ -367,9 +369,10 @@ impl ExactSum {
 
     #[inline]
     fn add_units(&mut self, units: i256) {
-        self.sum = match self.sum == NAN || units == NAN {
-            true => NAN,
-            false => self.sum.wrapping_add(units),
+        self.sum = if self.sum == NAN || units == NAN {
+            NAN
+        } else {
+            self.sum.wrapping_add(units)
         };
     }
 
@@ -398,9 +401,10 @@ impl ExactSum {
             NAN => Numeric::NAN,
             sum => Numeric::from_decimal256(sum, scale_of(of) as i8)?,
         };
-        Ok(Some(match average {
-            true => total.checked_div(&Numeric::from_i64(self.count))?,
-            false => total,
+        Ok(Some(if average {
+            total.checked_div(&Numeric::from_i64(self.count))?
+        } else {
+            total
         }))
     }
 
@@ -512,12 +516,11 @@ impl RunningGroups {
 
 /// What travels between stages.
 fn states(sums: &[ExactSum], of: &Arrow) -> Result<Vec<ArrayRef>> {
-    let totals = match *of == OPEN_NUMERIC {
-        true => open_numerics(sums.len(), None, |at| Ok(sums[at].open.clone())).map_err(wrap)?,
-        false => {
-            let totals = Decimal256Array::from_iter_values(sums.iter().map(|sum| sum.sum));
-            Arc::new(totals.with_data_type(Arrow::Decimal256(76, 0)))
-        }
+    let totals = if *of == OPEN_NUMERIC {
+        open_numerics(sums.len(), None, |at| Ok(sums[at].open.clone())).map_err(wrap)?
+    } else {
+        let totals = Decimal256Array::from_iter_values(sums.iter().map(|sum| sum.sum));
+        Arc::new(totals.with_data_type(Arrow::Decimal256(76, 0)))
     };
     let counts = Int64Array::from_iter_values(sums.iter().map(|sum| sum.count));
     Ok(vec![totals, Arc::new(counts)])
@@ -535,9 +538,12 @@ impl GroupsAccumulator for RunningGroups {
         filter: Option<&BooleanArray>,
         count: usize,
     ) -> Result<()> {
-        self.add_rows(groups, count, |sum, row| match counts(filter, row) {
-            true => sum.add(&values[0], row),
-            false => Ok(()),
+        self.add_rows(groups, count, |sum, row| {
+            if counts(filter, row) {
+                sum.add(&values[0], row)
+            } else {
+                Ok(())
+            }
         })
     }
 
@@ -553,9 +559,10 @@ impl GroupsAccumulator for RunningGroups {
         let values = sums.iter();
         let values = values.map(|sum| sum.shown_as(&self.of, self.average, &self.returns));
         let values = values.collect::<Result<Vec<_>>>()?;
-        match values.is_empty() {
-            true => Ok(new_empty_array(&self.returns)),
-            false => ScalarValue::iter_to_array(values),
+        if values.is_empty() {
+            Ok(new_empty_array(&self.returns))
+        } else {
+            ScalarValue::iter_to_array(values)
         }
     }
 

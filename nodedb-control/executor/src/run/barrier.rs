@@ -65,10 +65,12 @@ impl Cutter {
 pub(super) fn above_barrier(limit: &Rel, rows: Input, context: &RunContext) -> Input {
     let is_row_by_row = context.routines.iter().any(|port| port.is_row_by_row());
     let hides = |own: &Rel| matches!(own, Rel::Scan(scan) if scan.hints.is_oblivious);
-    match limit.is_barrier() && limit.any_operator(&hides) {
-        true if is_row_by_row && !limit.routines().is_empty() => cut(rows, 1),
-        true => with_new_batches(rows),
-        false => rows,
+    if !(limit.is_barrier() && limit.any_operator(&hides)) {
+        rows
+    } else if is_row_by_row && !limit.routines().is_empty() {
+        cut(rows, 1)
+    } else {
+        with_new_batches(rows)
     }
 }
 

@@ -45,9 +45,10 @@ impl AggregateUDFImpl for Catching {
     }
 
     fn return_type(&self, arguments: &[Arrow]) -> Result<Arrow> {
-        match self.reports {
-            true => Ok(arrow_type(&TEXT)),
-            false => self.inner.return_type(arguments),
+        if self.reports {
+            Ok(arrow_type(&TEXT))
+        } else {
+            self.inner.return_type(arguments)
         }
     }
 

@@ -38,9 +38,10 @@ fn elements() -> FieldRef {
 
 impl AggregateUDFImpl for Centroid {
     fn name(&self) -> &str {
-        match self.average {
-            true => "average_vector",
-            false => "sum_of_vectors",
+        if self.average {
+            "average_vector"
+        } else {
+            "sum_of_vectors"
         }
     }
 

@@ -153,9 +153,12 @@ fn bytes_of(value: &Value) -> usize {
 
 /// The order of two values, NULL being greatest before the direction is looked at.
 fn order_of(a: &Value, b: &Value, (descending, nulls_first): (bool, bool)) -> Ordering {
-    let nulls = |is_first: bool| match is_first {
-        true => Ordering::Less,
-        false => Ordering::Greater,
+    let nulls = |is_first: bool| {
+        if is_first {
+            Ordering::Less
+        } else {
+            Ordering::Greater
+        }
     };
     match (a.is_null(), b.is_null()) {
         (true, true) => Ordering::Equal,
@@ -244,16 +247,14 @@ impl Collected {
                 .find(|o| o.is_ne())
                 .unwrap_or(Ordering::Equal)
         };
-        match how.distinct {
+        if how.distinct {
             // Every key is one of the values, so equal rows come to lie together.
-            true => {
-                sort(&mut rows, |a, b| {
-                    by_keys(a, b).then_with(|| by_values(a, b))
-                })?;
-                rows.dedup_by(|a, b| by_values(a, b).is_eq());
-            }
-            false if how.order.is_empty() => {}
-            false => sort(&mut rows, by_keys)?,
+            sort(&mut rows, |a, b| {
+                by_keys(a, b).then_with(|| by_values(a, b))
+            })?;
+            rows.dedup_by(|a, b| by_values(a, b).is_eq());
+        } else if !how.order.is_empty() {
+            sort(&mut rows, by_keys)?;
         }
         Ok(rows)
     }

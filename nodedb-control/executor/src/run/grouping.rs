@@ -156,9 +156,10 @@ impl Prepared {
 
 /// Returns the conversion that a key of this type needs for grouping.
 pub(super) fn key_form(data_type: DataType) -> Form {
-    match is_its_key(data_type) {
-        true => Form::Plain,
-        false => Form::Key,
+    if is_its_key(data_type) {
+        Form::Plain
+    } else {
+        Form::Key
     }
 }
 
@@ -222,9 +223,10 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
             states * STATE_BYTES + groups_per_row * null_row_bytes
         },
     };
-    let input = match kept.copies > 1 || states > UNCOUNTED_STATES_MAX {
-        true => parts_to_copy(input, kept),
-        false => input,
+    let input = if kept.copies > 1 || states > UNCOUNTED_STATES_MAX {
+        parts_to_copy(input, kept)
+    } else {
+        input
     };
     let by = match sets {
         None => PhysicalGroupBy::new_single(groups),
@@ -273,19 +275,18 @@ pub(super) fn results(
     let mut first = first_call + calls.len();
     for (i, (data_type, shown)) in keys.iter().zip(shown).enumerate() {
         let data_type = *data_type;
-        let value = match shown {
-            true => output(i, data_type),
-            false => {
-                first += 1;
-                // Where a grouping set is without the key, its first value means nothing.
-                Expr::Case {
-                    branches: vec![(
-                        Expr::IsNull(Box::new(output(i, data_type))),
-                        Expr::Constant(Value::Null, data_type),
-                    )],
-                    otherwise: Box::new(output(first - 1, data_type)),
-                    data_type,
-                }
+        let value = if *shown {
+            output(i, data_type)
+        } else {
+            first += 1;
+            // Where a grouping set is without the key, its first value means nothing.
+            Expr::Case {
+                branches: vec![(
+                    Expr::IsNull(Box::new(output(i, data_type))),
+                    Expr::Constant(Value::Null, data_type),
+                )],
+                otherwise: Box::new(output(first - 1, data_type)),
+                data_type,
             }
         };
         results.push(Cell::new(value, Form::Plain));
@@ -330,9 +331,10 @@ pub(super) fn or_totals(
                 }
                 let fields = schema.fields().iter().enumerate();
                 let arrays = fields.map(|(i, field)| -> ArrayRef {
-                    match counts.contains(&i) {
-                        true => Arc::new(Int64Array::from(vec![0; rows])),
-                        false => nulls(field.data_type(), rows),
+                    if counts.contains(&i) {
+                        Arc::new(Int64Array::from(vec![0; rows]))
+                    } else {
+                        nulls(field.data_type(), rows)
                     }
                 });
                 let batch = RecordBatch::try_new(schema.clone(), arrays.collect());

@@ -59,11 +59,10 @@ impl JoinKeys {
 
     /// Adds the join keys in `array`. Returns `None` if there is no memory for them.
     pub(super) fn with(mut self, array: ArrayRef) -> Option<JoinKeys> {
-        let bytes = match is_integer(self.data_type) {
-            true => array.len() * INTEGER_BYTES,
-            false => {
-                array.len() * VALUE_BYTES + 3 * array.to_data().get_slice_memory_size().ok()?
-            }
+        let bytes = if is_integer(self.data_type) {
+            array.len() * INTEGER_BYTES
+        } else {
+            array.len() * VALUE_BYTES + 3 * array.to_data().get_slice_memory_size().ok()?
         };
         if self.charge.bytes() + bytes > self.account.limit() / MEMORY_SHARE {
             return None;

@@ -74,11 +74,10 @@ fn with_dummy_operand(mut e: Expr) -> Expr {
             .iter_mut()
             .filter(|own| own.is_constant() && own.constant().is_none())
         {
-            let dummy = match is_text {
-                true => Some("<query>".into()),
-                false => {
-                    probe::like(operand.data_type(), dimensions).filter(|_| operand.any(is_outer))
-                }
+            let dummy = if is_text {
+                Some("<query>".into())
+            } else {
+                probe::like(operand.data_type(), dimensions).filter(|_| operand.any(is_outer))
             };
             if let Some(value) = dummy {
                 *operand = Expr::Constant(value, operand.data_type());

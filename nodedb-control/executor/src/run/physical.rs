@@ -309,13 +309,14 @@ impl Physical {
                     .iter()
                     .map(|(id, t)| (*id, Expr::column(*id, *t)))
                     .collect();
-                match keys.is_empty() {
+                if keys.is_empty() {
                     // Rows without columns are all equal.
-                    true => Ok(Built {
+                    Ok(Built {
                         rows: Arc::new(GlobalLimitExec::new(input.rows, 0, Some(1))),
                         columns: input.columns,
-                    }),
-                    false => aggregate(input, &keys, None, &[], wanted),
+                    })
+                } else {
+                    aggregate(input, &keys, None, &[], wanted)
                 }
             }
             Rel::SetOperation {
@@ -806,9 +807,10 @@ fn joined(
 ) -> Result<Built> {
     let (keys, rest) = keys_of(&left, &right, on)?;
     let pairs = both(&left, &right);
-    let filter = match rest.is_empty() {
-        true => None,
-        false => Some(pairs.over(&Expr::all(rest))?),
+    let filter = if rest.is_empty() {
+        None
+    } else {
+        Some(pairs.over(&Expr::all(rest))?)
     };
     let natural = match mode {
         JoinMode::LeftSemi | JoinMode::LeftAnti => left.columns.clone(),
@@ -841,9 +843,10 @@ fn marked(
     compare: &[(CompareOp, Expr, Expr)],
 ) -> Result<Built> {
     let (keys, rest) = keys_of(&left, &right, on)?;
-    let filter = match rest.is_empty() {
-        true => None,
-        false => Some(both(&left, &right).over(&Expr::all(rest))?),
+    let filter = if rest.is_empty() {
+        None
+    } else {
+        Some(both(&left, &right).over(&Expr::all(rest))?)
     };
     let compare = compare
         .iter()

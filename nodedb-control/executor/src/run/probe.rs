@@ -260,11 +260,13 @@ fn settled(e: &Expr) -> Option<Expr> {
         return None;
     };
     let elements = elements.items().ok()?;
-    let set = match is_fused {
-        true => ConstantSet::new(elements, DataType::Bytea),
+    let set = if is_fused {
+        ConstantSet::new(elements, DataType::Bytea)
+    } else if elements.is_empty() {
         // Also NULL is in no empty array.
-        false if elements.is_empty() => return Some(Expr::bool(false)),
-        false => ConstantSet::computed(elements, data_type),
+        return Some(Expr::bool(false));
+    } else {
+        ConstantSet::computed(elements, data_type)
     };
     Some(Expr::InSet(operand.clone(), Arc::new(set.ok()?)))
 }

@@ -89,13 +89,12 @@ impl Seen {
             bytes += usize::from(is_new) * (row.len() + size_of::<Box<[u8]>>());
             is_new
         };
-        let mask: Vec<bool> = match arrays.is_empty() {
+        let mask: Vec<bool> = if arrays.is_empty() {
             // Rows without columns are all equal.
-            true => (0..batch.num_rows()).map(|_| fresh(&[])).collect(),
-            false => {
-                let rows = self.converter.convert_columns(&arrays)?;
-                rows.iter().map(|row| fresh(row.as_ref())).collect()
-            }
+            (0..batch.num_rows()).map(|_| fresh(&[])).collect()
+        } else {
+            let rows = self.converter.convert_columns(&arrays)?;
+            rows.iter().map(|row| fresh(row.as_ref())).collect()
         };
         let mask = BooleanArray::from(mask);
         Ok((filter_record_batch(batch, &mask)?, bytes))

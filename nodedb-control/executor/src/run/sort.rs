@@ -42,17 +42,19 @@ pub(super) fn sort(
         cells.push(Cell::new(output(at, *data_type), Form::Plain));
     }
     let order = keys.iter().map(|key| {
-        let form = match nodedb_expr::function::compare::is_its_key(key.expr.data_type()) {
-            true => Form::Plain,
-            false => Form::Key,
+        let form = if nodedb_expr::function::compare::is_its_key(key.expr.data_type()) {
+            Form::Plain
+        } else {
+            Form::Key
         };
         direction(cells.add(&key.expr, form), key)
     });
     let order = order.collect();
     let more = cells.len() > types.len();
-    let input = match more {
-        false => input,
-        true => compute(input, computed(cells.into_list())),
+    let input = if more {
+        compute(input, computed(cells.into_list()))
+    } else {
+        input
     };
     let rows = sorted(input, order, first);
     if !more {

@@ -140,9 +140,10 @@ impl Budget {
         let capacity = |_| self.config.bytes_max as usize;
         let before = self.used.take(claimant, bytes as usize, capacity);
         let before = before.ok_or_else(|| self.exceeded())? as u64;
-        match before / DISK_CHECK_BYTES != (before + bytes) / DISK_CHECK_BYTES {
-            true => (self.check_disk(bytes)).inspect_err(|_| self.release(claimant, bytes)),
-            false => Ok(()),
+        if before / DISK_CHECK_BYTES != (before + bytes) / DISK_CHECK_BYTES {
+            (self.check_disk(bytes)).inspect_err(|_| self.release(claimant, bytes))
+        } else {
+            Ok(())
         }
     }
 
@@ -165,11 +166,12 @@ impl Budget {
 
     fn check_disk(&self, bytes: u64) -> nodedb_types::Result<()> {
         let free = (self.config.free_bytes)(&self.config.directory).map_err(|e| of_io(&e))?;
-        match free >= bytes.saturating_add(self.config.free_bytes_min) {
-            true => Ok(()),
-            false => Err(disk_full()
+        if free >= bytes.saturating_add(self.config.free_bytes_min) {
+            Ok(())
+        } else {
+            Err(disk_full()
                 .with_detail("The remaining disk space is reserved for the write-ahead log.")
-                .with_hint("Free some space, or join, sort or group fewer rows at a time.")),
+                .with_hint("Free some space, or join, sort or group fewer rows at a time."))
         }
     }
 }

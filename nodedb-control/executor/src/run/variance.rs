@@ -105,9 +105,10 @@ impl AggregateUDFImpl for Spread {
             Arrow::Float64 => Box::new(Floats::new(self.statistic)),
             _ => Box::new(Exact::new(self.statistic)),
         };
-        Ok(match arguments.is_distinct {
-            true => Box::new(Distinct::new(argument, running)),
-            false => running,
+        Ok(if arguments.is_distinct {
+            Box::new(Distinct::new(argument, running))
+        } else {
+            running
         })
     }
 
@@ -202,9 +203,10 @@ impl Floats {
     pub(super) fn value(&self) -> Option<f64> {
         let divisor = self.statistic.divisor(self.count)?;
         let variance = self.squares / divisor as f64;
-        Some(match self.statistic.is_root() {
-            true => variance.sqrt(),
-            false => variance,
+        Some(if self.statistic.is_root() {
+            variance.sqrt()
+        } else {
+            variance
         })
     }
 }
@@ -326,9 +328,10 @@ impl Exact {
             i128::from(self.count) * i128::from(divisor),
             0,
         )?)?;
-        match self.statistic.is_root() && variance.is_finite() {
-            true => square_root(&variance, variance.scale()),
-            false => Ok(variance),
+        if self.statistic.is_root() && variance.is_finite() {
+            square_root(&variance, variance.scale())
+        } else {
+            Ok(variance)
         }
     }
 }

@@ -270,9 +270,10 @@ impl<'a> Evaluator<'a> {
             return Ok(Some(plain));
         }
         // The cores reorder conditions, so one that can fail must not stand beside those that hide rows (S1).
-        let mut rows = match before.is_empty() || plain.iter().all(Expr::is_leakproof) {
-            true => filtered(table, [before, plain.clone()].concat()),
-            false => filtered(filtered(table, before).barrier(), plain.clone()),
+        let mut rows = if before.is_empty() || plain.iter().all(Expr::is_leakproof) {
+            filtered(table, [before, plain.clone()].concat())
+        } else {
+            filtered(filtered(table, before).barrier(), plain.clone())
         };
         let rest = Expr::all(rest);
         // Equal values of these types cannot be told apart.
@@ -421,9 +422,10 @@ impl<'a> Evaluator<'a> {
         self.charges.push(charge);
         let has_null = nulls_match && values.iter().any(Value::is_null);
         let set = is_among(operand.clone(), values)?;
-        Ok(Some(match has_null {
-            true => Expr::Or(vec![set, Expr::IsNull(Box::new(operand))]),
-            false => set,
+        Ok(Some(if has_null {
+            Expr::Or(vec![set, Expr::IsNull(Box::new(operand))])
+        } else {
+            set
         }))
     }
 }

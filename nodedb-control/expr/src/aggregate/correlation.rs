@@ -56,9 +56,10 @@ pub(super) fn count(given: &Given) -> Result<Signature> {
 }
 
 pub(super) fn signature(given: &Given) -> Result<Signature> {
-    match given.exactly::<2>()?.into_iter().flatten().all(is_number) {
-        true => Ok((vec![DataType::Float8; 2], DataType::Float8)),
-        false => Err(given.undefined()),
+    if given.exactly::<2>()?.into_iter().flatten().all(is_number) {
+        Ok((vec![DataType::Float8; 2], DataType::Float8))
+    } else {
+        Err(given.undefined())
     }
 }
 

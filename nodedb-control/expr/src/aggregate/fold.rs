@@ -41,9 +41,10 @@ impl Fold {
     ) -> Result<()> {
         let arguments = columns.map(|(array, data_type)| value_at(array, row, data_type));
         let arguments = arguments.collect::<Result<Vec<Value>>>()?;
-        match arguments.iter().any(Value::is_null) {
-            true => Ok(()),
-            false => (self.transition)(state, &arguments),
+        if arguments.iter().any(Value::is_null) {
+            Ok(())
+        } else {
+            (self.transition)(state, &arguments)
         }
     }
 }

@@ -174,9 +174,10 @@ pub(super) fn json_object_agg(given: &Given) -> Result<Signature> {
 pub(super) fn first_last(given: &Given) -> Result<Signature> {
     let [value, time] = given.exactly()?;
     let (value, time) = (value.unwrap_or(TEXT), given.known(time)?);
-    match is_ordered(time) {
-        true => Ok((vec![value, time], value)),
-        false => Err(given.undefined()),
+    if is_ordered(time) {
+        Ok((vec![value, time], value))
+    } else {
+        Err(given.undefined())
     }
 }
 
@@ -188,16 +189,18 @@ pub(super) fn counter(given: &Given) -> Result<Signature> {
         DataType::TimestampTz => DataType::TimestampTz,
         _ => return Err(given.undefined()),
     };
-    match is_number(given.known(value)?) {
-        true => Ok((vec![DataType::Float8, time], DataType::Float8)),
-        false => Err(given.undefined()),
+    if is_number(given.known(value)?) {
+        Ok((vec![DataType::Float8, time], DataType::Float8))
+    } else {
+        Err(given.undefined())
     }
 }
 
 pub(super) fn percentile_sketch(given: &Given) -> Result<Signature> {
-    match is_number(given.single()?) {
-        true => unary(DataType::Float8, DataType::Bytea),
-        false => Err(given.undefined()),
+    if is_number(given.single()?) {
+        unary(DataType::Float8, DataType::Bytea)
+    } else {
+        Err(given.undefined())
     }
 }
 

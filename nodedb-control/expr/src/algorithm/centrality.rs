@@ -112,11 +112,14 @@ pub(super) fn betweenness(edges: &Edges, options: &Options) -> Result<Answer> {
         }
         paths[source] = 0.0;
     }
-    let scale = match options.normalized.unwrap_or(true) {
-        true if count > 2 => 1.0 / ((count - 1) as f64 * (count - 2) as f64),
+    let is_normalized = options.normalized.unwrap_or(true);
+    let scale = if is_normalized && count > 2 {
+        1.0 / ((count - 1) as f64 * (count - 2) as f64)
+    } else if !is_normalized && options.direction == Direction::Both {
         // Each path was found from both of its ends.
-        false if options.direction == Direction::Both => 0.5,
-        _ => 1.0,
+        0.5
+    } else {
+        1.0
     };
     let scale = scale * (count as f64 / samples as f64);
     scores.iter_mut().for_each(|score| *score *= scale);

@@ -44,9 +44,10 @@ impl<'a> Search<'a> {
             self.distances[*source as usize] = 0.0;
             self.parents[*source as usize] = NO_VERTEX;
         }
-        match self.graph.is_weighted() {
-            true => self.by_weight(sources),
-            false => self.by_depth(sources, depth_max),
+        if self.graph.is_weighted() {
+            self.by_weight(sources)
+        } else {
+            self.by_depth(sources, depth_max)
         }
     }
 

@@ -118,9 +118,10 @@ pub async fn evaluate_all(
     batch: &RecordBatch,
     routines: &dyn Routines,
 ) -> Result<Vec<ArrayRef>> {
-    let step = match is_ordered(expressions) {
-        true => 1,
-        false => batch.num_rows().max(1),
+    let step = if is_ordered(expressions) {
+        1
+    } else {
+        batch.num_rows().max(1)
     };
     let mut columns = vec![Vec::new(); expressions.len()];
     let mut kept = Kept::new(routines, SCOPE_FREE_BYTES);

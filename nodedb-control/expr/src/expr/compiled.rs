@@ -111,9 +111,10 @@ impl Compiled {
     }
 
     fn evaluate_all(&self, batch: &RecordBatch) -> Result<ArrayRef> {
-        match self.is_condition {
-            true => Ok(Arc::new(eval::holds(&self.expr, batch)?)),
-            false => eval::evaluate(&self.expr, batch),
+        if self.is_condition {
+            Ok(Arc::new(eval::holds(&self.expr, batch)?))
+        } else {
+            eval::evaluate(&self.expr, batch)
         }
     }
 }

@@ -173,12 +173,13 @@ pub fn eval(expr: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
             let Kernel::Access(kernel) = function.kernel else {
                 return Err(Failure::internal("not a function of privileges"));
             };
-            let values = match function.strict {
-                true => per_row(arguments, batch, |row| kernel(row, &***lookup))?,
-                false => values_of(arguments, batch)?
+            let values = if function.strict {
+                per_row(arguments, batch, |row| kernel(row, &***lookup))?
+            } else {
+                values_of(arguments, batch)?
                     .iter()
                     .map(|row| kernel(row, &***lookup))
-                    .collect::<Result<_>>()?,
+                    .collect::<Result<_>>()?
             };
             Evaluated::per_row(array_of(returns, &values)?)
         }
@@ -298,9 +299,12 @@ fn per_row(
     call: impl Fn(&[Value]) -> Result<Value>,
 ) -> Result<Vec<Value>> {
     let rows = values_of(arguments, batch)?.into_iter();
-    let call = |row: Vec<Value>| match row.iter().any(Value::is_null) {
-        true => Ok(Value::Null),
-        false => call(&row),
+    let call = |row: Vec<Value>| {
+        if row.iter().any(Value::is_null) {
+            Ok(Value::Null)
+        } else {
+            call(&row)
+        }
     };
     rows.map(call).collect()
 }

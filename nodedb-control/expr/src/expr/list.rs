@@ -47,10 +47,11 @@ enum Lookup {
 
 /// Returns the bits of a float, normalized so that floats that are equal in SQL have equal bits.
 fn bits(x: f64) -> i64 {
-    match x.is_nan() {
-        true => f64::NAN.to_bits() as i64,
+    if x.is_nan() {
+        f64::NAN.to_bits() as i64
+    } else {
         // Minus zero plus zero is zero.
-        false => (x + 0.0).to_bits() as i64,
+        (x + 0.0).to_bits() as i64
     }
 }
 

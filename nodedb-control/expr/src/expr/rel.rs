@@ -792,12 +792,11 @@ impl Rel {
 
     /// Visits every leaf operator, including those inside subqueries.
     pub fn leaves_mut(&mut self, f: &mut dyn FnMut(&mut Rel)) {
-        match self.inputs().is_empty() {
-            true => f(self),
-            false => {
-                let inputs = self.inputs_mut().into_iter();
-                inputs.for_each(|input| input.leaves_mut(f));
-            }
+        if self.inputs().is_empty() {
+            f(self);
+        } else {
+            let inputs = self.inputs_mut().into_iter();
+            inputs.for_each(|input| input.leaves_mut(f));
         }
         for slot in self.expressions_mut() {
             let mut subqueries = |e: Expr| -> Result<Expr, std::convert::Infallible> {

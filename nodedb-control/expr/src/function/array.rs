@@ -110,13 +110,14 @@ pub(super) fn stacked(parts: &[Value], returns: &DataType, mismatch: Failure) ->
         }
         all.extend(items(part)?);
     }
-    match inner.is_empty() {
-        true => made(&[], returns),
-        false => shaped(
+    if inner.is_empty() {
+        made(&[], returns)
+    } else {
+        shaped(
             &[&[Dimension::of_length(parts.len())], &inner[..]].concat(),
             &all,
             returns,
-        ),
+        )
     }
 }
 

@@ -30,9 +30,10 @@ pub(crate) fn cast_to(value: &Value, to: DataType) -> Result<Value> {
     }
     let bits = Bits::of(value)?;
     let length = length.unwrap_or(bits.len());
-    Ok(match is_fixed {
-        true => BitString::new(length, |at| bits.get(at))?.into_bit(),
-        false => BitString::new(length.min(bits.len()), |at| bits.get(at))?.into_varbit(),
+    Ok(if is_fixed {
+        BitString::new(length, |at| bits.get(at))?.into_bit()
+    } else {
+        BitString::new(length.min(bits.len()), |at| bits.get(at))?.into_varbit()
     })
 }
 

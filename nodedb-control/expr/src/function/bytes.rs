@@ -155,13 +155,15 @@ fn trimmed(input: &[u8], what: &[u8], start: bool, end: bool) -> Result<Value> {
     let mut is_trimmed = [false; 256];
     what.iter().for_each(|b| is_trimmed[usize::from(*b)] = true);
     let kept = |b: &u8| !is_trimmed[usize::from(*b)];
-    let first = match start {
-        true => input.iter().position(kept).unwrap_or(input.len()),
-        false => 0,
+    let first = if start {
+        input.iter().position(kept).unwrap_or(input.len())
+    } else {
+        0
     };
-    let last = match end {
-        true => input.iter().rposition(kept).map_or(first, |at| at + 1),
-        false => input.len(),
+    let last = if end {
+        input.iter().rposition(kept).map_or(first, |at| at + 1)
+    } else {
+        input.len()
     };
     bytes(input[first..last.max(first)].to_vec())
 }

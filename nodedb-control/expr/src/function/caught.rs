@@ -56,9 +56,10 @@ pub static REDACTED: Function = Function::new(
 
 /// Replaces the message of an error that a row may have caused, because it could quote a hidden value (S1).
 pub fn redact(failure: Failure) -> Failure {
-    match failure.is_catchable() {
-        true => Failure::new(failure.code(), "the query of a view has failed for a row")
-            .with_hint("The owner of the view gets the whole error."),
-        false => failure,
+    if failure.is_catchable() {
+        Failure::new(failure.code(), "the query of a view has failed for a row")
+            .with_hint("The owner of the view gets the whole error.")
+    } else {
+        failure
     }
 }

@@ -108,9 +108,10 @@ pub fn sortable(array: &ArrayRef) -> ArrayRef {
 /// Converts an Arrow array to a form that can be hashed and sorted directly. Values that are equal in SQL, such as 0.0
 /// and -0.0, get the same bits, and Arrow's sort order becomes SQL's.
 pub fn key_form(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
-    match is_compared_by_key(data_type) {
-        true => keys(array, data_type),
-        false => sortable(array),
+    if is_compared_by_key(data_type) {
+        keys(array, data_type)
+    } else {
+        sortable(array)
     }
 }
 
@@ -148,16 +149,18 @@ pub(crate) fn with_one_nan(array: ArrayRef) -> ArrayRef {
     match array.data_type() {
         Arrow::Float64 => {
             let floats = array.as_primitive::<Float64Type>();
-            match floats.values().iter().any(|v| v.is_nan()) {
-                true => Arc::new(floats.unary::<_, Float64Type>(one_nan_f64)),
-                false => array,
+            if floats.values().iter().any(|v| v.is_nan()) {
+                Arc::new(floats.unary::<_, Float64Type>(one_nan_f64))
+            } else {
+                array
             }
         }
         Arrow::Float32 => {
             let floats = array.as_primitive::<Float32Type>();
-            match floats.values().iter().any(|v| v.is_nan()) {
-                true => Arc::new(floats.unary::<_, Float32Type>(one_nan_f32)),
-                false => array,
+            if floats.values().iter().any(|v| v.is_nan()) {
+                Arc::new(floats.unary::<_, Float32Type>(one_nan_f32))
+            } else {
+                array
             }
         }
         _ => array,
@@ -168,11 +171,10 @@ fn numerics(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result<
     let mut results = BooleanBuilder::with_capacity(rows);
     for row in 0..rows {
         let (a, b) = (l.at(row), r.at(row));
-        results.append_option(match l.array.is_valid(a) && r.array.is_valid(b) {
-            true => {
-                Some(op.holds(open_numeric_at(&l.array, a)?.cmp(&open_numeric_at(&r.array, b)?)))
-            }
-            false => None,
+        results.append_option(if l.array.is_valid(a) && r.array.is_valid(b) {
+            Some(op.holds(open_numeric_at(&l.array, a)?.cmp(&open_numeric_at(&r.array, b)?)))
+        } else {
+            None
         });
     }
     Ok(results.finish())
@@ -190,9 +192,10 @@ fn documents(op: CompareOp, l: &Evaluated, r: &Evaluated, rows: usize) -> Result
     let mut results = BooleanBuilder::with_capacity(rows);
     for row in 0..rows {
         let (a, b) = (l.at(row), r.at(row));
-        results.append_option(match left.is_valid(a) && right.is_valid(b) {
-            true => Some(op.holds(json::order::compare(left.value(a), right.value(b))?)),
-            false => None,
+        results.append_option(if left.is_valid(a) && right.is_valid(b) {
+            Some(op.holds(json::order::compare(left.value(a), right.value(b))?))
+        } else {
+            None
         });
     }
     Ok(results.finish())

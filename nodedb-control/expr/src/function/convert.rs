@@ -32,12 +32,15 @@ fn encoding_number(name: &str) -> i32 {
 }
 
 fn encoding(name: &str, role: &str) -> Result<Encoding> {
-    Encoding::from_name(name).ok_or_else(|| match Encoding::is_unsupported(name) {
-        true => Failure::unsupported(format!("the encoding \"{name}\"")),
-        false => Failure::new(
-            SqlState::InvalidParameterValue,
-            format!("invalid {role} encoding name \"{name}\""),
-        ),
+    Encoding::from_name(name).ok_or_else(|| {
+        if Encoding::is_unsupported(name) {
+            Failure::unsupported(format!("the encoding \"{name}\""))
+        } else {
+            Failure::new(
+                SqlState::InvalidParameterValue,
+                format!("invalid {role} encoding name \"{name}\""),
+            )
+        }
     })
 }
 

@@ -222,9 +222,10 @@ fn extract_infinite(unit: &str, micros: i64, of: &str) -> Result<Value> {
         "century",
         "millennium",
     ];
-    Ok(match grows.contains(&unit) {
-        true => Value::Float8(f64::INFINITY.copysign(micros as f64)),
-        false => Value::Null,
+    Ok(if grows.contains(&unit) {
+        Value::Float8(f64::INFINITY.copysign(micros as f64))
+    } else {
+        Value::Null
     })
 }
 

@@ -57,10 +57,12 @@ fn field(given: &[Evaluated], rows: usize, _: &DataType) -> Result<ArrayRef> {
     for row in 0..rows {
         let at = document.at(row);
         budget::scan(texts.value(at).len());
-        let value = match texts.is_valid(at) {
-            false => None,
-            true if is_fixed => fixed.as_ref().and_then(|path| path.find(texts.value(at))),
-            true => path_at(row).and_then(|path| path.find(texts.value(at))),
+        let value = if !texts.is_valid(at) {
+            None
+        } else if is_fixed {
+            fixed.as_ref().and_then(|path| path.find(texts.value(at)))
+        } else {
+            path_at(row).and_then(|path| path.find(texts.value(at)))
         };
         found.append_option(value.filter(|value| *value != "null"));
     }
@@ -94,9 +96,10 @@ fn read_one(value: &str, to: &DataType) -> Result<Value> {
         ) => {
             let number = Numeric::parse(value)?;
             let is_whole = !value.contains('.') || number.normalized().scale() == 0;
-            match is_whole || matches!(to, DataType::Numeric(_)) {
-                true => cast(Value::Numeric(number), to, true).unwrap_or(Value::Null),
-                false => Value::Null,
+            if is_whole || matches!(to, DataType::Numeric(_)) {
+                cast(Value::Numeric(number), to, true).unwrap_or(Value::Null)
+            } else {
+                Value::Null
             }
         }
         (DataType::Array(element), Some(b'[')) => {
@@ -160,9 +163,10 @@ fn each(
     for row in 0..rows {
         let at = document.at(row);
         budget::scan(texts.value(at).len());
-        values.push(match texts.is_valid(at) {
-            true => of(texts.value(at), to)?,
-            false => Value::Null,
+        values.push(if texts.is_valid(at) {
+            of(texts.value(at), to)?
+        } else {
+            Value::Null
         });
     }
     array_of(to, &values)
@@ -240,9 +244,12 @@ fn set_at(at: &mut Json, steps: &[&str], value: Json) -> Result<()> {
         }
         Json::Array(items) => {
             let length = items.len();
-            let found = step.parse::<i64>().ok().and_then(|place| match place < 0 {
-                true => length.checked_sub(usize::try_from(place.unsigned_abs()).ok()?),
-                false => usize::try_from(place).ok().filter(|place| *place <= length),
+            let found = step.parse::<i64>().ok().and_then(|place| {
+                if place < 0 {
+                    length.checked_sub(usize::try_from(place.unsigned_abs()).ok()?)
+                } else {
+                    usize::try_from(place).ok().filter(|place| *place <= length)
+                }
             });
             let Some(found) = found else {
                 return Err(invalid(format!(
@@ -305,11 +312,14 @@ fn unset_at(at: &mut Json, steps: &[&str]) {
             Err(_) => {}
         },
         Json::Array(items) => {
-            let found = step.parse::<i64>().ok().and_then(|place| match place < 0 {
-                true => items
-                    .len()
-                    .checked_sub(usize::try_from(place.unsigned_abs()).ok()?),
-                false => usize::try_from(place).ok(),
+            let found = step.parse::<i64>().ok().and_then(|place| {
+                if place < 0 {
+                    items
+                        .len()
+                        .checked_sub(usize::try_from(place.unsigned_abs()).ok()?)
+                } else {
+                    usize::try_from(place).ok()
+                }
             });
             match found.filter(|found| *found < items.len()) {
                 Some(found) if rest.is_empty() => drop(items.remove(found)),

@@ -116,9 +116,10 @@ fn highlighter(query: &str, definition: &[Value], is_web: bool) -> Result<Rc<Hig
         Value::Int4(column) => Some(*column as usize),
         _ => None,
     };
-    let parsed = match is_web {
-        true => parse_web(query),
-        false => parse(query, names)?,
+    let parsed = if is_web {
+        parse_web(query)
+    } else {
+        parse(query, names)?
     };
     let highlighter = Rc::new(Highlighter::new(&parsed, analyzer.clone(), column)?);
     if query.len() <= KEPT_QUERY_BYTES_MAX {

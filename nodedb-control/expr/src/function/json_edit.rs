@@ -35,12 +35,13 @@ fn place(index: i64, length: usize) -> i64 {
 
 /// The texts of a path or of a list of keys. Fails with 2202E if the array has several dimensions.
 fn listed(texts: &Array) -> Result<Vec<Option<String>>> {
-    match texts.is_list() || texts.dimensions().len() <= 1 {
-        true => path_steps(texts),
-        false => Err(Failure::new(
+    if texts.is_list() || texts.dimensions().len() <= 1 {
+        path_steps(texts)
+    } else {
+        Err(Failure::new(
             SqlState::ArraySubscriptError,
             "wrong number of array subscripts",
-        )),
+        ))
     }
 }
 

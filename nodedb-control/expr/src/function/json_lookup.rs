@@ -25,9 +25,10 @@ pub(super) fn along<'t, 's>(
     steps.into_iter().try_fold(text, |part, step| {
         budget::scan(part.len());
         // As in PostgreSQL, a position may begin with blanks.
-        let step = match part.starts_with('[') {
-            true => step.trim_ascii_start(),
-            false => step,
+        let step = if part.starts_with('[') {
+            step.trim_ascii_start()
+        } else {
+            step
         };
         Path::new([step]).find(part)
     })
@@ -39,9 +40,10 @@ pub(super) fn member<'t>(text: &'t str, key: &str) -> Option<&'t str> {
 
 /// A negative `index` counts from the end. A scalar is the only element of itself.
 pub(super) fn element(text: &str, index: i32) -> Option<&str> {
-    match text.starts_with('[') {
-        true => along(text, [&*index.to_string()]),
-        false => (!is_container(text) && matches!(index, 0 | -1)).then_some(text),
+    if text.starts_with('[') {
+        along(text, [&*index.to_string()])
+    } else {
+        (!is_container(text) && matches!(index, 0 | -1)).then_some(text)
     }
 }
 

@@ -79,14 +79,15 @@ fn find(values: &[Value], is_silent: bool, is_probe: bool) -> Result<Found> {
     let (document, path) = (Json::parse(document)?, parsed(text_of(path)?)?);
     let evaluator = Evaluator::new([&document, &variables], path.is_strict, zone);
     let (scope, mut items) = (evaluator.top(), Vec::new());
-    let outcome = match is_probe {
-        true => evaluator
+    let outcome = if is_probe {
+        evaluator
             .exists(&path.root, scope)
-            .map(|is| items.extend(is.then_some(Json::Null))),
-        false => evaluator.each(&path.root, scope, &mut |item| {
+            .map(|is| items.extend(is.then_some(Json::Null)))
+    } else {
+        evaluator.each(&path.root, scope, &mut |item| {
             items.push(item.to_json()?);
             Ok(())
-        }),
+        })
     };
     match outcome {
         Err(Stop::Fatal(failure)) => Err(failure),

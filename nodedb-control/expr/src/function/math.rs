@@ -92,16 +92,18 @@ fn finite_nonzero(value: f64) -> Result<Value> {
 
 fn power(x: f64, y: f64) -> Result<Value> {
     check_power(x, y, y.is_nan() || y.floor() == y)?;
-    match x != 0.0 && x.is_finite() && y.is_finite() {
-        true => finite_nonzero(x.powf(y)),
-        false => Ok(Value::Float8(x.powf(y))),
+    if x != 0.0 && x.is_finite() && y.is_finite() {
+        finite_nonzero(x.powf(y))
+    } else {
+        Ok(Value::Float8(x.powf(y)))
     }
 }
 
 fn exponential(x: f64) -> Result<Value> {
-    match x.is_finite() {
-        true => finite_nonzero(x.exp()),
-        false => Ok(Value::Float8(x.exp())),
+    if x.is_finite() {
+        finite_nonzero(x.exp())
+    } else {
+        Ok(Value::Float8(x.exp()))
     }
 }
 
@@ -168,9 +170,10 @@ fn big_gcd(mut a: BigInt, mut b: BigInt) -> BigInt {
 }
 
 fn big_lcm(a: BigInt, b: BigInt) -> BigInt {
-    match a == BigInt::ZERO {
-        true => a,
-        false => &a / big_gcd(a.clone(), b.clone()) * b,
+    if a == BigInt::ZERO {
+        a
+    } else {
+        &a / big_gcd(a.clone(), b.clone()) * b
     }
 }
 

@@ -260,12 +260,13 @@ impl Function {
     /// bigints in place of `oid`, `regclass`, `xid` and their like.
     pub fn kernel_type(of: DataType) -> DataType {
         of.map_element(|own| {
-            match own == identifier::OID
+            if own == identifier::OID
                 || identifier::Registry::of(own).is_some_and(|own| !own.is_of_text_search())
                 || counter::is_counter(own)
             {
-                true => DataType::Int8,
-                false => own,
+                DataType::Int8
+            } else {
+                own
             }
         })
     }

@@ -180,10 +180,7 @@ fn roman(number: Numeric, upper: bool, is_bare: bool) -> String {
     if !upper {
         out = out.to_lowercase();
     }
-    match is_bare {
-        true => out,
-        false => format!("{out:>15}"),
-    }
+    if is_bare { out } else { format!("{out:>15}") }
 }
 
 fn scientific(number: Numeric, t: &Template<'_>) -> Result<String> {
@@ -300,9 +297,10 @@ impl Printer<'_> {
     /// Digits that are shown behind the point.
     fn fraction_places(&self) -> usize {
         let t = self.template;
-        match t.is_bare {
-            true => self.fraction.trim_end_matches('0').len().max(t.last_zero),
-            false => t.behind,
+        if t.is_bare {
+            self.fraction.trim_end_matches('0').len().max(t.last_zero)
+        } else {
+            t.behind
         }
     }
 

@@ -50,11 +50,12 @@ fn steps(pointer: &str) -> Result<Vec<String>> {
     };
     let step = |step: &str| {
         let is_escaped = |rest: &str| rest.starts_with('0') || rest.starts_with('1');
-        match step.split('~').skip(1).all(is_escaped) {
-            true => Ok(step.replace("~1", "/").replace("~0", "~")),
-            false => Err(refused(format!(
+        if step.split('~').skip(1).all(is_escaped) {
+            Ok(step.replace("~1", "/").replace("~0", "~"))
+        } else {
+            Err(refused(format!(
                 "\"{pointer}\" is not a valid JSON pointer"
-            ))),
+            )))
         }
     };
     steps.split('/').map(step).collect()
@@ -203,15 +204,18 @@ fn apply(document: &mut Json, operation: &Json) -> Result<()> {
             let value = copy_at(find(document, &steps(text("from")?)?)?, path.len())?;
             add(document, &path, value)
         }
-        "test" => match is_equal(find(document, &path)?, value()?) {
-            true => Ok(()),
-            false => Err(
-                refused("a \"test\" operation of the JSON patch failed").with_detail(format!(
-                    "The document has a different value at \"{}\".",
-                    text("path")?
-                )),
-            ),
-        },
+        "test" => {
+            if is_equal(find(document, &path)?, value()?) {
+                Ok(())
+            } else {
+                Err(
+                    refused("a \"test\" operation of the JSON patch failed").with_detail(format!(
+                        "The document has a different value at \"{}\".",
+                        text("path")?
+                    )),
+                )
+            }
+        }
         other => Err(refused(format!("unknown JSON patch operation \"{other}\""))),
     }
 }

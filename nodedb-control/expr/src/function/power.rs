@@ -119,9 +119,10 @@ impl Fixed {
 
 /// -1, 0, 1 or NaN, for the checks that floats share.
 fn sign(n: &Numeric) -> f64 {
-    match n.is_nan() {
-        true => f64::NAN,
-        false => f64::from(n.cmp(&Numeric::ZERO) as i8),
+    if n.is_nan() {
+        f64::NAN
+    } else {
+        f64::from(n.cmp(&Numeric::ZERO) as i8)
     }
 }
 
@@ -137,22 +138,24 @@ fn sqrt(n: &Numeric) -> Result<Numeric> {
         let message = "cannot take square root of a negative number";
         return Err(Failure::new(SqlState::InvalidPowerArgument, message));
     }
-    match n.is_finite() {
+    if n.is_finite() {
         // PostgreSQL estimates the size in groups of four digits.
-        true => square_root(
+        square_root(
             n,
             Numeric::result_scale(n.weight().div_euclid(4) * 2 + 1, &[n]),
-        ),
-        false => Ok(n.clone()),
+        )
+    } else {
+        Ok(n.clone())
     }
 }
 
 /// The power of ten of `ln n`, as PostgreSQL estimates it.
 fn logarithm_weight(n: &Numeric) -> Result<i32> {
     Ok(
-        match (Numeric::new(9, 1)?..=Numeric::new(11, 1)?).contains(n) {
-            true => n.checked_sub(&ONE)?.weight(),
-            false => (n.approximate_log10() * LN_10).abs().log10() as i32,
+        if (Numeric::new(9, 1)?..=Numeric::new(11, 1)?).contains(n) {
+            n.checked_sub(&ONE)?.weight()
+        } else {
+            (n.approximate_log10() * LN_10).abs().log10() as i32
         },
     )
 }
@@ -206,10 +209,12 @@ fn exp(x: &Numeric) -> Result<Numeric> {
 /// By repeated squaring, in decimal fixed point. So a result that ends within the guard digits is exact.
 fn integer_power(base: &Numeric, exponent: i32) -> Result<Numeric> {
     let scale = Numeric::result_scale(0, &[base]);
-    let weight = match base.is_zero() {
-        _ if exponent == 0 => return ONE.round(scale),
-        true => f64::NEG_INFINITY,
-        false => base.approximate_log10() * f64::from(exponent),
+    let weight = if exponent == 0 {
+        return ONE.round(scale);
+    } else if base.is_zero() {
+        f64::NEG_INFINITY
+    } else {
+        base.approximate_log10() * f64::from(exponent)
     };
     if weight > f64::from(NUMERIC_WHOLE_DIGITS_MAX + 1) {
         return Err(overflow());
@@ -246,9 +251,10 @@ fn real_power(base: &Numeric, exponent: &Numeric) -> Result<Numeric> {
         |x| x.to_f64(),
     );
     if size.abs() > EXPONENT_MAX {
-        return match size > 0.0 {
-            true => Err(overflow()),
-            false => Numeric::ZERO.round(NUMERIC_PRECISION_MAX.into()),
+        return if size > 0.0 {
+            Err(overflow())
+        } else {
+            Numeric::ZERO.round(NUMERIC_PRECISION_MAX.into())
         };
     }
     let weight = (size * LOG10_E) as i32;
@@ -273,10 +279,12 @@ fn power(base: &Numeric, exponent: &Numeric) -> Result<Numeric> {
     let size = base.abs();
     let result = match i32::try_from(exponent.round_to_integer()) {
         _ if base.is_infinite() || exponent.is_infinite() => {
-            match size == ONE || exponent.is_zero() {
-                true => ONE,
-                false if (size > ONE) == exponent.is_negative() => Numeric::ZERO,
-                false => Numeric::INFINITY,
+            if size == ONE || exponent.is_zero() {
+                ONE
+            } else if (size > ONE) == exponent.is_negative() {
+                Numeric::ZERO
+            } else {
+                Numeric::INFINITY
             }
         }
         Ok(exponent) if is_whole => integer_power(&size, exponent)?,

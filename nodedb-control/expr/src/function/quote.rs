@@ -88,9 +88,10 @@ fn format(values: &[Value]) -> Result<Value> {
         }
         crate::size::check_size(out.len() + shown.len().max(width))?;
         let blanks = " ".repeat(width.saturating_sub(shown.chars().count()));
-        match placeholder.width < 0 {
-            true => out.extend([shown, blanks]),
-            false => out.extend([blanks, shown]),
+        if placeholder.width < 0 {
+            out.extend([shown, blanks])
+        } else {
+            out.extend([blanks, shown])
         }
     }
     out.push_str(rest);

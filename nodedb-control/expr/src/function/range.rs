@@ -90,9 +90,10 @@ fn shared<'a>(
     let pairs = std::iter::from_fn(move || {
         budget::tick();
         let (x, y) = (a.first()?, b.first()?);
-        match x.upper < y.upper {
-            true => a = &a[1..],
-            false => b = &b[1..],
+        if x.upper < y.upper {
+            a = &a[1..];
+        } else {
+            b = &b[1..];
         }
         Some(((&y.lower).max(&x.lower), (&x.upper).min(&y.upper)))
     });
@@ -164,11 +165,12 @@ pub fn aggregated<'a>(
     let Some(first) = values.next() else {
         return Ok(Value::Null);
     };
-    let all = match is_union {
-        true => listed([first].into_iter().chain(values))?,
-        false => values.try_fold(ranges(first)?, |all, next| {
+    let all = if is_union {
+        listed([first].into_iter().chain(values))?
+    } else {
+        values.try_fold(ranges(first)?, |all, next| {
             ranges(next).map(|next| intersection(&all, &next))
-        })?,
+        })?
     };
     value_of(all, of, "")
 }
@@ -213,9 +215,10 @@ fn by_ends(a: &[Range], b: &[Range], holds: fn([&Bound; 2], [&Bound; 2]) -> bool
 /// The lowest or the highest bound; `None` if the value is empty.
 fn end(value: &Value, is_upper: bool) -> Result<Option<Bound>> {
     let mut all = ranges(value)?.into_iter();
-    Ok(match is_upper {
-        true => all.next_back().map(|range| range.upper),
-        false => all.next().map(|range| range.lower),
+    Ok(if is_upper {
+        all.next_back().map(|range| range.upper)
+    } else {
+        all.next().map(|range| range.lower)
     })
 }
 

@@ -257,8 +257,9 @@ pub(super) fn compared(a: &Record, b: &Record) -> Result<Ordering> {
             return Ok(ordering);
         }
     }
-    match left.len() == right.len() {
-        true => Ok(Ordering::Equal),
-        false => mismatch("cannot compare record types with different numbers of columns".into()),
+    if left.len() == right.len() {
+        Ok(Ordering::Equal)
+    } else {
+        mismatch("cannot compare record types with different numbers of columns".into())
     }
 }

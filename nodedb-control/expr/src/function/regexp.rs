@@ -115,9 +115,10 @@ fn replace(values: &[Value]) -> Result<Value> {
             }
             out.push_str(&text[end..found.start]);
             end = found.end;
-            let groups = match new.contains('\\') {
-                true => matches.groups(found)?,
-                false => Groups::new(),
+            let groups = if new.contains('\\') {
+                matches.groups(found)?
+            } else {
+                Groups::new()
             };
             expand(new, text, &groups, &mut out)?;
             if number == wanted {

@@ -284,9 +284,10 @@ fn finish(function: &'static Function, types: &[Option<DataType>]) -> Result<Res
         .filter(|i| declared(function, *i) == Some(Argument::Same))
         .map(|i| types[i])
         .collect::<Vec<_>>();
-    let same = match same.is_empty() {
-        true => None,
-        false => Some(common_type(function.name, same)?),
+    let same = if same.is_empty() {
+        None
+    } else {
+        Some(common_type(function.name, same)?)
     };
     let element = element_type(function, types)?;
     let array = element.and_then(Element::of).map(DataType::Array);
@@ -376,9 +377,10 @@ pub fn undefined(name: &str, types: &[Option<DataType>]) -> Failure {
 pub(crate) fn ambiguous(name: &str, types: &[Option<DataType>]) -> Failure {
     let is_function = name.starts_with(|c: char| c.is_alphabetic() || c == '_');
     let shown = signature(name, types);
-    let (what, message) = match is_function {
-        true => ("function", format!("function {shown} is not unique")),
-        false => ("operator", format!("operator is not unique: {shown}")),
+    let (what, message) = if is_function {
+        ("function", format!("function {shown} is not unique"))
+    } else {
+        ("operator", format!("operator is not unique: {shown}"))
     };
     Failure::new(SqlState::AmbiguousFunction, message).with_hint(format!(
         "Could not choose a best candidate {what}. You might need to add explicit type casts."

@@ -107,9 +107,10 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Value> {
         return text(if n.unsigned_abs() == 1 { s } else { "" });
     }
     let mut parts = ticking(s.split(separator));
-    let index = match n > 0 {
-        true => Some(n as usize - 1),
-        false => (ticking(s.split(separator)).count()).checked_sub(n.unsigned_abs() as usize),
+    let index = if n > 0 {
+        Some(n as usize - 1)
+    } else {
+        (ticking(s.split(separator)).count()).checked_sub(n.unsigned_abs() as usize)
     };
     text(index.and_then(|index| parts.nth(index)).unwrap_or(""))
 }

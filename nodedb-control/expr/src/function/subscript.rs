@@ -42,9 +42,10 @@ pub(super) fn element(array: &Array, subscripts: &[i32]) -> Result<Value> {
         return usize::try_from(i64::from(*at) - 1).map_or(Ok(Value::Null), |at| array.get(at));
     }
     let (all, part) = (array.dimensions(), single(subscripts));
-    match all.len() == part.len() && is_inside(&part, &all) {
-        true => array.get(offsets(&all, &part)[0]),
-        false => Ok(Value::Null),
+    if all.len() == part.len() && is_inside(&part, &all) {
+        array.get(offsets(&all, &part)[0])
+    } else {
+        Ok(Value::Null)
     }
 }
 

@@ -275,9 +275,10 @@ impl Moment {
 
 fn name(text: &str, written: &str, width: usize, is_filled: bool) -> String {
     let shown = cased(text, written);
-    match is_filled {
-        true => format!("{shown:<width$}"),
-        false => shown,
+    if is_filled {
+        format!("{shown:<width$}")
+    } else {
+        shown
     }
 }
 
@@ -328,13 +329,15 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
             (month, year) => {
                 let is_positive = month > 0 || month == 0 && year > 0;
                 let roman = ROMAN_MONTHS[(month - i64::from(is_positive)).rem_euclid(12) as usize];
-                let shown = match written.starts_with('r') {
-                    true => roman.to_lowercase(),
-                    false => roman.to_owned(),
+                let shown = if written.starts_with('r') {
+                    roman.to_lowercase()
+                } else {
+                    roman.to_owned()
                 };
-                match is_filled {
-                    true => format!("{shown:<4}"),
-                    false => shown,
+                if is_filled {
+                    format!("{shown:<4}")
+                } else {
+                    shown
                 }
             }
         },
@@ -365,9 +368,10 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
             } else {
                 format!("{half}M")
             };
-            match written.starts_with(|c: char| c.is_lowercase()) {
-                true => shown.to_lowercase(),
-                false => shown,
+            if written.starts_with(|c: char| c.is_lowercase()) {
+                shown.to_lowercase()
+            } else {
+                shown
             }
         }
         "AD" | "BC" | "A.D." | "B.C." => {
@@ -378,9 +382,10 @@ fn field(m: &Moment, keyword: &str, written: &str, is_filled: bool) -> Result<St
                 (false, false) => "BC",
                 (false, true) => "B.C.",
             };
-            match written.starts_with(|c: char| c.is_lowercase()) {
-                true => shown.to_lowercase(),
-                false => shown.to_owned(),
+            if written.starts_with(|c: char| c.is_lowercase()) {
+                shown.to_lowercase()
+            } else {
+                shown.to_owned()
             }
         }
         "TZ" => match (&m.zone, written.starts_with('t')) {
@@ -409,12 +414,13 @@ const TEMPLATE_BYTES_MAX: usize = 64 << 10;
 
 /// Fails with 54000 for a template that is too long.
 pub(super) fn check_template(template: &str) -> Result<()> {
-    match template.len() > TEMPLATE_BYTES_MAX {
-        true => Err(Failure::new(
+    if template.len() > TEMPLATE_BYTES_MAX {
+        Err(Failure::new(
             SqlState::ProgramLimitExceeded,
             "the template is too long",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -438,9 +444,10 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
                 out.push_str(&shown);
                 if let (Some(th), Ok(n)) = (ordinal, shown.replace(',', "").parse::<i64>()) {
                     let ending = ordinal_ending(n.abs());
-                    match th.starts_with('T') {
-                        true => out.push_str(&ending.to_uppercase()),
-                        false => out.push_str(ending),
+                    if th.starts_with('T') {
+                        out.push_str(&ending.to_uppercase())
+                    } else {
+                        out.push_str(ending)
                     }
                 }
             }
@@ -464,9 +471,10 @@ pub(super) fn print_in(zone: &TimeZone, moment: i64, template: &str) -> Result<V
 }
 
 fn print_timestamp(micros: i64, template: &str) -> Result<Value> {
-    match is_finite(micros) {
-        true => print(template, &Moment::of_timestamp(micros, None)),
-        false => Ok(Value::Null),
+    if is_finite(micros) {
+        print(template, &Moment::of_timestamp(micros, None))
+    } else {
+        Ok(Value::Null)
     }
 }
 

@@ -33,18 +33,19 @@ fn tile(values: &[Value]) -> Result<Value> {
 fn corner(values: &[Value]) -> Result<Value> {
     use Value::{Array, Int8, Text};
     arguments!(values, Array(corner), Int8(at), Int8(count), Text(name), Int8(low), Int8(high) => {
-        let items = corner.items()?;
-        let item = usize::try_from(*at).ok().and_then(|at| items.get(at));
-        let Some(coordinate) = item.and_then(integer).filter(|_| items.len() as i64 == *count) else {
-            let message = "a corner must have one coordinate for each dimension";
-            return Err(Failure::new(SqlState::ArraySubscriptError, message));
-        };
-        let dimension = dimension(*low, *high, 1);
-        match dimension.contains(coordinate) {
-            true => Ok(Int8(coordinate)),
-            false => Err(dimension.outside(SqlState::ArraySubscriptError, coordinate, name)),
-        }
-    })
+            let items = corner.items()?;
+            let item = usize::try_from(*at).ok().and_then(|at| items.get(at));
+            let Some(coordinate) = item.and_then(integer).filter(|_| items.len() as i64 == *count) else {
+                let message = "a corner must have one coordinate for each dimension";
+                return Err(Failure::new(SqlState::ArraySubscriptError, message));
+            };
+            let dimension = dimension(*low, *high, 1);
+            if dimension.contains(coordinate) {
+    Ok(Int8(coordinate))
+    } else {
+    Err(dimension.outside(SqlState::ArraySubscriptError, coordinate, name))
+    }
+        })
 }
 
 pub(super) static FUNCTIONS: &[Function] = &[

@@ -24,9 +24,10 @@ const TIMETZ: Argument = Argument::Is(timetz::TIMETZ);
 
 /// The microseconds since midnight, and the offset of a `timetz`.
 fn parts(value: &Value) -> Result<(i64, Option<i32>)> {
-    match value.data_type_hint() == Some(time::TIME) {
-        true => Ok((time::micros(value)?, None)),
-        false => timetz::parts(value).map(|(micros, offset)| (micros, Some(offset))),
+    if value.data_type_hint() == Some(time::TIME) {
+        Ok((time::micros(value)?, None))
+    } else {
+        timetz::parts(value).map(|(micros, offset)| (micros, Some(offset)))
     }
 }
 
@@ -85,9 +86,10 @@ fn on_day(values: &[Value]) -> Result<Value> {
     };
     let (micros, offset) = parts(time)?;
     let utc = micros - i64::from(offset.unwrap_or(0)) * 1_000_000;
-    let moment = match is_finite_date(*date) {
-        true => timestamp_at((*date).into(), utc)?,
-        false => timestamp_of_date(*date)?,
+    let moment = if is_finite_date(*date) {
+        timestamp_at((*date).into(), utc)?
+    } else {
+        timestamp_of_date(*date)?
     };
     Ok(match offset {
         Some(_) => Value::TimestampTz(moment),
@@ -139,9 +141,10 @@ fn period(from: &Value, to: &Value, zone: &TimeZone) -> Result<[Value; 2]> {
         (_, to) => to.clone(),
     };
     let is_reversed = from.is_null() || !to.is_null() && order(from, &to)?.is_gt();
-    Ok(match is_reversed {
-        true => [to, from.clone()],
-        false => [from.clone(), to],
+    Ok(if is_reversed {
+        [to, from.clone()]
+    } else {
+        [from.clone(), to]
     })
 }
 
@@ -159,10 +162,13 @@ fn overlaps(values: &[Value], zone: &TimeZone) -> Result<Value> {
         std::mem::swap(&mut first, &mut second);
     }
     let is_inside = starts.is_ne() && !first[1].is_null() && order(&second[0], &first[1])?.is_lt();
-    Ok(match first[1].is_null() || second[1].is_null() {
-        true if !is_inside => Value::Null,
-        _ => Value::Bool(is_inside || starts.is_eq()),
-    })
+    Ok(
+        if (first[1].is_null() || second[1].is_null()) && !is_inside {
+            Value::Null
+        } else {
+            Value::Bool(is_inside || starts.is_eq())
+        },
+    )
 }
 
 const fn overlap(arguments: &'static [Argument]) -> Function {

@@ -102,12 +102,15 @@ fn show(text: &str) -> Value {
     };
     let mut all: Vec<[u8; 3]> = set_of(text).into_iter().map(packed).collect();
     all.sort_unstable_by_key(|bytes| bytes.map(u8::cast_signed));
-    let shown = |bytes: [u8; 3]| match bytes
-        .iter()
-        .all(|b| b.is_ascii_alphanumeric() || *b == b' ')
-    {
-        true => String::from_iter(bytes.map(char::from)),
-        false => format!("0x{}", hex::encode(bytes)),
+    let shown = |bytes: [u8; 3]| {
+        if bytes
+            .iter()
+            .all(|b| b.is_ascii_alphanumeric() || *b == b' ')
+        {
+            String::from_iter(bytes.map(char::from))
+        } else {
+            format!("0x{}", hex::encode(bytes))
+        }
     };
     all.into_iter().map(shown).collect::<Vec<_>>().into()
 }

@@ -79,9 +79,10 @@ fn distances(
     let mut results = Float64Builder::with_capacity(rows);
     for i in 0..rows {
         let (a, b) = (l.at(i), r.at(i));
-        match l.array.is_null(a) || r.array.is_null(b) {
-            true => results.append_null(),
-            false => results.append_value(distance((&*l.array, a), (&*r.array, b))?),
+        if l.array.is_null(a) || r.array.is_null(b) {
+            results.append_null()
+        } else {
+            results.append_value(distance((&*l.array, a), (&*r.array, b))?)
         }
     }
     Ok(Arc::new(results.finish()))
@@ -188,9 +189,10 @@ fn element_wise(values: &[Value], operation: Arithmetic, may_vanish: bool) -> Re
 
 /// Converts the result of vector arithmetic to a `halfvec`. Fails with 22003 if an element is out of range.
 pub fn computed_halfvec(elements: &[f32]) -> Result<Value> {
-    match elements.iter().any(|x| halfvec::rounded(*x).is_infinite()) {
-        true => Err(vector::out_of_range("overflow")),
-        false => halfvec::from_elements(elements),
+    if elements.iter().any(|x| halfvec::rounded(*x).is_infinite()) {
+        Err(vector::out_of_range("overflow"))
+    } else {
+        halfvec::from_elements(elements)
     }
 }
 

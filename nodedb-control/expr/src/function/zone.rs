@@ -99,9 +99,10 @@ fn truncate_in(zone: &TimeZone, unit: &str, moment: i64) -> Result<i64> {
     let local = zone.local(moment)?;
     let cut = truncate(unit, local)?;
     let is_of_time = ["microsecond", "millisecond", "second", "minute", "hour"].contains(&unit);
-    match is_of_time {
-        true => Ok(moment - (local - cut)),
-        false => zone.moment(cut),
+    if is_of_time {
+        Ok(moment - (local - cut))
+    } else {
+        zone.moment(cut)
     }
 }
 

@@ -288,9 +288,10 @@ impl Routine {
 
     /// Returns the routine's name and argument types as messages show them: `f(integer,text)`.
     pub fn signature(&self) -> String {
-        match self.name.is_temporary() {
-            true => self.key().to_string(),
-            false => self.key().wanted(),
+        if self.name.is_temporary() {
+            self.key().to_string()
+        } else {
+            self.key().wanted()
         }
     }
 

@@ -14,9 +14,10 @@ impl fmt::Display for Declared {
         match self {
             Declared::Is(data_type) => f.write_str(&data_type.name()),
             Declared::Named { name, is_array } => {
-                match name.schema() == PUBLIC || name.is_temporary() {
-                    true => f.write_str(&quoted(name))?,
-                    false => f.write_str(&qualified(name))?,
+                if name.schema() == PUBLIC || name.is_temporary() {
+                    f.write_str(&quoted(name))?;
+                } else {
+                    f.write_str(&qualified(name))?;
                 }
                 f.write_str(if *is_array { "[]" } else { "" })
             }
@@ -58,10 +59,14 @@ impl Routine {
     pub fn result_text(&self, type_text: TypeText<'_>) -> Option<String> {
         let columns = self.parameters.iter().filter(|p| p.mode == Mode::Table);
         let columns: Vec<String> = columns.map(|column| named(column, type_text)).collect();
-        (self.kind != RoutineKind::Procedure).then(|| match self.returns_set {
-            true if !columns.is_empty() => format!("TABLE({})", columns.join(", ")),
-            true => format!("SETOF {}", type_text(&self.returns)),
-            false => type_text(&self.returns),
+        (self.kind != RoutineKind::Procedure).then(|| {
+            if !self.returns_set {
+                type_text(&self.returns)
+            } else if !columns.is_empty() {
+                format!("TABLE({})", columns.join(", "))
+            } else {
+                format!("SETOF {}", type_text(&self.returns))
+            }
         })
     }
 

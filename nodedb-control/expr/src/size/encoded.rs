@@ -138,9 +138,10 @@ pub fn check_paced(batch: &RecordBatch, types: &[DataType]) -> Result<()> {
 /// it could not read it.
 pub fn check_returnable<'a>(row: impl Iterator<Item = (&'a Value, DataType)>) -> Result<()> {
     let sizes = row.map(|(value, of)| super::heap_bytes(value) * encoding_cost(of) / NUMBERS_COST);
-    match sizes.sum::<usize>() > PART_BYTES / 8 * 7 {
-        true => Err(too_slow()),
-        false => Ok(()),
+    if sizes.sum::<usize>() > PART_BYTES / 8 * 7 {
+        Err(too_slow())
+    } else {
+        Ok(())
     }
 }
 

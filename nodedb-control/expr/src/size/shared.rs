@@ -45,11 +45,12 @@ fn too_many_digits() -> Failure {
 pub fn check_row(row: &[Value]) -> Result<()> {
     let mut size = Size::default();
     row.iter().try_for_each(|value| size.add(value))?;
-    match size.gained_bytes > GAINED_BYTES_MAX {
-        true => Err(exceeded(format!(
+    if size.gained_bytes > GAINED_BYTES_MAX {
+        Err(exceeded(format!(
             "escapes and numbers make the row more than {GAINED_BYTES_MAX} bytes longer as text"
-        ))),
-        false => Ok(()),
+        )))
+    } else {
+        Ok(())
     }
 }
 

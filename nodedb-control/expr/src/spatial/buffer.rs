@@ -140,9 +140,10 @@ impl Curve {
             (0, _) if cosine > 0.0 => {}
             (-1, _) => {
                 let room = distance(before, c).min(distance(c, after)) / 2.0;
-                match (0.0..=room).contains(&reach) && self.distance * sine <= room {
-                    true => self.points.push(from - u * reach),
-                    false => self.points.extend([from, c, to]),
+                if (0.0..=room).contains(&reach) && self.distance * sine <= room {
+                    self.points.push(from - u * reach)
+                } else {
+                    self.points.extend([from, c, to])
                 }
             }
             _ if distance(from, to) < self.distance * ARC_SHARE_MIN => self.points.push(from),
@@ -415,16 +416,20 @@ pub(crate) fn offset_curve(geometry: &Geometry, distance: f64, style: Style) -> 
         let rings = clip::oriented(&curve.line(path)?);
         let edges = budget::ticking(rings.iter().flat_map(LineString::lines));
         let edges = edges.filter(|edge| is_on_curve(edge.start, edge.end));
-        let edges = edges.map(|edge| match distance > 0.0 {
-            true => [edge.end, edge.start],
-            false => [edge.start, edge.end],
+        let edges = edges.map(|edge| {
+            if distance > 0.0 {
+                [edge.end, edge.start]
+            } else {
+                [edge.start, edge.end]
+            }
         });
         let edges: Vec<Path> = edges.map(|ends| ends.map(Vertex::flat).into()).collect();
         found.extend(linear::merged(edges));
     }
-    let lines = match found.is_empty() {
-        true => Tree::empty(Kind::LineString),
-        false => Tree::simplest(found.into_iter().map(Tree::line).collect()),
+    let lines = if found.is_empty() {
+        Tree::empty(Kind::LineString)
+    } else {
+        Tree::simplest(found.into_iter().map(Tree::line).collect())
     };
     lines.geometry(geometry.srid(), Dimensions::XY)
 }

@@ -90,9 +90,12 @@ pub(crate) fn is_oriented(geometry: &Geometry, is_clockwise: bool) -> bool {
 
 /// Moves each vertex to the nearest point of a grid, and removes what collapses. A size of 0 leaves its axis unchanged.
 pub(crate) fn snap(tree: &mut Tree, origin: Vertex, size: Vertex) -> Result<()> {
-    let along = |c: f64, origin: f64, size: f64| match size > 0.0 {
-        true => ((c - origin) / size).round_ties_even() * size + origin,
-        false => c,
+    let along = |c: f64, origin: f64, size: f64| {
+        if size > 0.0 {
+            ((c - origin) / size).round_ties_even() * size + origin
+        } else {
+            c
+        }
     };
     tree.edit(&mut |leaf| {
         for path in &mut leaf.paths {
@@ -123,23 +126,24 @@ pub(crate) fn segmentized(
         let mut dense = vec![path[0]];
         for pair in path.windows(2) {
             let (a, b) = (&pair[0], &pair[1]);
-            let count = match is_geodetic {
-                true if arc(a, b) > std::f64::consts::PI - 1e-14 => {
-                    return Err(invalid("an edge between antipodal points has no direction"));
-                }
-                true => (arc(a, b) * RADIUS / longest).log2().ceil().exp2(),
-                false => (a.distance(b) / longest).ceil(),
+            let count = if !is_geodetic {
+                (a.distance(b) / longest).ceil()
+            } else if arc(a, b) > std::f64::consts::PI - 1e-14 {
+                return Err(invalid("an edge between antipodal points has no direction"));
+            } else {
+                (arc(a, b) * RADIUS / longest).log2().ceil().exp2()
             };
             added += count;
             if added > GEOMETRY_SEGMENTS_MAX as f64 {
                 return Err(too_complex());
             }
-            dense.extend(
-                budget::ticking(1..count as usize).map(|step| match is_geodetic {
-                    true => along_arc(a, b, step as f64 / count),
-                    false => a.towards(b, step as f64 / count),
-                }),
-            );
+            dense.extend(budget::ticking(1..count as usize).map(|step| {
+                if is_geodetic {
+                    along_arc(a, b, step as f64 / count)
+                } else {
+                    a.towards(b, step as f64 / count)
+                }
+            }));
             dense.push(*b);
         }
         dense.dedup();
@@ -171,9 +175,10 @@ pub(crate) fn without_repeats(geometry: &Geometry, tolerance: f64) -> Result<Geo
         let mut kept = vec![path[0]];
         for (at, vertex) in path.iter().enumerate().skip(1) {
             let (last, is_end) = (kept[kept.len() - 1], at + 1 == path.len());
-            let is_repeated = match tolerance > 0.0 {
-                true => last.distance(vertex) <= tolerance,
-                false => last == *vertex,
+            let is_repeated = if tolerance > 0.0 {
+                last.distance(vertex) <= tolerance
+            } else {
+                last == *vertex
             };
             if is_repeated && kept.len() + path.len() - at > least {
                 if !is_end || tolerance <= 0.0 {
@@ -221,9 +226,10 @@ pub(crate) fn smoothed(geometry: &Geometry, rounds: i32, keeps_ends: bool) -> Re
             let cuts = |pair: &[Vertex]| [0.25, 0.75].map(|share| pair[0].towards(&pair[1], share));
             let mut cut: Path = budget::ticking(path.windows(2)).flat_map(cuts).collect();
             let end = cut.len() - 1;
-            match keeps_ends || kind == Kind::LineString {
-                true => (cut[0], cut[end]) = (path[0], path[path.len() - 1]),
-                false => cut.push(cut[0]),
+            if keeps_ends || kind == Kind::LineString {
+                (cut[0], cut[end]) = (path[0], path[path.len() - 1]);
+            } else {
+                cut.push(cut[0]);
             }
             path = cut;
         }

@@ -30,9 +30,10 @@ fn length(path: &[Vertex]) -> f64 {
 }
 
 fn check_fraction(fraction: f64) -> Result<()> {
-    match (0.0..=1.0).contains(&fraction) {
-        true => Ok(()),
-        false => Err(invalid("the fraction must be between 0 and 1")),
+    if (0.0..=1.0).contains(&fraction) {
+        Ok(())
+    } else {
+        Err(invalid("the fraction must be between 0 and 1"))
     }
 }
 
@@ -157,9 +158,10 @@ pub(crate) fn with_measures(geometry: &Geometry, first: f64, last: f64) -> Resul
 }
 
 fn require_measures(geometry: &Geometry) -> Result<()> {
-    match geometry.dimensions().has_m {
-        true => Ok(()),
-        false => Err(invalid("the geometry has no M coordinate")),
+    if geometry.dimensions().has_m {
+        Ok(())
+    } else {
+        Err(invalid("the geometry has no M coordinate"))
     }
 }
 
@@ -208,10 +210,10 @@ pub(crate) fn located_between(
     ends: [f64; 2],
     uses_z: bool,
 ) -> Result<Geometry> {
-    match uses_z {
-        true if geometry.dimensions().has_z => {}
-        true => return Err(invalid("the geometry has no Z coordinate")),
-        false => require_measures(geometry)?,
+    if !uses_z {
+        require_measures(geometry)?;
+    } else if !geometry.dimensions().has_z {
+        return Err(invalid("the geometry has no Z coordinate"));
     }
     let (low, high) = (ends[0].min(ends[1]), ends[0].max(ends[1]));
     let level = |v: &Vertex| if uses_z { v.z } else { v.m };

@@ -138,10 +138,12 @@ impl Writer<'_> {
             (true, 1) => ("pos", ' '),
             (true, _) => ("posList", ' '),
         };
-        let attribute = match self.has_z {
-            _ if !is_new || format.has(WITHOUT_DIMENSION) => "",
-            true => " srsDimension=\"3\"",
-            false => " srsDimension=\"2\"",
+        let attribute = if !is_new || format.has(WITHOUT_DIMENSION) {
+            ""
+        } else if self.has_z {
+            " srsDimension=\"3\""
+        } else {
+            " srsDimension=\"2\""
         };
         self.within(&[name], attribute, |w| {
             for (at, v) in path.iter().enumerate() {
@@ -192,12 +194,13 @@ pub(crate) fn svg(tree: &Tree, is_relative: bool, decimals: usize) -> String {
         let command = if is_relative { "l" } else { "L" };
         let mut out = format!("M {} {} {command}", text(first.x), text(-first.y));
         for pair in path[..path.len() - usize::from(is_ring)].windows(2) {
-            let [x, y] = match is_relative {
-                true => [
+            let [x, y] = if is_relative {
+                [
                     rounded(pair[1].x) - rounded(pair[0].x),
                     rounded(pair[1].y) - rounded(pair[0].y),
-                ],
-                false => [pair[1].x, pair[1].y],
+                ]
+            } else {
+                [pair[1].x, pair[1].y]
             };
             out.extend([" ", &text(x), " ", &text(-y)]);
         }

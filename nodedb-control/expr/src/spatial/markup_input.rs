@@ -193,10 +193,12 @@ impl Reader<'_> {
         for child in &element.children {
             // GML wraps each member in an element, and KML does not.
             let is_wrapper = child.name.trim_end_matches('s').ends_with("Member");
-            let own = match is_wrapper {
-                true if child.children.is_empty() => return Err(unsupported("xlink")),
-                true => &child.children[..],
-                false => std::slice::from_ref(child),
+            let own = if !is_wrapper {
+                std::slice::from_ref(child)
+            } else if child.children.is_empty() {
+                return Err(unsupported("xlink"));
+            } else {
+                &child.children[..]
             };
             for member in own {
                 members.push(self.tree(member)?);
@@ -225,9 +227,10 @@ pub(crate) fn from_kml(text: &str) -> Result<Geometry> {
         has_z: true,
     };
     let tree = reader.tree(&parse(text)?)?;
-    let parts = match tree.is_single() {
-        true => tree,
-        false => Tree::simplest(tree.members),
+    let parts = if tree.is_single() {
+        tree
+    } else {
+        Tree::simplest(tree.members)
     };
     reader.finish(&parts, SRID_WGS84)
 }

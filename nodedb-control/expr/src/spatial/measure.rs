@@ -86,9 +86,10 @@ pub(crate) fn inner_point(polygon: &Tree) -> (f64, Coord) {
     let [_, mut below, _, mut above] = bounds::around(polygon.paths[0].iter().map(Vertex::xy));
     let middle = (below + above) / 2.0;
     for Vertex { y, .. } in polygon.vertices() {
-        match y <= middle {
-            true => below = below.max(y),
-            false => above = above.min(y),
+        if y <= middle {
+            below = below.max(y);
+        } else {
+            above = above.min(y);
         }
     }
     let y = (below + above) / 2.0;

@@ -60,9 +60,10 @@ pub(crate) fn mapped(shape: &Shape, to: impl Fn(Coord) -> Result<Coord>) -> Resu
             return Ok(c);
         }
         let moved = to(c)?;
-        match moved.x.is_finite() && moved.y.is_finite() {
-            true => Ok(moved),
-            false => Err(invalid("coordinates must be finite")),
+        if moved.x.is_finite() && moved.y.is_finite() {
+            Ok(moved)
+        } else {
+            Err(invalid("coordinates must be finite"))
         }
     })
 }

@@ -169,9 +169,10 @@ pub(crate) fn intersection(a: &Geometry, b: &Geometry) -> Result<Geometry> {
         lines = cut(&lines, &prepared_polygons(&polygons)?, is_outside)?;
     }
     let covered = prepared_collection(&lines, &polygons)?;
-    let tolerance = match polygons.is_empty() {
-        true => 0.0,
-        false => clip::tolerance(&bounds::union(*whole_a.bounds(), *whole_b.bounds())),
+    let tolerance = if polygons.is_empty() {
+        0.0
+    } else {
+        clip::tolerance(&bounds::union(*whole_a.bounds(), *whole_b.bounds()))
     };
     let is_apart = |c: Coord| {
         let around = bounds::widened(bounds::between(c, c), tolerance);
@@ -261,9 +262,10 @@ pub(crate) fn dissolved(geometry: &Geometry) -> Result<Geometry> {
         return Ok(geometry.clone());
     }
     let mut parts = Parts::measurable(geometry)?;
-    let areas = match parts.points.is_empty() && parts.lines.is_empty() {
-        true => Vec::new(),
-        false => parts.polygons.clone(),
+    let areas = if parts.points.is_empty() && parts.lines.is_empty() {
+        Vec::new()
+    } else {
+        parts.polygons.clone()
     };
     parts.polygons = merged(parts.polygons)?;
     Geometry::of_shape(united(parts, &areas)?.into_shape(2), geometry.srid())

@@ -140,9 +140,12 @@ pub(crate) fn median(geometry: &Geometry) -> Result<Geometry> {
     for _ in 0..ROUNDS_MAX {
         let is_met = |point: &Vertex| between(point, &estimate) <= tolerance;
         let met: f64 = points.iter().filter(|p| is_met(p)).map(|p| p.m).sum();
-        let next = mean(&|point| match is_met(point) {
-            true => 0.0,
-            false => point.m / between(point, &estimate),
+        let next = mean(&|point| {
+            if is_met(point) {
+                0.0
+            } else {
+                point.m / between(point, &estimate)
+            }
         });
         let step = between(&next, &estimate);
         if step * next.m <= met || step <= tolerance {

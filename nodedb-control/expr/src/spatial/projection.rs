@@ -34,9 +34,10 @@ pub(crate) fn tile(
     let [x0, y0, x1, y1] =
         area.ok_or_else(|| invalid("the bounds of the world must not be empty"))?;
     let (width, height) = ((x1 - x0) / count, (y1 - y0) / count);
-    let (left, right) = match 1.0 + 2.0 * margin > count {
-        true => (x0, x1),
-        false => (x0 + width * (x - margin), x0 + width * (x + 1.0 + margin)),
+    let (left, right) = if 1.0 + 2.0 * margin > count {
+        (x0, x1)
+    } else {
+        (x0 + width * (x - margin), x0 + width * (x + 1.0 + margin))
     };
     let (low, high) = (y1 - height * (y + 1.0 + margin), y1 - height * (y - margin));
     Geometry::rectangle(

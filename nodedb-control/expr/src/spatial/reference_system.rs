@@ -209,12 +209,13 @@ impl System {
             proj4rs::transform::transform(from, to, &mut point).map_err(|error| {
                 invalid(format!("could not transform ({}, {}): {error}", v.x, v.y))
             })?;
-            let (x, y) = match to.is_latlong() {
-                true => (
+            let (x, y) = if to.is_latlong() {
+                (
                     point.0.to_degrees() / to_unit,
                     point.1.to_degrees() / to_unit,
-                ),
-                false => (point.0, point.1),
+                )
+            } else {
+                (point.0, point.1)
             };
             let z = if uses_z { point.2 } else { v.z };
             Ok(Vertex { x, y, z, m: v.m })

@@ -106,18 +106,21 @@ fn structured(tree: &Tree, keeps_collapsed: bool) -> Result<Tree> {
         for ring in &leaf.paths[1..] {
             let hole = inside(ring)?;
             // A hole that lies outside is a polygon of its own.
-            match of(OverlayRule::Intersect, &shell, &hole)?.is_empty() {
-                true => polygons.extend(hole),
-                false => holes.extend(hole),
+            if of(OverlayRule::Intersect, &shell, &hole)?.is_empty() {
+                polygons.extend(hole)
+            } else {
+                holes.extend(hole)
             }
         }
         polygons.extend(of(OverlayRule::Difference, &shell, &holes)?);
     }
     let parts = [polygon_trees(overlay::merged(polygons)?), others].concat();
-    Ok(match parts.is_empty() {
-        true => Tree::empty(tree.kind),
-        false if tree.is_single() => Tree::simplest(parts),
-        false => Tree::collected(parts),
+    Ok(if parts.is_empty() {
+        Tree::empty(tree.kind)
+    } else if tree.is_single() {
+        Tree::simplest(parts)
+    } else {
+        Tree::collected(parts)
     })
 }
 
@@ -154,9 +157,10 @@ fn valid(tree: Tree) -> Result<Tree> {
     ];
     let groups = groups.into_iter().filter(|group| !group.is_empty());
     let result = Tree::simplest(groups.map(Tree::simplest).collect());
-    Ok(match result.is_single() && !tree.is_single() {
-        true => Tree::collected(vec![result]),
-        false => result,
+    Ok(if result.is_single() && !tree.is_single() {
+        Tree::collected(vec![result])
+    } else {
+        result
     })
 }
 
@@ -200,9 +204,10 @@ pub(crate) fn on_grid(geometry: &Geometry, size: f64) -> Result<Geometry> {
     edit::snap(&mut tree, Vertex::default(), Vertex::default())?;
     parts.extend(tree.leaves_of(Kind::LineString));
     parts.extend(tree.leaves_of(Kind::Point));
-    let mut result = match parts.is_empty() {
-        true => Tree::empty(tree.kind),
-        false => Tree::simplest(parts),
+    let mut result = if parts.is_empty() {
+        Tree::empty(tree.kind)
+    } else {
+        Tree::simplest(parts)
     };
     let position = |v: Vertex| Vertex {
         x: v.x / scale,
@@ -415,9 +420,10 @@ pub(crate) fn split(geometry: &Geometry, blade: &Geometry) -> Result<Geometry> {
         }
     }
     let all = Tree::collection(Kind::GeometryCollection, pieces);
-    match by_points {
-        true => all.like(geometry),
-        false => elevated(&all, geometry),
+    if by_points {
+        all.like(geometry)
+    } else {
+        elevated(&all, geometry)
     }
 }
 

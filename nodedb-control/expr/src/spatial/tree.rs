@@ -167,9 +167,10 @@ impl Tree {
 
     /// The direct members of a collection. A single shape is its own only member.
     pub(crate) fn into_members(self) -> Vec<Tree> {
-        match self.is_single() {
-            true => vec![self],
-            false => self.members,
+        if self.is_single() {
+            vec![self]
+        } else {
+            self.members
         }
     }
 
@@ -207,9 +208,10 @@ impl Tree {
     /// Calls `change` for each point, line and polygon that is not empty.
     pub(crate) fn edit(&mut self, change: &mut dyn FnMut(&mut Tree) -> Result<()>) -> Result<()> {
         budget::spend(1 + self.paths.iter().map(Vec::len).sum::<usize>());
-        match self.paths.is_empty() {
-            true => self.members.iter_mut().try_for_each(|one| one.edit(change)),
-            false => change(self),
+        if self.paths.is_empty() {
+            self.members.iter_mut().try_for_each(|one| one.edit(change))
+        } else {
+            change(self)
         }
     }
 

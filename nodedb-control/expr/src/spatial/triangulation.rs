@@ -115,11 +115,12 @@ impl Triangulation {
 
     /// Each edge once. Sites on one straight line have edges, but no triangles.
     fn edges(&self) -> BTreeSet<Edge> {
-        match self.apexes.is_empty() {
-            true => (1..self.sites.len()).map(|at| (at - 1, at)).collect(),
-            false => budget::ticking(self.apexes.keys())
+        if self.apexes.is_empty() {
+            (1..self.sites.len()).map(|at| (at - 1, at)).collect()
+        } else {
+            budget::ticking(self.apexes.keys())
                 .map(|&(a, b)| (a.min(b), a.max(b)))
-                .collect(),
+                .collect()
         }
     }
 
@@ -265,9 +266,10 @@ pub(crate) fn voronoi(
             parts.push(Tree::polygon(vec![path]));
         }
     }
-    let kind = match wants_lines {
-        true => Kind::MultiLineString,
-        false => Kind::GeometryCollection,
+    let kind = if wants_lines {
+        Kind::MultiLineString
+    } else {
+        Kind::GeometryCollection
     };
     let mut all = Tree::collection(kind, parts);
     all.remove_collapsed();

@@ -69,9 +69,10 @@ pub(crate) fn placed(
     }
     let is_polygon = tree.kind == Kind::MultiPolygon;
     let result = Tree::simplest(tree.members);
-    match is_polygon {
-        true => Geometry::of_shape(result.shape(), geometry.srid()).map(Some),
-        false => result.like(geometry).map(Some),
+    if is_polygon {
+        Geometry::of_shape(result.shape(), geometry.srid()).map(Some)
+    } else {
+        result.like(geometry).map(Some)
     }
 }
 

@@ -67,9 +67,10 @@ impl ColumnStatistics {
 
         // If the list cannot be complete, a value must be clearly more frequent than chance would make it.
         let mean = present as f64 / distinct.max(1.0);
-        let count_min = match sampled_share >= 1.0 || counts.len() <= FREQUENT_VALUES_MAX {
-            true => 2.0,
-            false => mean + 4.0 * mean.sqrt() + 3.0,
+        let count_min = if sampled_share >= 1.0 || counts.len() <= FREQUENT_VALUES_MAX {
+            2.0
+        } else {
+            mean + 4.0 * mean.sqrt() + 3.0
         };
         let points = counts
             .into_iter()

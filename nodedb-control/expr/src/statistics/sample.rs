@@ -97,12 +97,13 @@ impl Sampler {
             hash_max: (wanted as f64 / self.rows as f64 * u64::MAX as f64) as u64,
             next: AtomicU64::new(u64::from(seed) << 40),
         };
-        let (sources, set) = match self.columns.is_empty() {
-            true => (Vec::new(), SetExpr::Nothing),
-            false => (
+        let (sources, set) = if self.columns.is_empty() {
+            (Vec::new(), SetExpr::Nothing)
+        } else {
+            (
                 vec![Source::Expression(Arc::new(choice))],
                 SetExpr::Source(0),
-            ),
+            )
         };
         SetQuery {
             output: Output::Rows(

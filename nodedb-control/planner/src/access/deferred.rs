@@ -45,10 +45,11 @@ impl LockPlan {
         let mut query = (*self.query).clone();
         let has_calls = |(_, e): &(ColumnId, Expr)| e.sequence_calls() > 0 || e.calls_routine();
         // Calls in the select list are made only for the rows that are read.
-        let limited = match matches!(&query.rel, Rel::Project { expressions, .. } if expressions.iter().any(has_calls))
+        let limited = if matches!(&query.rel, Rel::Project { expressions, .. } if expressions.iter().any(has_calls))
         {
-            true => query.rel.inputs_mut().swap_remove(0),
-            false => &mut query.rel,
+            query.rel.inputs_mut().swap_remove(0)
+        } else {
+            &mut query.rel
         };
         if limit.is_some() {
             let input = Box::new(limited.clone());

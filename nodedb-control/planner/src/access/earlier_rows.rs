@@ -106,9 +106,10 @@ impl Known {
             };
             let constant = |at| Ok(Expr::Constant(value_at(values, at, data_type)?, *data_type));
             let list: Vec<Expr> = (0..values.len()).map(constant).collect::<Result<_>>()?;
-            return Ok(Some(match list.is_empty() {
-                true => Expr::bool(false),
-                false => Expr::InList(Box::new(operand.clone()), list),
+            return Ok(Some(if list.is_empty() {
+                Expr::bool(false)
+            } else {
+                Expr::InList(Box::new(operand.clone()), list)
             }));
         }
         Ok(None)

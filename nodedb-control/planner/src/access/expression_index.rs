@@ -72,9 +72,10 @@ impl<'a> IndexedExpressions<'a> {
     /// column is NULL where its predicate is false.
     pub(crate) fn term(&self, e: Expr) -> Expr {
         let mut conditions = self.partial.iter().flat_map(|partial| &partial.condition);
-        match conditions.any(|term| term.is_equivalent(&e)) {
-            true => self.replaced(e, &[]),
-            false => self.replaced(e, &self.partial),
+        if conditions.any(|term| term.is_equivalent(&e)) {
+            self.replaced(e, &[])
+        } else {
+            self.replaced(e, &self.partial)
         }
     }
 

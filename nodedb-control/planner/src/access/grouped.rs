@@ -253,10 +253,10 @@ impl List<'_> {
             },
         };
         let is_sum = matches!(call.kind, AggregateKind::Sum | AggregateKind::Avg);
-        let argument = call.arguments.first().map(|e| match is_sum {
-            true => without_widening(e),
-            false => e,
-        });
+        let argument = call
+            .arguments
+            .first()
+            .map(|e| if is_sum { without_widening(e) } else { e });
         let of = match argument {
             None => None,
             // Of `count(1)` every row counts.

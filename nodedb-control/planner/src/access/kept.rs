@@ -191,9 +191,10 @@ fn is_comparison(e: &Expr) -> bool {
 /// [`KeptQuery::shape`].
 fn terms<'a>(scan: &Scan, conjuncts: &'a [Expr]) -> (Cow<'a, [Expr]>, Vec<Option<ColumnId>>) {
     let indexed = IndexedExpressions::of(scan, conjuncts);
-    let terms: Cow<'a, [Expr]> = match scan.computed.is_empty() {
-        true => conjuncts.into(),
-        false => conjuncts.iter().map(|e| indexed.term(e.clone())).collect(),
+    let terms: Cow<'a, [Expr]> = if scan.computed.is_empty() {
+        conjuncts.into()
+    } else {
+        conjuncts.iter().map(|e| indexed.term(e.clone())).collect()
     };
     let mut shape = Vec::from_iter(indexed.partial_columns().map(Some));
     for term in terms.iter() {

@@ -186,10 +186,11 @@ impl KeyRead {
 
 /// Puts the bytes of another column's value behind those of a key.
 fn push_key(key: &mut Vec<u8>, value: &Value) -> Result<()> {
-    match key.is_empty() {
+    if key.is_empty() {
         // As long as it is, no more.
-        true => *key = key::of(value)?,
-        false => key::encode(value, key)?,
+        *key = key::of(value)?;
+    } else {
+        key::encode(value, key)?;
     }
     Ok(())
 }

@@ -95,10 +95,12 @@ impl Lookup {
     /// count, if known. `is_selective` says that the keys probably match only part of the table.
     pub fn keys_max(self, scan: &Scan, rows: Option<u64>, is_selective: bool) -> usize {
         let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
-        let speed = match scan.collection.engine.has_columns() {
-            true if !is_selective && self != Lookup::Key => return threshold(FEW_KEYS, 1),
-            true => COLUMNAR_SPEED,
-            false => 1,
+        let speed = if !scan.collection.engine.has_columns() {
+            1
+        } else if !is_selective && self != Lookup::Key {
+            return threshold(FEW_KEYS, 1);
+        } else {
+            COLUMNAR_SPEED
         };
         let rows_per_key = match self {
             Lookup::Key => ROWS_PER_KEY,

@@ -213,9 +213,10 @@ impl<'a> Wanted<'a> {
                 .any(|term| Some(term.0) == column);
             is_sorted && is_its_key(data_type)
         };
-        let ties = match shown.iter().flat_map(Expr::columns).all(is_same_in_ties) {
-            true => Ties::Any,
-            false => Ties::By(self.ties(&walk).to_vec()),
+        let ties = if shown.iter().flat_map(Expr::columns).all(is_same_in_ties) {
+            Ties::Any
+        } else {
+            Ties::By(self.ties(&walk).to_vec())
         };
         Ok(Order::Index {
             index: walk.tree.id(),

@@ -292,9 +292,10 @@ impl Condition {
         match e {
             Expr::And(terms) | Expr::Or(terms) => {
                 let terms: Vec<Condition> = terms.iter().map(|term| of(term, truth)).collect();
-                match matches!(e, Expr::And(_)) == truth {
-                    true => Condition::And(terms),
-                    false => Condition::Or(terms),
+                if matches!(e, Expr::And(_)) == truth {
+                    Condition::And(terms)
+                } else {
+                    Condition::Or(terms)
                 }
             }
             Expr::Not(inner) => of(inner, !truth),
@@ -511,9 +512,10 @@ impl Path<'_> {
     /// Converts the path to a predicate of a set query.
     pub(super) fn into_source(mut self, scan: &Scan) -> Result<Source> {
         if let Some(index) = self.tree.id() {
-            let op = match self.spans == [[Op::IsNull]] {
-                true => Op::IsNull,
-                false => self.into_op()?,
+            let op = if self.spans == [[Op::IsNull]] {
+                Op::IsNull
+            } else {
+                self.into_op()?
             };
             let op = IndexOp::Ordered(op);
             return Ok(Source::Index { index, op });

@@ -200,9 +200,10 @@ impl TableRead {
             return Ok(None);
         };
         let (conjuncts, offset) = (folded(&self.conjuncts, given)?, offset.unwrap_or(0));
-        let projection = match self.projection.is_plain() {
-            true => self.projection.clone(),
-            false => Arc::new(self.projection.folded(given)?),
+        let projection = if self.projection.is_plain() {
+            self.projection.clone()
+        } else {
+            Arc::new(self.projection.folded(given)?)
         };
         Ok(match &self.access {
             Access::Get(chain, output) => {

@@ -196,9 +196,10 @@ fn floor(value: &Value, data_type: DataType) -> Option<Floor> {
         }
         _ => return None,
     };
-    Some(match is_equal {
-        true => Floor::Equal(own),
-        false => Floor::Above(own),
+    Some(if is_equal {
+        Floor::Equal(own)
+    } else {
+        Floor::Above(own)
     })
 }
 

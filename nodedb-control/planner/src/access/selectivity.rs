@@ -55,9 +55,10 @@ pub(crate) fn guess(e: &Expr) -> f64 {
 /// Estimates how many rows of a table satisfy all `conditions`. Returns `None` if the scan may use no sample.
 pub fn sampled_rows(scan: &Scan, conditions: &[Expr]) -> Option<f64> {
     let mut estimator = Estimator::of(scan)?;
-    Some(match is_one_row(scan, conditions) {
-        true => 1.0,
-        false => estimator.rows(conditions),
+    Some(if is_one_row(scan, conditions) {
+        1.0
+    } else {
+        estimator.rows(conditions)
     })
 }
 
@@ -130,11 +131,12 @@ impl<'a> Estimator<'a> {
             let (id, _) = computed.iter().find(|(_, own)| own == part)?;
             Some(Expr::column(*id, part.data_type()))
         };
-        let share = match computed.is_empty() {
-            true => self.all(conditions),
-            false => self.all(&Vec::from_iter(
+        let share = if computed.is_empty() {
+            self.all(conditions)
+        } else {
+            self.all(&Vec::from_iter(
                 conditions.into_iter().map(|e| e.clone().replace(&stored)),
-            )),
+            ))
         };
         (share * self.table_rows).max(1.0)
     }
@@ -199,9 +201,10 @@ impl<'a> Estimator<'a> {
     fn average(&self, e: &Expr) -> Option<(f64, Basis)> {
         let (at, value) = equated(self.scan, e)?;
         let share = (1.0 - self.column(at)?.null_share) / self.distinct(at)?;
-        match value.any(|part| matches!(part, Expr::Column { .. })) {
-            true => Some((share, Basis::Sample)),
-            false => Some((share, Basis::Average)),
+        if value.any(|part| matches!(part, Expr::Column { .. })) {
+            Some((share, Basis::Sample))
+        } else {
+            Some((share, Basis::Average))
         }
     }
 

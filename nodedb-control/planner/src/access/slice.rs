@@ -193,9 +193,10 @@ fn intersection(a: &[(i64, i64)], b: &[(i64, i64)]) -> Intervals<i64> {
     while let (Some(one), Some(other)) = (a.get(i), b.get(j)) {
         let (low, high) = (one.0.max(other.0), one.1.min(other.1));
         both.extend((low <= high).then_some((low, high)));
-        match one.1 < other.1 {
-            true => i += 1,
-            false => j += 1,
+        if one.1 < other.1 {
+            i += 1;
+        } else {
+            j += 1;
         }
     }
     both

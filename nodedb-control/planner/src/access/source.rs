@@ -84,9 +84,10 @@ impl<'a> Sources<'a> {
         let known = conjuncts.into_iter().map(|e| self.without_null_queries(e));
         let known: Vec<Expr> = known.map(without_null_keys).collect::<Result<_>>()?;
         let scan = self.scan;
-        match is_array(&scan.collection) && keys_of(scan, known.clone())?.is_none() {
-            true => self.slice(known),
-            false => self.conjunction(known),
+        if is_array(&scan.collection) && keys_of(scan, known.clone())?.is_none() {
+            self.slice(known)
+        } else {
+            self.conjunction(known)
         }
     }
 
@@ -171,9 +172,10 @@ impl<'a> Sources<'a> {
         };
         self.scan.indexes.iter().filter(narrows).find_map(|index| {
             let call = call_of(self.scan, e)?;
-            let op = match is_spatial(index) {
-                true => spatial::candidates(index, &call)?,
-                false => inverted::candidates(&self.scan.collection, index, &call)?,
+            let op = if is_spatial(index) {
+                spatial::candidates(index, &call)?
+            } else {
+                inverted::candidates(&self.scan.collection, index, &call)?
             };
             Some(Source::Index {
                 index: index.id,
@@ -358,9 +360,10 @@ impl<'a> Sources<'a> {
         unknown: Unknown,
     ) -> Result<SetExpr> {
         let mut plain = Vec::new();
-        let (met, terms) = match and {
-            true => self.met(terms)?,
-            false => (Vec::new(), self.with_sources(terms)?),
+        let (met, terms) = if and {
+            self.met(terms)?
+        } else {
+            (Vec::new(), self.with_sources(terms)?)
         };
         sets.extend(met);
         for (term, source) in terms {
@@ -417,9 +420,12 @@ impl<'a> Sources<'a> {
     ) -> Result<SetExpr> {
         let before = self.guards.len();
         if unknown == Unknown::IsFalse && term.may_fail() {
-            let guard = |e: &Expr| match and {
-                true => e.clone(),
-                false => Expr::Same(Box::new(e.clone()), Box::new(Expr::bool(true))).negate(),
+            let guard = |e: &Expr| {
+                if and {
+                    e.clone()
+                } else {
+                    Expr::Same(Box::new(e.clone()), Box::new(Expr::bool(true))).negate()
+                }
             };
             self.guards
                 .extend(earlier.iter().take(GUARDS_MAX - before).map(guard));
@@ -519,9 +525,10 @@ impl<'a> Sources<'a> {
         });
         let collection = &self.scan.collection;
         let placed = |key: Box<[u8]>| (collection.shard_of(&key, seed, shards), key);
-        Ok(Source::KeyList(Arc::new(match collection.has_key() {
-            true => KeyList::of_bytes(keys.map(placed), shards),
-            false => KeyList::of_hidden(keys.collect(), shards),
+        Ok(Source::KeyList(Arc::new(if collection.has_key() {
+            KeyList::of_bytes(keys.map(placed), shards)
+        } else {
+            KeyList::of_hidden(keys.collect(), shards)
         })))
     }
 
@@ -616,9 +623,10 @@ impl<'a> Sources<'a> {
 
 /// Marks an expression whose errors could tell a restricted session about the hidden rows of `scan` (S1).
 pub(super) fn observed(compiled: Compiled, scan: &Scan) -> Compiled {
-    match scan.hints.is_oblivious {
-        true => compiled.observed(crate::failing::can_fail_on_cores),
-        false => compiled,
+    if scan.hints.is_oblivious {
+        compiled.observed(crate::failing::can_fail_on_cores)
+    } else {
+        compiled
     }
 }
 

@@ -221,9 +221,10 @@ fn cut(batches: Vec<RecordBatch>, limit: Option<usize>) -> Result<Vec<RecordBatc
             break;
         }
         let rows = batch.num_rows().min(left);
-        kept.push(match rows == batch.num_rows() {
-            true => batch,
-            false => batch.slice(0, rows),
+        kept.push(if rows == batch.num_rows() {
+            batch
+        } else {
+            batch.slice(0, rows)
         });
         left -= rows;
     }

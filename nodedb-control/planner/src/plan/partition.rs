@@ -28,9 +28,10 @@ pub struct PartitionedWrite {
 impl PartitionedWrite {
     /// Returns the leaf partitions that the write can change.
     pub fn leaves(&self) -> Vec<CollectionId> {
-        match self.inserted.is_some() || !self.updated.is_empty() {
-            true => self.router.leaves(),
-            false => self.plans.iter().map(|plan| plan.collection.id).collect(),
+        if self.inserted.is_some() || !self.updated.is_empty() {
+            self.router.leaves()
+        } else {
+            self.plans.iter().map(|plan| plan.collection.id).collect()
         }
     }
 }

@@ -203,9 +203,10 @@ impl Returning {
     /// `UnknownWithEffects` if `returning` has side effects, and otherwise `Unknown`. It is never `Small`, because
     /// constraints can contain arbitrary expressions.
     pub fn cost_of_write(returning: Option<&Returning>) -> Cost {
-        match returning.is_some_and(|returning| returning.projection.has_effects()) {
-            true => Cost::UnknownWithEffects,
-            false => Cost::Unknown,
+        if returning.is_some_and(|returning| returning.projection.has_effects()) {
+            Cost::UnknownWithEffects
+        } else {
+            Cost::Unknown
         }
     }
 }

@@ -214,10 +214,11 @@ fn lifted(graph: &mut Graph, e: Expr, sides: &mut [Side]) -> Result<Expr> {
         side.added.push((id, e));
         return Ok(Expr::column(id, data_type));
     }
-    match is_opaque(&e) {
-        true => Err(Failure::unsupported(
+    if is_opaque(&e) {
+        Err(Failure::unsupported(
             "calling a routine with columns from both sides of this join",
-        )),
-        false => e.map_children(&mut |child| lifted(graph, child, sides)),
+        ))
+    } else {
+        e.map_children(&mut |child| lifted(graph, child, sides))
     }
 }

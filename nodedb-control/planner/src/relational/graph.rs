@@ -242,12 +242,13 @@ pub(super) fn join(kind: JoinKind, left: Rel, right: Rel, on: Vec<Expr>) -> Rel 
 
 /// Puts a filter with `conditions` on top of `input`. Returns `input` unchanged if there are no conditions.
 pub(super) fn filter(input: Rel, conditions: Vec<Expr>) -> Rel {
-    match conditions.is_empty() {
-        true => input,
-        false => Rel::Filter {
+    if conditions.is_empty() {
+        input
+    } else {
+        Rel::Filter {
             input: Box::new(input),
             predicate: Expr::all(conditions),
-        },
+        }
     }
 }
 

@@ -112,12 +112,11 @@ pub(super) fn lower_conditions(graph: &Graph, rel: &mut Rel) {
                 (input, terms) = (*below, [predicate.conjuncts(), terms].concat());
             }
             let rest = lower(graph, &mut input, terms);
-            match rest.is_empty() {
-                true => {
-                    lower_conditions(graph, &mut input);
-                    input
-                }
-                false => filter(input, rest),
+            if rest.is_empty() {
+                lower_conditions(graph, &mut input);
+                input
+            } else {
+                filter(input, rest)
             }
         }
         Rel::Join {

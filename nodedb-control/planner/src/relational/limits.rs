@@ -63,12 +63,13 @@ fn visit(graph: &Graph, rel: &mut Rel) {
 }
 
 fn sorted(input: Rel, keys: Vec<SortKey>) -> Rel {
-    match keys.is_empty() {
-        true => input,
-        false => Rel::Sort {
+    if keys.is_empty() {
+        input
+    } else {
+        Rel::Sort {
             input: Box::new(input),
             keys,
-        },
+        }
     }
 }
 

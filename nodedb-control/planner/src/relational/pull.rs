@@ -222,9 +222,12 @@ impl Pull<'_> {
             .iter()
             .filter(|e| is_equality(e) && self.refers(e));
         let mut operands = keys.flat_map(Expr::children).filter(|e| raises(e));
-        operands.all(|e| match is_outer(e) {
-            true => !self.is_conditional && !conditions.iter().any(is_outer),
-            false => conditions.len() == 1 || self.refers(e),
+        operands.all(|e| {
+            if is_outer(e) {
+                !self.is_conditional && !conditions.iter().any(is_outer)
+            } else {
+                conditions.len() == 1 || self.refers(e)
+            }
         })
     }
 
@@ -364,9 +367,10 @@ impl Pull<'_> {
             let id = self.graph.fresh();
             let key = Box::new(Expr::column(id, inner.data_type()));
             keys.push((id, inner));
-            equal.push(match exact {
-                true => Expr::Same(key, Box::new(outer)),
-                false => Expr::Compare(CompareOp::Eq, key, Box::new(outer)),
+            equal.push(if exact {
+                Expr::Same(key, Box::new(outer))
+            } else {
+                Expr::Compare(CompareOp::Eq, key, Box::new(outer))
             });
         }
         Some((keys, equal))
@@ -419,9 +423,10 @@ impl Pull<'_> {
         let mut rel = join(JoinKind::Left, left.clone(), grouped, equal);
         let mut expressions = kept(&around);
         expressions.extend(values.iter().map(|value| {
-            let e = match counts.contains(&value.0) {
-                true => count_or_zero(value),
-                false => column(value),
+            let e = if counts.contains(&value.0) {
+                count_or_zero(value)
+            } else {
+                column(value)
             };
             (value.0, e)
         }));

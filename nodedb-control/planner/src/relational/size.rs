@@ -37,9 +37,10 @@ impl Graph {
 
     /// Estimates the rows of a table. Without a count, each foreign key suggests that the table is larger.
     pub(super) fn table_rows(&self, scan: &Scan) -> f64 {
-        let known = match self.is_executing {
-            true => counted_rows(scan),
-            false => scan.hints.statistics.as_ref().and_then(|own| own.rows()),
+        let known = if self.is_executing {
+            counted_rows(scan)
+        } else {
+            scan.hints.statistics.as_ref().and_then(|own| own.rows())
         };
         let assumed = UNKNOWN_ROWS * (1 + 3 * scan.collection.references.len()) as f64;
         known.map_or(assumed, |rows| (rows as f64).max(1.0))

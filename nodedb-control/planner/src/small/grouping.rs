@@ -85,9 +85,10 @@ impl Planner<'_> {
             planned.total = UNBOUNDED;
         }
         planned.sorted = planned.sorted.min(demanded);
-        planned.rows = match keys.is_empty() {
-            true => 1.0,
-            false => (planned.rows / GROUP_ROWS).max(1.0),
+        planned.rows = if keys.is_empty() {
+            1.0
+        } else {
+            (planned.rows / GROUP_ROWS).max(1.0)
         };
         self.filter(planned.then(needs, Step::Aggregate { keys, calls }), &above)
     }
@@ -119,9 +120,12 @@ impl Planner<'_> {
             } else {
                 columns.clone()
             };
-            let shown = Vec::from_iter(all.iter().map(|(id, of)| match columns.contains(id) {
-                true => (*id, Expr::column(*id, *of)),
-                false => (*id, Expr::Constant(Value::Null, *of)),
+            let shown = Vec::from_iter(all.iter().map(|(id, of)| {
+                if columns.contains(id) {
+                    (*id, Expr::column(*id, *of))
+                } else {
+                    (*id, Expr::Constant(Value::Null, *of))
+                }
             }));
             // In ascending order NULLs come last anyway.
             let known = || term(Expr::IsNull(Box::new(key.expr.clone())).negate());

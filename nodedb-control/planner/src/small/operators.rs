@@ -295,9 +295,10 @@ impl Planner<'_> {
             add_uses(e, &mut below.columns);
         }
         // With the sort below it, the projection is computed only for the rows within a limit.
-        let mut planned = match shown.iter().any(|(_, e)| e.as_column().is_none()) {
-            true => self.ordered(input, below)?,
-            false => self.rel(input, below)?,
+        let mut planned = if shown.iter().any(|(_, e)| e.as_column().is_none()) {
+            self.ordered(input, below)?
+        } else {
+            self.rel(input, below)?
         };
         for (_, e) in &mut shown {
             planned = self.lift(planned, e)?;
@@ -340,9 +341,10 @@ impl Planner<'_> {
             branches.push(branch.sort(&demand.order));
         }
         let planned = Planned::append(branches, demand.order);
-        Some(match all {
-            true => planned,
-            false => planned.then(Needs::Rows, Step::Distinct(references(columns))),
+        Some(if all {
+            planned
+        } else {
+            planned.then(Needs::Rows, Step::Distinct(references(columns)))
         })
     }
 

@@ -73,9 +73,10 @@ impl Planner<'_> {
                     .fused_rows(scan, &own, demand)
                     .filter(|_| policy.is_empty());
             }
-            let (planned, above) = match policy.is_empty() {
-                true => planner.read(scan, &own, demand)?,
-                false => planner.read_visible(scan, &own, demand.clone(), &policy)?,
+            let (planned, above) = if policy.is_empty() {
+                planner.read(scan, &own, demand)?
+            } else {
+                planner.read_visible(scan, &own, demand.clone(), &policy)?
             };
             planner.filter(planned, &above)
         })
@@ -177,9 +178,10 @@ impl Planner<'_> {
         rows = super::sampled::rows(scan, &conditions, &served, rows);
         let is_correlated = |term: &Term| !term.uses.is_subset(own);
         let is_seek = served.iter().any(|at| is_correlated(&inside[*at]));
-        let (sorted, order) = match rows > 1.0 {
-            true => ordering(&paths, &conditions, &demand.order, own),
-            false => (0, Vec::new()),
+        let (sorted, order) = if rows > 1.0 {
+            ordering(&paths, &conditions, &demand.order, own)
+        } else {
+            (0, Vec::new())
         };
         let mut wanted = demand.columns.clone();
         order

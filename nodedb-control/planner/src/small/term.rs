@@ -41,9 +41,10 @@ pub(super) fn simplified(e: Expr) -> Expr {
     match e {
         Expr::And(all) => {
             let all: Vec<Expr> = all.into_iter().map(simplified).collect();
-            match all.iter().any(is_false) {
-                true => Expr::bool(false),
-                false => Expr::And(all),
+            if all.iter().any(is_false) {
+                Expr::bool(false)
+            } else {
+                Expr::And(all)
             }
         }
         Expr::Or(any) => {
@@ -194,18 +195,20 @@ impl Planner<'_> {
         // Copies of a relation share their ids, so a column of the input could capture a reference to the outer row.
         opaque.extend(ids(input));
         for (id, e) in definitions {
-            match e.has_subquery() {
-                true => opaque.insert(*id),
-                false => opaque.remove(id),
+            if e.has_subquery() {
+                opaque.insert(*id);
+            } else {
+                opaque.remove(id);
             };
         }
         let mut above = Vec::new();
         for own in &demand.terms {
-            match own.uses.is_disjoint(&opaque) {
-                true => below
+            if own.uses.is_disjoint(&opaque) {
+                below
                     .terms
-                    .extend(terms(&self.inlined(&own.expr, definitions)?)),
-                false => above.push(own.clone()),
+                    .extend(terms(&self.inlined(&own.expr, definitions)?))
+            } else {
+                above.push(own.clone())
             }
         }
         for key in keys_without(&demand.order, &opaque) {

@@ -113,9 +113,10 @@ pub(super) async fn write(
             return Err(Failure::unsupported("CREATE TOKEN with an Idempotency-Key")
                 .with_detail("The reply would be stored with the token in it."));
         }
-        let sent = match body.shape.is_table() {
-            true => body.table(&mut execution, session.style()).await,
-            false => body.result(&mut execution, session.notices()).await,
+        let sent = if body.shape.is_table() {
+            body.table(&mut execution, session.style()).await
+        } else {
+            body.result(&mut execution, session.notices()).await
         };
         sent.map_err(|cause| execution.undelivered(cause))?;
     }

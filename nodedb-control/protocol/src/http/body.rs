@@ -67,9 +67,10 @@ impl Shape {
                 }
             }
         }
-        match is_open {
-            true => Some(Shape::Json),
-            false => best.map(|(_, shape)| shape),
+        if is_open {
+            Some(Shape::Json)
+        } else {
+            best.map(|(_, shape)| shape)
         }
     }
 

@@ -99,9 +99,10 @@ impl File {
             self.hash,
             if is_gzip { "-gzip" } else { "" }
         );
-        let caching = match self.path.starts_with("/assets/") {
-            true => "public, max-age=31536000, immutable",
-            false => "no-cache",
+        let caching = if self.path.starts_with("/assets/") {
+            "public, max-age=31536000, immutable"
+        } else {
+            "no-cache"
         };
         let is_cached = items(request, header::IF_NONE_MATCH)
             .any(|known| known.trim_start_matches("W/") == tag);

@@ -44,13 +44,14 @@ impl BodyMemory {
 
     /// Fails with 54000 if a restricted session has sent so many values that decoding them would stall the worker (B2).
     pub fn check_restricted(&self) -> Result<()> {
-        match self.values_bytes > RESTRICTED_BYTES_MAX {
-            true => Err(Failure::new(
+        if self.values_bytes > RESTRICTED_BYTES_MAX {
+            Err(Failure::new(
                 SqlState::ProgramLimitExceeded,
                 "the body has too many values",
             )
-            .with_hint("Send them in several requests.")),
-            false => Ok(()),
+            .with_hint("Send them in several requests."))
+        } else {
+            Ok(())
         }
     }
 

@@ -246,9 +246,10 @@ async fn send(
 
 /// The rows of a snapshot have no id, so a client that reconnects among them gets a new snapshot.
 fn event(change: &Change) -> String {
-    match change.is_of_snapshot() {
-        true => format!("data: {}\n\n", change.json()),
-        false => format!("id: {}\ndata: {}\n\n", change.commit_ts, change.json()),
+    if change.is_of_snapshot() {
+        format!("data: {}\n\n", change.json())
+    } else {
+        format!("id: {}\ndata: {}\n\n", change.commit_ts, change.json())
     }
 }
 

@@ -18,9 +18,10 @@ pub fn gunzip(bytes: &[u8], most: usize) -> Result<Vec<u8>, GzipError> {
     let mut out = Vec::new();
     let mut contents = MultiGzDecoder::new(bytes).take(most as u64 + 1);
     let read = contents.read_to_end(&mut out);
-    match out.len() > most {
-        true => Err(GzipError::TooLong),
-        false => read.map(|_| out).map_err(|_| GzipError::Damaged),
+    if out.len() > most {
+        Err(GzipError::TooLong)
+    } else {
+        read.map(|_| out).map_err(|_| GzipError::Damaged)
     }
 }
 

@@ -193,9 +193,10 @@ pub(super) async fn as_influx(request: Request, next: Next) -> Response {
         Some(hint) => format!("{} ({hint})", failure.message()),
         None => failure.message().to_owned(),
     };
-    let body = match is_first {
-        true => json!({"error": message}),
-        false => json!({"code": code(status), "message": message}),
+    let body = if is_first {
+        json!({"error": message})
+    } else {
+        json!({"code": code(status), "message": message})
     };
     let mut shaped = (status, axum::Json(body)).into_response();
     let challenges = response.headers().get_all(header::WWW_AUTHENTICATE);

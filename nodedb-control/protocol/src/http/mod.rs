@@ -215,9 +215,12 @@ async fn check_host(
     let origin = origin.filter(|origin| !server.origins.allow(origin));
     let foreign = origin.is_some_and(|origin| {
         let origin = origin.to_str().ok().and_then(|o| o.split_once("://"));
-        !origin.is_some_and(|(scheme, from)| match is_local {
-            true => is_ours(scheme, from, address) || Some(from) == host && proxies.has_host(from),
-            false => Some(from) == host,
+        !origin.is_some_and(|(scheme, from)| {
+            if is_local {
+                is_ours(scheme, from, address) || Some(from) == host && proxies.has_host(from)
+            } else {
+                Some(from) == host
+            }
         })
     });
     if foreign {
@@ -417,9 +420,10 @@ async fn query(
     match begun.await {
         Ok(Ok(())) => {
             let kind = [(header::CONTENT_TYPE, shape.content_type())];
-            match shape.is_table() {
-                true => (kind, Body::from_stream(whole(pieces))).into_response(),
-                false => (kind, Body::from_stream(self::pieces(pieces))).into_response(),
+            if shape.is_table() {
+                (kind, Body::from_stream(whole(pieces))).into_response()
+            } else {
+                (kind, Body::from_stream(self::pieces(pieces))).into_response()
             }
         }
         Ok(Err(refusal)) => {

@@ -94,17 +94,16 @@ pub(super) async fn share(
     if has_session {
         request.headers_mut().remove(header::AUTHORIZATION);
     }
-    let mut response = match is_preflight {
-        true => {
-            let allowed = [
-                (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"),
-                // The wildcard does not cover Authorization.
-                (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
-                (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS),
-            ];
-            (StatusCode::NO_CONTENT, allowed).into_response()
-        }
-        false => next.run(request).await,
+    let mut response = if is_preflight {
+        let allowed = [
+            (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"),
+            // The wildcard does not cover Authorization.
+            (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
+            (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS),
+        ];
+        (StatusCode::NO_CONTENT, allowed).into_response()
+    } else {
+        next.run(request).await
     };
     let headers = response.headers_mut();
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);

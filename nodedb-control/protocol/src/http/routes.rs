@@ -99,9 +99,10 @@ async fn refuse_restricted(request: Request, next: Next) -> Response {
         .extensions()
         .get()
         .is_some_and(Principal::is_restricted);
-    match is_restricted {
-        true => failed(&nodedb_query::restricted::refused("this resource")),
-        false => next.run(request).await,
+    if is_restricted {
+        failed(&nodedb_query::restricted::refused("this resource"))
+    } else {
+        next.run(request).await
     }
 }
 
@@ -118,9 +119,10 @@ pub(super) fn router(server: &Server) -> Router<Server> {
             Some(tracer) => trace::traced(route.handler, tracer.clone(), route.path),
             None => route.handler,
         };
-        let handler = match RESTRICTED_ROUTES.contains(&route.path) {
-            true => handler,
-            false => handler.route_layer(from_fn(refuse_restricted)),
+        let handler = if RESTRICTED_ROUTES.contains(&route.path) {
+            handler
+        } else {
+            handler.route_layer(from_fn(refuse_restricted))
         };
         router = router.route(route.path, handler);
     }

@@ -93,9 +93,10 @@ impl Sessions {
     fn begin(&self, key: Key, login: &mut Admitted, now: Instant, lasts: Duration) -> Result<()> {
         let mut all = self.lock();
         all.retain(|_, entry| !entry.is_over(now));
-        let (most, most_own) = match login.principal.is_restricted() {
-            true => (RESTRICTED_MAX, OF_SUBJECT_MAX),
-            false => (SESSIONS_MAX, OF_ROLE_MAX),
+        let (most, most_own) = if login.principal.is_restricted() {
+            (RESTRICTED_MAX, OF_SUBJECT_MAX)
+        } else {
+            (SESSIONS_MAX, OF_ROLE_MAX)
         };
         let own = || {
             all.iter()
@@ -112,9 +113,10 @@ impl Sessions {
         let of_role = all
             .values()
             .filter(|entry| entry.login.principal.claimant().group() == role);
-        let is_full = match login.principal.is_restricted() {
-            true => allowance(role, most, all.len(), of_role.count()) == 0,
-            false => all.len() >= most,
+        let is_full = if login.principal.is_restricted() {
+            allowance(role, most, all.len(), of_role.count()) == 0
+        } else {
+            all.len() >= most
         };
         if is_full {
             let message = format!("too many login sessions (at most {most})");

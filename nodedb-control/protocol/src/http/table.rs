@@ -173,11 +173,9 @@ fn built(values: impl Iterator<Item = Result<Value>>, data_type: DataType) -> Re
 /// Arrow's decimals have no NaN.
 fn checked(array: ArrayRef) -> Result<ArrayRef> {
     let decimals = array.as_primitive_opt::<Decimal128Type>();
-    match decimals.is_some_and(|all| all.iter().any(|value| value == Some(DECIMAL_NAN))) {
-        true => {
-            Err(Failure::unsupported("a numeric NaN in Arrow")
-                .with_hint("Cast the column to float8."))
-        }
-        false => Ok(array),
+    if decimals.is_some_and(|all| all.iter().any(|value| value == Some(DECIMAL_NAN))) {
+        Err(Failure::unsupported("a numeric NaN in Arrow").with_hint("Cast the column to float8."))
+    } else {
+        Ok(array)
     }
 }

@@ -155,9 +155,10 @@ impl Transactions {
 /// Returns the error for an HTTP request whose transaction ended without answering it. The error says either that the node
 /// is stopping, or that the transaction no longer exists.
 pub(super) fn ended(server: &Server) -> Failure {
-    match server.node.shutdown.has_begun() {
-        true => stopping(),
-        false => unknown(),
+    if server.node.shutdown.has_begun() {
+        stopping()
+    } else {
+        unknown()
     }
 }
 
@@ -233,12 +234,11 @@ async fn serve(mut session: Session, mut jobs: mpsc::Receiver<Job>) {
                 done,
             }) => {
                 session.trace_under(trace);
-                let ended = match commits {
-                    true => session.commit_block().await,
-                    false => {
-                        session.roll_back_block().await;
-                        Ok(())
-                    }
+                let ended = if commits {
+                    session.commit_block().await
+                } else {
+                    session.roll_back_block().await;
+                    Ok(())
                 };
                 // The client may be gone.
                 let _ = done.send(ended);

@@ -263,9 +263,10 @@ impl<'a> Lines<'a> {
             }
         }
         self.skip_spaces();
-        point.time = match self.is_end_of_line() {
-            true => None,
-            false => Some(self.time()?),
+        point.time = if self.is_end_of_line() {
+            None
+        } else {
+            Some(self.time()?)
         };
         Ok(())
     }
@@ -288,9 +289,10 @@ impl<'a> Lines<'a> {
         }
         self.at = at;
         let raw = &self.text[start..at];
-        match has_escapes {
-            true => unescaped(raw, |next| escaped.contains(&(next as u8)).then_some(next)).into(),
-            false => raw.into(),
+        if has_escapes {
+            unescaped(raw, |next| escaped.contains(&(next as u8)).then_some(next)).into()
+        } else {
+            raw.into()
         }
     }
 
@@ -376,9 +378,10 @@ impl<'a> Lines<'a> {
             't' => Some('\t'),
             _ => None,
         };
-        Some(match has_escapes {
-            true => unescaped(raw, meant).into(),
-            false => raw.into(),
+        Some(if has_escapes {
+            unescaped(raw, meant).into()
+        } else {
+            raw.into()
         })
     }
 
@@ -391,9 +394,10 @@ impl<'a> Lines<'a> {
         };
         self.at += written.len();
         self.skip_spaces();
-        match self.is_end_of_line() {
-            true => Ok(time),
-            false => self.wrong(format!("expected the end of the line, {}", self.found())),
+        if self.is_end_of_line() {
+            Ok(time)
+        } else {
+            self.wrong(format!("expected the end of the line, {}", self.found()))
         }
     }
 }
@@ -462,22 +466,24 @@ pub fn value(written: &str) -> std::result::Result<Field<'static>, &'static str>
         },
         [b'-' | b'.' | b'0'..=b'9', .., b'i'] => {
             let digits = &written[..written.len() - 1];
-            match number(digits.strip_prefix('-').unwrap_or(digits)) {
-                false => Err("is not an integer"),
-                true => digits
+            if number(digits.strip_prefix('-').unwrap_or(digits)) {
+                digits
                     .parse()
                     .map(Field::Integer)
-                    .map_err(|_| "is out of the range of integers"),
+                    .map_err(|_| "is out of the range of integers")
+            } else {
+                Err("is not an integer")
             }
         }
         [b'-' | b'.' | b'0'..=b'9', .., b'u'] => {
             let digits = &written[..written.len() - 1];
-            match number(digits) {
-                false => Err("is not an unsigned integer"),
-                true => digits
+            if number(digits) {
+                digits
                     .parse()
                     .map(Field::Unsigned)
-                    .map_err(|_| "is out of the range of unsigned integers"),
+                    .map_err(|_| "is out of the range of unsigned integers")
+            } else {
+                Err("is not an unsigned integer")
             }
         }
         [b'-' | b'.' | b'0'..=b'9', ..] => match written.parse::<f64>() {

@@ -105,10 +105,11 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
     // Whether there are lines to write.
     let (mut is_open, mut is_due) = (true, !incoming.bytes.is_empty());
     while is_open {
-        let more = match is_due {
+        let more = if is_due {
             // reason: nothing tells whether more lines are to come.
-            true => tokio::time::timeout(PAUSE, incoming.read()).await.ok(),
-            false => Some(incoming.read().await),
+            tokio::time::timeout(PAUSE, incoming.read()).await.ok()
+        } else {
+            Some(incoming.read().await)
         };
         is_open = more != Some(false);
         is_due = more == Some(true);

@@ -126,9 +126,10 @@ impl Admission {
             all.retain(|_, own| Arc::strong_count(own) > 1);
         }
         let own: &Arc<()> = all.entry(claimant).or_default();
-        match Arc::strong_count(own) as u64 > most {
-            true => Ok(()),
-            false => self.count(node, claimant, Some(own.clone())),
+        if Arc::strong_count(own) as u64 > most {
+            Ok(())
+        } else {
+            self.count(node, claimant, Some(own.clone()))
         }
     }
 

@@ -187,13 +187,14 @@ pub fn check_encrypted(origin: Origin) -> Result<()> {
         Via::Proxy { is_secure } => is_secure,
         Via::Direct | Via::UnixSocket => is_local(origin) || origin.encryption.is_some(),
     };
-    match is_secure {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if is_secure {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::InvalidAuthorization,
             "connections from other machines have to be encrypted",
         )
-        .with_hint("Use sslmode=verify-ca with psql and drivers, https:// with HTTP, and ndbs:// with ndb.")),
+        .with_hint("Use sslmode=verify-ca with psql and drivers, https:// with HTTP, and ndbs:// with ndb."))
     }
 }
 
@@ -243,12 +244,13 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
 
 /// Fails with 28000 when the role is no user.
 fn check(role: &Role) -> Result<()> {
-    match role.has(Right::Login) {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if role.has(Right::Login) {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::InvalidAuthorization,
             format!("role \"{}\" is not permitted to log in", role.name),
-        )),
+        ))
     }
 }
 
@@ -451,9 +453,10 @@ impl Lifetime {
     }
 
     pub fn left(&self, now: Instant) -> Duration {
-        match self.has_ended.load(Ordering::Relaxed) {
-            true => Duration::ZERO,
-            false => self.end.saturating_duration_since(now),
+        if self.has_ended.load(Ordering::Relaxed) {
+            Duration::ZERO
+        } else {
+            self.end.saturating_duration_since(now)
         }
     }
 }
@@ -560,12 +563,13 @@ fn has_token(role: &Role, hash: &[u8; 32], now_us: i64) -> bool {
 /// Logs in a client from the server's own process, and returns the superuser role. `pass` must be the internal secret
 /// that [`Logins::pass`] returns.
 pub fn with_pass(node: &Node, pass: &str) -> Result<Arc<Role>> {
-    match is_same(node.shared().logins.pass()?.as_bytes(), pass.as_bytes()) {
-        true => Ok(node.catalogs.shared().owner()),
-        false => Err(Failure::new(
+    if is_same(node.shared().logins.pass()?.as_bytes(), pass.as_bytes()) {
+        Ok(node.catalogs.shared().owner())
+    } else {
+        Err(Failure::new(
             SqlState::InvalidPassword,
             "the internal login secret is not valid for this run of the node",
-        )),
+        ))
     }
 }
 

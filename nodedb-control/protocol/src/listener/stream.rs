@@ -215,9 +215,10 @@ impl Stream {
     }
 
     fn check_tenure(&self) -> io::Result<()> {
-        match self.lease.as_ref().is_some_and(|replica| replica.is_over()) {
-            true => Err(io::ErrorKind::ConnectionAborted.into()),
-            false => Ok(()),
+        if self.lease.as_ref().is_some_and(|replica| replica.is_over()) {
+            Err(io::ErrorKind::ConnectionAborted.into())
+        } else {
+            Ok(())
         }
     }
 

@@ -33,9 +33,10 @@ impl RowWriter {
         let arrays = columns.map(|(array, column)| {
             let of = column.data_type;
             let is_ready = matches!(of, DataType::Text(_)) || arrow_map::portable_type(of) == of;
-            match is_ready && *array.data_type() == arrow_map::arrow_type(&of) {
-                true => Ok(array.clone()),
-                false => arrow_map::portable(array, of),
+            if is_ready && *array.data_type() == arrow_map::arrow_type(&of) {
+                Ok(array.clone())
+            } else {
+                arrow_map::portable(array, of)
             }
         });
         self.stream.write(arrays, batch.num_rows())

@@ -297,9 +297,10 @@ impl Connection {
             let origin = login::in_database(node, origin, self.database.as_deref());
             let is_token =
                 begun.pass.starts_with(access_token::PREFIX) || access_token::is_jwt(&begun.pass);
-            let principal = match is_token {
-                true => login::with_token(node, &begun.pass, origin).await,
-                false => login::with_pass(node, &begun.pass).map(Principal::unrestricted),
+            let principal = if is_token {
+                login::with_token(node, &begun.pass, origin).await
+            } else {
+                login::with_pass(node, &begun.pass).map(Principal::unrestricted)
             };
             let principal = principal.map_err(End::Broken)?;
             self.challenge(&done(String::new())).await?;
@@ -585,9 +586,10 @@ async fn prepare(
                 (request, Some(collection)) => statement::native(request, &collection),
                 (_, None) => Ok(None),
             };
-            let (native, _memory) = match bytes > INLINE_TREE_BYTES_MAX {
-                true => Box::pin(session.prepare_aside(build)).await?,
-                false => (build()?, None),
+            let (native, _memory) = if bytes > INLINE_TREE_BYTES_MAX {
+                Box::pin(session.prepare_aside(build)).await?
+            } else {
+                (build()?, None)
             };
             let native =
                 native.ok_or_else(|| Failure::internal("a native request without a statement"))?;

@@ -228,12 +228,13 @@ fn key_of(collection: &Collection) -> Result<&str> {
 }
 
 fn check_key(collection: &Collection) -> Result<()> {
-    match collection.has_primary_key() {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if collection.has_primary_key() {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::ObjectNotInPrerequisiteState,
             format!("collection \"{}\" has no primary key", collection.name),
-        )),
+        ))
     }
 }
 
@@ -584,9 +585,10 @@ fn order_by(expr: Expr, descending: bool) -> OrderBy {
 
 fn function(called: &str, args: Vec<FunctionArg>) -> Expr {
     // Without quotes and a position, a name means the built-in function and none of its overloads (S3).
-    let called = match nodedb_query::has_built_in_meaning(called) {
-        true => Ident::new(called),
-        false => name(called),
+    let called = if nodedb_query::has_built_in_meaning(called) {
+        Ident::new(called)
+    } else {
+        name(called)
     };
     Expr::Function(Function {
         name: ObjectName::from(vec![called]),

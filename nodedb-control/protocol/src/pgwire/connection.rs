@@ -464,9 +464,10 @@ impl Connection<'_> {
                             ends,
                         } => {
                             let run = execute(&portal, rows_max, socket, session).await;
-                            match ends {
-                                true => extended.ended(run, socket, session)?,
-                                false => extended.ran(run, socket, session)?,
+                            if ends {
+                                extended.ended(run, socket, session)?
+                            } else {
+                                extended.ran(run, socket, session)?
                             }
                         }
                         NextStep::Message(message) => {

@@ -26,9 +26,10 @@ pub(super) async fn copy(
     session: &mut Session,
     mut copy: CopyIn,
 ) -> Result<(), Stop> {
-    let format = match copy.is_binary() {
-        true => Format::Binary,
-        false => Format::Text,
+    let format = if copy.is_binary() {
+        Format::Binary
+    } else {
+        Format::Text
     };
     reply::copy_in(&mut socket.out, copy.columns(), format);
     let mut failed = None;
@@ -211,9 +212,10 @@ impl<'a> Encoder<'a> {
 
     fn converted_line(&self) -> Result<Cow<'_, [u8]>> {
         let encoding = self.options.encoding;
-        Ok(match encoding.is_unconverted() {
-            true => Cow::Borrowed(&self.line),
-            false => Cow::Owned(Conversion::ToClient(encoding).text(&self.line)?),
+        Ok(if encoding.is_unconverted() {
+            Cow::Borrowed(&self.line)
+        } else {
+            Cow::Owned(Conversion::ToClient(encoding).text(&self.line)?)
         })
     }
 }

@@ -233,9 +233,10 @@ impl Frame {
             b'F' => return Err(Failure::unsupported("the function call message")),
             _ => return Err(violation("no authentication is in progress")),
         };
-        match body.left() == 0 {
-            true => Ok(message),
-            false => Err(violation("invalid message format: bytes are left over")),
+        if body.left() == 0 {
+            Ok(message)
+        } else {
+            Err(violation("invalid message format: bytes are left over"))
         }
     }
 }

@@ -110,14 +110,15 @@ pub(super) async fn show(
 /// Fails, ending the connection, if a query has terminated its own session. This keeps the query from being reported as
 /// complete.
 pub(super) fn check_alive(session: &Session, tag: &Tag) -> Result<(), End> {
-    match matches!(tag, Tag::Rows(_)) && session.cancel().is_terminated() {
-        true => Err(End::Broken(
+    if matches!(tag, Tag::Rows(_)) && session.cancel().is_terminated() {
+        Err(End::Broken(
             session
                 .listener()
                 .overflow()
                 .unwrap_or_else(|| session.cancel().termination()),
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

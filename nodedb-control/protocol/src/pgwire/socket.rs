@@ -123,9 +123,10 @@ impl Socket {
 
     /// Sends the buffered output to the client if it has reached 64 KiB ([`OUT_BYTES`]). Otherwise does nothing.
     pub async fn flush_if_full(&mut self) -> Result<(), End> {
-        match self.out.len() >= OUT_BYTES {
-            true => self.flush().await,
-            false => Ok(()),
+        if self.out.len() >= OUT_BYTES {
+            self.flush().await
+        } else {
+            Ok(())
         }
     }
 

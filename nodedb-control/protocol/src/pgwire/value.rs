@@ -66,21 +66,23 @@ impl<'a> Form<'a> {
 
     /// Converts the row that `out` has from `start` on.
     fn encode(&self, out: &mut BytesMut, start: usize, columns: &[ResultColumn]) -> Result<()> {
-        match self.encoding.is_unconverted() {
-            true => Ok(()),
-            false => convert_row(out, start, columns, (self.formats, self.encoding)),
+        if self.encoding.is_unconverted() {
+            Ok(())
+        } else {
+            convert_row(out, start, columns, (self.formats, self.encoding))
         }
     }
 }
 
 /// Decodes a value from its binary form, in which text is in the client's encoding.
 pub fn decode_encoded(bytes: &[u8], data_type: &DataType, encoding: Encoding) -> Result<Value> {
-    match encoding.is_unconverted() {
-        true => decode_binary(bytes, data_type),
-        false => decode_binary(
+    if encoding.is_unconverted() {
+        decode_binary(bytes, data_type)
+    } else {
+        decode_binary(
             &Conversion::FromClient(encoding).binary(bytes, *data_type, 0)?,
             data_type,
-        ),
+        )
     }
 }
 

@@ -66,11 +66,12 @@ impl<R: BufRead> Records<R> {
         }
         let record = self.record()?;
         let (found, width) = (record.len(), self.width);
-        match found == width {
-            true => Ok(Some(record)),
-            false => Err(malformed(format!(
+        if found == width {
+            Ok(Some(record))
+        } else {
+            Err(malformed(format!(
                 "{found} fields where the header has {width}"
-            ))),
+            )))
         }
     }
 

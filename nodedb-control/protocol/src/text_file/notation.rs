@@ -133,9 +133,10 @@ impl Notation {
             let mut whole = String::new();
             for piece in text.split_inclusive(DELIMITERS) {
                 let value = piece.trim_end_matches(DELIMITERS);
-                match value.contains(|c: char| c.is_ascii_digit()) {
-                    true => whole.push_str(&self.with_iso_dates(value.trim().into(), &Date)?),
-                    false => whole.push_str(value),
+                if value.contains(|c: char| c.is_ascii_digit()) {
+                    whole.push_str(&self.with_iso_dates(value.trim().into(), &Date)?);
+                } else {
+                    whole.push_str(value);
                 }
                 whole.push_str(&piece[value.len()..]);
             }

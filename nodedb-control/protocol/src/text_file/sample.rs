@@ -34,9 +34,12 @@ impl Reader {
             TextFormat::Ndjson => return Ok(Reader::Objects(lines, Vec::new())),
         };
         let (records, header) = Records::open(lines, delimiter)?;
-        let named = |(at, name): (usize, String)| match name.is_empty() {
-            true => format!("column{}", at + 1),
-            false => name,
+        let named = |(at, name): (usize, String)| {
+            if name.is_empty() {
+                format!("column{}", at + 1)
+            } else {
+                name
+            }
         };
         let names = header.into_iter().enumerate().map(named).collect();
         Ok(Reader::Fields(records, names))
@@ -58,9 +61,10 @@ pub fn next_object<'l>(
 /// Finds the position of the column `name` in `names`. It tries the position `guess` first, because the JSON objects of
 /// one file usually list their fields in the same order.
 pub fn position(names: &[String], name: &str, guess: usize) -> Option<usize> {
-    match names.get(guess).is_some_and(|known| known == name) {
-        true => Some(guess),
-        false => names.iter().position(|known| known == name),
+    if names.get(guess).is_some_and(|known| known == name) {
+        Some(guess)
+    } else {
+        names.iter().position(|known| known == name)
     }
 }
 

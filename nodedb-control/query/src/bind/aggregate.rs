@@ -760,11 +760,12 @@ impl Binder<'_> {
             .flat_map(|r| r.columns.iter().map(move |c| (r, c)))
             .find(|(_, c)| c.id == id)
             .map_or_else(|| "?".to_owned(), |(r, c)| format!("{}.{}", r.name, c.name));
-        let message = match in_subquery {
-            true => format!("subquery uses ungrouped column \"{name}\" from outer query"),
-            false => format!(
+        let message = if in_subquery {
+            format!("subquery uses ungrouped column \"{name}\" from outer query")
+        } else {
+            format!(
                 "column \"{name}\" must appear in the GROUP BY clause or be used in an aggregate function"
-            ),
+            )
         };
         Failure::new(SqlState::GroupingError, message)
     }

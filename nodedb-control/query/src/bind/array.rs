@@ -138,9 +138,10 @@ impl Binder<'_> {
         let is_nested = items
             .iter()
             .any(|item| matches!(type_of(item), Some(DataType::Array(_))));
-        let (function, to) = match is_nested {
-            true => (&STACKED, returns),
-            false => (*function, element.into()),
+        let (function, to) = if is_nested {
+            (&STACKED, returns)
+        } else {
+            (*function, element.into())
         };
         let mut arguments = Vec::with_capacity(items.len());
         for item in items {

@@ -182,9 +182,10 @@ pub(super) fn join(
     let at = |n: usize| Expr::column(columns[n].0, columns[n].1);
     let (first, last) = (own.len(), own.len() + equal.len());
     let found = statement.column_id();
-    let nearest = match is_last {
-        true => AggregateKind::Max,
-        false => AggregateKind::Min,
+    let nearest = if is_last {
+        AggregateKind::Max
+    } else {
+        AggregateKind::Min
     };
     let call = window(
         WindowKind::Aggregate(nearest),

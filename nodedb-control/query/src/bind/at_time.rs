@@ -67,9 +67,10 @@ pub(super) fn named_bucket(
             vec![width, time, origin]
         }
         (None, None, Some(offset)) => {
-            let offset = match offset.is_unknown() {
-                true => binder.coerce(offset, DataType::Interval)?,
-                false => offset,
+            let offset = if offset.is_unknown() {
+                binder.coerce(offset, DataType::Interval)?
+            } else {
+                offset
             };
             vec![width, time, offset]
         }

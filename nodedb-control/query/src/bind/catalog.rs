@@ -100,9 +100,10 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
         ];
         binder.statement.calls.routines = true;
         // The condition of a view or a policy must compare all rows with the same value.
-        let callee = Arc::new(Callee::of_current_setting(match binder.source.is_stored {
-            true => Volatility::Stable,
-            false => Volatility::Volatile,
+        let callee = Arc::new(Callee::of_current_setting(if binder.source.is_stored {
+            Volatility::Stable
+        } else {
+            Volatility::Volatile
         }));
         return Ok(Some(Expr::Routine { callee, arguments }));
     }
@@ -202,9 +203,12 @@ pub(super) fn named_relation(
         }
         check_schema(binder.context, schema.as_deref())?;
         let oid_of = |name: &RelationName| tables::relation_oid(&binder.context.catalog, name);
-        let may_use = |schema: &str| match binder.has_checked_names() {
-            true => Ok(()),
-            false => binder.may_use(schema),
+        let may_use = |schema: &str| {
+            if binder.has_checked_names() {
+                Ok(())
+            } else {
+                binder.may_use(schema)
+            }
         };
         schema.as_deref().map(may_use).transpose()?;
         let exists = |name: &RelationName| oid_of(name).is_some() && may_use(name.schema()).is_ok();

@@ -306,12 +306,12 @@ fn collation_of(statement: &Statement, e: &Expr) -> Option<Collation> {
         } if [COLLATE.name, KEY.name].contains(&function.name)
             && let Some(Value::Text(name)) = arguments[1].constant() =>
         {
-            match function.name == KEY.name {
-                true => collation_of(statement, &arguments[0]),
-                false if arguments.len() > 2 => {
-                    (name != DEFAULT).then(|| Collation::Implicit(name.clone()))
-                }
-                false => Some(Collation::Explicit(name.clone())),
+            if function.name == KEY.name {
+                collation_of(statement, &arguments[0])
+            } else if arguments.len() > 2 {
+                (name != DEFAULT).then(|| Collation::Implicit(name.clone()))
+            } else {
+                Some(Collation::Explicit(name.clone()))
             }
         }
         Expr::Call {

@@ -74,12 +74,11 @@ fn oid_of(scan: &Scan) -> Expr {
 /// Binds the condition `CURRENT OF cursor` on the rows of `scan`. In PL/pgSQL, `cursor` is a variable that has the name.
 pub(super) fn condition(binder: &mut Binder<'_>, cursor: &Ident, scan: &Scan) -> Result<Expr> {
     let text = DataType::Text(None);
-    let name = match variable::is_variable(&binder.statement, &[fold_case(cursor)]) {
-        true => {
-            let variable = binder.column(std::slice::from_ref(cursor))?;
-            binder.convert(variable, text, true)?
-        }
-        false => Expr::Constant(Value::Text(fold_case(cursor)), text),
+    let name = if variable::is_variable(&binder.statement, &[fold_case(cursor)]) {
+        let variable = binder.column(std::slice::from_ref(cursor))?;
+        binder.convert(variable, text, true)?
+    } else {
+        Expr::Constant(Value::Text(fold_case(cursor)), text)
     };
     let parts = [
         (Some(key_of(scan)), &CURSOR_KEY),

@@ -43,12 +43,13 @@ pub fn check_definitions(
     let (_, relation) = binder.collection(collection.clone(), None)?;
     checks_of(&mut binder, collection, &relation)?;
     check_generated(collection, before, context)?;
-    match binder.statement.parameters.types.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if binder.statement.parameters.types.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::UndefinedParameter,
             "there is no parameter $1",
-        )),
+        ))
     }
 }
 
@@ -125,9 +126,10 @@ pub fn check_transform(
     let mut binder = Binder::new(context, &[]);
     let (_, relation) = scan_of(&mut binder, collection)?;
     let value = over(&mut binder, collection, &relation, expression)?;
-    match value.has_subquery() {
-        true => Err(Failure::unsupported("a subquery in a transform expression")),
-        false => Ok(value.is_volatile() || value.calls_routine()),
+    if value.has_subquery() {
+        Err(Failure::unsupported("a subquery in a transform expression"))
+    } else {
+        Ok(value.is_volatile() || value.calls_routine())
     }
 }
 
@@ -292,9 +294,10 @@ fn has_same(table: &Collection, column: &Column) -> bool {
 }
 
 fn not_immutable(column: &Column) -> Failure {
-    let message = match column.is_hidden {
-        true => "functions in index expression must be marked IMMUTABLE",
-        false => "generation expression is not immutable",
+    let message = if column.is_hidden {
+        "functions in index expression must be marked IMMUTABLE"
+    } else {
+        "generation expression is not immutable"
     };
     Failure::new(SqlState::InvalidObjectDefinition, message)
 }
@@ -477,9 +480,12 @@ pub(super) fn generated_of(
         Expr::Column { id, .. } => shown.get(id).cloned(),
         _ => None,
     };
-    let inlined = |(at, e): (usize, Expr)| match is_hidden(at) && !shown.is_empty() {
-        true => (at, e.replace(&computed)),
-        false => (at, e),
+    let inlined = |(at, e): (usize, Expr)| {
+        if is_hidden(at) && !shown.is_empty() {
+            (at, e.replace(&computed))
+        } else {
+            (at, e)
+        }
     };
     Ok(generated.into_iter().map(inlined).collect())
 }

@@ -433,9 +433,12 @@ pub(super) fn unified_fields(binder: &mut Binder<'_>, items: Vec<Expr>) -> Resul
         }
         other => type_beside(other),
     };
-    let read = |e| match is_field(&binder.statement, &e) {
-        true => field_as(binder, e, to),
-        false => Ok(e),
+    let read = |e| {
+        if is_field(&binder.statement, &e) {
+            field_as(binder, e, to)
+        } else {
+            Ok(e)
+        }
     };
     items.into_iter().map(read).collect()
 }
@@ -486,16 +489,16 @@ pub(super) fn field_arguments(
         let tried = types
             .iter()
             .zip(&fields)
-            .map(|(t, is_field)| match is_field {
-                true => Some(choice),
-                false => *t,
-            });
+            .map(|(t, is_field)| if *is_field { Some(choice) } else { *t });
         if resolve(name, &tried.collect::<Vec<_>>()).is_err() {
             continue;
         }
-        let read = |(e, is_field)| match is_field {
-            true => field_as(binder, e, choice),
-            false => Ok(e),
+        let read = |(e, is_field)| {
+            if is_field {
+                field_as(binder, e, choice)
+            } else {
+                Ok(e)
+            }
         };
         return arguments.into_iter().zip(fields).map(read).collect();
     }
@@ -518,9 +521,12 @@ pub(super) fn aggregated_fields(
         }
         Fields::Refused | Fields::AsJsonb => return Ok(arguments),
     };
-    let read = |e| match is_field(&binder.statement, &e) {
-        true => field_as(binder, e, to),
-        false => Ok(e),
+    let read = |e| {
+        if is_field(&binder.statement, &e) {
+            field_as(binder, e, to)
+        } else {
+            Ok(e)
+        }
     };
     arguments.into_iter().map(read).collect()
 }

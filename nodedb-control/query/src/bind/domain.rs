@@ -51,12 +51,13 @@ pub fn check_domain(name: &str, domain: &Domain, context: &BindContext<'_>) -> R
             return Err(Failure::unsupported("a subquery in a DEFAULT expression"));
         }
     }
-    match binder.statement.parameters.types.is_empty() {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if binder.statement.parameters.types.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::UndefinedParameter,
             "there is no parameter $1",
-        )),
+        ))
     }
 }
 

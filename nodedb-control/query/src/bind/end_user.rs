@@ -74,9 +74,10 @@ fn fails_closed(binder: &Binder<'_>) -> bool {
 /// Returns a condition that hides rows as the session must test it. In a restricted session it rejects a row instead of
 /// failing, because an error would show that a hidden row satisfies the client's conditions (S1).
 pub(super) fn hiding_condition(binder: &mut Binder<'_>, condition: Expr) -> Expr {
-    match fails_closed(binder) {
-        true => FailClosed(&mut || binder.column_id()).condition(condition),
-        false => condition,
+    if fails_closed(binder) {
+        FailClosed(&mut || binder.column_id()).condition(condition)
+    } else {
+        condition
     }
 }
 
@@ -150,9 +151,10 @@ pub(super) fn behind_barrier(binder: &mut Binder<'_>, mut query: Rel) -> Rel {
 
 /// Returns what makes the calls in the text that is being bound.
 pub(super) fn call_origin(binder: &Binder<'_>) -> CallOrigin {
-    match binder.context.session.end_user.is_restricted && is_in_definition(binder) {
-        true => CallOrigin::Definition,
-        false => CallOrigin::Statement,
+    if binder.context.session.end_user.is_restricted && is_in_definition(binder) {
+        CallOrigin::Definition
+    } else {
+        CallOrigin::Statement
     }
 }
 
@@ -177,11 +179,12 @@ pub(super) fn check_past(binder: &Binder<'_>, table: &Collection, policies: &Exp
         return Ok(());
     }
     let is_written = |own: &Arc<Routine>| !matches!(own.language, Language::Internal(_));
-    match policies.any(reads_table) || policies.routines().iter().any(is_written) {
-        true => Err(closed("history of table", &table.name).with_detail(
+    if policies.any(reads_table) || policies.routines().iter().any(is_written) {
+        Err(closed("history of table", &table.name).with_detail(
             "Its row policy reads other rows, which may have had other owners in the past.",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -197,9 +200,10 @@ fn reads_table(e: &Expr) -> bool {
 
 /// Fails with 42501 if the session may not read a catalog table, a sequence or a file.
 pub(super) fn check_virtual(binder: &Binder<'_>, name: &str) -> Result<()> {
-    match is_restricted(binder) && !restricted::allows_relation(name) {
-        true => Err(refused(format_args!("reading {name}"))),
-        false => Ok(()),
+    if is_restricted(binder) && !restricted::allows_relation(name) {
+        Err(refused(format_args!("reading {name}")))
+    } else {
+        Ok(())
     }
 }
 
@@ -225,18 +229,20 @@ pub(super) fn check_sequence(binder: &mut Binder<'_>, sequence: &Expr) -> Result
         .collections()
         .into_iter()
         .find(|own| own.id == owner.collection);
-    match table.is_some_and(|own| restricted::is_table_open(&own, &binder.who())) {
-        true => Ok(()),
-        false => Err(refused("using the sequence of a closed table")),
+    if table.is_some_and(|own| restricted::is_table_open(&own, &binder.who())) {
+        Ok(())
+    } else {
+        Err(refused("using the sequence of a closed table"))
     }
 }
 
 /// Fails with 42501 if the session may not choose the value of an identity column that is `GENERATED ALWAYS`. A client could
 /// take the keys that the sequence gives to others later.
 pub(super) fn check_overriding(binder: &Binder<'_>, table: &RelationName) -> Result<()> {
-    match is_restricted(binder) && !binder.who().unrestricted_tables.contains(table) {
-        true => Err(refused("OVERRIDING SYSTEM VALUE")),
-        false => Ok(()),
+    if is_restricted(binder) && !binder.who().unrestricted_tables.contains(table) {
+        Err(refused("OVERRIDING SYSTEM VALUE"))
+    } else {
+        Ok(())
     }
 }
 
@@ -247,17 +253,19 @@ pub(super) fn check_written(
     table: &Collection,
     columns: &[usize],
 ) -> Result<()> {
-    match is_restricted(binder) && table.point_id().is_some_and(|at| columns.contains(&at)) {
-        true => Err(refused("writing the id of a point")),
-        false => Ok(()),
+    if is_restricted(binder) && table.point_id().is_some_and(|at| columns.contains(&at)) {
+        Err(refused("writing the id of a point"))
+    } else {
+        Ok(())
     }
 }
 
 /// Fails with 42501 if the session may not call a built-in function.
 pub(super) fn check_function(binder: &Binder<'_>, function: &Function) -> Result<()> {
-    match is_restricted(binder) && !restricted::allows_function(function) {
-        true => Err(refused(format_args!("{}()", function.name))),
-        false => Ok(()),
+    if is_restricted(binder) && !restricted::allows_function(function) {
+        Err(refused(format_args!("{}()", function.name)))
+    } else {
+        Ok(())
     }
 }
 
@@ -280,12 +288,13 @@ pub(super) fn check_routine(binder: &mut Binder<'_>, routine: &Routine) -> Resul
 
 /// Fails with 42501 for a `SECURITY DEFINER` routine that is closed to the session.
 pub(super) fn check_definer(binder: &Binder<'_>, routine: &Routine) -> Result<()> {
-    match is_restricted(binder)
+    if is_restricted(binder)
         && routine.attributes.is_security_definer
         && !routine.access.opened.contains(&Part::Whole)
     {
-        true => Err(closed(routine.kind.name(), &routine.name)),
-        false => Ok(()),
+        Err(closed(routine.kind.name(), &routine.name))
+    } else {
+        Ok(())
     }
 }
 
@@ -293,9 +302,10 @@ pub(super) fn check_definer(binder: &Binder<'_>, routine: &Routine) -> Result<()
 pub(super) fn check_registry(binder: &Binder<'_>, registry: Registry) -> Result<()> {
     let is_listed =
         matches!(registry, Registry::Relation | Registry::Type) || registry.is_of_text_search();
-    match is_restricted(binder) && !is_listed {
-        true => Err(refused(format_args!("type {}", registry.type_name()))),
-        false => Ok(()),
+    if is_restricted(binder) && !is_listed {
+        Err(refused(format_args!("type {}", registry.type_name())))
+    } else {
+        Ok(())
     }
 }
 
@@ -307,9 +317,10 @@ pub(super) fn lookup_function(
     of: DataType,
 ) -> &'static Function {
     let is_listed = Registry::of(of.element_or_self()).is_some_and(Registry::is_of_text_search);
-    match is_restricted(binder) && !is_listed {
-        true => &NO_LOOKUP,
-        false => function,
+    if is_restricted(binder) && !is_listed {
+        &NO_LOOKUP
+    } else {
+        function
     }
 }
 

@@ -454,9 +454,12 @@ impl Binder<'_> {
             return self.in_array(operand, array, span);
         }
         if type_of(&operand).is_some_and(DataType::is_blank_padded) {
-            let item = |item| match self.is_varchar(&item) {
-                true => self.coerce(item, DataType::BPCHAR),
-                false => Ok(item),
+            let item = |item| {
+                if self.is_varchar(&item) {
+                    self.coerce(item, DataType::BPCHAR)
+                } else {
+                    Ok(item)
+                }
             };
             items = items.into_iter().map(item).collect::<Result<_>>()?;
         }

@@ -122,12 +122,13 @@ pub(super) fn read_relative(
         &Style::in_zone(session.style.zone.clone()),
         &mut fixed,
     );
-    match resolver.replace_literal(text, position, string(&fixed)) {
-        true => Ok(Some(value)),
-        false => Err(
+    if resolver.replace_literal(text, position, string(&fixed)) {
+        Ok(Some(value))
+    } else {
+        Err(
             Failure::unsupported(format!("'{text}' without a cast in this definition"))
                 .with_hint("Cast it to its type, or use now() or current_date."),
-        ),
+        )
     }
 }
 

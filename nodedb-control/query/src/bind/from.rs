@@ -329,9 +329,10 @@ impl Binder<'_> {
                 alias,
                 sample: None,
             } => {
-                let query = match lateral {
-                    true => self.inner(subquery)?,
-                    false => self.isolated(|b| b.query(subquery))?,
+                let query = if *lateral {
+                    self.inner(subquery)?
+                } else {
+                    self.isolated(|b| b.query(subquery))?
                 };
                 let columns = query
                     .columns
@@ -626,10 +627,12 @@ impl Binder<'_> {
     pub(super) fn key_order(scan: &Scan, order: &[SortKey]) -> Vec<SortKey> {
         let collection = &scan.collection;
         let of_key = |at: &usize| (scan.columns[*at], collection.columns[*at].data_type);
-        let columns: Vec<_> = match collection.has_key() {
-            _ if scan.hints.is_key_hidden => scan.tie_columns(),
-            true => collection.key.iter().map(of_key).collect(),
-            false => vec![(scan.identity[3], DataType::Bytea)],
+        let columns: Vec<_> = if scan.hints.is_key_hidden {
+            scan.tie_columns()
+        } else if collection.has_key() {
+            collection.key.iter().map(of_key).collect()
+        } else {
+            vec![(scan.identity[3], DataType::Bytea)]
         };
         let is = |key: &SortKey, wanted: ColumnId| matches!(&key.expr, Expr::Column { id, .. } if *id == wanted);
         let begun = order.first().filter(|first| is(first, columns[0].0));

@@ -224,11 +224,12 @@ pub(super) fn implied_versions(
         }
     };
     // Such a view may decide by this table who sees its rows, and former members must not see them.
-    match binder.statement.effects.lending_views == lending_views {
-        true => Ok(Some(versions)),
-        false => Err(denied("table", &table.name).with_detail(
+    if binder.statement.effects.lending_views == lending_views {
+        Ok(Some(versions))
+    } else {
+        Err(denied("table", &table.name).with_detail(
             "The history of a table cannot be read with the privileges of a view's owner.",
-        )),
+        ))
     }
 }
 

@@ -274,10 +274,11 @@ fn check<'r>(rel: &'r Rel, scans: &mut Vec<&'r Scan>, digest: &mut DefaultHasher
         if let Some(what) = refusal {
             let has_policy = matches!(rel, Rel::Filter { input, .. }
                 if matches!(&**input, Rel::Scan(scan) if scan.is_fenced || scan.allowed.is_some()));
-            return Err(match has_policy {
-                true => refused(&what)
-                    .with_detail("The cause is a row policy, or the expiry of the table's rows."),
-                false => refused(&what),
+            return Err(if has_policy {
+                refused(&what)
+                    .with_detail("The cause is a row policy, or the expiry of the table's rows.")
+            } else {
+                refused(&what)
             });
         }
         format!("{e:?}").hash(digest);

@@ -112,10 +112,11 @@ fn without_clauses(binder: &mut Binder<'_>, query: &ast::Query) -> Result<Query>
 /// Removes the limit and the offset from a query, and returns them. Calls with effects may stand above them.
 fn take_limit(rel: &mut Rel) -> (Option<Expr>, Option<Expr>) {
     let has_calls = |(_, e): &(ColumnId, Expr)| e.sequence_calls() > 0 || e.calls_routine();
-    let top = match matches!(&*rel, Rel::Project { expressions, .. } if expressions.iter().any(has_calls))
+    let top = if matches!(&*rel, Rel::Project { expressions, .. } if expressions.iter().any(has_calls))
     {
-        true => rel.inputs_mut().swap_remove(0),
-        false => rel,
+        rel.inputs_mut().swap_remove(0)
+    } else {
+        rel
     };
     match std::mem::replace(top, super::set::no_columns()) {
         Rel::Limit {
@@ -148,12 +149,13 @@ fn lock_template(
         .map(|clause| extension::row_lock(clause).1);
     let names: Vec<String> = lists.clone().flatten().map(fold_case).collect();
     let locks_all = lists.clone().any(|list| list.is_empty());
-    let (limit, offset) = match written.limit_clause.is_some()
+    let (limit, offset) = if written.limit_clause.is_some()
         || written.fetch.is_some()
         || matches!(query.rel, Rel::Limit { .. })
     {
-        true => take_limit(&mut query.rel),
-        false => (None, None),
+        take_limit(&mut query.rel)
+    } else {
+        (None, None)
     };
     if is_result {
         query = registry::show_names(binder, query);
@@ -163,9 +165,10 @@ fn lock_template(
         items: &binder.statement.effects.lock_names,
         scans: Vec::new(),
     };
-    match written.fetch.as_ref().is_some_and(|fetch| fetch.with_ties) {
-        true => carried.carry(below_ties(&mut query.rel, written)?, None)?,
-        false => carried.carry(&mut query.rel, None)?,
+    if written.fetch.as_ref().is_some_and(|fetch| fetch.with_ties) {
+        carried.carry(below_ties(&mut query.rel, written)?, None)?;
+    } else {
+        carried.carry(&mut query.rel, None)?;
     }
     let is_found = |name| carried.scans.iter().any(|s| carried.name(s) == Some(name));
     if let Some(name) = names.iter().find(|name| !is_found(name)) {

@@ -123,9 +123,10 @@ pub(super) fn hide(
         return Ok(());
     }
     let authors = &binder.source.policy_authors;
-    let readers = match authors.is_empty() {
-        true => vec![catalog.who()],
-        false => Vec::from_iter(authors.iter().map(|id| Arc::new(catalog.authority(*id)))),
+    let readers = if authors.is_empty() {
+        vec![catalog.who()]
+    } else {
+        Vec::from_iter(authors.iter().map(|id| Arc::new(catalog.authority(*id))))
     };
     let (view, is_in_policy) = (binder.source.view.as_ref(), !authors.is_empty());
     let lender = view.filter(|view| !view.options.is_invoker() && !is_in_policy);

@@ -556,10 +556,13 @@ impl<'a> Binder<'a> {
             e if explicit && to == DataType::Int4 && e.data_type() == string::CHAR => Ok(
                 record::call(&nodedb_expr::function::cast::CHAR_TO_INTEGER, vec![e], to),
             ),
-            e if document::is_field(&self.statement, &e) => match explicit {
-                true => document::field_into(self, e, to, true),
-                false => document::field_as(self, e, to),
-            },
+            e if document::is_field(&self.statement, &e) => {
+                if explicit {
+                    document::field_into(self, e, to, true)
+                } else {
+                    document::field_as(self, e, to)
+                }
+            }
             e if let (DataType::Record(_), DataType::Record(to)) = (e.data_type(), to) => {
                 self.convert_row(e, to, explicit)
             }
@@ -686,9 +689,10 @@ fn common_type_of<'e>(
 ) -> Result<DataType> {
     let common = nodedb_expr::coercion::common_type(what, items.clone().map(type_of))?;
     let mut untyped = items.filter(|e| e.is_unknown());
-    match untyped.any(|e| !matches!(e, Expr::Unknown(Unknown::Null))) {
-        true => Ok(unsized_type(common)),
-        false => Ok(common),
+    if untyped.any(|e| !matches!(e, Expr::Unknown(Unknown::Null))) {
+        Ok(unsized_type(common))
+    } else {
+        Ok(common)
     }
 }
 

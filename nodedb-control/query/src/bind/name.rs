@@ -233,9 +233,10 @@ impl Binder<'_> {
                     .iter()
                     .filter(|r| wanted.is_none() || is_called(r));
                 let owners = owners.cloned().collect::<Vec<_>>();
-                let found = match is_system_time {
-                    true => history::system_time_column(self, &owners, &name, depth),
-                    false => system_column::find(self, &owners, &name, depth),
+                let found = if is_system_time {
+                    history::system_time_column(self, &owners, &name, depth)
+                } else {
+                    system_column::find(self, &owners, &name, depth)
                 };
                 if let Some(found) = found.map_err(|f| self.at(f, span))? {
                     return Ok(found);
@@ -243,9 +244,10 @@ impl Binder<'_> {
             }
             let scope = &self.levels.scopes[self.levels.scopes.len() - 1 - depth];
             let mut found = scope.find(wanted, &name);
-            let point_ids = match found.is_empty() && name == POINT_ID {
-                true => scope.point_ids(wanted),
-                false => Vec::new(),
+            let point_ids = if found.is_empty() && name == POINT_ID {
+                scope.point_ids(wanted)
+            } else {
+                Vec::new()
             };
             found.extend(&point_ids);
             match found[..] {

@@ -61,9 +61,10 @@ fn extreme(
     mut operands: Vec<Expr>,
     returns: DataType,
 ) -> Result<Expr> {
-    Ok(match collation::apply(&binder.statement, &mut operands)? {
-        true => collation::text_of_key(record::call(function, operands, DataType::Bytea), returns),
-        false => record::call(function, operands, returns),
+    Ok(if collation::apply(&binder.statement, &mut operands)? {
+        collation::text_of_key(record::call(function, operands, DataType::Bytea), returns)
+    } else {
+        record::call(function, operands, returns)
     })
 }
 

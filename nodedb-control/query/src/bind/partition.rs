@@ -123,9 +123,10 @@ pub(super) fn add_partitions(
         return Ok(());
     }
     let (table, mut leaves) = (scan.collection.clone(), Vec::new());
-    let root = match is_only {
-        true => Level::new(table, Vec::new()),
-        false => bind_level(binder, table, scan, &mut leaves)?,
+    let root = if is_only {
+        Level::new(table, Vec::new())
+    } else {
+        bind_level(binder, table, scan, &mut leaves)?
     };
     let oid = binder.column_id();
     scan.partitions = Some(Arc::new(Partitions { root, leaves, oid }));

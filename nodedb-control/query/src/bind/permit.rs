@@ -271,9 +271,10 @@ impl Binder<'_> {
         own_scans(rel, &mut |scan| {
             // The order of an index would tell about its hidden columns.
             scan.hints.is_oblivious |= self.context.session.end_user.is_restricted;
-            scan.hints.is_key_hidden |= match scan.collection.has_key() {
-                true => !scan.row_key().iter().all(|(id, _)| is_shown(id)),
-                false => !scan.has_unique_keys(),
+            scan.hints.is_key_hidden |= if scan.collection.has_key() {
+                !scan.row_key().iter().all(|(id, _)| is_shown(id))
+            } else {
+                !scan.has_unique_keys()
             };
         });
     }
@@ -323,18 +324,20 @@ impl Binder<'_> {
             [] => false,
             some => some.iter().all(may),
         };
-        match may_all {
-            true => Ok(()),
-            false => Err(denied("table", &collection.name)),
+        if may_all {
+            Ok(())
+        } else {
+            Err(denied("table", &collection.name))
         }
     }
 
     /// Fails with 42501 unless the role may lock rows of the table. `UPDATE` on any one column is enough.
     pub(super) fn may_lock(&self, collection: &Collection) -> Result<()> {
         let single = |at| self.may_write(collection, Privilege::Update, &[at]);
-        match collection.shown().any(|(at, _)| single(at).is_ok()) {
-            true => Ok(()),
-            false => Err(denied("table", &collection.name)),
+        if collection.shown().any(|(at, _)| single(at).is_ok()) {
+            Ok(())
+        } else {
+            Err(denied("table", &collection.name))
         }
     }
 
@@ -353,9 +356,10 @@ impl Binder<'_> {
                 .allows(ObjectKind::Sequence, &who);
             allowed.has(Privilege::Select)
         });
-        match is_allowed {
-            true => Ok(()),
-            false => Err(denied("sequence", name)),
+        if is_allowed {
+            Ok(())
+        } else {
+            Err(denied("sequence", name))
         }
     }
 
@@ -369,9 +373,10 @@ impl Binder<'_> {
 
     /// Fails with 42501 for a name in a schema that the role may not use.
     pub(super) fn may_use(&self, schema: &str) -> Result<()> {
-        match self.uses(schema) {
-            true => Ok(()),
-            false => Err(denied("schema", schema)),
+        if self.uses(schema) {
+            Ok(())
+        } else {
+            Err(denied("schema", schema))
         }
     }
 

@@ -56,9 +56,10 @@ pub(super) fn seen(binder: &mut Binder<'_>, rel: Rel, command: PolicyCommand) ->
         let policies = using_condition(binder, &scan.collection, &scan.columns, command)?;
         allowed.extend(policies.conjuncts());
     }
-    Ok(match allowed.is_empty() {
-        true => rel,
-        false => under(rel, Expr::all(allowed)),
+    Ok(if allowed.is_empty() {
+        rel
+    } else {
+        under(rel, Expr::all(allowed))
     })
 }
 
@@ -165,9 +166,10 @@ fn policies(
         };
         let bound = stored_policy(binder, collection, columns, &condition)?;
 
-        match policy.is_permissive {
-            true => permissive.push(bound),
-            false => restrictive.push((Some(policy.name.clone()), bound)),
+        if policy.is_permissive {
+            permissive.push(bound)
+        } else {
+            restrictive.push((Some(policy.name.clone()), bound))
         }
     }
     let any = match permissive.len() {
@@ -539,8 +541,5 @@ pub(super) fn under(mut scan: Rel, allowed: Expr) -> Rel {
         input: Box::new(scan),
         predicate: allowed,
     };
-    match is_plain {
-        true => seen,
-        false => seen.barrier(),
-    }
+    if is_plain { seen } else { seen.barrier() }
 }

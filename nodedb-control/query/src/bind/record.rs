@@ -584,11 +584,12 @@ impl Binder<'_> {
     /// Fails if a whole-row reference to the nullable side of an outer join still lacks its marker column. The marker shows
     /// whether the join found a match, and cannot be added in every position.
     pub(super) fn check_markers(&self) -> Result<()> {
-        match self.statement.rows.markers.is_empty() {
-            true => Ok(()),
-            false => Err(Failure::unsupported(
+        if self.statement.rows.markers.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::unsupported(
                 "the whole row of a relation on the nullable side of an outer join here",
-            )),
+            ))
         }
     }
 

@@ -168,14 +168,11 @@ impl Clauses {
                 self.fields(term, &search.columns, "search")?,
                 before.and_then(<[Expr]>::first),
             );
-            let value = match search.is_depth_first {
-                true => {
-                    row_for(binder, fields, before).and_then(|row| extended(binder, before, row))?
-                }
-                false => {
-                    let depth = (DEPTH.to_owned(), next_depth(binder, before)?);
-                    binder.anonymous_row([vec![depth], fields].concat())?
-                }
+            let value = if search.is_depth_first {
+                row_for(binder, fields, before).and_then(|row| extended(binder, before, row))?
+            } else {
+                let depth = (DEPTH.to_owned(), next_depth(binder, before)?);
+                binder.anonymous_row([vec![depth], fields].concat())?
             };
             values.push((fold_case(&search.sequence), value));
         }

@@ -77,9 +77,10 @@ pub(super) fn literal_cast(
         return Ok(None);
     };
     if matches!(to, DataType::Array(_)) {
-        return match is_defining(&binder.definition) && has_name_literal(e) {
-            true => Err(array_literal(registry)),
-            false => Ok(None),
+        return if is_defining(&binder.definition) && has_name_literal(e) {
+            Err(array_literal(registry))
+        } else {
+            Ok(None)
         };
     }
     if !matches!(e, ast::Expr::Value(own) if own.clone().into_string().is_some()) {
@@ -147,10 +148,13 @@ pub(super) fn conversion(
             let oids = binder.convert(e, to.numbered_form(), explicit)?;
             with_names(binder, oids)
         }
-        (e @ Expr::Unknown(_), Some(registry)) if element == to => match explicit {
-            true => with_path_of_literal(binder, e, |binder, e| registered(binder, e, registry))?,
-            false => registered(binder, e, registry)?,
-        },
+        (e @ Expr::Unknown(_), Some(registry)) if element == to => {
+            if explicit {
+                with_path_of_literal(binder, e, |binder, e| registered(binder, e, registry))?
+            } else {
+                registered(binder, e, registry)?
+            }
+        }
         (Expr::Unknown(Unknown::Text(text, _)), Some(registry))
             if is_defining(&binder.definition) && text.contains(char::is_alphabetic) =>
         {
@@ -222,9 +226,10 @@ pub(super) fn looked_up_as(
     binder.statement.has_passing_constants |= registry != Registry::Configuration;
     let oid = if registry == Registry::Relation && name != "-" {
         let missing = [SqlState::UndefinedTable, SqlState::InvalidSchemaName];
-        let found = match must_exist {
-            true => catalog::relation_oid(binder, &name, position),
-            false => catalog::named_relation(binder, &name, position).map(|(oid, _)| oid),
+        let found = if must_exist {
+            catalog::relation_oid(binder, &name, position)
+        } else {
+            catalog::named_relation(binder, &name, position).map(|(oid, _)| oid)
         };
         match found {
             Err(failure) if !must_exist && missing.contains(&failure.code()) => None,
@@ -232,9 +237,10 @@ pub(super) fn looked_up_as(
         }
     } else {
         let lookup = Lookup::new(binder.context.snapshot().along(&binder.source.path));
-        match binder.has_checked_names() {
-            true => lookup.find_oid(registry, &name, must_exist)?,
-            false => lookup.oid_of(registry, &name, must_exist)?,
+        if binder.has_checked_names() {
+            lookup.find_oid(registry, &name, must_exist)?
+        } else {
+            lookup.oid_of(registry, &name, must_exist)?
         }
     };
     Ok(Expr::Constant(Value::from(oid).coerce(&to)?, to))
@@ -264,14 +270,15 @@ pub(super) fn looked_up_later(
 /// unchanged.
 pub(super) fn without_names(binder: &mut Binder<'_>, e: Expr) -> Expr {
     let of = e.data_type();
-    match of.element_or_self().is_named_form() {
-        true => lookup_call(
+    if of.element_or_self().is_named_form() {
+        lookup_call(
             binder,
             &RESOLVED,
             vec![e, Expr::bool(true)],
             of.numbered_form(),
-        ),
-        false => e,
+        )
+    } else {
+        e
     }
 }
 

@@ -144,19 +144,20 @@ fn resolution(scope: &Scope, depth: usize, column: ColumnId, field: Option<&Stri
     let origin = Origin { depth, item };
     let relation = item.map(|at| &scope.relations[at]);
     let scan = relation.and_then(|relation| relation.scan.as_ref());
-    match relation.is_some_and(|relation| relation.document == Some(column)) {
-        true => Resolution::Field {
+    if relation.is_some_and(|relation| relation.document == Some(column)) {
+        Resolution::Field {
             origin,
             table: scan.map(|scan| scan.collection.name.clone()),
             name: field.cloned(),
-        },
-        false => Resolution::Column {
+        }
+    } else {
+        Resolution::Column {
             origin,
             position: scan.and_then(|scan| scan.position(column)),
             family: relation
                 .and_then(|relation| relation.columns.iter().find(|c| c.id == column))
                 .map(|column| family(column.data_type)),
-        },
+        }
     }
 }
 

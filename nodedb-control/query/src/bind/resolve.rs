@@ -187,9 +187,10 @@ impl Resolver {
         }
         let known = self.literals.entry(text.to_owned()).or_default();
         nodedb_types::budget::scan(known.len());
-        let free = match known.values().any(|own| *own == position) {
-            true => known.values().max().map_or(position, |last| last + 1),
-            false => position,
+        let free = if known.values().any(|own| *own == position) {
+            known.values().max().map_or(position, |last| last + 1)
+        } else {
+            position
         };
         *known.entry(span.start).or_insert(free)
     }
@@ -509,9 +510,10 @@ pub(super) fn note_inferred_cast(
 fn stored_spelling(binder: &Binder<'_>, literal: ObjectLiteral) -> Option<Expr> {
     let resolver = binder.definition.resolver()?;
     if literal.registry != Registry::Relation {
-        let stored_path = match resolver.qualifies_public {
-            true => Arc::new(SearchPath::of(Vec::new())),
-            false => Arc::default(),
+        let stored_path = if resolver.qualifies_public {
+            Arc::new(SearchPath::of(Vec::new()))
+        } else {
+            Arc::default()
         };
         return literal.respelled(
             &binder.context.snapshot(),

@@ -155,9 +155,10 @@ impl Binder<'_> {
         self.count_expressions(self.statement.expressions - expressions)?;
         budget::reserve(2 * budget::held().saturating_sub(bytes));
         if query.columns.len() != width {
-            let what = match query.columns.len() > width {
-                true => "subquery has too many columns",
-                false => "subquery has too few columns",
+            let what = if query.columns.len() > width {
+                "subquery has too many columns"
+            } else {
+                "subquery has too few columns"
             };
             return Err(Failure::new(SqlState::SyntaxError, what));
         }
@@ -260,10 +261,11 @@ fn by_columns(
 
 /// Refuses a comparison whose operands are evaluated twice unless they give the same both times.
 fn repeatable(comparison: Expr) -> Result<Expr> {
-    match comparison.is_volatile() {
-        true => Err(Failure::unsupported(
+    if comparison.is_volatile() {
+        Err(Failure::unsupported(
             "a volatile function before the last field of a row comparison",
-        )),
-        false => Ok(comparison),
+        ))
+    } else {
+        Ok(comparison)
     }
 }

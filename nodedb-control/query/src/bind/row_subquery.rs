@@ -45,9 +45,10 @@ pub(super) fn compare<'a>(
     test: impl FnOnce(&mut Binder<'a>, &ast::Expr, &ast::Expr) -> Result<Expr>,
 ) -> Result<Expr> {
     let is_row = is_constructor(left);
-    let operands = match is_row {
-        true => binder.constructor_fields(left)?,
-        false => vec![binder.expr(left)?],
+    let operands = if is_row {
+        binder.constructor_fields(left)?
+    } else {
+        vec![binder.expr(left)?]
     };
     if is_any.is_some() && operands.iter().any(Expr::is_volatile) {
         return Err(Failure::unsupported(

@@ -118,9 +118,10 @@ impl Binder<'_> {
             lock::narrow(&mut self.statement, &bound.rel);
         }
         Ok(
-            match self.statement.calls.sequences || self.statement.calls.routines {
-                true => called_last(bound),
-                false => bound,
+            if self.statement.calls.sequences || self.statement.calls.routines {
+                called_last(bound)
+            } else {
+                bound
             },
         )
     }

@@ -151,9 +151,10 @@ pub(super) fn inserted_value(
         return define::default_of(binder, collection, target);
     }
     let value = binder.expr(e)?;
-    match takes_value(binder, collection, target)? {
-        true => Ok(value),
-        false => define::default_of(binder, collection, target),
+    if takes_value(binder, collection, target)? {
+        Ok(value)
+    } else {
+        define::default_of(binder, collection, target)
     }
 }
 
@@ -166,12 +167,13 @@ pub(super) fn inserted_columns(
     targets: &[usize],
 ) -> Result<Vec<Expr>> {
     let row = row.into_iter().zip(targets);
-    row.map(
-        |(e, target)| match takes_value(binder, collection, *target)? {
-            true => Ok(e),
-            false => define::default_of(binder, collection, *target),
-        },
-    )
+    row.map(|(e, target)| {
+        if takes_value(binder, collection, *target)? {
+            Ok(e)
+        } else {
+            define::default_of(binder, collection, *target)
+        }
+    })
     .collect()
 }
 

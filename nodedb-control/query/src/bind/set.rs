@@ -75,9 +75,10 @@ pub(super) fn take_calls_of(
 
 /// Returns a scalar subquery of `value` if that is volatile, so that it is evaluated once and not for each row.
 pub(super) fn evaluated_once(binder: &mut Binder<'_>, value: Expr) -> Expr {
-    match value.is_volatile() {
-        true => scalar_of(binder, no_columns(), value),
-        false => value,
+    if value.is_volatile() {
+        scalar_of(binder, no_columns(), value)
+    } else {
+        value
     }
 }
 

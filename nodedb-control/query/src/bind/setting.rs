@@ -33,9 +33,10 @@ pub(super) fn call_with_setting(
         encode_configuration(binder, arguments);
     }
     if name == CURRENT_CONFIGURATION && !binder.context.catalog.configurations().is_empty() {
-        let read = match style::ignores_client(binder) {
-            true => &text_search::DEFAULT_CONFIGURATION_NAME,
-            false => &text_search::CONFIGURATION_NAME,
+        let read = if style::ignores_client(binder) {
+            &text_search::DEFAULT_CONFIGURATION_NAME
+        } else {
+            &text_search::CONFIGURATION_NAME
         };
         let setting = call(read, Vec::new(), TEXT);
         return registry::looked_up_later(binder, setting, REGCONFIG, true).map(Some);
@@ -177,9 +178,10 @@ pub(super) fn trigram_operator(
 
 /// Builds the call that reads a threshold of `pg_trgm`. `at` is an index into `TextSettings::THRESHOLDS`.
 fn trigram_threshold(binder: &Binder<'_>, at: i32) -> Expr {
-    let read = match style::ignores_client(binder) {
-        true => &trigram::DEFAULT_THRESHOLD,
-        false => &trigram::THRESHOLD,
+    let read = if style::ignores_client(binder) {
+        &trigram::DEFAULT_THRESHOLD
+    } else {
+        &trigram::THRESHOLD
     };
     let at = Expr::Constant(Value::Int4(at), DataType::Int4);
     call(read, vec![at], DataType::Float8)

@@ -28,13 +28,14 @@ pub(super) struct Operand<'e> {
 impl Operand<'_> {
     /// If the operand is volatile, arranges for each comparison to evaluate it anew. Returns any other operand unchanged.
     pub(super) fn repeating_volatile(self) -> Self {
-        match self.shared.as_ref().is_some_and(Expr::is_volatile) {
-            true => Operand {
+        if self.shared.as_ref().is_some_and(Expr::is_volatile) {
+            Operand {
                 bound: None,
                 shared: None,
                 ..self
-            },
-            false => self,
+            }
+        } else {
+            self
         }
     }
 
@@ -91,12 +92,13 @@ impl Binder<'_> {
             })
         };
         // A field of a document is compared by rules of its own, which look at its form.
-        match (nodes(&e) > COPIED_NODES_MAX || is_costly())
+        if (nodes(&e) > COPIED_NODES_MAX || is_costly())
             && !document::is_field(&self.statement, &e)
             && (e.is_volatile() || collation::common(&self.statement, [&e]).is_none())
         {
-            true => (Expr::Shared(e.data_type()), Some(e)),
-            false => (e, None),
+            (Expr::Shared(e.data_type()), Some(e))
+        } else {
+            (e, None)
         }
     }
 

@@ -371,20 +371,21 @@ impl Binder<'_> {
         } else {
             &LEAST
         };
-        Ok(match collation::apply(&self.statement, &mut arguments)? {
-            true => super::collation::text_of_key(
+        Ok(if collation::apply(&self.statement, &mut arguments)? {
+            super::collation::text_of_key(
                 Expr::Call {
                     function,
                     arguments,
                     returns: DataType::Bytea,
                 },
                 returns,
-            ),
-            false => Expr::Call {
+            )
+        } else {
+            Expr::Call {
                 function,
                 arguments,
                 returns,
-            },
+            }
         })
     }
 

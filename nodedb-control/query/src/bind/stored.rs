@@ -264,16 +264,18 @@ fn relabeled(
         written.push(position);
         Some(with_string(part, new))
     });
-    match changed
+    if !changed
         .iter()
         .all(|(position, _)| written.contains(position))
     {
-        true if changed.is_empty() => Ok(binder.context.text.to_owned()),
-        true => Ok(text),
-        false => Err(Failure::unsupported(
-            "this change of a value that is used in a stored definition",
+        Err(
+            Failure::unsupported("this change of a value that is used in a stored definition")
+                .with_detail(format!("The definition is {}.", binder.context.text))
+                .with_hint("Cast the value to its type in that definition."),
         )
-        .with_detail(format!("The definition is {}.", binder.context.text))
-        .with_hint("Cast the value to its type in that definition.")),
+    } else if changed.is_empty() {
+        Ok(binder.context.text.to_owned())
+    } else {
+        Ok(text)
     }
 }

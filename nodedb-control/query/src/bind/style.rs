@@ -36,9 +36,10 @@ pub(super) fn of_source<'a>(binder: &Binder<'a>) -> &'a Style {
 }
 
 fn formats(binder: &Binder<'_>) -> Formats {
-    match binder.source.has_default_formats {
-        true => Formats::default(),
-        false => of_source(binder).formats,
+    if binder.source.has_default_formats {
+        Formats::default()
+    } else {
+        of_source(binder).formats
     }
 }
 
@@ -88,9 +89,10 @@ pub(super) fn read_literal(
         || binder.definition.is_resolving()
         || is_stored && !binder.statement.effects.is_statement;
     if binder.source.is_existing || !may_be_new {
-        return match is_stored || binder.is_in_resolved_body() {
-            true => in_zone(TimeZone::default()),
-            false => parse_in(text, &of, &current(binder)),
+        return if is_stored || binder.is_in_resolved_body() {
+            in_zone(TimeZone::default())
+        } else {
+            parse_in(text, &of, &current(binder))
         };
     }
     let style = &binder.context.session.style;

@@ -287,9 +287,10 @@ pub(super) fn call(
         );
         return Err(Failure::unsupported(what).with_hint("Pass the query as a parameter."));
     }
-    let (call, returns) = match function.is_score {
-        true => (&DEFERRED_SCORE, DataType::Float8),
-        false => (&DEFERRED_MATCH, DataType::Bool),
+    let (call, returns) = if function.is_score {
+        (&DEFERRED_SCORE, DataType::Float8)
+    } else {
+        (&DEFERRED_MATCH, DataType::Bool)
     };
     let is_deferred = query.any(|e| {
         matches!(
@@ -332,13 +333,14 @@ pub(super) fn call(
         data_type: returns,
         outer,
     };
-    Ok(match is_deferred {
-        true => Expr::Call {
+    Ok(if is_deferred {
+        Expr::Call {
             function: call,
             arguments: vec![column, search.query],
             returns,
-        },
-        false => column,
+        }
+    } else {
+        column
     })
 }
 
@@ -404,9 +406,10 @@ impl Search {
             column,
             index: index.clone(),
             function: self.function,
-            query: match self.is_deferred {
-                true => Expr::Constant(Value::Null, TEXT),
-                false => self.query.clone(),
+            query: if self.is_deferred {
+                Expr::Constant(Value::Null, TEXT)
+            } else {
+                self.query.clone()
             },
             on_column: self.is_of_column.then(|| index.columns[0]),
             counted,
@@ -502,13 +505,13 @@ impl Search {
     }
 
     fn missing_index(&self, scan: &Scan, shown: &[ColumnId]) -> Failure {
-        let columns = scan
-            .collection
-            .shown()
-            .filter(|(at, own)| match self.is_of_column {
-                true => shown.contains(&scan.columns[*at]),
-                false => matches!(own.data_type, DataType::Text(_)),
-            });
+        let columns = scan.collection.shown().filter(|(at, own)| {
+            if self.is_of_column {
+                shown.contains(&scan.columns[*at])
+            } else {
+                matches!(own.data_type, DataType::Text(_))
+            }
+        });
         let columns = Vec::from_iter(columns.map(|(_, own)| own.name.as_str())).join(", ");
         let (name, table) = (self.function.name, &scan.collection.name);
         let message = format!("{name} needs a fulltext index on \"{table}\"");

@@ -84,9 +84,10 @@ pub(super) fn named_moment(
     let needs_offset = to == TIMETZ
         && zone::of_session(binder).is_some()
         && parse_time("", text).is_ok_and(|time| time.offset.is_none());
-    match needs_offset {
-        true => binder.convert(constant(), to, true).map(Some),
-        false => Ok(None),
+    if needs_offset {
+        binder.convert(constant(), to, true).map(Some)
+    } else {
+        Ok(None)
     }
 }
 

@@ -26,9 +26,10 @@ static SPREAD: Function = internal("variadic", &[Argument::Any], |values, _| {
         _ if name == "format" => {}
         _ => return Ok(Value::Null),
     }
-    match function.strict && arguments.iter().any(Value::is_null) {
-        true => Ok(Value::Null),
-        false => kernel(&arguments),
+    if function.strict && arguments.iter().any(Value::is_null) {
+        Ok(Value::Null)
+    } else {
+        kernel(&arguments)
     }
 })
 .variadic()

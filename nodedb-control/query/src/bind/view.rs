@@ -201,9 +201,10 @@ pub(super) fn bind(
         });
     let mut relation = named(view.name.to_string(), columns.collect(), alias)?;
     relation.schema = alias.is_none().then(|| view.name.schema().to_owned());
-    Ok(match super::end_user::is_barrier(binder, view) {
-        true => (super::end_user::behind_barrier(binder, bound.rel), relation),
-        false => (bound.rel, relation),
+    Ok(if super::end_user::is_barrier(binder, view) {
+        (super::end_user::behind_barrier(binder, bound.rel), relation)
+    } else {
+        (bound.rel, relation)
     })
 }
 

@@ -132,9 +132,10 @@ impl Binder<'_> {
                 "cannot copy window \"{shown}\" because it has a frame clause"
             ));
         }
-        let order_by = match spec.order_by.is_empty() {
-            true => base.order_by.clone(),
-            false => spec.order_by.clone(),
+        let order_by = if spec.order_by.is_empty() {
+            base.order_by.clone()
+        } else {
+            spec.order_by.clone()
         };
         Ok(ast::WindowSpec {
             window_name: without_base(spec),

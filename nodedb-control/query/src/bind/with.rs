@@ -196,9 +196,10 @@ impl Binder<'_> {
             }
             let mut plain = query.clone();
             plain.with = None;
-            let (template, columns) = match plain.locks.is_empty() {
-                true => binder.query(&plain).and_then(|q| binder.read_template(q))?,
-                false => lock::locking(binder, &plain)?,
+            let (template, columns) = if plain.locks.is_empty() {
+                binder.query(&plain).and_then(|q| binder.read_template(q))?
+            } else {
+                lock::locking(binder, &plain)?
             };
             Ok((Command::Select, template, columns))
         })
@@ -346,9 +347,10 @@ impl Binder<'_> {
         for (position, part) in parts.iter().enumerate() {
             part.placeholder.position.get_or_init(|| position);
         }
-        match parts.is_empty() {
-            true => main,
-            false => Template::Parts(parts, Box::new(main)),
+        if parts.is_empty() {
+            main
+        } else {
+            Template::Parts(parts, Box::new(main))
         }
     }
 
@@ -400,10 +402,12 @@ impl Binder<'_> {
                 None if with.recursive => CteBody::Recursive(Arc::new((*table.query).clone())),
                 None => CteBody::Query(Arc::new((*table.query).clone())),
             };
-            let evaluation = match self.statement.materialized.contains(&table.alias.name.span) {
-                true if has_parts => Evaluation::BeforeStatement,
-                true => Evaluation::Materialized(self.statement.relation_id()?),
-                false => Evaluation::Inlined,
+            let evaluation = if !self.statement.materialized.contains(&table.alias.name.span) {
+                Evaluation::Inlined
+            } else if has_parts {
+                Evaluation::BeforeStatement
+            } else {
+                Evaluation::Materialized(self.statement.relation_id()?)
             };
             budget::spend(self.levels.ctes.len());
             self.levels.ctes.push(Cte {
@@ -416,9 +420,10 @@ impl Binder<'_> {
                 is_not_materialized: table.materialized
                     == Some(ast::CteAsMaterialized::NotMaterialized),
                 // Under RECURSIVE a query sees the whole list, itself included.
-                visible: match with.recursive {
-                    true => first + with.cte_tables.len(),
-                    false => self.levels.ctes.len(),
+                visible: if with.recursive {
+                    first + with.cte_tables.len()
+                } else {
+                    self.levels.ctes.len()
                 },
                 scopes: self.levels.scopes.len(),
             });

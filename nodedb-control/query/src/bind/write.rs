@@ -563,9 +563,10 @@ impl Binder<'_> {
         collection: &Collection,
         target: usize,
     ) -> Result<Expr> {
-        match is_default(e) {
-            true => define::default_of(self, collection, target),
-            false => self.expr(e),
+        if is_default(e) {
+            define::default_of(self, collection, target)
+        } else {
+            self.expr(e)
         }
     }
 
@@ -753,11 +754,12 @@ impl Binder<'_> {
         list: &[ast::Assignment],
         target: &Target,
     ) -> Result<Vec<(usize, Expr)>> {
-        match target.is_view() {
-            true => self.with_view_defaults(target, Command::Update, |binder, scan| {
+        if target.is_view() {
+            self.with_view_defaults(target, Command::Update, |binder, scan| {
                 binder.assignments(&target.assigned_names(list)?, scan)
-            }),
-            false => self.assignments(list, &target.scan),
+            })
+        } else {
+            self.assignments(list, &target.scan)
         }
     }
 

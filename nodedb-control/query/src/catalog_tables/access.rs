@@ -95,10 +95,13 @@ impl Snapshot {
     /// The owner and the privileges of a schema.
     pub(super) fn schema_access(&self, name: &str) -> Access {
         let known = self.catalog.schema_access(name);
-        known.unwrap_or_else(|| match RelationName::new(name, "").is_temporary() {
-            true => Access::default(),
-            // One that the server brings.
-            false => Access::open(ObjectKind::Schema, Privilege::Usage),
+        known.unwrap_or_else(|| {
+            if RelationName::new(name, "").is_temporary() {
+                Access::default()
+            } else {
+                // One that the server brings.
+                Access::open(ObjectKind::Schema, Privilege::Usage)
+            }
         })
     }
 
@@ -253,9 +256,10 @@ fn policy_view(snapshot: &Snapshot) -> Vec<Values> {
             text(collection.name.schema()),
             text(&*collection.name),
             text(&policy.name),
-            text(match policy.is_permissive {
-                true => "PERMISSIVE",
-                false => "RESTRICTIVE",
+            text(if policy.is_permissive {
+                "PERMISSIVE"
+            } else {
+                "RESTRICTIVE"
             }),
             roles.into(),
             text(policy.command.word()),

@@ -566,16 +566,19 @@ fn usage(snapshot: &Snapshot, has_columns: bool) -> Vec<Row> {
             _ => continue,
         };
         let both = [snapshot.table_identity(&table.name), own.identity(snapshot)].concat();
-        match has_columns {
-            _ if !table.access.is_owned_by(&who) => {}
-            true => rows.extend(columns.iter().map(|at| {
+        if !table.access.is_owned_by(&who) {
+            continue;
+        }
+        if has_columns {
+            rows.extend(columns.iter().map(|at| {
                 [
                     both.clone(),
                     row! { column_name: &*table.columns[*at].name },
                 ]
                 .concat()
-            })),
-            false => rows.push(both),
+            }))
+        } else {
+            rows.push(both)
         }
     }
     rows

@@ -297,9 +297,10 @@ impl Graph<'_> {
             for listed in index::of_table(catalog, &table) {
                 let is_unique = listed.is_primary || listed.index.is_enforcing();
                 if has_conflict && is_unique || has_history && listed.is_primary {
-                    let required = match listed.is_primary || listed.index.is_constraint() {
-                        true => Object("pg_constraint", constraint::oid_of_index(&listed), 0),
-                        false => relation(listed.oid),
+                    let required = if listed.is_primary || listed.index.is_constraint() {
+                        Object("pg_constraint", constraint::oid_of_index(&listed), 0)
+                    } else {
+                        relation(listed.oid)
                     };
                     self.add(own, required, NORMAL);
                 }
@@ -330,12 +331,13 @@ impl Graph<'_> {
             .binder
             .needed_indexes(view, &self.snapshot.context());
         for listed in indexes {
-            let (id, required) = match listed.is_primary {
-                true => (
+            let (id, required) = if listed.is_primary {
+                (
                     None,
                     Object("pg_constraint", constraint::oid_of_index(&listed), 0),
-                ),
-                false => (Some(listed.index.id), relation(listed.oid)),
+                )
+            } else {
+                (Some(listed.index.id), relation(listed.oid))
             };
             let is_added = listed.is_primary && histories.contains(&listed.table.id);
             if needed.contains(&(listed.table.id, id)) && !is_added {

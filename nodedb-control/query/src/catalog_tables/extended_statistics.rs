@@ -76,9 +76,10 @@ pub(super) fn definition(snapshot: &Snapshot, oid: i64, is_whole: bool) -> Optio
         return Some(parts);
     }
     let names = Vec::from_iter(kinds(&own).into_iter().map(|(name, _)| name));
-    let listed = match names.is_empty() || names.len() == KINDS.len() {
-        true => String::new(),
-        false => format!(" ({})", names.join(", ")),
+    let listed = if names.is_empty() || names.len() == KINDS.len() {
+        String::new()
+    } else {
+        format!(" ({})", names.join(", "))
     };
     let from = snapshot.name_in_definition(&table.name, true);
     let name = qualified(&table.name.beside(&*own.name));

@@ -266,14 +266,13 @@ pub(super) fn included(table: &Collection, index: &Index) -> String {
 pub(super) fn options(index: &Index) -> String {
     let string =
         |(name, value): &(String, String)| format!("{name}='{}'", value.replace('\'', "''"));
-    let storage = index
-        .properties
-        .storage
-        .iter()
-        .map(|own| match quoted(&own.1) == own.1 {
-            true => format!("{}={}", own.0, own.1),
-            false => string(own),
-        });
+    let storage = index.properties.storage.iter().map(|own| {
+        if quoted(&own.1) == own.1 {
+            format!("{}={}", own.0, own.1)
+        } else {
+            string(own)
+        }
+    });
     let all: Vec<String> = index.options.iter().map(string).chain(storage).collect();
     if all.is_empty() {
         String::new()

@@ -27,9 +27,10 @@ impl<'a> Keys<'a> {
                 other => oids.push(oid_in(other)?),
             }
         }
-        match names.is_empty() {
-            true => Some(Keys::Oids(oids)),
-            false => oids.is_empty().then_some(Keys::Names(names)),
+        if names.is_empty() {
+            Some(Keys::Oids(oids))
+        } else {
+            oids.is_empty().then_some(Keys::Names(names))
         }
     }
 

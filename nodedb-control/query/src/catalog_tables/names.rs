@@ -154,9 +154,12 @@ impl Names {
     }
 
     fn add_routines(&mut self, snapshot: &Snapshot, has_types: bool) {
-        let key = |name: String, types: &[i64]| match has_types {
-            true => signature_key(&name, types),
-            false => name,
+        let key = |name: String, types: &[i64]| {
+            if has_types {
+                signature_key(&name, types)
+            } else {
+                name
+            }
         };
         for name in RoutineName::all(&snapshot.catalog, &snapshot.session) {
             let (oid, inputs) = (routine_oid(&name.routine), name.routine.inputs());
@@ -170,9 +173,10 @@ impl Names {
         }
         for (oid, own) in built_in::routines() {
             let name = quoted(&own.name);
-            let shown = match has_types {
-                true => format!("{name}({})", type_list(&own.arguments)),
-                false => name.clone(),
+            let shown = if has_types {
+                format!("{name}({})", type_list(&own.arguments))
+            } else {
+                name.clone()
             };
             let spellings = [format!("{PG_CATALOG}.{name}"), name];
             self.add(oid, shown, spellings.map(|name| key(name, &own.arguments)));
@@ -183,13 +187,14 @@ impl Names {
         for (oid, own) in built_in::all_operators() {
             let (name, types) = (&own.name, &own.arguments);
             let none = if types.len() == 1 { "NONE," } else { "" };
-            match has_types {
-                true => self.add(
+            if has_types {
+                self.add(
                     oid,
                     format!("{name}({none}{})", type_list(types)),
                     [signature_key(name, types)],
-                ),
-                false => self.add(oid, name.clone(), []),
+                )
+            } else {
+                self.add(oid, name.clone(), [])
             }
         }
     }

@@ -505,9 +505,10 @@ fn target_list(snapshot: &Snapshot, view: &Arc<View>) -> String {
         let (table, column) = (source.table, source.number);
         format!("{{TARGETENTRY :resno {number} :resorigtbl {table} :resorigcol {column} :resjunk false}}")
     });
-    let list = match sources.is_empty() {
-        true => "<>".to_owned(),
-        false => format!("({})", entries.collect::<Vec<_>>().join(" ")),
+    let list = if sources.is_empty() {
+        "<>".to_owned()
+    } else {
+        format!("({})", entries.collect::<Vec<_>>().join(" "))
     };
     format!("({{QUERY :commandType 1 :targetList {list} :onConflict <>}})")
 }

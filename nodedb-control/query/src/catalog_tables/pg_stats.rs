@@ -26,9 +26,10 @@ pub(crate) fn visible_statistics(
 ) -> Option<ScanStatistics> {
     let who = catalog.who();
     let hides_rows = |own: &Collection| own.policies.hold_for(&own.access, &who);
-    match hides_rows(table) || ancestors(catalog, table).any(|own| hides_rows(&own)) {
-        true => catalog.statistics(table).map(ScanStatistics::hidden),
-        false => catalog.statistics(table),
+    if hides_rows(table) || ancestors(catalog, table).any(|own| hides_rows(&own)) {
+        catalog.statistics(table).map(ScanStatistics::hidden)
+    } else {
+        catalog.statistics(table)
     }
 }
 

@@ -20,9 +20,10 @@ use super::lookup::namespace_names;
 use super::{Snapshot, routine_oid, table};
 
 fn system_relation(name: RelationName) -> Relation {
-    let access = match super::is_secret(&name) {
-        true => Access::default(),
-        false => Access::open(ObjectKind::Table, Privilege::Select),
+    let access = if super::is_secret(&name) {
+        Access::default()
+    } else {
+        Access::open(ObjectKind::Table, Privilege::Select)
     };
     Relation {
         name,
@@ -136,9 +137,10 @@ impl Lookup {
             return Ok(());
         }
         self.schema(&Value::Text(schema.to_owned()))?;
-        match self.uses(schema) {
-            true => Ok(()),
-            false => Err(denied("schema", schema)),
+        if self.uses(schema) {
+            Ok(())
+        } else {
+            Err(denied("schema", schema))
         }
     }
 }
@@ -204,9 +206,10 @@ impl AccessLookup for Lookup {
         let schema = found.schema();
         let is_system = table(schema, &name, &**catalog, || self.snapshot.clone()).is_some()
             || catalog.virtual_table(schema, &name).is_some();
-        match is_system {
-            true => Ok(Some(system_relation(RelationName::new(schema, name)))),
-            false => Err(no_relation(text)),
+        if is_system {
+            Ok(Some(system_relation(RelationName::new(schema, name))))
+        } else {
+            Err(no_relation(text))
         }
     }
 

@@ -88,14 +88,16 @@ impl RoutineName {
     }
 
     fn spelled(&self, has_schema: bool, has_types: bool) -> String {
-        let name = match has_schema {
-            true => qualified(&self.routine.name),
-            false => quoted(&self.routine.name),
+        let name = if has_schema {
+            qualified(&self.routine.name)
+        } else {
+            quoted(&self.routine.name)
         };
         let types = self.routine.inputs().map(|p| p.declared.to_string());
-        match has_types {
-            true => format!("{name}({})", types.collect::<Vec<_>>().join(",")),
-            false => name,
+        if has_types {
+            format!("{name}({})", types.collect::<Vec<_>>().join(","))
+        } else {
+            name
         }
     }
 
@@ -128,9 +130,10 @@ fn actual(snapshot: &Snapshot, declared: &Declared) -> Option<DataType> {
         _ if let Some(row) = super::system_row_type(name) => DataType::Record(row),
         _ => DataType::Record(RowType::of_view(&*catalog.view(name)?).ok()?),
     };
-    match is_array {
-        true => Element::of(element).map(DataType::Array),
-        false => Some(element),
+    if is_array {
+        Element::of(element).map(DataType::Array)
+    } else {
+        Some(element)
     }
 }
 
@@ -146,9 +149,10 @@ pub(super) fn type_oid(snapshot: &Snapshot, declared: &Declared) -> i64 {
 
 /// An array, or NULL unless it is `needed`.
 fn list_if(needed: bool, items: impl Iterator<Item = String>) -> Value {
-    match needed {
-        true => items.collect::<Vec<String>>().into(),
-        false => NULL,
+    if needed {
+        items.collect::<Vec<String>>().into()
+    } else {
+        NULL
     }
 }
 
@@ -409,31 +413,35 @@ fn routines(snapshot: &Snapshot) -> Vec<Values> {
             RoutineKind::Aggregate => NULL,
             kind => text(kind.name().to_uppercase()),
         });
-        row.extend(match is_function {
-            true => described(snapshot, &routine.returns),
-            false => [NULL, NULL, NULL],
+        row.extend(if is_function {
+            described(snapshot, &routine.returns)
+        } else {
+            [NULL, NULL, NULL]
         });
         row.extend([
             text(match routine.language {
                 Language::Sql if attributes.aggregate.is_none() => "SQL",
                 _ => "EXTERNAL",
             }),
-            match routine.access.is_owned_by(&who) {
-                true => source(&routine),
-                false => NULL,
+            if routine.access.is_owned_by(&who) {
+                source(&routine)
+            } else {
+                NULL
             },
             NULL,
             text(language_name(&routine).to_uppercase()),
             text("GENERAL"),
             yes_or_no(attributes.volatility == Volatility::Immutable),
             text("MODIFIES"),
-            match is_function {
-                true => yes_or_no(attributes.is_strict),
-                false => NULL,
+            if is_function {
+                yes_or_no(attributes.is_strict)
+            } else {
+                NULL
             },
-            text(match attributes.is_security_definer {
-                true => "DEFINER",
-                false => "INVOKER",
+            text(if attributes.is_security_definer {
+                "DEFINER"
+            } else {
+                "INVOKER"
             }),
             is_function.then(|| snapshot.database()).into(),
             is_function.then_some("0").into(),

@@ -65,9 +65,10 @@ fn view(snapshot: &Snapshot) -> Vec<Values> {
             Value::Int8(sequence.increment),
             Value::Bool(sequence.is_cycle),
             Value::Int8(sequence.cache),
-            match position.is_called && may_read {
-                true => Value::Int8(position.last_value),
-                false => NULL,
+            if position.is_called && may_read {
+                Value::Int8(position.last_value)
+            } else {
+                NULL
             },
         ]
     };

@@ -373,20 +373,21 @@ impl Snapshot {
     pub(super) fn shown_name(&self, name: &RelationName) -> String {
         let exists = |other: &RelationName| self.catalog.has_relation(other);
         let meant = super::find_relation(&self.session.path, None, name, exists);
-        match meant == *name {
-            true => quoted(name),
-            false => qualified(name),
+        if meant == *name {
+            quoted(name)
+        } else {
+            qualified(name)
         }
     }
 
     /// Returns the name of the relation that a definition is on. Only the pretty layout leaves out its schema.
     pub(super) fn name_in_definition(&self, name: &RelationName, is_pretty: bool) -> String {
-        match is_pretty {
-            true => self.shown_name(name),
-            false if self.session.path.temporary.as_deref() == Some(name.schema()) => {
-                format!("{OWN_TEMPORARY}.{}", quoted(name))
-            }
-            false => qualified(name),
+        if is_pretty {
+            self.shown_name(name)
+        } else if self.session.path.temporary.as_deref() == Some(name.schema()) {
+            format!("{OWN_TEMPORARY}.{}", quoted(name))
+        } else {
+            qualified(name)
         }
     }
 

@@ -240,9 +240,10 @@ impl Snapshot {
             let all = self.catalog.routines_named(other);
             !other.is_temporary() && all.iter().any(|own| own.inputs().next().is_none())
         };
-        match name.schema() == PG_CATALOG || self.session.path.find(None, name, exists) == *name {
-            true => quoted(name),
-            false => qualified(name),
+        if name.schema() == PG_CATALOG || self.session.path.find(None, name, exists) == *name {
+            quoted(name)
+        } else {
+            qualified(name)
         }
     }
 }

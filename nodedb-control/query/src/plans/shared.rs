@@ -166,9 +166,10 @@ impl PlanCache {
         {
             return None;
         }
-        let shared = match split.variables.is_empty() {
-            true => Some(prepared.clone()),
-            false => with_parameters(prepared, &scanned, &split, &context()).map(Rc::new),
+        let shared = if split.variables.is_empty() {
+            Some(prepared.clone())
+        } else {
+            with_parameters(prepared, &scanned, &split, &context()).map(Rc::new)
         };
         match shared {
             Some(shared) => self.insert(key, &shared),

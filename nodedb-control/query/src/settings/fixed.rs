@@ -97,8 +97,9 @@ pub fn refuse_unsupported(name: &str) -> Result<()> {
         Some(beginning) => lower.starts_with(beginning) && !lower.contains('.'),
         None => lower == known,
     };
-    match UNSUPPORTED.split(' ').any(is_meant) {
-        true => Err(Failure::unsupported(format!("the setting \"{name}\""))),
-        false => Ok(()),
+    if UNSUPPORTED.split(' ').any(is_meant) {
+        Err(Failure::unsupported(format!("the setting \"{name}\"")))
+    } else {
+        Ok(())
     }
 }

@@ -50,12 +50,13 @@ impl Client {
     /// Runs one command of an `EXEC` or a script, in the open transaction. Returns the encoded reply.
     pub async fn nested(&mut self, words: Vec<Bytes>) -> Result<Vec<u8>> {
         let before = self.memory.get(Held::Parts);
-        let reply = match self.unit(&words[..], false).is_some() {
-            true => self.alone(words).await?,
-            false => Box::pin(self.other(&words))
+        let reply = if self.unit(&words[..], false).is_some() {
+            self.alone(words).await?
+        } else {
+            Box::pin(self.other(&words))
                 .await?
                 .encoded(self.version)
-                .into_vec(),
+                .into_vec()
         };
         self.hold(Held::Parts, before)?;
         Ok(reply)
@@ -127,12 +128,12 @@ impl Client {
     pub fn signal_keys<'a>(&mut self, database: usize, keys: impl IntoIterator<Item = &'a Bytes>) {
         // A longer key cannot exist.
         let keys = keys.into_iter().filter(|key| key.len() <= KEY_BYTES_MAX);
-        match self.is_in_transaction() {
-            true => self
-                .deferred
+        if self.is_in_transaction() {
+            self.deferred
                 .keys
-                .extend(keys.map(|key| (database, detached(key)))),
-            false => Shared::of(&self.worker.node).waiters.signal(database, keys),
+                .extend(keys.map(|key| (database, detached(key))))
+        } else {
+            Shared::of(&self.worker.node).waiters.signal(database, keys)
         }
     }
 }

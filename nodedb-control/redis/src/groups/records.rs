@@ -172,9 +172,10 @@ pub fn write(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let names = call.rest(2).iter().step_by(2).map(|name| &**name);
     keys.expect(ITEMS, key, stream.id, names)?;
     for record in call.rest(2).chunks_exact(2) {
-        match record[1].is_empty() {
-            true => keys.remove_item(ITEMS, key, stream.id, &record[0])?,
-            false => keys.put_item(key, stream.id, &record[0], Some(&record[1][..]))?,
+        if record[1].is_empty() {
+            keys.remove_item(ITEMS, key, stream.id, &record[0])?
+        } else {
+            keys.put_item(key, stream.id, &record[0], Some(&record[1][..]))?
         }
     }
     keys.save(key, &stream).map(|()| OK)

@@ -113,9 +113,10 @@ fn command(call: &Arguments<'_>, raises: bool) -> Returned {
         }
         Err(text) => (error_table(vm, text)?, true),
     };
-    match is_error && raises {
-        true => Err(vm.throw(value)),
-        false => Ok(vec![value]),
+    if is_error && raises {
+        Err(vm.throw(value))
+    } else {
+        Ok(vec![value])
     }
 }
 
@@ -232,9 +233,10 @@ fn error_reply(call: &Arguments<'_>) -> Returned {
     let text = text.strip_prefix('-').unwrap_or(&text);
     let text = text.trim_end_matches(['\r', '\n']);
     // The first of several words is the error code.
-    Ok(vec![match text.contains(' ') {
-        true => call.vm.tagged("err", call.vm.string(text)?)?,
-        false => error_table(call.vm, text)?,
+    Ok(vec![if text.contains(' ') {
+        call.vm.tagged("err", call.vm.string(text)?)?
+    } else {
+        error_table(call.vm, text)?
     }])
 }
 

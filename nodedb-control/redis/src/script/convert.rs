@@ -161,9 +161,12 @@ impl Writer<'_> {
     /// Writes a table that stands for a single value, such as `{ok = 'OK'}`. Returns false for other tables.
     fn scalar(&mut self, table: &Table) -> Result<bool> {
         let (is_3, out) = (self.version == Version::Resp3, &mut self.out);
-        let mut put = |kind: u8, text: &[u8]| match is_3 || b"+-".contains(&kind) {
-            true => line(kind, text, out),
-            false => bulk(text, out),
+        let mut put = |kind: u8, text: &[u8]| {
+            if is_3 || b"+-".contains(&kind) {
+                line(kind, text, out)
+            } else {
+                bulk(text, out)
+            }
         };
         if let Value::String(text) = table.raw_get::<Value>("err")? {
             put(b'-', &one_line(&text.as_bytes()));

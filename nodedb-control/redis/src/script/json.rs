@@ -321,9 +321,10 @@ impl Reader<'_> {
                 self.at
             )));
         }
-        let (last, wanted) = match is_object {
-            true => (b'}', "comma or object end"),
-            false => (b']', "comma or array end"),
+        let (last, wanted) = if is_object {
+            (b'}', "comma or object end")
+        } else {
+            (b']', "comma or array end")
         };
         let (table, mut token, mut count) = (self.vm.lua.create_table()?, self.token()?, 0);
         if matches!(token, Token::Mark(mark) if mark == last) {
@@ -331,9 +332,10 @@ impl Reader<'_> {
         }
         loop {
             count += 1;
-            match is_object {
-                true => self.member(&table, token, depth)?,
-                false => table.raw_seti(count, self.value(token, depth)?)?,
+            if is_object {
+                self.member(&table, token, depth)?;
+            } else {
+                table.raw_seti(count, self.value(token, depth)?)?;
             }
             token = match self.token()? {
                 Token::Mark(b',') => self.token()?,

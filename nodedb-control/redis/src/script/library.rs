@@ -209,9 +209,10 @@ fn metadata(source: &[u8]) -> Answer<(String, usize)> {
 /// Finds the function of an `FCALL` or `FCALL_RO`.
 pub async fn invocation(client: &mut Client, words: &[Bytes]) -> Answer<Invocation> {
     let key = words[1].to_ascii_lowercase();
-    let mut found = match has_tables(client)? {
-        true => Statement::Find.run(client, &[Some(&key[..])]).await?,
-        false => Vec::new(),
+    let mut found = if has_tables(client)? {
+        Statement::Find.run(client, &[Some(&key[..])]).await?
+    } else {
+        Vec::new()
     };
     let Some([Some(name), flags, Some(code)]) = found.first_mut().map(Vec::as_mut_slice) else {
         return fail("ERR Function not found");
@@ -236,14 +237,13 @@ pub async fn invocation(client: &mut Client, words: &[Bytes]) -> Answer<Invocati
 
 /// Implements `FUNCTION LOAD`, `LIST`, `DELETE` and `FLUSH`. The number of words must have been checked.
 pub async fn answer(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
-    match is(&words[1], "list") {
-        true => together::steps(list(client, words)).await,
-        false => {
-            together::run(client, words, true, |client, words| {
-                change(client, words).boxed_local()
-            })
-            .await
-        }
+    if is(&words[1], "list") {
+        together::steps(list(client, words)).await
+    } else {
+        together::run(client, words, true, |client, words| {
+            change(client, words).boxed_local()
+        })
+        .await
     }
 }
 
@@ -263,9 +263,10 @@ async fn change(client: &mut Client, words: &[Bytes]) -> Result<Reply> {
         ));
     }
     let is_deleted = has_tables(client)? && delete(client, name).await?;
-    Ok(match is_deleted || name.is_none() {
-        true => OK,
-        false => Reply::error("ERR Library not found"),
+    Ok(if is_deleted || name.is_none() {
+        OK
+    } else {
+        Reply::error("ERR Library not found")
     })
 }
 
@@ -350,9 +351,10 @@ async fn list(client: &mut Client, words: &[Bytes]) -> Answer {
             }
         }
     }
-    let rows = match has_tables(client)? {
-        true => Statement::List.run(client, &[]).await?,
-        false => Vec::new(),
+    let rows = if has_tables(client)? {
+        Statement::List.run(client, &[]).await?
+    } else {
+        Vec::new()
     };
     let shown = move || {
         let libraries = rows.chunk_by(|a, b| a[0] == b[0]);

@@ -125,9 +125,12 @@ pub async fn answer(client: &mut Client, name: &[u8], words: &[Bytes]) -> Result
             return Ok(manage(&scripts, &who, words));
         }
     }
-    let source = |word: &Bytes| match name.starts_with(b"evalsha") {
-        true => scripts.find(role, word),
-        false => Some(word.clone()),
+    let source = |word: &Bytes| {
+        if name.starts_with(b"evalsha") {
+            scripts.find(role, word)
+        } else {
+            Some(word.clone())
+        }
     };
     let invocation = match parse(name, words, source) {
         Ok(invocation) => Arc::new(invocation),
@@ -183,12 +186,11 @@ fn parse(
     source: impl Fn(&Bytes) -> Option<Bytes>,
 ) -> Answer<Invocation> {
     let only_compiles = name == b"script";
-    let (script, keys, arguments) = match only_compiles {
-        true => (&words[2], &words[..0], &words[..0]),
-        false => {
-            let (keys, arguments) = split_keys(words)?;
-            (&words[1], keys, arguments)
-        }
+    let (script, keys, arguments) = if only_compiles {
+        (&words[2], &words[..0], &words[..0])
+    } else {
+        let (keys, arguments) = split_keys(words)?;
+        (&words[1], keys, arguments)
     };
     let Some(source) = source(script) else {
         return fail("NOSCRIPT No matching script. Please use EVAL.");
@@ -201,9 +203,10 @@ fn parse(
         return fail("ERR Can not execute a script with write flag using *_ro command.");
     }
     Ok(Invocation {
-        digest: match name.starts_with(b"evalsha") {
-            true => String::from_utf8_lossy(script).to_lowercase(),
-            false => digest_of(&source),
+        digest: if name.starts_with(b"evalsha") {
+            String::from_utf8_lossy(script).to_lowercase()
+        } else {
+            digest_of(&source)
         },
         source,
         code_start,
@@ -280,9 +283,10 @@ async fn limited(
         cpu_ns_max: (!has_timeout).then_some(CPU_NS_MAX),
         used: RefCell::default(),
     };
-    let done = match invocation.purpose == Purpose::Check || client.is_in_transaction() {
-        true => execution.attempt(client).await,
-        false => execution.as_transaction(client).await,
+    let done = if invocation.purpose == Purpose::Check || client.is_in_transaction() {
+        execution.attempt(client).await
+    } else {
+        execution.as_transaction(client).await
     };
     done.map_err(|failure| {
         let is_late = execution.deadline.deadline_ns <= Some(execution.deadline.runtime.now_ns());

@@ -209,9 +209,10 @@ impl<'a> Reader<'a> {
     fn table(&mut self, count: u64, is_map: bool, depth: usize) -> Result<Value> {
         let table = self.vm.lua.create_table()?;
         for at in 1..=count {
-            let key = match is_map {
-                true => self.value(depth)?,
-                false => Value::Number(at as f64),
+            let key = if is_map {
+                self.value(depth)?
+            } else {
+                Value::Number(at as f64)
             };
             match key {
                 Value::Nil => return Err(Error::runtime("table index is nil")),

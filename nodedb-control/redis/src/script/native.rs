@@ -191,16 +191,20 @@ pub fn general(x: f64, digits: usize) -> String {
         let sign = if x.is_sign_negative() { "-" } else { "" };
         return format!("{sign}{}", if x.is_nan() { "nan" } else { "inf" });
     }
-    let trimmed = |text: &str| match text.contains('.') {
-        true => text.trim_end_matches('0').trim_end_matches('.').to_owned(),
-        false => text.to_owned(),
+    let trimmed = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text.to_owned()
+        }
     };
     let scientific = format!("{x:.*e}", digits - 1);
     let (mantissa, power) = scientific.split_once('e').unwrap_or((&scientific, "0"));
     let power: i64 = power.parse().unwrap_or(0);
-    match (-4..digits as i64).contains(&power) {
-        true => trimmed(&format!("{x:.*}", (digits as i64 - 1 - power) as usize)),
-        false => format!("{}e{power:+03}", trimmed(mantissa)),
+    if (-4..digits as i64).contains(&power) {
+        trimmed(&format!("{x:.*}", (digits as i64 - 1 - power) as usize))
+    } else {
+        format!("{}e{power:+03}", trimmed(mantissa))
     }
 }
 

@@ -288,10 +288,12 @@ impl<'a> Matcher<'a> {
         let mut depth: usize = 1;
         for (position, byte) in self.text.iter().enumerate().skip(at + 1) {
             self.vm.tick(0)?;
-            match *byte == right {
-                true if depth == 1 => return Ok(Some(position + 1)),
-                true => depth -= 1,
-                false => depth += usize::from(*byte == left),
+            if *byte != right {
+                depth += usize::from(*byte == left);
+            } else if depth == 1 {
+                return Ok(Some(position + 1));
+            } else {
+                depth -= 1;
             }
         }
         Ok(None)

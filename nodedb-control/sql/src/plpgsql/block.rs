@@ -34,9 +34,10 @@ impl Reader<'_> {
         }
         let needs_value = matches!(self.signature.returns, Returns::Value | Returns::Trigger);
         self.statement = (0, "");
-        self.emit(match needs_value && !self.signature.has_outputs {
-            true => Action::MissingReturn,
-            false => Action::Return(None),
+        self.emit(if needs_value && !self.signature.has_outputs {
+            Action::MissingReturn
+        } else {
+            Action::Return(None)
         });
         Ok(())
     }
@@ -135,12 +136,11 @@ impl Reader<'_> {
         self.height += 1;
         self.statements()?;
         let mut exits = Vec::new();
-        match self.eat("exception") {
-            true => {
-                let handlers = self.handlers(label.as_ref(), &mut exits)?;
-                self.body.steps[start].action = Action::Try(Box::new(handlers));
-            }
-            false => self.remove_try(start, height),
+        if self.eat("exception") {
+            let handlers = self.handlers(label.as_ref(), &mut exits)?;
+            self.body.steps[start].action = Action::Try(Box::new(handlers));
+        } else {
+            self.remove_try(start, height);
         }
         self.need("end")?;
         self.end_label(label.as_deref())?;

@@ -72,9 +72,10 @@ impl Reader<'_> {
             self.branch(condition, &mut exits)?;
         }
         self.statement = statement;
-        match self.eat("else") {
-            true => self.statements()?,
-            false => drop(self.emit(Action::CaseNotFound)),
+        if self.eat("else") {
+            self.statements()?;
+        } else {
+            self.emit(Action::CaseNotFound);
         }
         exits.into_iter().for_each(|exit| self.land(exit));
         self.scope = scope;
@@ -93,9 +94,10 @@ impl Reader<'_> {
         } else if self.sees("loop") {
             self.statement.1 = "LOOP";
         } else {
-            let (iteration, targets) = match self.eat("foreach") {
-                true => self.foreach_head()?,
-                false => self.for_head(label.as_ref())?,
+            let (iteration, targets) = if self.eat("foreach") {
+                self.foreach_head()?
+            } else {
+                self.for_head(label.as_ref())?
             };
             self.emit(Action::Loop(Box::new(iteration)));
             self.height += 1;

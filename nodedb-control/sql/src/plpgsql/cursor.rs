@@ -34,9 +34,10 @@ impl Reader<'_> {
         }
         let scrolls = self.choose(&[("no scroll", false), ("scroll", true)]);
         self.need("for")?;
-        let query = match self.eat("execute") {
-            true => self.dynamic(";")?,
-            false => Rows::Static(self.query(";")?),
+        let query = if self.eat("execute") {
+            self.dynamic(";")?
+        } else {
+            Rows::Static(self.query(";")?)
         };
         Ok(Action::Open {
             cursor,
@@ -172,16 +173,19 @@ impl Reader<'_> {
             None => {
                 let is_backward = self.sees("backward");
                 let with_count = self.choose(&counted).unwrap_or(Direction::Forward);
-                match self.sees_any("from in") {
-                    true if is_backward => Direction::Fixed(Backward(Some(1))),
-                    true => Direction::Fixed(Forward(Some(1))),
-                    false => with_count(self.expression("from in")?),
+                if !self.sees_any("from in") {
+                    with_count(self.expression("from in")?)
+                } else if is_backward {
+                    Direction::Fixed(Backward(Some(1)))
+                } else {
+                    Direction::Fixed(Forward(Some(1)))
                 }
             }
         };
-        match self.eat_any("from in") {
-            true => Ok(direction),
-            false => Err(self.syntax("expected FROM or IN").into()),
+        if self.eat_any("from in") {
+            Ok(direction)
+        } else {
+            Err(self.syntax("expected FROM or IN").into())
         }
     }
 

@@ -201,9 +201,10 @@ impl<'a> Reader<'a> {
     }
 
     pub fn need_any(&mut self, wanted: &str) -> ParseResult<()> {
-        match self.eat_any(wanted) {
-            true => Ok(()),
-            false => self.unexpected(wanted),
+        if self.eat_any(wanted) {
+            Ok(())
+        } else {
+            self.unexpected(wanted)
         }
     }
 

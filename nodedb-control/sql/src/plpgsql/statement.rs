@@ -70,9 +70,10 @@ fn format_parts(format: &str) -> Vec<String> {
     let (mut parts, mut part) = (Vec::new(), String::new());
     let mut chars = format.chars().peekable();
     while let Some(c) = chars.next() {
-        match c == '%' && chars.next_if_eq(&'%').is_none() {
-            true => parts.push(std::mem::take(&mut part)),
-            false => part.push(c),
+        if c == '%' && chars.next_if_eq(&'%').is_none() {
+            parts.push(std::mem::take(&mut part))
+        } else {
+            part.push(c)
         }
     }
     parts.push(part);

@@ -165,9 +165,10 @@ impl Print for ast::Select {
         out.put(clause(" HAVING ", &self.having));
         let windows = items(" WINDOW ", &self.named_window, "");
         let qualify = clause(" QUALIFY ", &self.qualify);
-        match self.window_before_qualify {
-            true => out.put((windows, qualify)),
-            false => out.put((qualify, windows)),
+        if self.window_before_qualify {
+            out.put((windows, qualify))
+        } else {
+            out.put((qualify, windows))
         }
     }
 }

@@ -136,10 +136,13 @@ fn phrase(words: &str, span: Span) -> Vec<TokenWithSpan> {
 
 /// Rewrites `ORDER BY a USING <` to `ASC`. The operator may also be `~<~`, or be written as `OPERATOR(pg_catalog.<)`.
 fn sort_operator(tokens: &mut Tokens) {
-    let (at, length) = match tokens.sees(1, "operator (") {
-        true if tokens.sees(3, "pg_catalog .") && tokens.sees(6, ")") => (5, 7),
-        true if tokens.sees(4, ")") => (3, 5),
-        _ => (1, 2),
+    let is_spelled_out = tokens.sees(1, "operator (");
+    let (at, length) = if is_spelled_out && tokens.sees(3, "pg_catalog .") && tokens.sees(6, ")") {
+        (5, 7)
+    } else if is_spelled_out && tokens.sees(4, ")") {
+        (3, 5)
+    } else {
+        (1, 2)
     };
     let order = match tokens.ahead(at) {
         Token::Lt => "ASC",

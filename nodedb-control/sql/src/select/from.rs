@@ -67,12 +67,13 @@ pub(crate) fn without_joins(relation: TableFactor) -> TableWithJoins {
 
 /// Returns a relation with its joins as one operand of a join.
 pub(crate) fn as_factor(joined: TableWithJoins) -> TableFactor {
-    match joined.joins.is_empty() {
-        true => joined.relation,
-        false => TableFactor::NestedJoin {
+    if joined.joins.is_empty() {
+        joined.relation
+    } else {
+        TableFactor::NestedJoin {
             table_with_joins: Box::new(joined),
             alias: None,
-        },
+        }
     }
 }
 
@@ -230,13 +231,12 @@ fn function(parser: &mut Parser, lateral: bool, is_in_rows_from: bool) -> ParseR
     let first = parser.ahead(0);
     let is_special = !is(parser.ahead(1), ".")
         && (is_any(first, SPECIAL_CALLS) || is_any(first, SPECIAL_VALUES));
-    let (name, args) = match is_special {
-        true => clauses::special_call_node(parser.parse_prefix()?),
-        false => {
-            let name = parser.qualified_name()?;
-            parser.need("(")?;
-            (name, parser.parse_optional_args()?)
-        }
+    let (name, args) = if is_special {
+        clauses::special_call_node(parser.parse_prefix()?)
+    } else {
+        let name = parser.qualified_name()?;
+        parser.need("(")?;
+        (name, parser.parse_optional_args()?)
     };
     let with_ordinality = !is_in_rows_from && parser.eat("with ordinality");
     // A list without an alias gives the relation the name of its function.
@@ -255,15 +255,16 @@ fn function(parser: &mut Parser, lateral: bool, is_in_rows_from: bool) -> ParseR
         None if is_in_rows_from => None,
         None => alias(parser)?,
     };
-    Ok(match lateral {
-        true => TableFactor::Function {
+    Ok(if lateral {
+        TableFactor::Function {
             lateral,
             name,
             args,
             with_ordinality,
             alias,
-        },
-        false => table(name, Some(args), with_ordinality, alias),
+        }
+    } else {
+        table(name, Some(args), with_ordinality, alias)
     })
 }
 
@@ -294,9 +295,10 @@ fn alias(parser: &mut Parser) -> ParseResult<Option<TableAlias>> {
         return Ok(None);
     }
     let name = parser.name()?;
-    let columns = match parser.sees("(") {
-        true => columns(parser)?,
-        false => Vec::new(),
+    let columns = if parser.sees("(") {
+        columns(parser)?
+    } else {
+        Vec::new()
     };
     Ok(Some(TableAlias {
         explicit,

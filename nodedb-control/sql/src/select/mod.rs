@@ -338,13 +338,14 @@ fn group_by(parser: &mut Parser) -> ParseResult<ast::GroupByExpr> {
 /// Parses the elements of `GROUPING SETS`, `ROLLUP` or `CUBE`, and the parenthesis after them.
 pub(crate) fn grouping_sets(parser: &mut Parser) -> ParseResult<Vec<Vec<Expr>>> {
     let sets = parser.list(|parser| {
-        Ok(match parser.eat("( )") {
-            true => Vec::new(),
-            false => match parser.expr()? {
+        Ok(if parser.eat("( )") {
+            Vec::new()
+        } else {
+            match parser.expr()? {
                 Expr::Tuple(keys) => keys,
                 Expr::Nested(key) => vec![*key],
                 key => vec![key],
-            },
+            }
         })
     })?;
     parser.need(")")?;

@@ -55,9 +55,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
 
 fn restricted(parser: &mut Parser) -> ParseResult<Restricted> {
     let is_read_only = parser.eat("read only");
-    let routines = match parser.eat("routines") {
-        true => parser.in_parentheses(|parser| parser.list(Grammar::qualified_name))?,
-        false => Vec::new(),
+    let routines = if parser.eat("routines") {
+        parser.in_parentheses(|parser| parser.list(Grammar::qualified_name))?
+    } else {
+        Vec::new()
     };
     Ok(Restricted {
         is_read_only,

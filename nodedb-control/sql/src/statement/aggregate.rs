@@ -39,9 +39,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("aggregate")?;
     let name = parser.qualified_name()?;
     // The old syntax has only one list, which names the argument's type as BASETYPE.
-    let (mut inputs, is_ordered) = match is(parser.ahead(2), "=") {
-        true => (Vec::new(), false),
-        false => parameters(parser)?,
+    let (mut inputs, is_ordered) = if is(parser.ahead(2), "=") {
+        (Vec::new(), false)
+    } else {
+        parameters(parser)?
     };
     if is_ordered {
         return unsupported("a user-defined ordered-set aggregate");

@@ -258,17 +258,18 @@ fn operation(parser: &mut Parser) -> ParseResult<Operation> {
         parser.eat("column");
         let (if_exists, name, cascade) =
             (parser.eat("if exists"), parser.name()?, parser.cascade());
-        match is_constraint {
-            true => Operation::DropConstraint {
+        if is_constraint {
+            Operation::DropConstraint {
                 name,
                 if_exists,
                 cascade,
-            },
-            false => Operation::DropColumn {
+            }
+        } else {
+            Operation::DropColumn {
                 name,
                 if_exists,
                 cascade,
-            },
+            }
         }
     } else if parser.eat("validate constraint") {
         Operation::ValidateConstraint(parser.name()?)

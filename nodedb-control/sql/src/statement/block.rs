@@ -19,12 +19,12 @@ pub(super) fn anonymous(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("do")?;
     let (mut body, mut language) = (None, None);
     loop {
-        let was_given = match parser.eat("language") {
-            true if matches!(parser.ahead(0), Token::Word(_)) => {
-                language.replace(lowered(&parser.name()?))
-            }
-            true => language.replace(parser.string()?),
-            false => body.replace(parser.string()?),
+        let was_given = if !parser.eat("language") {
+            body.replace(parser.string()?)
+        } else if matches!(parser.ahead(0), Token::Word(_)) {
+            language.replace(lowered(&parser.name()?))
+        } else {
+            language.replace(parser.string()?)
         };
         if was_given.is_some() {
             return invalid("conflicting or redundant options");

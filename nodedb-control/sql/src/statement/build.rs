@@ -108,9 +108,10 @@ impl Sql {
     pub fn integer(value: impl TryInto<i128>) -> Sql {
         let value = value.try_into().unwrap_or(i128::MAX);
         let digits = Sql::token(Token::Number(value.unsigned_abs().to_string(), false));
-        match value < 0 {
-            true => sql!("(-{})", digits),
-            false => digits,
+        if value < 0 {
+            sql!("(-{})", digits)
+        } else {
+            digits
         }
     }
 

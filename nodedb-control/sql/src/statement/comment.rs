@@ -111,9 +111,10 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
         }
     };
     parser.need("is")?;
-    let text = match parser.eat("null") {
-        true => None,
-        false => Some(parser.string()?),
+    let text = if parser.eat("null") {
+        None
+    } else {
+        Some(parser.string()?)
     };
     let text = text.filter(|text| !text.is_empty());
     Ok(SchemaStatement::Comment(Comment { subject, text }).into())

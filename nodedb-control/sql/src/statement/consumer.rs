@@ -126,9 +126,10 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     let Some(action) = parser.choose(&ACTIONS) else {
         return parser.unexpected("PAUSE, RESUME, RESTART, RETRY or DISCARD");
     };
-    let letters = match matches!(action, Action::Retry | Action::Discard) && parser.sees("(") {
-        true => parser.in_parentheses(|parser| parser.list(id))?,
-        false => Vec::new(),
+    let letters = if matches!(action, Action::Retry | Action::Discard) && parser.sees("(") {
+        parser.in_parentheses(|parser| parser.list(id))?
+    } else {
+        Vec::new()
     };
     Ok(Statement::from(ConsumerStatement::Alter {
         target,

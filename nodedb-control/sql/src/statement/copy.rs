@@ -57,13 +57,14 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
         .then(|| ("format".to_owned(), CopyValue::Text("binary".to_owned())));
     let (relation, columns) = (parser.qualified_name()?, parser.optional_names()?);
     if parser.eat("to") {
-        let list = match columns.is_empty() {
-            true => sql!("*"),
-            false => Sql::list(
+        let list = if columns.is_empty() {
+            sql!("*")
+        } else {
+            Sql::list(
                 columns
                     .iter()
                     .map(|name| Sql::name(&crate::name::field(name))),
-            ),
+            )
         };
         let query = sql!("SELECT {} FROM {}", list, Sql::written(&relation)).tree()?;
         return copy_to(
@@ -74,12 +75,12 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
         );
     }
     parser.need("from")?;
-    let file = match parser.eat("stdin") {
-        true => None,
-        false if parser.eat("program") || parser.eat("stdout") => {
-            return unsupported("COPY from anything but STDIN or a file");
-        }
-        false => Some(parser.string()?),
+    let file = if parser.eat("stdin") {
+        None
+    } else if parser.eat("program") || parser.eat("stdout") {
+        return unsupported("COPY from anything but STDIN or a file");
+    } else {
+        Some(parser.string()?)
     };
     let options = binary.into_iter().chain(options(parser)?).collect();
     let condition = parser.eat("where").then(|| parser.expr()).transpose()?;
@@ -98,12 +99,12 @@ fn copy_to(
     query: ast::Statement,
     binary: Option<(String, CopyValue)>,
 ) -> ParseResult<Statement> {
-    let file = match parser.eat("stdout") {
-        true => None,
-        false if parser.eat("program") => {
-            return unsupported("COPY to a program");
-        }
-        false => Some(parser.string()?),
+    let file = if parser.eat("stdout") {
+        None
+    } else if parser.eat("program") {
+        return unsupported("COPY to a program");
+    } else {
+        Some(parser.string()?)
     };
     let options = binary.into_iter().chain(options(parser)?).collect();
     Ok(Statement::CopyTo(Box::new(CopyTo {

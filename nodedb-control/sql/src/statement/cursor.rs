@@ -102,9 +102,12 @@ fn number(parser: &mut Parser) -> ParseResult<Option<i64>> {
 }
 
 fn direction(parser: &mut Parser) -> ParseResult<Direction> {
-    let forward = |count: i64| match count < 0 {
-        true => Direction::Backward(Some(count.unsigned_abs())),
-        false => Direction::Forward(Some(count as u64)),
+    let forward = |count: i64| {
+        if count < 0 {
+            Direction::Backward(Some(count.unsigned_abs()))
+        } else {
+            Direction::Forward(Some(count as u64))
+        }
     };
     if let Some(count) = number(parser)? {
         return Ok(forward(count));
@@ -127,16 +130,18 @@ fn direction(parser: &mut Parser) -> ParseResult<Direction> {
             let Some(count) = number(parser)? else {
                 return parser.unexpected("a number");
             };
-            return Ok(match is("absolute") {
-                true => Direction::Absolute(count),
-                false => Direction::Relative(count),
+            return Ok(if is("absolute") {
+                Direction::Absolute(count)
+            } else {
+                Direction::Relative(count)
             });
         }
         () if is("forward") || is("backward") => {
             parser.next_token();
-            let count = match parser.eat("all") {
-                true => None,
-                false => Some(number(parser)?.unwrap_or(1)),
+            let count = if parser.eat("all") {
+                None
+            } else {
+                Some(number(parser)?.unwrap_or(1))
             };
             return Ok(match (is("forward"), count) {
                 (true, None) => Direction::Forward(None),
@@ -236,9 +241,10 @@ fn optional_list<'a, T>(
     parser: &mut Parser<'a>,
     item: fn(&mut Parser<'a>) -> ParseResult<T>,
 ) -> ParseResult<Vec<T>> {
-    match parser.sees("(") {
-        true => parser.in_parentheses(|parser| parser.list(item)),
-        false => Ok(Vec::new()),
+    if parser.sees("(") {
+        parser.in_parentheses(|parser| parser.list(item))
+    } else {
+        Ok(Vec::new())
     }
 }
 

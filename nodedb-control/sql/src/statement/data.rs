@@ -93,9 +93,10 @@ fn as_query(statement: ast::Statement) -> Box<ast::Query> {
 
 /// Parses a query whose `WITH` clause may write.
 pub(super) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
-    match parser.sees("with") {
-        true => data(parser).map(as_query),
-        false => select::query(parser),
+    if parser.sees("with") {
+        data(parser).map(as_query)
+    } else {
+        select::query(parser)
     }
 }
 
@@ -226,22 +227,22 @@ fn insert(parser: &mut Parser) -> ParseResult<ast::Statement> {
 }
 
 fn conflict(parser: &mut Parser) -> ParseResult<ast::OnInsert> {
-    let conflict_target = match parser.sees("(") {
-        true => Some(arbiter(parser)?),
-        false => parser
+    let conflict_target = if parser.sees("(") {
+        Some(arbiter(parser)?)
+    } else {
+        parser
             .after("on constraint", Grammar::qualified_name)?
-            .map(ConflictTarget::OnConstraint),
+            .map(ConflictTarget::OnConstraint)
     };
     parser.need("do")?;
-    let action = match parser.eat("nothing") {
-        true => OnConflictAction::DoNothing,
-        false => {
-            parser.need("update")?;
-            OnConflictAction::DoUpdate(ast::DoUpdate {
-                assignments: assignments(parser)?,
-                selection: condition(parser)?,
-            })
-        }
+    let action = if parser.eat("nothing") {
+        OnConflictAction::DoNothing
+    } else {
+        parser.need("update")?;
+        OnConflictAction::DoUpdate(ast::DoUpdate {
+            assignments: assignments(parser)?,
+            selection: condition(parser)?,
+        })
     };
     Ok(ast::OnInsert::OnConflict(ast::OnConflict {
         conflict_target,
@@ -278,9 +279,10 @@ fn assignments(parser: &mut Parser) -> ParseResult<Vec<Assignment>> {
     let mut unsets = false;
     parser.list(|parser| {
         unsets |= matches!(parser.ahead(1), Token::Word(_)) && parser.eat("unset");
-        let target = match parser.sees("(") {
-            true => AssignmentTarget::Tuple(parser.in_parentheses(|parser| parser.list(field))?),
-            false => AssignmentTarget::ColumnName(field(parser)?),
+        let target = if parser.sees("(") {
+            AssignmentTarget::Tuple(parser.in_parentheses(|parser| parser.list(field))?)
+        } else {
+            AssignmentTarget::ColumnName(field(parser)?)
         };
         unsets &= !parser.sees("=");
         if unsets {
@@ -362,15 +364,16 @@ fn update(parser: &mut Parser) -> ParseResult<ast::Statement> {
 
 fn delete(parser: &mut Parser) -> ParseResult<ast::Statement> {
     let delete_token = parser.keyword("delete")?;
-    let versions: fn(&mut Parser) -> ParseResult<Option<Temporal>> = match parser.eat("history") {
-        true => |parser| {
+    let versions: fn(&mut Parser) -> ParseResult<Option<Temporal>> = if parser.eat("history") {
+        |parser| {
             let before = parser.after("before", |parser| {
                 parser.need("system_time")?;
                 Ok(temporal::moment(parser)?)
             })?;
             Ok(Some(Temporal::History(before)))
-        },
-        false => temporal::portion,
+        }
+    } else {
+        temporal::portion
     };
     parser.need("from")?;
     let table = without_joins(target_with(
@@ -444,18 +447,17 @@ fn merge_clause(parser: &mut Parser) -> ParseResult<ast::MergeClause> {
     } else {
         parser.need("insert")?;
         let columns = columns(parser)?;
-        let kind = match columns.is_empty() && parser.eat("default values") {
-            true => MergeInsertKind::Row,
-            false => {
-                parser.need("values")?;
-                let row = parser.in_parentheses(|parser| parser.list(Grammar::expr))?;
-                let rows = vec![parenthesized(row)];
-                MergeInsertKind::Values(ast::Values {
-                    explicit_row: false,
-                    value_keyword: false,
-                    rows,
-                })
-            }
+        let kind = if columns.is_empty() && parser.eat("default values") {
+            MergeInsertKind::Row
+        } else {
+            parser.need("values")?;
+            let row = parser.in_parentheses(|parser| parser.list(Grammar::expr))?;
+            let rows = vec![parenthesized(row)];
+            MergeInsertKind::Values(ast::Values {
+                explicit_row: false,
+                value_keyword: false,
+                rows,
+            })
         };
         MergeAction::Insert(ast::MergeInsertExpr {
             insert_token: token.clone(),

@@ -120,9 +120,10 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
     let mut options = Options::new();
     parser.eat("with");
     while !parser.is_at_end() {
-        let name = match parser.eat("connection limit") {
-            true => "connection_limit".to_owned(),
-            false => fold(&parser.name()?)?,
+        let name = if parser.eat("connection limit") {
+            "connection_limit".to_owned()
+        } else {
+            fold(&parser.name()?)?
         };
         parser.eat("=");
         let value = match parser.number() {

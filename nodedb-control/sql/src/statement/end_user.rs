@@ -117,9 +117,10 @@ pub(super) fn access(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn budget(parser: &mut Parser, role: Ident) -> ParseResult<Statement> {
     let is_total = parser.eat("total");
     parser.need("budget")?;
-    let limits = match parser.eat("default") {
-        true => Vec::new(),
-        false => options(parser)?,
+    let limits = if parser.eat("default") {
+        Vec::new()
+    } else {
+        options(parser)?
     };
     Ok(EndUserStatement::Budget {
         role,

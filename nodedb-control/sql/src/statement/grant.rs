@@ -160,16 +160,16 @@ fn granting(parser: &mut Parser, is_grant: bool) -> ParseResult<GrantStatement> 
 
 fn wanted(parser: &mut Parser) -> ParseResult<Wanted> {
     parser.refuse(&["alter system", "set"], " as a privilege")?;
-    let privilege = match parser.eat("all privileges") || parser.eat("all") {
-        true => None,
+    let privilege = if parser.eat("all privileges") || parser.eat("all") {
+        None
+    } else if parser.eat("delete history") {
         // A system-versioned table cannot be truncated, so that privilege is the one to erase its history.
-        false if parser.eat("delete history") => Some(Privilege::Truncate),
-        false => {
-            let name = parser.name()?.value;
-            match Privilege::named(&name) {
-                None => return invalid(format!("unrecognized privilege type \"{name}\"")),
-                known => known,
-            }
+        Some(Privilege::Truncate)
+    } else {
+        let name = parser.name()?.value;
+        match Privilege::named(&name) {
+            None => return invalid(format!("unrecognized privilege type \"{name}\"")),
+            known => known,
         }
     };
     Ok(Wanted {
@@ -311,13 +311,13 @@ pub fn privileges(
 ) -> nodedb_types::Result<(Privileges, Vec<(Privileges, &Ident)>)> {
     let (mut whole, mut columns) = (Privileges::NONE, Vec::new());
     for wanted in what {
-        let kind = match wanted.columns.is_empty() {
-            true => kind,
-            false if kind == ObjectKind::Table => ObjectKind::Column,
-            false => {
-                let message = "column privileges are only valid for relations";
-                return Err(Failure::new(SqlState::InvalidGrantOperation, message));
-            }
+        let kind = if wanted.columns.is_empty() {
+            kind
+        } else if kind == ObjectKind::Table {
+            ObjectKind::Column
+        } else {
+            let message = "column privileges are only valid for relations";
+            return Err(Failure::new(SqlState::InvalidGrantOperation, message));
         };
         let all = if is_grant {
             kind.all()
@@ -340,9 +340,10 @@ pub fn privileges(
             let message = format!("invalid privilege type {word} for {of}");
             return Err(Failure::new(SqlState::InvalidGrantOperation, message));
         }
-        match wanted.columns.is_empty() {
-            true => whole = whole.and(privileges),
-            false => columns.extend(wanted.columns.iter().map(|column| (privileges, column))),
+        if wanted.columns.is_empty() {
+            whole = whole.and(privileges);
+        } else {
+            columns.extend(wanted.columns.iter().map(|column| (privileges, column)))
         }
     }
     Ok((whole, columns))

@@ -184,14 +184,13 @@ pub(super) fn cluster(parser: &mut Parser) -> ParseResult<Statement> {
         return Ok(SchemaStatement::Reindex(Reindex::Clustered).into());
     }
     // The old syntax is `CLUSTER index ON table`.
-    let (index, name) = match is_any(parser.ahead(1), "on") {
-        true => parser
+    let (index, name) = if is_any(parser.ahead(1), "on") {
+        parser
             .name_on_table()
-            .map(|(index, name)| (Some(index), name))?,
-        false => {
-            let name = parser.qualified_name()?;
-            (parser.after("using", Grammar::name)?, name)
-        }
+            .map(|(index, name)| (Some(index), name))?
+    } else {
+        let name = parser.qualified_name()?;
+        (parser.after("using", Grammar::name)?, name)
     };
     Ok(SchemaStatement::AlterTable(AlterTable {
         kind: RelationKind::Table,

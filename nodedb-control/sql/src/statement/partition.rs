@@ -29,9 +29,10 @@ pub(super) fn by(parser: &mut Parser) -> ParseResult<PartitionBy> {
     };
     let element = |parser: &mut Parser| {
         let element = super::index::element(parser)?;
-        match element == super::index::Element::of(element.value.clone()) {
-            true => Ok(element.value),
-            false => crate::grammar::unsupported("an operator class in a partition key"),
+        if element == super::index::Element::of(element.value.clone()) {
+            Ok(element.value)
+        } else {
+            crate::grammar::unsupported("an operator class in a partition key")
         }
     };
     let key = parser.in_parentheses(|parser| parser.list(element))?;

@@ -112,9 +112,10 @@ fn element_table(parser: &mut Parser, is_edge: bool) -> ParseResult<ElementTable
         table: parser.qualified_name()?,
         alias: parser.after("as", Grammar::name)?,
         key: parser.after("key", Grammar::names)?.unwrap_or_default(),
-        ends: match is_edge {
-            true => Some([end(parser, "source")?, end(parser, "destination")?]),
-            false => None,
+        ends: if is_edge {
+            Some([end(parser, "source")?, end(parser, "destination")?])
+        } else {
+            None
         },
         labels: labels(parser)?,
     })

@@ -84,9 +84,10 @@ fn begin(parser: &mut Parser) -> ParseResult<()> {
     if is_any(parser.ahead(2), "for if") {
         parser.refuse(&["user mapping"], "")?;
     }
-    match parser.eat("user") || parser.eat("group") {
-        true => Ok(()),
-        false => parser.need("role"),
+    if parser.eat("user") || parser.eat("group") {
+        Ok(())
+    } else {
+        parser.need("role")
     }
 }
 
@@ -178,9 +179,10 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
             options.connections_max = Some((!is_unlimited).then_some(most));
         } else if parser.eat("encrypted password") || parser.eat("password") {
             once(options.password.is_none())?;
-            options.password = Some(match parser.eat("null") {
-                true => None,
-                false => Some(Secret(parser.string()?)),
+            options.password = Some(if parser.eat("null") {
+                None
+            } else {
+                Some(Secret(parser.string()?))
             });
         } else if parser.eat("valid until") {
             once(options.valid_until.is_none())?;
@@ -201,9 +203,10 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
 }
 
 fn once(is_first: bool) -> ParseResult<()> {
-    match is_first {
-        true => Ok(()),
-        false => invalid("conflicting or redundant options"),
+    if is_first {
+        Ok(())
+    } else {
+        invalid("conflicting or redundant options")
     }
 }
 

@@ -228,9 +228,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     };
     let (name, parameters) = (parser.qualified_name()?, parameters(parser, true)?);
     let has_result = kind == RoutineKind::Function && !parser.sees("returns null on");
-    let returns = match has_result {
-        true => parser.after("returns", returns)?,
-        false => None,
+    let returns = if has_result {
+        parser.after("returns", returns)?
+    } else {
+        None
     };
     Ok(RoutineStatement::Create(CreateRoutine {
         or_replace,

@@ -209,13 +209,14 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
             (name, "default")
         }
     };
-    let value = match parser.eat("default") || parser.eat(default) {
-        true => None,
-        false => Some(
+    let value = if parser.eat("default") || parser.eat(default) {
+        None
+    } else {
+        Some(
             parser
                 .list(|parser| value(parser, name == SEARCH_PATH))?
                 .join(", "),
-        ),
+        )
     };
     Ok(SettingStatement::Set {
         name,

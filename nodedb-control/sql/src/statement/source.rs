@@ -63,9 +63,10 @@ pub(super) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
                 || is_any(next, "as .")
                 || is(next, "group") && !is(parser.ahead(at + 3), "by"))
     });
-    match is_ours {
-        true => select(parser),
-        false => crate::select::query(parser),
+    if is_ours {
+        select(parser)
+    } else {
+        crate::select::query(parser)
     }
 }
 
@@ -107,9 +108,10 @@ fn select(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
 fn relation(parser: &mut Parser) -> ParseResult<(TableWithJoins, bool)> {
     let is_topic = parser.sees("topic");
     parser.skip();
-    let written = match is_topic {
-        true => parser.qualified_name()?,
-        false => parser.name()?.into(),
+    let written = if is_topic {
+        parser.qualified_name()?
+    } else {
+        parser.name()?.into()
     };
     let parts: Vec<&Ident> = written
         .0
@@ -120,13 +122,14 @@ fn relation(parser: &mut Parser) -> ParseResult<(TableWithJoins, bool)> {
         .iter()
         .map(|part| fold(part))
         .collect::<Result<Vec<_>, _>>()?;
-    let source = string(match is_topic {
-        true => folded
+    let source = string(if is_topic {
+        folded
             .iter()
             .map(|part| quoted(part))
             .collect::<Vec<_>>()
-            .join("."),
-        false => folded.concat(),
+            .join(".")
+    } else {
+        folded.concat()
     });
     let is_consuming = !parser.sees("group by") && parser.eat("group");
     let call = if is_consuming {

@@ -283,11 +283,12 @@ const MODIFIERS: &str = "or replace global local temp temporary unlogged unique 
 
 /// Looks up the statement at the parser's position in the table of supported statements.
 pub(crate) fn find(parser: &Parser) -> ParseResult<&'static Syntax> {
-    let modifiers = match parser.sees("create") {
-        true => (1..5)
+    let modifiers = if parser.sees("create") {
+        (1..5)
             .take_while(|at| is_any(parser.ahead(*at), MODIFIERS))
-            .count(),
-        false => 0,
+            .count()
+    } else {
+        0
     };
     let word = |at: usize| -> &Token { parser.ahead(if at == 0 { 0 } else { at + modifiers }) };
     let sees =

@@ -239,10 +239,12 @@ pub(super) fn persistence(parser: &mut Parser) -> ParseResult<Persistence> {
     }
     let has_scope = parser.eat("global") || parser.eat("local");
     let is_temporary = parser.eat("temp") || parser.eat("temporary");
-    match has_scope && !is_temporary {
-        true => parser.unexpected("TEMPORARY"),
-        false if is_temporary => Ok(Persistence::Temporary),
-        false => Ok(Persistence::Permanent),
+    if has_scope && !is_temporary {
+        parser.unexpected("TEMPORARY")
+    } else if is_temporary {
+        Ok(Persistence::Temporary)
+    } else {
+        Ok(Persistence::Permanent)
     }
 }
 
@@ -325,9 +327,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.after("tablespace", tablespace)?;
     if !has_list && (parser.sees("as") || !is_collection) {
         parser.need("as")?;
-        match parser.sees("execute") {
-            true => table.execute = Some(super::cursor::execute_call(parser)?),
-            false => table.query = Some(super::data::query(parser)?),
+        if parser.sees("execute") {
+            table.execute = Some(super::cursor::execute_call(parser)?);
+        } else {
+            table.query = Some(super::data::query(parser)?);
         }
         table.with_data = super::view::with_data(parser);
     }
@@ -539,21 +542,20 @@ fn constraint_body(
         ConstraintKind::Check(parser.in_parentheses(Grammar::expr)?)
     } else if let Some(is_primary) = parser.choose(&[("primary key", true), ("unique", false)]) {
         attributes.nulls_are_equal = !is_primary && nulls_are_equal(parser);
-        match of.is_none() && parser.eat("using index") {
-            true => ConstraintKind::UsingIndex {
+        if of.is_none() && parser.eat("using index") {
+            ConstraintKind::UsingIndex {
                 index: parser.name()?,
                 is_primary,
-            },
-            false => {
-                let columns = match of {
-                    Some(column) => vec![column.clone()],
-                    None => key_columns(parser, &mut attributes)?,
-                };
-                if is_primary {
-                    ConstraintKind::PrimaryKey(columns)
-                } else {
-                    ConstraintKind::Unique(columns)
-                }
+            }
+        } else {
+            let columns = match of {
+                Some(column) => vec![column.clone()],
+                None => key_columns(parser, &mut attributes)?,
+            };
+            if is_primary {
+                ConstraintKind::PrimaryKey(columns)
+            } else {
+                ConstraintKind::Unique(columns)
             }
         }
     } else if parser.eat("exclude") {
@@ -624,9 +626,10 @@ fn excluded_element(parser: &mut Parser) -> ParseResult<(Element, String)> {
         operator.push_str(&part);
         parser.skip();
     }
-    match operator.is_empty() {
-        true => parser.unexpected("an operator"),
-        false => Ok((element, operator)),
+    if operator.is_empty() {
+        parser.unexpected("an operator")
+    } else {
+        Ok((element, operator))
     }
 }
 

@@ -84,9 +84,10 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
         Action::Map(kinds(parser)?, MappingChange::Add(dictionaries(parser)?))
     } else {
         parser.need("alter mapping")?;
-        let kinds = match parser.sees("replace") {
-            true => Vec::new(),
-            false => kinds(parser)?,
+        let kinds = if parser.sees("replace") {
+            Vec::new()
+        } else {
+            kinds(parser)?
         };
         let change = match parser.after("replace", Grammar::qualified_name)? {
             Some(old) => {

@@ -133,12 +133,11 @@ pub(super) fn create_group(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create consumer group")?;
     let (if_not_exists, name) = (parser.eat("if not exists"), parser.name()?);
     parser.need("on")?;
-    let source = match parser.eat("stream") {
-        true => GroupSource::Stream(parser.name()?),
-        false => {
-            parser.need("topic")?;
-            GroupSource::Topic(parser.qualified_name()?)
-        }
+    let source = if parser.eat("stream") {
+        GroupSource::Stream(parser.name()?)
+    } else {
+        parser.need("topic")?;
+        GroupSource::Topic(parser.qualified_name()?)
     };
     let start = parser.after("start at", start)?.unwrap_or(Start::Beginning);
     let action = GroupAction::Create {

@@ -207,9 +207,10 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
 
 pub(super) fn constraints(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("set constraints")?;
-    let names = match parser.eat("all") {
-        true => Vec::new(),
-        false => parser.list(|parser| Ok(crate::name::relation(&parser.qualified_name()?)?.1))?,
+    let names = if parser.eat("all") {
+        Vec::new()
+    } else {
+        parser.list(|parser| Ok(crate::name::relation(&parser.qualified_name()?)?.1))?
     };
     match parser.choose(&[("deferred", true), ("immediate", false)]) {
         Some(are_deferred) => Ok(Statement::Transaction(Control::SetConstraints {

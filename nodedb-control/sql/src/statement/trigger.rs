@@ -72,9 +72,10 @@ pub(super) fn switch(parser: &mut Parser) -> ParseResult<Option<Switch>> {
     };
     let takes_all = matches!(state, State::Enabled | State::Disabled);
     let is_all = takes_all && parser.eat("all");
-    let name = match is_all || takes_all && parser.eat("user") {
-        true => None,
-        false => Some(parser.name()?),
+    let name = if is_all || takes_all && parser.eat("user") {
+        None
+    } else {
+        Some(parser.name()?)
     };
     Ok(Some(Switch {
         state,
@@ -92,9 +93,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     }
     let name = parser.name()?;
     let timings = Timing::ALL.map(|timing| (timing.name(), timing));
-    let chosen = match is_constraint {
-        true => parser.eat("after").then_some(Timing::After),
-        false => parser.choose(&timings),
+    let chosen = if is_constraint {
+        parser.eat("after").then_some(Timing::After)
+    } else {
+        parser.choose(&timings)
     };
     let Some(chosen) = chosen else {
         return parser.unexpected("the timing of a trigger");
@@ -104,9 +106,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     let table = parser.qualified_name()?;
     parser.refuse(&["from"], " in CREATE CONSTRAINT TRIGGER")?;
     let constraint = is_constraint.then(|| timing(parser)).transpose()?;
-    let (old_table, new_table) = match !is_constraint && parser.eat("referencing") {
-        true => transition_tables(parser)?,
-        false => (None, None),
+    let (old_table, new_table) = if !is_constraint && parser.eat("referencing") {
+        transition_tables(parser)?
+    } else {
+        (None, None)
     };
     let is_per_row = level(parser, is_constraint)?;
     let is_async = parser.eat("async");
@@ -117,9 +120,12 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         parser.need("function")?;
     }
     let function = parser.qualified_name()?;
-    let arguments = parser.in_parentheses(|parser| match parser.sees(")") {
-        true => Ok(Vec::new()),
-        false => parser.list(argument),
+    let arguments = parser.in_parentheses(|parser| {
+        if parser.sees(")") {
+            Ok(Vec::new())
+        } else {
+            parser.list(argument)
+        }
     })?;
     let action = Action::Create(Box::new(Definition {
         or_replace,

@@ -102,9 +102,12 @@ fn optional_items<T>(
     item: impl FnMut(&mut Parser) -> ParseResult<T>,
 ) -> ParseResult<Vec<T>> {
     let mut item = item;
-    parser.in_parentheses(|parser| match parser.sees(")") {
-        true => Ok(Vec::new()),
-        false => parser.list(|parser| item(parser)),
+    parser.in_parentheses(|parser| {
+        if parser.sees(")") {
+            Ok(Vec::new())
+        } else {
+            parser.list(|parser| item(parser))
+        }
     })
 }
 
@@ -133,9 +136,10 @@ pub(super) fn create_type(parser: &mut Parser) -> ParseResult<Statement> {
         return unsupported("a base type");
     }
     parser.refuse(&["range"], " in CREATE TYPE")?;
-    let definition = match parser.eat("enum") {
-        true => Definition::Enum(optional_items(parser, |parser| parser.string())?),
-        false => Definition::Composite(optional_items(parser, attribute)?),
+    let definition = if parser.eat("enum") {
+        Definition::Enum(optional_items(parser, |parser| parser.string())?)
+    } else {
+        Definition::Composite(optional_items(parser, attribute)?)
     };
     statement(name, false, Action::Create(definition))
 }

@@ -59,13 +59,12 @@ fn delivery(parser: &mut Parser, is_new: bool) -> ParseResult<Delivery> {
         secret: hidden_string(parser, "secret", is_new)?,
         options: parser.after("with", options)?.unwrap_or_default(),
     };
-    match parser.is_at_end()
+    if parser.is_at_end()
         && (delivery.url.is_some() || delivery.secret.is_some() || !delivery.options.is_empty())
     {
-        true => Ok(delivery),
-        false => {
-            crate::grammar::invalid("syntax error: expected URL, SECRET and WITH, in this order")
-        }
+        Ok(delivery)
+    } else {
+        crate::grammar::invalid("syntax error: expected URL, SECRET and WITH, in this order")
     }
 }
 
@@ -73,9 +72,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("create webhook")?;
     let (if_not_exists, name) = (parser.eat("if not exists"), parser.name()?);
     parser.need("on")?;
-    let source = match parser.eat("topic") {
-        true => GroupSource::Topic(parser.qualified_name()?),
-        false => GroupSource::Stream(parser.need("stream").and_then(|()| parser.name())?),
+    let source = if parser.eat("topic") {
+        GroupSource::Topic(parser.qualified_name()?)
+    } else {
+        GroupSource::Stream(parser.need("stream").and_then(|()| parser.name())?)
     };
     let action = Action::Create {
         if_not_exists,
@@ -88,9 +88,10 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter webhook")?;
     let name = parser.name()?;
-    let action = match parser.eat("owner to") {
-        true => Action::Owner(parser.name()?),
-        false => Action::Alter(delivery(parser, false)?),
+    let action = if parser.eat("owner to") {
+        Action::Owner(parser.name()?)
+    } else {
+        Action::Alter(delivery(parser, false)?)
     };
     Ok(ObjectStatement::Webhook(WebhookStatement { name, action }).into())
 }

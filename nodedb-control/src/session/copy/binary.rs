@@ -92,12 +92,16 @@ impl Tuples {
         if self.has_ended && self.pending_bytes() > 0 {
             return Err(bad("received copy data after EOF marker"));
         }
-        match is_last && !self.has_ended {
-            true if !self.has_begun => Err(bad("COPY file signature not recognized")),
+        if is_last && !self.has_ended {
+            if !self.has_begun {
+                return Err(bad("COPY file signature not recognized"));
+            }
             // As in PostgreSQL, the end of the data may end it too.
-            true if self.pending_bytes() > 0 => Err(bad("unexpected EOF in COPY data")),
-            _ => Ok(None),
+            if self.pending_bytes() > 0 {
+                return Err(bad("unexpected EOF in COPY data"));
+            }
         }
+        Ok(None)
     }
 
     fn begin(&mut self) -> Result<()> {

@@ -54,10 +54,13 @@ impl Input {
     /// row is buffered. `is_last` says that no more data will arrive.
     pub fn next(&mut self, is_last: bool) -> Result<Option<&[u8]>> {
         match self {
-            Input::Text(rows) => match is_last {
-                true => rows.last_row(),
-                false => rows.next_row(),
-            },
+            Input::Text(rows) => {
+                if is_last {
+                    rows.last_row()
+                } else {
+                    rows.next_row()
+                }
+            }
             Input::Binary(tuples) => tuples.next(is_last),
         }
     }

@@ -76,12 +76,13 @@ fn check_format(copy: &CopyTo, path: &str) -> Result<()> {
             }
         }
     }
-    match is_known {
-        true => Ok(()),
-        false => Err(Failure::unsupported(
-            "COPY to a server file in a format other than Parquet or .npy",
+    if is_known {
+        Ok(())
+    } else {
+        Err(
+            Failure::unsupported("COPY to a server file in a format other than Parquet or .npy")
+                .with_hint("psql's \\copy command and COPY … TO STDOUT give text and CSV."),
         )
-        .with_hint("psql's \\copy command and COPY … TO STDOUT give text and CSV.")),
     }
 }
 

@@ -163,9 +163,10 @@ fn dialect(given: &[(String, CopyValue)]) -> Result<Option<Dialect>> {
         let name = name.replace('_', " ");
         return Err(only(format!("COPY {name} available only in CSV mode")));
     }
-    let mut dialect = match is_csv {
-        true => Dialect::csv(b','),
-        false => Dialect::text(),
+    let mut dialect = if is_csv {
+        Dialect::csv(b',')
+    } else {
+        Dialect::text()
     };
     if let Some(delimiter) = text("delimiter")? {
         dialect.delimiter = one_byte("delimiter", delimiter)?;
@@ -266,11 +267,12 @@ fn check_dialect(dialect: &Dialect) -> Result<()> {
         }
         _ => {}
     }
-    match null.contains(&dialect.delimiter) {
-        true => Err(only(
+    if null.contains(&dialect.delimiter) {
+        Err(only(
             "COPY delimiter must not appear in the NULL specification",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -40,9 +40,10 @@ impl Machine<'_> {
         {
             value = parse_at(text, &of, self.session.style(), self.session.now_us())?;
         }
-        match target.path.is_empty() && !self.code.is_checked(target.slot) {
-            true => self.frame.set(target.slot, value, self.session.style()),
-            false => Box::pin(self.assign_part(target.slot, &target.path, value)).await,
+        if target.path.is_empty() && !self.code.is_checked(target.slot) {
+            self.frame.set(target.slot, value, self.session.style())
+        } else {
+            Box::pin(self.assign_part(target.slot, &target.path, value)).await
         }
     }
 

@@ -191,8 +191,9 @@ fn compile(
 /// A routine as a context names it: without its schema if that is on the search path.
 fn shown_signature(session: &Session, routine: &Routine) -> String {
     let mut schemas = session.info.path.schemas.iter();
-    match schemas.any(|schema| **schema == *routine.name.schema()) {
-        true => routine.key().to_string(),
-        false => routine.signature(),
+    if schemas.any(|schema| **schema == *routine.name.schema()) {
+        routine.key().to_string()
+    } else {
+        routine.signature()
     }
 }

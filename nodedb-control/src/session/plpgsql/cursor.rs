@@ -263,9 +263,12 @@ impl Machine<'_> {
     ) -> Result<()> {
         const IF_NULL: &str = "relative or absolute cursor position is null";
         let name = self.open_cursor_name(slot)?;
-        let forward = |rows: i64| match rows < 0 {
-            true => Backward(Some(rows.unsigned_abs())),
-            false => Forward(Some(rows.unsigned_abs())),
+        let forward = |rows: i64| {
+            if rows < 0 {
+                Backward(Some(rows.unsigned_abs()))
+            } else {
+                Forward(Some(rows.unsigned_abs()))
+            }
         };
         let direction = match direction {
             Direction::Fixed(direction) => direction,

@@ -175,9 +175,10 @@ impl<'a> Machine<'a> {
                 }
                 Ok(Flow::Next)
             }
-            Action::JumpUnless { condition, to } => Ok(match self.holds(*condition).await? {
-                true => Flow::Next,
-                false => Flow::To(*to),
+            Action::JumpUnless { condition, to } => Ok(if self.holds(*condition).await? {
+                Flow::Next
+            } else {
+                Flow::To(*to)
             }),
             Action::Jump { height, to } => {
                 if self.stack.len() > *height {
@@ -472,9 +473,10 @@ impl<'a> Machine<'a> {
         };
         // The body may have closed it, or a rollback.
         let _ = self.session.close_cursor(&name);
-        match was_unnamed {
-            true => self.frame.set(slot, Value::Null, self.session.style()),
-            false => Ok(()),
+        if was_unnamed {
+            self.frame.set(slot, Value::Null, self.session.style())
+        } else {
+            Ok(())
         }
     }
 

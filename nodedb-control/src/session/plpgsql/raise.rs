@@ -19,12 +19,11 @@ const RAISE_BYTES_MAX: usize = VALUE_BYTES_MAX / 4;
 /// Counts a text of a `RAISE`. Fails with 54000 when they are too long together.
 fn count(bytes: &mut usize, text: &str) -> Result<()> {
     *bytes += text.len();
-    match *bytes <= RAISE_BYTES_MAX {
-        true => Ok(()),
-        false => {
-            let message = format!("the texts of RAISE take at most {RAISE_BYTES_MAX} bytes");
-            Err(Failure::new(SqlState::ProgramLimitExceeded, message))
-        }
+    if *bytes <= RAISE_BYTES_MAX {
+        Ok(())
+    } else {
+        let message = format!("the texts of RAISE take at most {RAISE_BYTES_MAX} bytes");
+        Err(Failure::new(SqlState::ProgramLimitExceeded, message))
     }
 }
 

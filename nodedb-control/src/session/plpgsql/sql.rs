@@ -162,12 +162,11 @@ impl Machine<'_> {
             uses: plan.prepared.variable_uses(),
             session: self.session,
         };
-        let value = match simple.is_light() {
-            true => simple.evaluate(&inputs),
-            false => {
-                self.work += HEAVY_WORK;
-                budget::attempt(|| simple.evaluate(&inputs))?
-            }
+        let value = if simple.is_light() {
+            simple.evaluate(&inputs)
+        } else {
+            self.work += HEAVY_WORK;
+            budget::attempt(|| simple.evaluate(&inputs))?
         };
         Some(value.map(|value| (value, simple.data_type())))
     }
@@ -428,11 +427,12 @@ impl Machine<'_> {
             (Some(_), false) => return Err(no_data_for_into()),
             (None, true) if !is_dynamic => {
                 let failure = syntax("query has no destination for result data");
-                return Err(match is_query {
-                    true => failure.with_hint(
+                return Err(if is_query {
+                    failure.with_hint(
                         "If you want to discard the results of a SELECT, use PERFORM instead.",
-                    ),
-                    false => failure,
+                    )
+                } else {
+                    failure
                 });
             }
             (None, _) => (None, rows.count().await.map_err(failed)?),
@@ -474,10 +474,10 @@ impl Machine<'_> {
             2.. if into.is_strict || (is_write && !is_dynamic) => {
                 let failure =
                     Failure::new(SqlState::TooManyRows, "query returned more than one row");
-                match is_dynamic {
-                    true => failure,
-                    false => failure
-                        .with_hint("Make sure the query returns a single row, or use LIMIT 1."),
+                if is_dynamic {
+                    failure
+                } else {
+                    failure.with_hint("Make sure the query returns a single row, or use LIMIT 1.")
                 }
             }
             _ => return self.assign_row(&into.targets, first).await,
@@ -501,9 +501,10 @@ impl Machine<'_> {
             .collect();
         all.sort_by_key(|(used, _)| used.slot);
         let shown = all.into_iter().map(|(used, value)| {
-            let name = match is_dynamic {
-                true => format!("${}", used.slot + 1),
-                false => self.code.body.variables[used.slot].name.to_string(),
+            let name = if is_dynamic {
+                format!("${}", used.slot + 1)
+            } else {
+                self.code.body.variables[used.slot].name.to_string()
             };
             if value.is_null() {
                 return format!("{name} = NULL");

@@ -44,9 +44,10 @@ pub(in crate::session) async fn change_routine(
     });
     let task =
         move |ddl, mut stop| async move { routine::run(&ddl, statement, path, &mut stop).await };
-    match session.catalog().has_routines() {
-        true => Box::pin(session.change_schema_calling(tag, deadline, task)).await,
-        false => session.change_schema(tag, deadline, task).await,
+    if session.catalog().has_routines() {
+        Box::pin(session.change_schema_calling(tag, deadline, task)).await
+    } else {
+        session.change_schema(tag, deadline, task).await
     }
 }
 

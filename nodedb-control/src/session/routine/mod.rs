@@ -75,9 +75,10 @@ impl Session {
         let routine = call.callee.routine.clone();
         let attributes = &routine.attributes;
         if attributes.is_strict && call.arguments.iter().any(Value::is_null) {
-            return Ok(match routine.returns_set {
-                true => Returned::Set(Vec::new()),
-                false => Returned::Value(Value::Null),
+            return Ok(if routine.returns_set {
+                Returned::Set(Vec::new())
+            } else {
+                Returned::Value(Value::Null)
             });
         }
         // A Redis client has named no table, so it must not run the triggers and policies of one (S3).

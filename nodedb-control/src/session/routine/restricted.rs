@@ -114,9 +114,10 @@ pub(super) fn domain_owner(
 pub(super) fn check_may_call(session: &Session, role: RoleId, routine: &Routine) -> Result<()> {
     let who = session.catalog().authority(role);
     let allowed = routine.access.allows(ObjectKind::Routine, &who);
-    match allowed.has(Privilege::Execute) {
-        true => Ok(()),
-        false => Err(denied(routine.kind.name(), &routine.name)),
+    if allowed.has(Privilege::Execute) {
+        Ok(())
+    } else {
+        Err(denied(routine.kind.name(), &routine.name))
     }
 }
 

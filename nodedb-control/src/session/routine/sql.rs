@@ -54,9 +54,10 @@ pub(super) async fn run_sql(
             .await
             .map_err(|failure| context(&format!("statement {}", at + 1), failure))?;
     }
-    Ok(match routine.returns_set {
-        true => Returned::Set(values),
-        false => Returned::Value(values.pop().unwrap_or(Value::Null)),
+    Ok(if routine.returns_set {
+        Returned::Set(values)
+    } else {
+        Returned::Value(values.pop().unwrap_or(Value::Null))
     })
 }
 
@@ -88,9 +89,10 @@ async fn result(
     let computer = Computer::new(session.worker.clone(), session.deadline());
     let (mut values, mut memory) = (Vec::new(), Charge::new(session.inner.account()?));
     while let Some(batch) = execution.next().await? {
-        let rows = match callee.routine.returns_set {
-            true => batch,
-            false => batch.slice(0, batch.num_rows().min(1)),
+        let rows = if callee.routine.returns_set {
+            batch
+        } else {
+            batch.slice(0, batch.num_rows().min(1))
         };
         let rows: RecordBatch = match &conversion {
             Some(conversion) => computer.project(conversion, rows).await?,

@@ -121,9 +121,10 @@ impl fmt::Display for Address {
 }
 
 fn shown(name: &RelationName) -> String {
-    match name.is_temporary() {
-        true => name.to_string(),
-        false => name.wanted(),
+    if name.is_temporary() {
+        name.to_string()
+    } else {
+        name.wanted()
     }
 }
 

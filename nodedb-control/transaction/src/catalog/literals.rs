@@ -257,9 +257,10 @@ impl Snapshot {
             );
             None
         });
-        match edits.operands.is_empty() {
-            true => Ok(expression),
-            false => parse::expression(&edits.text(&expression)),
+        if edits.operands.is_empty() {
+            Ok(expression)
+        } else {
+            parse::expression(&edits.text(&expression))
         }
     }
 
@@ -287,9 +288,10 @@ impl Snapshot {
             edits.operands.insert(location, other);
             None
         });
-        match edits.operands.is_empty() {
-            true => Ok(expression),
-            false => parse::expression(&edits.text(&expression)),
+        if edits.operands.is_empty() {
+            Ok(expression)
+        } else {
+            parse::expression(&edits.text(&expression))
         }
     }
 }

@@ -34,13 +34,14 @@ impl Model {
 
     /// Checks that the role `who` has the `USAGE` privilege on this embedding model. Fails with 42501 if not.
     pub fn check_usage(&self, who: &Authority) -> Result<()> {
-        match self
+        if self
             .access
             .allows(ObjectKind::Model, who)
             .has(Privilege::Usage)
         {
-            true => Ok(()),
-            false => Err(denied("model", &self.name)),
+            Ok(())
+        } else {
+            Err(denied("model", &self.name))
         }
     }
 }

@@ -195,13 +195,14 @@ impl Pending {
             Some((of, applied, catalog)) if of == version => (applied, catalog),
             _ => (0, published),
         };
-        let catalog = match applied == count {
-            true => before,
+        let catalog = if applied == count {
+            before
+        } else {
             // No other catalog has this version, so nothing that was prepared for another fits by chance.
-            false => Arc::new(
+            Arc::new(
                 self.applied(Arc::unwrap_or_clone(before), applied)
                     .with_version(clock.next().0),
-            ),
+            )
         };
         *seen = Some((version, count, catalog.clone()));
         catalog

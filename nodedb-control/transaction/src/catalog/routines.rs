@@ -132,9 +132,10 @@ impl Snapshot {
             Some(Expr::Function(call))
         });
         checked?;
-        let expression = match is_changed {
-            true => parse::expression(&text)?,
-            false => expression.clone(),
+        let expression = if is_changed {
+            parse::expression(&text)?
+        } else {
+            expression.clone()
         };
         self.with_stored_literals(self.with_collation_schemas(expression)?)
     }
@@ -369,12 +370,12 @@ impl Search<'_> {
                         .catalog
                         .indexes_of(table.id)
                         .filter(|i| i.entry_columns().contains(&at));
-                    match column.is_hidden {
-                        true if table.partition_key().contains(&at) => {
-                            all.push(Address::Table(table.name.clone()))
-                        }
-                        true => all.extend(indexes.map(|index| part(Part::Index, &index.name))),
-                        false => all.push(part(Part::Column, &column.name)),
+                    if !column.is_hidden {
+                        all.push(part(Part::Column, &column.name))
+                    } else if table.partition_key().contains(&at) {
+                        all.push(Address::Table(table.name.clone()))
+                    } else {
+                        all.extend(indexes.map(|index| part(Part::Index, &index.name)))
                     }
                 }
                 _ => {}

@@ -221,9 +221,10 @@ impl Values {
             return None;
         }
         let (calls, at_ns) = state.planned;
-        let calls = match now_ns.saturating_sub(at_ns) < SOON_NS {
-            true => (calls * 2).clamp(SEQUENCE_RESERVED_MIN, SEQUENCE_RESERVED_MAX),
-            false => SEQUENCE_RESERVED_MIN,
+        let calls = if now_ns.saturating_sub(at_ns) < SOON_NS {
+            (calls * 2).clamp(SEQUENCE_RESERVED_MIN, SEQUENCE_RESERVED_MAX)
+        } else {
+            SEQUENCE_RESERVED_MIN
         };
         state.planned = (calls, now_ns);
         // The row must not go back behind what it covers.

@@ -331,9 +331,10 @@ impl Snapshot {
             let name = collection.name.beside(collection.key_name());
             next.key_names.insert(name);
         }
-        match collection.references.is_empty() {
-            true => next.referring.remove(&collection.id),
-            false => next.referring.insert(collection.id),
+        if collection.references.is_empty() {
+            next.referring.remove(&collection.id);
+        } else {
+            next.referring.insert(collection.id);
         };
         next.trees.add(&collection);
         next.collections.insert(collection.name.clone(), collection);

@@ -108,9 +108,10 @@ fn check_privileges(
         .kept()
         .filter(|at| listed.is_none_or(|all| all.contains(at)));
     let read = shown.chain(stream.options.filtered_columns.iter().copied());
-    match by_columns || may_read(who, stream, table, Part::Stream(stream.id)) {
-        true => table.require_unmasked(read, who, "A change stream that shows or tests the column"),
-        false => Err(denied("change stream", stream.shown_name())),
+    if by_columns || may_read(who, stream, table, Part::Stream(stream.id)) {
+        table.require_unmasked(read, who, "A change stream that shows or tests the column")
+    } else {
+        Err(denied("change stream", stream.shown_name()))
     }
 }
 

@@ -93,13 +93,14 @@ impl Kind {
 /// Limits the length of a byte string that goes into a key of the system table `sys.sync`. A short input is returned
 /// unchanged. A long one is replaced by its leading bytes, followed by the SHA-256 hash of the whole input.
 pub fn shortened(part: &[u8]) -> Vec<u8> {
-    match part.len() < PART_BYTES_MAX {
-        true => part.to_vec(),
-        false => [
+    if part.len() < PART_BYTES_MAX {
+        part.to_vec()
+    } else {
+        [
             &part[..PART_BYTES_MAX / 2],
             ring::digest::digest(&ring::digest::SHA256, part).as_ref(),
         ]
-        .concat(),
+        .concat()
     }
 }
 
@@ -208,12 +209,13 @@ impl Endpoint {
         let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (login, host) = authority.rsplit_once('@').unwrap_or(("", authority));
         let login = percent_decoded(login)?;
-        let authorization = match login.contains(':') {
-            true => Some(format!(
+        let authorization = if login.contains(':') {
+            Some(format!(
                 "Basic {}",
                 base64::engine::general_purpose::STANDARD.encode(&login)
-            )),
-            false => (!login.is_empty()).then(|| format!("Bearer {login}")),
+            ))
+        } else {
+            (!login.is_empty()).then(|| format!("Bearer {login}"))
         };
         let database = Some(percent_decoded(path)?).filter(|name| !name.is_empty());
         let is_valid = ["http", "https"].contains(&scheme) && !path.contains('@');

@@ -312,9 +312,12 @@ pub fn collection_row(c: &Collection, database: DatabaseId) -> Result<Vec<Value>
         .collect();
     let checks = c.checks.iter();
     let checks: Vec<Json> = checks
-        .map(|check| match check.is_valid {
-            true => json!([check.name, check.condition]),
-            false => json!([check.name, check.condition, NOT_VALID]),
+        .map(|check| {
+            if check.is_valid {
+                json!([check.name, check.condition])
+            } else {
+                json!([check.name, check.condition, NOT_VALID])
+            }
         })
         .collect();
     let mut rest = serde_json::Map::new();
@@ -352,12 +355,11 @@ pub fn collection_row(c: &Collection, database: DatabaseId) -> Result<Vec<Value>
         let bytes = row.iter().map(|byte| format!("{byte:02x}"));
         rest.insert("added".to_owned(), json!(bytes.collect::<String>()));
     }
-    let rows = match rest.is_empty() {
-        true => Json::Array(columns),
-        false => {
-            rest.insert("columns".to_owned(), json!(columns));
-            Json::Object(rest)
-        }
+    let rows = if rest.is_empty() {
+        Json::Array(columns)
+    } else {
+        rest.insert("columns".to_owned(), json!(columns));
+        Json::Object(rest)
     };
     Ok(vec![
         Value::Int8(i64::from(c.id.0)),

@@ -21,9 +21,10 @@ impl Snapshot {
         let owns = |role: RoleId, of: &Collection| {
             role == of.access.owner || of.access.is_owned_by(&self.authority(role))
         };
-        let mut role = match tables.iter().any(|of| owns(actor, of)) {
-            true => actor,
-            false => table.access.owner,
+        let mut role = if tables.iter().any(|of| owns(actor, of)) {
+            actor
+        } else {
+            table.access.owner
         };
         for of in tables {
             if owns(role, of) {

@@ -33,9 +33,10 @@ pub fn with_type_names(
         is_changed = true;
         Some(ObjectName::from(vec![ident(new.schema()), ident(&new)]))
     };
-    let printed = match is_query {
-        true => parse::query(text).map(|tree| print::with_type_names(&tree, &mut replace)),
-        false => parse::expression(text).map(|tree| print::with_type_names(&tree, &mut replace)),
+    let printed = if is_query {
+        parse::query(text).map(|tree| print::with_type_names(&tree, &mut replace))
+    } else {
+        parse::expression(text).map(|tree| print::with_type_names(&tree, &mut replace))
     };
     printed
         .ok()

@@ -41,9 +41,10 @@ pub fn is_large(batch: &RecordBatch) -> bool {
 /// Returns the cost estimate for a computation step. This is `cost` unless `is_large` is set. For large input it is a cost
 /// that sends the step straight to another thread, without trying it on the worker.
 pub(crate) fn cost_if(is_large: bool, cost: Cost) -> Cost {
-    match is_large {
-        true => Cost::UnknownWithEffects,
-        false => cost,
+    if is_large {
+        Cost::UnknownWithEffects
+    } else {
+        cost
     }
 }
 

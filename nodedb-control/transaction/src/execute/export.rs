@@ -100,12 +100,13 @@ async fn gather(context: &StatementContext, query: SetQuery) -> Result<(Vec<Reco
         };
         memory.add(batch.get_array_memory_size() + batch.num_rows() * size_of::<Position>())?;
         batches.push(batch);
-        match memory.bytes() <= bytes_max {
-            true => Ok(()),
-            false => Err(Failure::new(
+        if memory.bytes() <= bytes_max {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 SqlState::OutOfMemory,
                 "the export is too large to be sorted",
-            )),
+            ))
         }
     };
     replies.drain(keep).await?;

@@ -196,9 +196,10 @@ impl RunAs {
         let Statement::Sql(tree) = &parsed.statement else {
             return Err(Failure::unsupported("a nested utility statement"));
         };
-        let bind: Bind = match statement.has_stored() {
-            true => nodedb_query::bind_stored,
-            false => nodedb_query::bind,
+        let bind: Bind = if statement.has_stored() {
+            nodedb_query::bind_stored
+        } else {
+            nodedb_query::bind
         };
         let bound = Arc::new(self.bind(bind, &catalog, context, tree, &hints)?);
         if is_published && !bound.is_of_session() {
@@ -426,14 +427,13 @@ fn deeper(depth: u8) -> Result<u8> {
 /// Wraps the expression `value` in an internal query so that its result has the encoding of `column`. Without this, a
 /// `regclass` would be returned with its name.
 pub fn as_stored(value: Sql, column: &nodedb_types::Column) -> Sql {
-    match column.data_type.needs_names() {
-        true => {
-            let oids = column
-                .data_type
-                .map_element(|_| nodedb_types::datatype::table::identifier::OID);
-            nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&oids))
-        }
-        false => value,
+    if column.data_type.needs_names() {
+        let oids = column
+            .data_type
+            .map_element(|_| nodedb_types::datatype::table::identifier::OID);
+        nodedb_sql::sql!("CAST({} AS {})", value, Sql::data_type(&oids))
+    } else {
+        value
     }
 }
 

@@ -314,9 +314,12 @@ fn window(batch: RecordBatch, offset: u64, limit: Option<u64>) -> Option<RecordB
     let rows = batch.num_rows() as u64;
     let from = offset.min(rows);
     let kept = (rows - from).min(limit.unwrap_or(u64::MAX));
-    (kept > 0).then(|| match kept == rows {
-        true => batch,
-        false => batch.slice(from as usize, kept as usize),
+    (kept > 0).then(|| {
+        if kept == rows {
+            batch
+        } else {
+            batch.slice(from as usize, kept as usize)
+        }
     })
 }
 

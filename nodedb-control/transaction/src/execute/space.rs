@@ -33,11 +33,12 @@ fn allocated(path: &Path, depth: usize) -> u64 {
         path.symlink_metadata()
     };
     let Ok(found) = found else { return 0 };
-    let inner = match found.is_dir() && depth < DEPTH_MAX {
-        true => entries(path)
+    let inner = if found.is_dir() && depth < DEPTH_MAX {
+        entries(path)
             .map(|entry| allocated(&entry.path(), depth + 1))
-            .sum(),
-        false => 0,
+            .sum()
+    } else {
+        0
     };
     found.blocks() * BLOCK_BYTES + inner
 }

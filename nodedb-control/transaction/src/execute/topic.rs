@@ -40,9 +40,10 @@ pub fn check_privilege(
     {
         return Err(denied("schema", name));
     }
-    match topic.access.allows(ObjectKind::Table, who).has(privilege) {
-        true => Ok(()),
-        false => Err(denied("topic", &topic.name)),
+    if topic.access.allows(ObjectKind::Table, who).has(privilege) {
+        Ok(())
+    } else {
+        Err(denied("topic", &topic.name))
     }
 }
 

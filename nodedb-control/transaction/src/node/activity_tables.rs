@@ -161,9 +161,10 @@ impl SessionTables for Registry {
             .get()
             .is_some_and(|own| own.role() == Role::Following);
         Some(
-            match is_following || table.id.is_system() || table.id != table.table_id() {
-                true => ScanStatistics::new(TableStatistics::new(table.id), false),
-                false => ScanStatistics::new(self.tables.of(table.id), table.engine != Engine::Kv),
+            if is_following || table.id.is_system() || table.id != table.table_id() {
+                ScanStatistics::new(TableStatistics::new(table.id), false)
+            } else {
+                ScanStatistics::new(self.tables.of(table.id), table.engine != Engine::Kv)
             },
         )
     }

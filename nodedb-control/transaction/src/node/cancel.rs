@@ -104,9 +104,10 @@ impl Cancel {
     pub async fn terminated(&self) {
         poll_fn(|cx| {
             self.connection.register(cx.waker());
-            match self.terminated.load(Ordering::SeqCst) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if self.terminated.load(Ordering::SeqCst) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         })
         .await;
@@ -123,12 +124,13 @@ impl Cancel {
 
     /// What the statement fails with that was stopped.
     fn why(&self) -> Failure {
-        match self.terminated.load(Ordering::SeqCst) || self.is_stopping.load(Ordering::SeqCst) {
-            true => self.termination(),
-            false => Failure::new(
+        if self.terminated.load(Ordering::SeqCst) || self.is_stopping.load(Ordering::SeqCst) {
+            self.termination()
+        } else {
+            Failure::new(
                 SqlState::QueryCanceled,
                 "canceling statement due to user request",
-            ),
+            )
         }
     }
 
@@ -145,9 +147,10 @@ impl Cancel {
             return Poll::Ready(());
         }
         self.waker.register(cx.waker());
-        match self.is_raised() {
-            true => Poll::Ready(()),
-            false => Poll::Pending,
+        if self.is_raised() {
+            Poll::Ready(())
+        } else {
+            Poll::Pending
         }
     }
 }
@@ -215,9 +218,10 @@ impl Deadline {
             let late = alarm
                 .as_mut()
                 .is_some_and(|a| a.as_mut().poll(cx).is_ready());
-            match late {
-                true => Poll::Ready(Err(timed_out())),
-                false => Poll::Pending,
+            if late {
+                Poll::Ready(Err(timed_out()))
+            } else {
+                Poll::Pending
             }
         })
         .await

@@ -192,9 +192,10 @@ fn parse(body: &[u8]) -> Result<Vec<Vec<f32>>> {
         .iter()
         .enumerate()
         .all(|(at, item)| item.index == Some(at));
-    match is_numbered || data.iter().all(|item| item.index.is_none()) {
-        true => Ok(data.into_iter().map(|item| item.embedding).collect()),
-        false => Err(wrong()),
+    if is_numbered || data.iter().all(|item| item.index.is_none()) {
+        Ok(data.into_iter().map(|item| item.embedding).collect())
+    } else {
+        Err(wrong())
     }
 }
 

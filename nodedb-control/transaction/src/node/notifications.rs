@@ -172,9 +172,10 @@ impl Listener {
     pub async fn arrived(&self) {
         poll_fn(|cx| {
             self.waker.register(cx.waker());
-            match locked(&self.inbox).backlog.is_empty() {
-                true => Poll::Pending,
-                false => Poll::Ready(()),
+            if locked(&self.inbox).backlog.is_empty() {
+                Poll::Pending
+            } else {
+                Poll::Ready(())
             }
         })
         .await;
@@ -290,9 +291,10 @@ impl Queue {
         let channels: BTreeSet<&str> = batch.notifications.iter().map(|n| &*n.channel).collect();
         for listener in state.listeners.values() {
             let mut inbox = locked(&listener.inbox);
-            let is_wanted = match channels.len() < inbox.channels.len() {
-                true => channels.iter().any(|name| inbox.channels.contains(*name)),
-                false => inbox.channels.iter().any(|name| channels.contains(&**name)),
+            let is_wanted = if channels.len() < inbox.channels.len() {
+                channels.iter().any(|name| inbox.channels.contains(*name))
+            } else {
+                inbox.channels.iter().any(|name| channels.contains(&**name))
             };
             if is_wanted && listener.database == database {
                 inbox.push(&batch);

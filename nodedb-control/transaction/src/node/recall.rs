@@ -225,9 +225,10 @@ impl Recalls {
         };
         of.last = (k, target);
         let efforts = of.classes.each_ref().map(|class| class.effort(k, target));
-        match efforts.iter().any(Option::is_some) {
-            true => Search::Walk(Arc::new(efforts)),
-            false => Search::Exact,
+        if efforts.iter().any(Option::is_some) {
+            Search::Walk(Arc::new(efforts))
+        } else {
+            Search::Exact
         }
     }
 

@@ -115,17 +115,21 @@ pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>
             forget(worker, system::NAMESPACES, &database::key(of, schema.id.0)).await?;
             continue;
         }
-        all.add(of, |catalog| match schema.name.is_empty() {
-            true => catalog.without_namespace(PUBLIC),
-            false => catalog.with_namespace(Arc::new(schema)),
+        all.add(of, |catalog| {
+            if schema.name.is_empty() {
+                catalog.without_namespace(PUBLIC)
+            } else {
+                catalog.with_namespace(Arc::new(schema))
+            }
         })?;
     }
     let tables = read_tables(worker, scope, &mut all).await?;
     for (of, sequence) in sequence::read(worker, scope, |id| tables.contains_key(&id)).await? {
         let key = Value::Int8(sequence.definition.id.0.into());
-        match all.is_orphan(of) {
-            true => forget(worker, system::SEQUENCES, &key).await?,
-            false => all.add(of, |catalog| catalog.with_sequence(sequence))?,
+        if all.is_orphan(of) {
+            forget(worker, system::SEQUENCES, &key).await?
+        } else {
+            all.add(of, |catalog| catalog.with_sequence(sequence))?
         }
     }
     let mut catalogs: Vec<Snapshot> = all.0.into_values().collect();
@@ -196,12 +200,11 @@ async fn read_tables(
         }
         // Temporary tables end with their session, however that has ended.
         let of = database::of_row(&row)?;
-        match collection.name.is_temporary() || all.is_orphan(of) {
-            false => {
-                tables.insert(collection.id, of);
-                all.add(of, |catalog| catalog.with_collection(Arc::new(collection)))?;
-            }
-            true => forget(worker, system::COLLECTIONS, &row[0]).await?,
+        if collection.name.is_temporary() || all.is_orphan(of) {
+            forget(worker, system::COLLECTIONS, &row[0]).await?
+        } else {
+            tables.insert(collection.id, of);
+            all.add(of, |catalog| catalog.with_collection(Arc::new(collection)))?;
         }
     }
 
@@ -219,9 +222,10 @@ async fn read_tables(
         if stream.created == AT_COMMIT {
             stream.created = CommitTs(system::integer(&commit_ts[0])? as u64);
         }
-        match tables.contains_key(&stream.collection) {
-            true => streams.push(stream),
-            false => forget(worker, system::STREAMS, &row[0]).await?,
+        if tables.contains_key(&stream.collection) {
+            streams.push(stream)
+        } else {
+            forget(worker, system::STREAMS, &row[0]).await?
         }
     }
     for stream in with_options(worker, scope, streams).await? {
@@ -250,9 +254,10 @@ async fn with_options(
         let tables = streams
             .iter()
             .filter(|other| other.first_id() == stream.first_id());
-        match tables.count() > stream.options.other_tables {
-            true => whole.push(stream.clone()),
-            false => forget(worker, system::STREAMS, &Value::Int8(stream.id.0.into())).await?,
+        if tables.count() > stream.options.other_tables {
+            whole.push(stream.clone())
+        } else {
+            forget(worker, system::STREAMS, &Value::Int8(stream.id.0.into())).await?
         }
     }
     Ok(whole)

@@ -126,9 +126,10 @@ async fn read_catalogs(
 /// allows stale reads and the catalog is loaded. Fails with 57P03 if it must reach the leader and cannot, or if this
 /// node has become the leader.
 pub async fn prepare_read(worker: &Worker, cluster: &Cluster, mode: FollowerReads) -> Result<()> {
-    match mode == FollowerReads::Stale && has_catalog(cluster).await {
-        true => Ok(()),
-        false => catch_up(worker, cluster).await,
+    if mode == FollowerReads::Stale && has_catalog(cluster).await {
+        Ok(())
+    } else {
+        catch_up(worker, cluster).await
     }
 }
 
@@ -136,12 +137,13 @@ pub async fn prepare_read(worker: &Worker, cluster: &Cluster, mode: FollowerRead
 async fn catch_up(worker: &Worker, cluster: &Cluster) -> Result<()> {
     let closed = cluster.raft.read_point().await?;
     advance(worker, cluster, closed).await?;
-    match has_catalog(cluster).await {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if has_catalog(cluster).await {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::CannotConnectNow,
             "this follower has not read the catalog yet",
-        )),
+        ))
     }
 }
 
@@ -189,12 +191,13 @@ async fn hold_log(worker: &Worker, cluster: &Cluster, samples: &mut LogSamples) 
     }
     let node = &worker.node;
     let catalogs = node.catalogs.snapshots();
-    let rows = match catalogs
+    let rows = if catalogs
         .iter()
         .all(|catalog| catalog::consumer::all(catalog).is_empty())
     {
-        true => Ok(Default::default()),
-        false => consumer::read_all(worker).await,
+        Ok(Default::default())
+    } else {
+        consumer::read_all(worker).await
     };
     let Ok(rows) = rows else { return };
     let saved = |id| {

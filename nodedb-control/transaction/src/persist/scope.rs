@@ -144,9 +144,10 @@ pub(super) async fn of_changes(
         has_changed(system::ROLES) || changed.iter().any(|(id, key)| is_database(*id, *key));
     let mut keys: BTreeMap<CollectionId, Vec<Value>> = BTreeMap::new();
     for &(id, key) in rows.keys() {
-        let is_read = match is_database(id, key) {
-            true => shared,
-            false => database_of(rows, id, key).is_some_and(|of| databases.contains(&of)),
+        let is_read = if is_database(id, key) {
+            shared
+        } else {
+            database_of(rows, id, key).is_some_and(|of| databases.contains(&of))
         };
         if is_read {
             keys.entry(id).or_default().push(Value::Int8(key));

@@ -29,9 +29,10 @@ pub(super) async fn read(
     for row in scope.scan(worker, system::SEQUENCES).await? {
         let sequence = read_sequence(&row)?;
         let has_owner = sequence.owner.is_none_or(|owner| exists(owner.collection));
-        match has_owner && !sequence.name.is_temporary() {
-            true => definitions.push((database::of_row(&row)?, sequence)),
-            false => boot::forget(worker, system::SEQUENCES, &row[0]).await?,
+        if has_owner && !sequence.name.is_temporary() {
+            definitions.push((database::of_row(&row)?, sequence))
+        } else {
+            boot::forget(worker, system::SEQUENCES, &row[0]).await?
         }
     }
     let positions = positions(worker).await?;

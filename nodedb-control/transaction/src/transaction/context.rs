@@ -148,9 +148,10 @@ impl StatementContext {
             return;
         };
         let catalog = command.transaction.catalog();
-        let tables = match scope == ReadScope::Database {
-            true => Vec::from_iter(catalog.all_collections()),
-            false => Vec::from_iter(self.tables().filter_map(|id| catalog.collection_by_id(id))),
+        let tables = if scope == ReadScope::Database {
+            Vec::from_iter(catalog.all_collections())
+        } else {
+            Vec::from_iter(self.tables().filter_map(|id| catalog.collection_by_id(id)))
         };
         for table in tables {
             // Partitions are tables of their own. Sessions do not share temporary tables.
@@ -176,10 +177,11 @@ impl StatementContext {
             Some(command) => command.snapshot(),
             None => self.worker.slot.acquire(),
         };
-        let schema_versions = match self.has_old_policies() {
-            false => self.schema_versions.clone(),
+        let schema_versions = if self.has_old_policies() {
             // The cores refuse it like any plan for an old schema.
-            true => self.tables().map(|id| (id, NO_VERSION)).collect(),
+            self.tables().map(|id| (id, NO_VERSION)).collect()
+        } else {
+            self.schema_versions.clone()
         };
         let statement = self.worker.statement(
             self.session,
@@ -262,9 +264,10 @@ impl StatementContext {
     /// early: the cores would reject a read begun with [`StatementContext::snapshot`] with the same error.
     pub fn check_policies(&self) -> Result<()> {
         let message = "the row policies have changed since the statement was planned";
-        match self.has_old_policies() {
-            true => Err(Failure::new(SqlState::SerializationFailure, message)),
-            false => Ok(()),
+        if self.has_old_policies() {
+            Err(Failure::new(SqlState::SerializationFailure, message))
+        } else {
+            Ok(())
         }
     }
 

@@ -56,12 +56,11 @@ pub(super) async fn unless_in_cycle<T>(
         let mut shown = None;
         loop {
             let at = context.worker.runtime.now_ns().saturating_add(pause);
-            let alarm: LocalBoxFuture<'_, ()> = match context.lock_timeouts.preempts {
-                true => {
-                    let graph = async || lock_waits(context).await;
-                    Box::pin(preempt_until(&context.worker, who, at, graph))
-                }
-                false => context.worker.runtime.sleep_until(at),
+            let alarm: LocalBoxFuture<'_, ()> = if context.lock_timeouts.preempts {
+                let graph = async || lock_waits(context).await;
+                Box::pin(preempt_until(&context.worker, who, at, graph))
+            } else {
+                context.worker.runtime.sleep_until(at)
             };
             if let Either::Left((done, _)) = select(work.as_mut(), alarm).await {
                 return done;

@@ -7,6 +7,7 @@
 //! rows has changed since, the write is undone, keeps its locks, and runs again at a new snapshot.
 
 pub(crate) mod admission;
+mod command;
 mod context;
 pub(crate) mod counting;
 pub mod deadlock;
@@ -35,7 +36,7 @@ use std::sync::Arc;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
-    CommandNumber, Expected, Finish, Outcome, SchemaStep, StagedRow, TransactionRef, Undo, Validate,
+    CommandNumber, Finish, Outcome, SchemaStep, TransactionRef, Undo, Validate,
 };
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::Op;
@@ -58,6 +59,8 @@ use deferred::Deferred;
 use notifications::Outbox;
 use read_set::Reads;
 use shards::Shards;
+
+pub use self::command::Command;
 
 pub use context::{ReadOptions, SchemaVersions, ShownSettings, StatementContext};
 
@@ -107,19 +110,6 @@ pub struct Transaction {
     identity: RefCell<Option<Box<identity::Identity>>>,
 }
 
-/// The handle through which one statement reads and writes in an open transaction. It holds the transaction and the
-/// statement's number within it.
-#[derive(Clone)]
-pub struct Command {
-    pub transaction: Rc<Transaction>,
-    pub transaction_ref: Arc<TransactionRef>,
-    pub(super) lock_timeouts: LockTimeouts,
-    /// It reads what is committed by now, whatever the isolation.
-    is_newest: bool,
-    /// All its parts read here.
-    snapshot: Option<SnapshotGuard>,
-}
-
 /// A guard for a statement whose result is still being read. While it exists, the row versions that the statement sees
 /// are kept, even if later statements of the same transaction change those rows.
 pub struct Cursor {
@@ -133,12 +123,13 @@ impl Cursor {
     pub fn check(&self) -> Result<()> {
         let lost = self.lost.borrow();
         let is_lost = |(from, to): &(_, _)| (*from..=*to).contains(&self.command);
-        match lost.iter().any(is_lost) {
-            false => Ok(()),
-            true => Err(Failure::new(
+        if lost.iter().any(is_lost) {
+            Err(Failure::new(
                 SqlState::InvalidCursorName,
                 "the portal belongs to a transaction that has ended",
-            )),
+            ))
+        } else {
+            Ok(())
         }
     }
 }
@@ -202,9 +193,10 @@ impl Transaction {
 
     /// The version of [`Transaction::catalog`].
     pub fn catalog_version(&self) -> u64 {
-        match self.schema.is_empty() {
-            true => self.worker.catalog.version(),
-            false => self.catalog().version(),
+        if self.schema.is_empty() {
+            self.worker.catalog.version()
+        } else {
+            self.catalog().version()
         }
     }
 
@@ -296,13 +288,14 @@ impl Transaction {
     /// Changes the isolation level. Fails with 25001 if a statement has already run or a savepoint is set.
     pub fn set_isolation(&self, isolation: Isolation) -> Result<()> {
         let isolation = isolation.effective();
-        let rule = match isolation == self.isolation() {
-            false if self.last_command() > 0 => "must be called before any query",
-            false if self.has_savepoints() => "must not be called in a subtransaction",
-            _ => {
-                self.isolation.set(isolation);
-                return Ok(());
-            }
+        let is_change = isolation != self.isolation();
+        let rule = if is_change && self.last_command() > 0 {
+            "must be called before any query"
+        } else if is_change && self.has_savepoints() {
+            "must not be called in a subtransaction"
+        } else {
+            self.isolation.set(isolation);
+            return Ok(());
         };
         let message = format!("SET TRANSACTION ISOLATION LEVEL {rule}");
         Err(Failure::new(SqlState::ActiveTransaction, message))
@@ -752,139 +745,6 @@ async fn abort(worker: Rc<Worker>, txn: TxnId, cores: Vec<CoreId>, steps: Vec<Le
     let _ = worker.dispatcher.all_done(readers).await;
     worker.node.victims.remove(txn);
     sweep(&worker, steps).await;
-}
-
-impl Command {
-    /// Returns a guard that keeps the row versions that this statement sees, even if later statements of the transaction
-    /// change those rows. Hold it for as long as the statement's result is being read.
-    pub fn cursor(&self) -> Cursor {
-        self.transaction.cursor_at(self.transaction_ref.command)
-    }
-
-    /// Returns the read set in which a serializable transaction records what it reads, to detect conflicts. Returns `None`
-    /// at other isolation levels, and if this command reads the latest committed data instead of the transaction's
-    /// snapshot.
-    pub fn reads(&self) -> Option<&Reads> {
-        let is_serializable = self.transaction.isolation() == Isolation::Serializable;
-        (is_serializable && !self.is_newest).then_some(&self.transaction.reads)
-    }
-
-    /// Whether all rows visible to this command are guaranteed to satisfy the foreign keys.
-    ///
-    /// Returns false if the command may read an older snapshot. Such a snapshot may predate a foreign key, or show
-    /// references to a row that the transaction has deleted. Also returns false if the transaction may have writes of its
-    /// own that are not checked yet.
-    pub(crate) fn sees_foreign_keys_hold(&self) -> bool {
-        self.snapshot.is_none()
-            && self.transaction.isolation() == Isolation::ReadCommitted
-            && self.transaction.held.relations.borrow().is_empty()
-    }
-
-    /// Returns this command, changed to read the latest committed data at any isolation level.
-    pub fn at_newest(mut self) -> Command {
-        self.is_newest = true;
-        self
-    }
-
-    /// Returns this command with its snapshot fixed, so that all parts of a statement read at the same snapshot.
-    pub(super) fn at_one_snapshot(mut self) -> Command {
-        self.snapshot = Some(self.snapshot());
-        self
-    }
-
-    /// Whether several writes share the command, as the parts of a `WITH` clause do.
-    pub(crate) fn has_parts(&self) -> bool {
-        self.snapshot.is_some()
-    }
-
-    /// Returns the MVCC snapshot at which the command reads.
-    pub fn snapshot(&self) -> SnapshotGuard {
-        match &self.snapshot {
-            Some(snapshot) => snapshot.clone(),
-            None if self.is_newest => self.transaction.worker.slot.acquire(),
-            None => self.transaction.snapshot(),
-        }
-    }
-
-    /// Fails with 40001 if any of `rows` was changed after the transaction took its snapshot. The check applies only to a
-    /// command that reads the latest committed data in a transaction that keeps a single snapshot.
-    pub(super) fn check_seen(&self, rows: &[StagedRow]) -> Result<()> {
-        if !self.is_newest || !self.transaction_ref.keeps_snapshot {
-            return Ok(());
-        }
-        let snapshot = self.transaction.snapshot().snapshot();
-        let is_seen = |row: &StagedRow| match row.expected {
-            Expected::Version { version, .. } => version <= snapshot,
-            Expected::Absent => true,
-        };
-        match rows.iter().all(is_seen) {
-            true => Ok(()),
-            false => Err(changed_meanwhile()),
-        }
-    }
-
-    /// Chooses the error for a duplicate key that another transaction inserted after this one took its snapshot.
-    ///
-    /// Normally returns the 23505 error. Returns 40001 in two cases, where 23505 would be inconsistent. Either the
-    /// statement has an `ON CONFLICT` on the violated constraint (one of `arbiters`), or the transaction is serializable
-    /// and has read the table without seeing the row.
-    pub(super) fn unseen_duplicate(&self, failure: Failure, arbiters: &[String]) -> Failure {
-        let object = failure.object();
-        let is_arbiter = object
-            .constraint
-            .as_ref()
-            .is_some_and(|name| arbiters.contains(name));
-        let catalog = self.transaction.catalog();
-        let table = object
-            .table
-            .as_ref()
-            .and_then(|name| catalog.collection(name));
-        let is_read = table.is_some_and(|table| self.transaction.reads.has_read(table.id));
-        match is_arbiter || is_read {
-            true => changed_meanwhile(),
-            false => failure.without_retry(),
-        }
-    }
-
-    /// Returns this command, changed to read at `snapshot`.
-    pub fn at(mut self, snapshot: SnapshotGuard) -> Command {
-        self.snapshot = Some(snapshot);
-        self
-    }
-
-    /// What it writes under after routines have run statements, because the cores need ascending numbers.
-    fn renumbered(&self) -> Arc<TransactionRef> {
-        let mut transaction_ref = Arc::unwrap_or_clone(self.again().transaction_ref);
-        transaction_ref.first = self.transaction_ref.command;
-        Arc::new(transaction_ref)
-    }
-
-    /// Returns a copy of this command that keeps its snapshot but also sees everything that the transaction has written so
-    /// far.
-    pub(crate) fn with_own_writes(&self) -> Command {
-        Command {
-            transaction_ref: self.again().transaction_ref,
-            ..self.clone()
-        }
-    }
-
-    /// Records the deleted and moved rows of a write, for the cursors on its table.
-    pub(crate) fn record_moves(
-        &self,
-        table: &nodedb_types::Collection,
-        kind: nodedb_planner::plan::Command,
-        rows: &[StagedRow],
-    ) {
-        let number = self.transaction_ref.command;
-        self.transaction
-            .moved_rows
-            .record(number, table, kind, rows);
-    }
-
-    /// Returns a command with a new number in the same transaction, for example to retry this statement.
-    pub fn again(&self) -> Command {
-        self.transaction.command(self.lock_timeouts)
-    }
 }
 
 /// The 40001 error for a row that has changed since the snapshot of the transaction.

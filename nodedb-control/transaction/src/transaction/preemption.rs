@@ -38,9 +38,10 @@ pub(super) async fn preempt_until(
         // The next check for a deadlock reports a failure.
         let waits = graph().await.unwrap_or_default();
         let waited_ns = (runtime.now_ns() - began_ns).min(CHARGE_NS_MAX);
-        pause_ns = match charge(&worker.node, &waits, waiter, waited_ns) {
-            true => CHECK_NS,
-            false => (2 * pause_ns).min(CHECK_NS_MAX),
+        pause_ns = if charge(&worker.node, &waits, waiter, waited_ns) {
+            CHECK_NS
+        } else {
+            (2 * pause_ns).min(CHECK_NS_MAX)
         };
     }
 }

@@ -146,9 +146,10 @@ impl Calls {
             return Ok(());
         };
         let may = sequence.access.allows(ObjectKind::Sequence, who);
-        match any.iter().any(|privilege| may.has(*privilege)) {
-            true => Ok(()),
-            false => Err(denied("sequence", &sequence.name)),
+        if any.iter().any(|privilege| may.has(*privilege)) {
+            Ok(())
+        } else {
+            Err(denied("sequence", &sequence.name))
         }
     }
 
@@ -194,15 +195,16 @@ impl Calls {
             return self.find(SequenceRef::Oid(oid));
         }
         let found = self.catalog.relation_in(name)?;
-        self.catalog
-            .sequence(&found)
-            .ok_or_else(|| match self.catalog.has_relation(&found) {
-                true => Failure::new(
+        self.catalog.sequence(&found).ok_or_else(|| {
+            if self.catalog.has_relation(&found) {
+                Failure::new(
                     SqlState::WrongObjectType,
                     format!("\"{found}\" is not a sequence"),
-                ),
-                false => no_relation(name),
-            })
+                )
+            } else {
+                no_relation(name)
+            }
+        })
     }
 
     /// Does something with a sequence, through the statement's own entry for it.
@@ -212,9 +214,10 @@ impl Calls {
             .iter()
             .position(|u| u.sequence.definition.id == of.definition.id);
         let at = known.unwrap_or_else(|| {
-            let values = match self.is_trial {
-                true => of.values.copy(),
-                false => of.values.clone(),
+            let values = if self.is_trial {
+                of.values.copy()
+            } else {
+                of.values.clone()
             };
             let position = values.position();
             uses.push(Use {
@@ -287,9 +290,10 @@ impl Calls {
 
 impl AdvisoryLocks for Calls {
     fn lock(&self, lock: AdvisoryLock, waits: bool) -> Result<bool> {
-        match self.mode.reaches_others() {
-            false => Err(self.mode.refusal("an advisory lock")),
-            true => self.locks.lock(lock, waits),
+        if self.mode.reaches_others() {
+            self.locks.lock(lock, waits)
+        } else {
+            Err(self.mode.refusal("an advisory lock"))
         }
     }
 
@@ -308,9 +312,10 @@ impl Notifications for Calls {
             return Err(self.mode.refusal("pg_notify()"));
         }
         let notification = notification(channel, payload)?;
-        match self.is_trial {
-            true => Ok(()),
-            false => self.notifications.add(notification),
+        if self.is_trial {
+            Ok(())
+        } else {
+            self.notifications.add(notification)
         }
     }
 }

@@ -112,13 +112,12 @@ impl By {
             };
             objects.extend(object.filter(|object| !objects.contains(object)));
         }
-        match objects.is_empty() {
+        if objects.is_empty() {
             // Nothing has changed, as with `DROP TABLE IF EXISTS a, b`.
-            true => Ok(()),
-            false => {
-                self.add(outer_command, command, &objects.join(", "), None)
-                    .await
-            }
+            Ok(())
+        } else {
+            self.add(outer_command, command, &objects.join(", "), None)
+                .await
         }
     }
 

@@ -155,17 +155,14 @@ impl Batch {
         context.deadline.deadline_ns = Some(context.worker.runtime.now_ns() + WAIT_NS);
         let (context, dispatcher) = (&context, &context.worker.dispatcher);
         let mut shared = Vec::new();
-        let (statement, _guard) = match self.writes {
-            true => {
-                for collection in &*self.on.collections {
-                    shared.extend(table::enter_planned(context, *collection).await?);
-                }
-                (context.write_statement(), None)
+        let (statement, _guard) = if self.writes {
+            for collection in &*self.on.collections {
+                shared.extend(table::enter_planned(context, *collection).await?);
             }
-            false => {
-                let (statement, guard) = context.snapshot();
-                (statement, Some(guard))
-            }
+            (context.write_statement(), None)
+        } else {
+            let (statement, guard) = context.snapshot();
+            (statement, Some(guard))
         };
         let (parts, positions) = dispatcher.scatter_with_positions(operations);
         let mut readers = Vec::new();
@@ -196,9 +193,10 @@ impl Batch {
             is_lazy: self.on.is_lazy,
             is_batch: true,
         };
-        match self.writes {
-            true => Op::Run(run),
-            false => Op::Look(run),
+        if self.writes {
+            Op::Run(run)
+        } else {
+            Op::Look(run)
         }
     }
 }

@@ -33,11 +33,10 @@ pub(super) fn charge(context: &StatementContext, written: &Written) -> Result<()
             && written.watched.contains(&at)
             && written.command != Command::Delete
     };
-    let calls = |embedding: &Embedding| match may_insert && written.watched.is_empty()
-        || is_masked(embedding.source)
-    {
-        true => written.affected,
-        false => {
+    let calls = |embedding: &Embedding| {
+        if may_insert && written.watched.is_empty() || is_masked(embedding.source) {
+            written.affected
+        } else {
             let all = written.changes.iter();
             all.filter(|own| needs_call(written, embedding, own))
                 .count() as u64

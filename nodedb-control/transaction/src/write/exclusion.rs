@@ -292,9 +292,10 @@ async fn suspects<'r>(
             None => groups.len() > threshold(UNCOUNTED_GROUPS_MAX, 1),
         };
     let of_groups = groups.values().map(|group| async move {
-        match may_join && group.len() <= JOINED_GROUP_ROWS_MAX {
-            true => Ok(group.iter().map(|row| row.to_vec()).collect()),
-            false => overlapping(context, table, index, range_at, group).await,
+        if may_join && group.len() <= JOINED_GROUP_ROWS_MAX {
+            Ok(group.iter().map(|row| row.to_vec()).collect())
+        } else {
+            overlapping(context, table, index, range_at, group).await
         }
     });
     let all: Vec<_> = stream::iter(of_groups)
@@ -343,9 +344,10 @@ async fn overlapping(
     unchecked.sort_by(|a, b| b.0.cmp(&a.0));
     let (owner, mut found) = (RunAs::owner_of(table), Vec::new());
     while let Some((_, least)) = unchecked.last() {
-        let from = match unchecked.len() <= threshold(8, 1) {
-            true => sql!("{} LIMIT 2", from),
-            false => sql!("{} LIMIT 64", from),
+        let from = if unchecked.len() <= threshold(8, 1) {
+            sql!("{} LIMIT 2", from)
+        } else {
+            sql!("{} LIMIT 64", from)
         };
         let mut sorted = Vec::new();
         let read = |query| owner.query(context, query, least.to_vec());

@@ -255,13 +255,12 @@ impl Load {
                 is_sent = true;
             }
         }
-        match is_sent {
-            true => {
-                self.constraints
-                    .check_references(&self.context, &self.command)
-                    .await
-            }
-            false => Ok(()),
+        if is_sent {
+            self.constraints
+                .check_references(&self.context, &self.command)
+                .await
+        } else {
+            Ok(())
         }
     }
 

@@ -191,9 +191,10 @@ impl Writer<'_> {
         {
             let mut positions = routed.positions.into_iter();
             let leaf = routed.plan.collection.id;
-            let cascaded = match are_moved {
-                true => cascaded_keys(self.command, &routed.plan)?,
-                false => Vec::new(),
+            let cascaded = if are_moved {
+                cascaded_keys(self.command, &routed.plan)?
+            } else {
+                Vec::new()
             };
             let written = self.leaf(routed.plan).await?;
             for (columns, mut keys) in cascaded {

@@ -104,9 +104,10 @@ pub(super) async fn run(
     // Boxed, so that the future of a plain write stays small.
     Box::pin(async move {
         let mut pipeline = Pipeline::default();
-        let form = match plan.is_tracked() {
-            true => Form::Optimistic,
-            false => Form::InPlace,
+        let form = if plan.is_tracked() {
+            Form::Optimistic
+        } else {
+            Form::InPlace
         };
         let done = pipeline.write(context, command, plan, form).await?;
         pipeline.finish(context, command).await?;

@@ -275,9 +275,10 @@ pub(super) async fn lock_rows(
     let statement = context.within_statement();
     rows.iter()
         .for_each(|row| command.transaction.enter(row.shard));
-    let pace = match waiting == LockWaiting::Wait {
-        true => Pace::for_locking(rows.len()),
-        false => Pace::Parallel,
+    let pace = if waiting == LockWaiting::Wait {
+        Pace::for_locking(rows.len())
+    } else {
+        Pace::Parallel
     };
     let (parts, positions) = dispatcher.scatter_with_positions(rows);
     let statement = &statement;

@@ -51,10 +51,12 @@ pub async fn write(
     let arbiters = plan.takes_conflicts_of();
     // A core that is asked to write by key decides on what is there then. What is staged for a unique key
     // may meet one that has come since.
-    let mut conflicts = match !arbiters.is_empty() && plan.is_tracked() {
-        true if !command.transaction_ref.keeps_snapshot => CONFLICT_TRIES,
-        _ => 0,
-    };
+    let mut conflicts =
+        if !arbiters.is_empty() && plan.is_tracked() && !command.transaction_ref.keeps_snapshot {
+            CONFLICT_TRIES
+        } else {
+            0
+        };
     let mut came_between = |failure: &Failure| {
         let is_conflict = failure.code() == SqlState::UniqueViolation && conflicts > 0;
         conflicts -= u32::from(is_conflict);

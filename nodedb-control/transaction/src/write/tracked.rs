@@ -225,9 +225,10 @@ pub(super) async fn lock_read(
         waiting: LockWaiting::Wait,
     };
     let locked = Box::pin(lock_rows(context, command, all)).await?;
-    match locked.contains(&Locked::Changed) {
-        true => Err(transaction::changed_meanwhile().retryable()),
-        false => Ok(()),
+    if locked.contains(&Locked::Changed) {
+        Err(transaction::changed_meanwhile().retryable())
+    } else {
+        Ok(())
     }
 }
 

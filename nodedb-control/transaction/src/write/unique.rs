@@ -192,9 +192,10 @@ pub(super) fn entry_writes(
         }
         if let (Some(entry), Some(row)) = (after, &change.after) {
             let insert = entry.insertion(context, entries);
-            match postpones {
-                true => replay.postpone(number, named(&insert.key, row), insert),
-                false => new.push(insert),
+            if postpones {
+                replay.postpone(number, named(&insert.key, row), insert)
+            } else {
+                new.push(insert)
             }
         }
     }

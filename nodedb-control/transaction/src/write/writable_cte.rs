@@ -229,9 +229,10 @@ impl<P: Parts> Attempt<'_, P> {
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());
                 context.wait_for_sequences().await?;
-                let form = match is_only_write && !plan.is_tracked() {
-                    true => Form::InPlace,
-                    false => Form::Tracked,
+                let form = if is_only_write && !plan.is_tracked() {
+                    Form::InPlace
+                } else {
+                    Form::Tracked
                 };
                 Box::pin(pipeline.write(context, command, *plan, form)).await
             }

@@ -21,9 +21,10 @@ pub struct Loaded(KeyRow, Option<LargeBytes>);
 
 impl Loaded {
     pub async fn of(task: Task<'_>, table: &Table, row: &KeyRow) -> Result<Loaded> {
-        let whole = match is_stub(&row.row) {
-            true => Some(task.whole(table, &row.row).await?),
-            false => None,
+        let whole = if is_stub(&row.row) {
+            Some(task.whole(table, &row.row).await?)
+        } else {
+            None
         };
         Ok(Loaded(row.clone(), whole))
     }

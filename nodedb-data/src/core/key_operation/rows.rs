@@ -188,9 +188,10 @@ impl<S: Source> RowCache<'_, S> {
         let mut is_detached = placed.operation.is_large();
         let answer = loop {
             self.got_bytes = 0;
-            let result = match is_detached {
-                true => Box::pin(self.run_detached(placed)).await?,
-                false => placed.operation.run(self),
+            let result = if is_detached {
+                Box::pin(self.run_detached(placed)).await?
+            } else {
+                placed.operation.run(self)
             };
             let stop = match result {
                 Ok(answer) => break answer,
@@ -364,9 +365,10 @@ impl<S: Source> KeyRows for RowCache<'_, S> {
         for key in keys {
             self.find(table, key)?;
         }
-        match self.unread.is_empty() {
-            true => Ok(()),
-            false => Err(Stop::Unread),
+        if self.unread.is_empty() {
+            Ok(())
+        } else {
+            Err(Stop::Unread)
         }
     }
 

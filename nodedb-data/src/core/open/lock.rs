@@ -123,10 +123,12 @@ impl Writer<'_> {
         if let Some(newest) = free.newest {
             self.take(table, &key, newest, lock)?;
         }
-        Ok(match is_same {
-            true if free.is_again => Locked::Rewritten,
-            true => Locked::Held,
-            false => Locked::Changed,
+        Ok(if !is_same {
+            Locked::Changed
+        } else if free.is_again {
+            Locked::Rewritten
+        } else {
+            Locked::Held
         })
     }
 

@@ -123,9 +123,10 @@ impl Start {
         // Its own shards may all have gone on in a later start, while one of another core has not and may have to
         // look up a decision here.
         let is_of_epoch = |root: &Root| root.chain.epoch == chain.id.epoch;
-        match self.roots.iter().flatten().any(is_of_epoch) {
-            true if needed == ReplayFrom::Nowhere => ReplayFrom::Beginning,
-            _ => needed,
+        if self.roots.iter().flatten().any(is_of_epoch) && needed == ReplayFrom::Nowhere {
+            ReplayFrom::Beginning
+        } else {
+            needed
         }
     }
 

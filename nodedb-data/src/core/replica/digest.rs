@@ -58,9 +58,10 @@ impl State {
             hash: 0,
         };
         // Each node erases the values of dropped columns in its own time. Earlier cluster versions hash them.
-        let dropped = match may_erase {
-            true => table.collection().dropped_columns(),
-            false => Vec::new(),
+        let dropped = if may_erase {
+            table.collection().dropped_columns()
+        } else {
+            Vec::new()
         };
         let mut from = Some(0);
         while let Some(first) = from {

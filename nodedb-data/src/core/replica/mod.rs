@@ -130,9 +130,10 @@ impl Replication {
 
     /// Fails with 25006 unless this node leads.
     fn check_leading(&self) -> Result<()> {
-        match self.is_leading.get() && !self.is_closed.get() {
-            true => Ok(()),
-            false => Err(not_leading()),
+        if self.is_leading.get() && !self.is_closed.get() {
+            Ok(())
+        } else {
+            Err(not_leading())
         }
     }
 
@@ -363,9 +364,10 @@ impl State {
         let progress = replication.progress();
         if !replication.is_leading.get() {
             let in_doubt = self.in_doubt.borrow();
-            let needed_from = match self.config.faults.release_decisions_early {
-                true => u64::MAX,
-                false => in_doubt.first_decision_entry(),
+            let needed_from = if self.config.faults.release_decisions_early {
+                u64::MAX
+            } else {
+                in_doubt.first_decision_entry()
             };
             progress.needed_from.store(needed_from, Ordering::SeqCst);
             let has_inherited = |had| had && in_doubt.is_prepared_before(self.chain());

@@ -151,15 +151,14 @@ fn an_id_belongs_to_a_prepared_transaction_until_that_is_aborted() {
         machine.restart(TearVariant::LoseUnsynced);
         node = machine.start(1).unwrap();
         assert_eq!(node.get(mine).unwrap().is_some(), is_decided);
-        match is_decided {
-            true => assert_eq!(
+        if is_decided {
+            assert_eq!(
                 insert(&mut node, other),
                 Err(SqlState::ProgramLimitExceeded)
-            ),
-            false => {
-                insert(&mut node, other).unwrap();
-                delete(&mut node, &[other]);
-            }
+            )
+        } else {
+            insert(&mut node, other).unwrap();
+            delete(&mut node, &[other]);
         }
     }
 }

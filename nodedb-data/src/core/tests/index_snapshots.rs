@@ -126,11 +126,12 @@ fn change(node: &mut Node, rng: &mut Rng, steps: u64) {
     for _ in 0..steps {
         let id = rng.below(150) as i64;
         let (shard, key) = node.place(id);
-        let action = match rng.chance(1, 4) {
-            true => RowAction::Rewrite(Arc::new(DeleteIt)),
-            false => RowAction::Put {
+        let action = if rng.chance(1, 4) {
+            RowAction::Rewrite(Arc::new(DeleteIt))
+        } else {
+            RowAction::Put {
                 row: row_of(id, rng).into(),
-            },
+            }
         };
         let batch = WriteBatch {
             collection: WIDE,

@@ -102,9 +102,10 @@ impl Machine {
         let usual = Collection::clone(&collection());
         Arc::new(Collection {
             engine: self.engine,
-            key: match self.has_hidden_keys {
-                true => Vec::new(),
-                false => usual.key.clone(),
+            key: if self.has_hidden_keys {
+                Vec::new()
+            } else {
+                usual.key.clone()
             },
             ..usual
         })
@@ -332,9 +333,10 @@ impl Node {
     }
 
     pub fn place(&self, id: i64) -> (ShardId, Box<[u8]>) {
-        let key = match self.has_hidden_keys {
-            true => id.to_be_bytes().to_vec(),
-            false => key::of(&Value::Int8(id)).unwrap(),
+        let key = if self.has_hidden_keys {
+            id.to_be_bytes().to_vec()
+        } else {
+            key::of(&Value::Int8(id)).unwrap()
         };
         (key::shard_of(&key, SEED, self.shards), key.into())
     }

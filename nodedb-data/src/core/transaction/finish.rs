@@ -87,9 +87,10 @@ impl State {
                     let is_lazy = transaction.is_open
                         && outcome != Outcome::Aborted
                         && !self.open.borrow().is_empty();
-                    let appended = match is_lazy {
-                        true => self.append_lazily(&drafts, what),
-                        false => self.append(&drafts, what),
+                    let appended = if is_lazy {
+                        self.append_lazily(&drafts, what)
+                    } else {
+                        self.append(&drafts, what)
                     };
                     appended.inspect(|_| {
                         if let Outcome::Committed(ts) = outcome {

@@ -261,9 +261,10 @@ impl State {
         let account = transaction.account.as_ref();
         let share = account.map_or(usize::MAX, |account| account.limit() / 16);
         let share = share / usize::from(self.config.cores);
-        match loaded.is_chunk(self.config.load_chunk_bytes_min.min(share)) {
-            true => self.seal(&transaction).await,
-            false => Ok(()),
+        if loaded.is_chunk(self.config.load_chunk_bytes_min.min(share)) {
+            self.seal(&transaction).await
+        } else {
+            Ok(())
         }
     }
 
@@ -402,12 +403,13 @@ impl State {
         let tables = loaded.tables();
         for chunk in loaded.all_chunks() {
             self.flushed(&chunk).await?;
-            let parts = match tables
+            let parts = if tables
                 .iter()
                 .all(|table| transaction.has_seen_indexes(table))
             {
-                true => chunk.parts(),
-                false => self.rows_of(&chunk).await?,
+                chunk.parts()
+            } else {
+                self.rows_of(&chunk).await?
             };
             self.recheck(transaction, &parts).await?;
         }
@@ -419,9 +421,10 @@ impl State {
 
     /// The rows of a chunk, from memory or from the log.
     async fn rows_of(&self, chunk: &Rc<Transaction>) -> Result<Rc<Vec<Part>>> {
-        match chunk.is_out() {
-            true => Ok(Rc::new(self.read_back(chunk).await?)),
-            false => Ok(chunk.parts()),
+        if chunk.is_out() {
+            Ok(Rc::new(self.read_back(chunk).await?))
+        } else {
+            Ok(chunk.parts())
         }
     }
 
@@ -467,9 +470,10 @@ impl State {
 
     async fn end_chunk(&self, chunk: &Rc<Transaction>, outcome: Outcome) -> Result<()> {
         let is_logged = !chunk.prepared_at.borrow().is_empty();
-        let logged = match is_logged {
-            true => self.log_outcome(chunk, outcome).await,
-            false => Ok(()),
+        let logged = if is_logged {
+            self.log_outcome(chunk, outcome).await
+        } else {
+            Ok(())
         };
         self.transactions.borrow_mut().remove(&chunk.id);
         if let Some(parts) = Rc::into_inner(chunk.parts.take()) {
@@ -524,9 +528,10 @@ impl State {
 
     async fn abort_chunk(&self, transaction: &Transaction, chunk: &LoadChunk) {
         let (size, rows) = (chunk.size, &chunk.transaction);
-        transaction.release(match rows.is_out() {
-            true => size.kept(),
-            false => size.held(),
+        transaction.release(if rows.is_out() {
+            size.kept()
+        } else {
+            size.held()
         });
         // What did not get into the log needs no outcome there.
         let _ = self.flushed(rows).await;

@@ -29,9 +29,10 @@ impl Vacuum<'_> {
     pub(super) async fn rewrite_columns(&self, table: &Table, dropped: &[usize]) -> Result<()> {
         let state = self.state;
         // A conversion would move rows to where they are not looked for again.
-        let _alone = match table.has_columns() {
-            true => Some(self.enter(&state.maintenance.conversions).await?),
-            false => None,
+        let _alone = if table.has_columns() {
+            Some(self.enter(&state.maintenance.conversions).await?)
+        } else {
+            None
         };
         self.rewrite_row_groups(table, dropped).await?;
         if dropped.is_empty() {
@@ -105,9 +106,10 @@ impl Vacuum<'_> {
                 };
                 has_found = true;
                 if self.replace(table, row, &version).await? {
-                    match version.place.is_some() && state.snapshots.any_until(state.clock.now()) {
-                        true => large.push(version.location),
-                        false => table.log.borrow_mut().release(version.location),
+                    if version.place.is_some() && state.snapshots.any_until(state.clock.now()) {
+                        large.push(version.location)
+                    } else {
+                        table.log.borrow_mut().release(version.location)
                     }
                 }
                 self.pace(units_of(1, version.location.bytes())).await?;

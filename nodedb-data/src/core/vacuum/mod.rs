@@ -117,9 +117,10 @@ impl Vacuum<'_> {
     }
 
     fn check(&self) -> Result<()> {
-        match self.reply.is_cancelled() {
-            true => Err(cancelled()),
-            false => self.state.read_only.check(),
+        if self.reply.is_cancelled() {
+            Err(cancelled())
+        } else {
+            self.state.read_only.check()
         }
     }
 

@@ -139,9 +139,10 @@ impl Gathered {
             self.met += rows.len() as u64;
             budget.examine(1);
             let units = INDEX_STEP + add(&mut self.builder, block, rows);
-            Ok(match budget.spend(units) {
-                true => Visit::Next,
-                false => Visit::STOP,
+            Ok(if budget.spend(units) {
+                Visit::Next
+            } else {
+                Visit::STOP
             })
         });
         self.ranges = walk.passed();

@@ -150,9 +150,10 @@ impl Ordered {
             return Ok(Order::Null);
         }
         let bytes = key::of(&value)?;
-        Ok(Order::Value(match self.is_digested {
-            true => key::digested(&bytes),
-            false => bytes.into_boxed_slice(),
+        Ok(Order::Value(if self.is_digested {
+            key::digested(&bytes)
+        } else {
+            bytes.into_boxed_slice()
         }))
     }
 
@@ -359,9 +360,10 @@ impl IndexMethod for Ordered {
     }
 
     fn holds(&self, source: &OrderedSource, order: &[u8]) -> Option<bool> {
-        let order = match *order == *self.null {
-            true => Order::Null,
-            false => Order::Value(order.into()),
+        let order = if *order == *self.null {
+            Order::Null
+        } else {
+            Order::Value(order.into())
         };
         Some(source.matches(&order) == Some(true))
     }

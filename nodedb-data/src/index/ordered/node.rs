@@ -273,9 +273,10 @@ impl Leaf {
     /// This keeps leaves full under ascending inserts.
     pub(super) fn split(&mut self, grown: Key<'_>, is_last: bool) -> (Leaf, (Vec<u8>, u32)) {
         let last = self.node.len() - 1;
-        let keep = match is_last && self.node.key(last) == grown {
-            true => self.bytes,
-            false => self.bytes / 2,
+        let keep = if is_last && self.node.key(last) == grown {
+            self.bytes
+        } else {
+            self.bytes / 2
         };
         let mut at = last;
         self.count_out(at);

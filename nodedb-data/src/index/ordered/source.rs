@@ -58,9 +58,10 @@ impl OrderedSource {
         let for_null =
             matches!(op, Op::IsNull | Op::Leading(_)).then(|| ranges.contains(&index.null));
         let gathered = Gathered::if_short(&content.values, &ranges);
-        let mut rows = match gathered.is_done() {
-            true => gathered.met,
-            false => estimate(&content.values, &ranges),
+        let mut rows = if gathered.is_done() {
+            gathered.met
+        } else {
+            estimate(&content.values, &ranges)
         };
         if for_null == Some(true) {
             rows += content.nulls.len();
@@ -93,9 +94,10 @@ impl OrderedSource {
         let left = self.rows.saturating_sub(self.gathered.met).max(1);
         Estimate {
             rows: self.rows,
-            setup: match self.is_direct || self.gathered.is_done() {
-                true => 0,
-                false => left * u64::from(INDEX_STEP) + self.lookups * u64::from(LOOKUP),
+            setup: if self.is_direct || self.gathered.is_done() {
+                0
+            } else {
+                left * u64::from(INDEX_STEP) + self.lookups * u64::from(LOOKUP)
             },
             whole: 0,
             row: 1,

@@ -268,10 +268,11 @@ proptest! {
         let kept: Vec<_> = kept.map(|(bytes, id)| (bytes.to_vec(), *id)).collect();
         let bytes = |value: &Option<i32>| key::of(&value.map_or(Value::Null, Value::Int4)).unwrap();
         let mut wanted: Vec<_> = steady.iter().map(|(id, value)| (bytes(value), *id)).collect();
-        wanted.sort_by(|a, b| match descending {
-            true => b.0.cmp(&a.0).then(a.1.cmp(&b.1)),
-            false => a.cmp(b),
-        });
+        wanted.sort_by(|a, b| if descending {
+b.0.cmp(&a.0).then(a.1.cmp(&b.1))
+} else {
+a.cmp(b)
+});
         prop_assert_eq!(kept, wanted);
     }
 

@@ -278,12 +278,12 @@ impl Values {
         while let Some((leaf, at)) = next {
             let (key, rows) = (leaf.node.key(at), leaf.node.item(at));
             let is_only_entry = at > 0 && leaf.node.key(at - 1).0 != key.0;
-            next = match is_only_entry {
-                true if show(key, rows)? => Some((leaf.clone(), at - 1)),
-                false if self.scan((key.0, 0), (key.0, BEHIND), &mut show)? => {
-                    self.last_below((key.0, 0))?
-                }
-                _ => return Ok(false),
+            next = if is_only_entry && show(key, rows)? {
+                Some((leaf.clone(), at - 1))
+            } else if !is_only_entry && self.scan((key.0, 0), (key.0, BEHIND), &mut show)? {
+                self.last_below((key.0, 0))?
+            } else {
+                return Ok(false);
             };
         }
         Ok(true)

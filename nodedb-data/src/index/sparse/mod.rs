@@ -79,9 +79,10 @@ impl SparseVectors {
     fn run_to_dissolve(&self) -> Option<usize> {
         self.runs.iter().position(|run| {
             let live = run.live.borrow().len();
-            match self.is_run_due() {
-                true => live == 0 || !run.is_full() && live <= 2 * self.waiting.len(),
-                false => 2 * live < u64::from(run.rows),
+            if self.is_run_due() {
+                live == 0 || !run.is_full() && live <= 2 * self.waiting.len()
+            } else {
+                2 * live < u64::from(run.rows)
             }
         })
     }

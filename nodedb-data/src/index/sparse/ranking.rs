@@ -193,9 +193,10 @@ impl Search {
                     overlap(rank.metric, x.into(), y.into());
                 read += 1;
             }
-            match last == position {
-                true => open.page += 1,
-                false => open.term += 1,
+            if last == position {
+                open.page += 1;
+            } else {
+                open.term += 1;
             }
             pay(budget, 4 + read / 32)?;
         }

@@ -97,9 +97,10 @@ impl SpatialIndex {
     }
 
     fn new(column: usize, is_geodetic: bool, tail_max: usize, pages: Pages) -> SpatialIndex {
-        let world = match is_geodetic {
-            true => World::Globe,
-            false => World::Plane,
+        let world = if is_geodetic {
+            World::Globe
+        } else {
+            World::Plane
         };
         SpatialIndex {
             column,
@@ -112,9 +113,10 @@ impl SpatialIndex {
     }
 
     fn spatial_value<'a>(&self, row: &RowView<'a>) -> Result<Option<SpatialValue<'a>>> {
-        match row.has_out_of_line([self.column]) {
-            true => Ok(Some(SpatialValue::Unread)),
-            false => self.inline_value(row),
+        if row.has_out_of_line([self.column]) {
+            Ok(Some(SpatialValue::Unread))
+        } else {
+            self.inline_value(row)
         }
     }
 
@@ -220,9 +222,10 @@ impl IndexMethod for SpatialIndex {
     }
 
     fn matches(&self, source: &SpatialSource, row: &RowView<'_>) -> Result<Option<bool>> {
-        let found = match source.predicate.is_exact() {
-            true => self.inline_value(row)?,
-            false => self.spatial_value(row)?,
+        let found = if source.predicate.is_exact() {
+            self.inline_value(row)?
+        } else {
+            self.spatial_value(row)?
         };
         let Some(spatial_value) = found else {
             return Ok(None);
@@ -292,9 +295,10 @@ impl IndexMethod for SpatialIndex {
     }
 
     fn load(&mut self, header: &[u8], parts: usize) -> Result<()> {
-        match read_header(header, VERSION, parts)? == [u8::from(self.is_geodetic)] {
-            true => Ok(()),
-            false => Err(malformed("it is for another spatial type")),
+        if read_header(header, VERSION, parts)? == [u8::from(self.is_geodetic)] {
+            Ok(())
+        } else {
+            Err(malformed("it is for another spatial type"))
         }
     }
 

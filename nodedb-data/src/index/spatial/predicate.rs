@@ -124,9 +124,10 @@ impl Predicate {
         if let Relation::DWithin(distance) = relation {
             geography::check_radius(distance)?;
         }
-        let (circle, plane) = match is_geodetic {
-            true => (circle(&relation, &shape)?, None),
-            false => (None, Some(prepared::Prepared::new(&shape)?)),
+        let (circle, plane) = if is_geodetic {
+            (circle(&relation, &shape)?, None)
+        } else {
+            (None, Some(prepared::Prepared::new(&shape)?))
         };
         let boxes = match (&circle, relation, bbox(ewkb)) {
             (Some(circle), ..) => circle.boxes(),

@@ -102,9 +102,10 @@ impl Measure {
                     return Ok((Some(distance), 1));
                 }
                 let (spatial_value, origin) = ((*x, *y), origin.degrees());
-                let distance = match self.is_column_first {
-                    true => geography::distance_m(spatial_value, origin),
-                    false => geography::distance_m(origin, spatial_value),
+                let distance = if self.is_column_first {
+                    geography::distance_m(spatial_value, origin)
+                } else {
+                    geography::distance_m(origin, spatial_value)
                 };
                 self.last.set(Some((point, distance)));
                 return Ok((Some(distance), GEODESIC));
@@ -116,13 +117,15 @@ impl Measure {
                 (Geometry::from_ewkb(ewkb)?, units as u32)
             }
         };
-        let (a, b) = match self.is_column_first {
-            true => (&spatial_value, &self.shape),
-            false => (&self.shape, &spatial_value),
+        let (a, b) = if self.is_column_first {
+            (&spatial_value, &self.shape)
+        } else {
+            (&self.shape, &spatial_value)
         };
-        let distance = match self.is_geodetic {
-            true => geography::distance(a, b)?,
-            false => planar::distance(a, b)?,
+        let distance = if self.is_geodetic {
+            geography::distance(a, b)?
+        } else {
+            planar::distance(a, b)?
         };
         Ok((distance, 1 + units))
     }
@@ -277,9 +280,10 @@ impl Search {
                 let srid = measure.shape.srid();
                 let next = from.and_then(|from| index.store.next_single_block(from, srid));
                 let Some(block) = next else {
-                    match self.is_selective && !matches!(measure.base, Base::Unknown) {
-                        true => self.stage = Stage::Tree,
-                        false => self.scan(),
+                    if self.is_selective && !matches!(measure.base, Base::Unknown) {
+                        self.stage = Stage::Tree;
+                    } else {
+                        self.scan();
                     }
                     return Ok(Some(1));
                 };

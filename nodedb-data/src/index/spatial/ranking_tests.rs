@@ -22,13 +22,15 @@ fn rank(shape: &Geometry, is_geodetic: bool, is_column_first: bool) -> IndexRank
 
 /// By the functions of SQL.
 fn distance(spatial_value: &Geometry, shape: &Geometry, case: &Case) -> Result<Option<f64>> {
-    let (a, b) = match case.is_column_first {
-        true => (spatial_value, shape),
-        false => (shape, spatial_value),
+    let (a, b) = if case.is_column_first {
+        (spatial_value, shape)
+    } else {
+        (shape, spatial_value)
     };
-    match case.is_geodetic {
-        true => geography::distance(a, b),
-        false => planar::distance(a, b),
+    if case.is_geodetic {
+        geography::distance(a, b)
+    } else {
+        planar::distance(a, b)
     }
 }
 

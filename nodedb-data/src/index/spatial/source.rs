@@ -71,12 +71,13 @@ impl SpatialSource {
             |rows: u64| rows * u64::from(predicate.steps(&index.store)) / u64::from(STEPS_PER_UNIT);
         let walk_units = index.tree.walk_units(rows);
         let (all, proposed) = (asking(index.store.len()), walk_units + asking(rows));
-        let proposals = match all <= proposed {
-            true => Candidates::All,
-            false => Candidates::Gathering {
+        let proposals = if all <= proposed {
+            Candidates::All
+        } else {
+            Candidates::Gathering {
                 walk: Walk::Start,
                 rows: RowSetBuilder::default(),
-            },
+            }
         };
         SpatialSource {
             walk_units,
@@ -326,10 +327,7 @@ impl BlockCheck {
         page: Option<&PointPage>,
         has_shapes: bool,
     ) -> u32 {
-        let mut left = match has_shapes {
-            true => wanted,
-            false => 0,
-        };
+        let mut left = if has_shapes { wanted } else { 0 };
         let mut steps = 1;
         if let Some((present, points)) = page.and_then(|page| page.row((word * ROW) as u32)) {
             let asked = wanted & present;

@@ -18,9 +18,10 @@ use crate::pace::UNITS_PER_TURN;
 pub(super) type Rows = BTreeMap<u32, Option<Geometry>>;
 
 pub(super) fn value(spatial_value: &Geometry, is_geodetic: bool) -> Value {
-    match is_geodetic {
-        true => Value::Geography(spatial_value.to_ewkb()),
-        false => Value::Geometry(spatial_value.to_ewkb()),
+    if is_geodetic {
+        Value::Geography(spatial_value.to_ewkb())
+    } else {
+        Value::Geometry(spatial_value.to_ewkb())
     }
 }
 
@@ -28,9 +29,10 @@ pub(super) fn encode(spatial_value: Option<&Geometry>, is_geodetic: bool) -> Vec
     let spatial_value = spatial_value.map_or(Value::Null, |spatial_value| {
         value(spatial_value, is_geodetic)
     });
-    let data_type = match is_geodetic {
-        true => DataType::Geography(None),
-        false => DataType::Geometry(None),
+    let data_type = if is_geodetic {
+        DataType::Geography(None)
+    } else {
+        DataType::Geometry(None)
     };
     row::encode(
         &[Value::Int4(7), spatial_value],
@@ -203,34 +205,39 @@ fn on_plane() -> BoxedStrategy<Geometry> {
 
 /// Geometries about which questions fail.
 pub(super) fn odd(is_geodetic: bool) -> BoxedStrategy<Geometry> {
-    let texts: &[&str] = match is_geodetic {
-        true => &[
+    let texts: &[&str] = if is_geodetic {
+        &[
             "LINESTRING(0 0,1 1)",
             "POLYGON((0 0,1 0,1 1,0 0))",
             "MULTIPOINT(1 1)",
-        ],
-        false => &[
+        ]
+    } else {
+        &[
             "SRID=4326;POINT(1 1)",
             "GEOMETRYCOLLECTION(POINT(1 1))",
             "POINT(1e150 1)",
-        ],
+        ]
     };
     prop::sample::select(texts.to_vec())
-        .prop_map(move |text| match is_geodetic {
-            true => geometry(text).into_geography().unwrap(),
-            false => geometry(text),
+        .prop_map(move |text| {
+            if is_geodetic {
+                geometry(text).into_geography().unwrap()
+            } else {
+                geometry(text)
+            }
         })
         .boxed()
 }
 
 pub(super) fn spatial_value(is_geodetic: bool) -> BoxedStrategy<Geometry> {
-    match is_geodetic {
-        true => prop_oneof![
+    if is_geodetic {
+        prop_oneof![
             12 => on_globe(),
             1 => Just(geometry("POINT EMPTY").into_geography().unwrap()),
         ]
-        .boxed(),
-        false => on_plane(),
+        .boxed()
+    } else {
+        on_plane()
     }
 }
 
@@ -238,9 +245,10 @@ pub(super) fn op(is_geodetic: bool) -> BoxedStrategy<Op> {
     let shape = move || {
         spatial_value(is_geodetic).prop_map(move |spatial_value| value(&spatial_value, is_geodetic))
     };
-    let distance = match is_geodetic {
-        true => prop::sample::select(vec![0.0, 12_000.0, 1.5e6, 1e7, 1.9e7, 3e7, f64::INFINITY]),
-        false => prop::sample::select(vec![0.0, 0.5, 1.0, 1.5, 2.5, 20.0, f64::INFINITY]),
+    let distance = if is_geodetic {
+        prop::sample::select(vec![0.0, 12_000.0, 1.5e6, 1e7, 1.9e7, 3e7, f64::INFINITY])
+    } else {
+        prop::sample::select(vec![0.0, 0.5, 1.0, 1.5, 2.5, 20.0, f64::INFINITY])
     };
     let dwithin = (shape(), distance).prop_map(|(shape, distance)| Op::DWithin { shape, distance });
     let intersects = shape().prop_map(|shape| Op::Intersects { shape });
@@ -374,9 +382,10 @@ fn answers_equal_brute_force(case: Case) {
     let mut from = Some(0u16);
     while let Some(at) = from {
         let next = |turn: &Turn<'_>| index.borrow().poll_next_block(&mut source, at, turn);
-        let block = match case.begins_with_next {
-            true => drive(case.units, next, &mut between).unwrap(),
-            false => [0, 1, u16::MAX].into_iter().find(|block| *block >= at),
+        let block = if case.begins_with_next {
+            drive(case.units, next, &mut between).unwrap()
+        } else {
+            [0, 1, u16::MAX].into_iter().find(|block| *block >= at)
         };
         blocks.extend(block);
         from = block.and_then(|block| block.checked_add(1));

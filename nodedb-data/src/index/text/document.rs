@@ -44,15 +44,12 @@ impl<'a> Document<'a> {
         let (count, length) = (word(bytes, 0), word(bytes, 4));
         let n = (count & !WIDE) as usize;
         let (ids, rest) = bytes[HEADER..].split_at(n * 4);
-        let (ends, positions) = match count & WIDE == 0 {
-            true => {
-                let (ends, rest) = rest.split_at(n * 2);
-                (Ends::Narrow(ends.as_chunks().0), rest)
-            }
-            false => {
-                let (ends, rest) = rest.split_at(n * 4);
-                (Ends::Wide(ends.as_chunks().0), rest)
-            }
+        let (ends, positions) = if count & WIDE == 0 {
+            let (ends, rest) = rest.split_at(n * 2);
+            (Ends::Narrow(ends.as_chunks().0), rest)
+        } else {
+            let (ends, rest) = rest.split_at(n * 4);
+            (Ends::Wide(ends.as_chunks().0), rest)
         };
         Document {
             length,
@@ -250,9 +247,10 @@ impl Encoder {
         to.extend(self.length.to_le_bytes());
         to.extend(self.ids.iter().flat_map(|id| id.to_le_bytes()));
         for end in &self.ends {
-            match wide {
-                true => to.extend(end.to_le_bytes()),
-                false => to.extend((*end as u16).to_le_bytes()),
+            if wide {
+                to.extend(end.to_le_bytes())
+            } else {
+                to.extend((*end as u16).to_le_bytes())
             }
         }
         to.extend_from_slice(&self.positions);

@@ -241,11 +241,11 @@ impl Window {
             }
         }
         let units = 1 + ((heads.len() + blocks) / 16) as u32;
-        match request.needs_all {
-            true => self.cursors.sort_unstable_by_key(|cursor| cursor.postings),
-            false => self
-                .cursors
-                .sort_unstable_by(|a, b| b.bound.total_cmp(&a.bound)),
+        if request.needs_all {
+            self.cursors.sort_unstable_by_key(|cursor| cursor.postings);
+        } else {
+            self.cursors
+                .sort_unstable_by(|a, b| b.bound.total_cmp(&a.bound));
         }
         let mut total = 0.0;
         for cursor in self.cursors.iter_mut().rev() {

@@ -205,9 +205,10 @@ impl IndexMethod for FullText {
         if corpus.sealed_tails() >= SEALED_TAILS_MAX || corpus.small_runs().count() > RUNS_MAX {
             step::leave(corpus.work(turn.budget));
         }
-        match corpus.sealed_tails() > SEALED_TAILS_MAX {
-            true => Poll::Pending,
-            false => Poll::Ready(()),
+        if corpus.sealed_tails() > SEALED_TAILS_MAX {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
         }
     }
 
@@ -231,9 +232,10 @@ impl IndexMethod for FullText {
                 backlog.put(row, columns);
             }
         }
-        let units = match backlog.bytes() > BACKLOG_BYTES_MAX {
-            true => u32::MAX,
-            false => self.apply_units,
+        let units = if backlog.bytes() > BACKLOG_BYTES_MAX {
+            u32::MAX
+        } else {
+            self.apply_units
         };
         step::leave(backlog.advance(corpus, &self.analyzer, &Budget::new(units)));
         Ok(())

@@ -110,9 +110,10 @@ pub(super) fn encode(postings: &[Posting], out: &mut Vec<u8>) {
             posting.frequency.to_le_bytes(),
             posting.length.to_le_bytes(),
         );
-        match is_wide {
-            true => out.extend_from_slice([frequency, length].as_flattened()),
-            false => out.extend_from_slice(&[frequency[0], length[0], length[1]]),
+        if is_wide {
+            out.extend_from_slice([frequency, length].as_flattened())
+        } else {
+            out.extend_from_slice(&[frequency[0], length[0], length[1]])
         }
     }
 }

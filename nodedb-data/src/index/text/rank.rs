@@ -240,9 +240,10 @@ impl TextRanking {
 
     /// The stage after the rows with terms. Without a bound none of these was skipped.
     fn after_terms(&self, best: &Best) -> Stage {
-        match self.required.is_some() || best.top.has_bound() {
-            true => Stage::Sorting,
-            false => Stage::Rest(best.top.rows().collect(), 0),
+        if self.required.is_some() || best.top.has_bound() {
+            Stage::Sorting
+        } else {
+            Stage::Rest(best.top.rows().collect(), 0)
         }
     }
 

@@ -96,10 +96,11 @@ impl TextSource {
             of_terms.iter().sum::<u64>(),
             corpus.documents().blocks().count(),
         );
-        let few_max = match query.terms.iter().all(|term| matches!(term, Term::Stem(_))) {
-            true => PROBED_MAX
-                .min(postings as usize / (blocks * query.terms.len() * POSTINGS_PER_PROBE).max(1)),
-            false => 0,
+        let few_max = if query.terms.iter().all(|term| matches!(term, Term::Stem(_))) {
+            PROBED_MAX
+                .min(postings as usize / (blocks * query.terms.len() * POSTINGS_PER_PROBE).max(1))
+        } else {
+            0
         };
         // Few rows do not pay for all postings.
         let (joined, deferred) = if few_max == 0 {
@@ -141,9 +142,10 @@ impl TextSource {
         self.estimate.setup = 0;
         let leaves = self.query.compiled.terms.len();
         let _ = turn.spend(1 + leaves.min(LEAVES_MAX) as u32);
-        Ok(match leaves <= LEAVES_MAX {
-            true => self.first_block(&self.query.compiled.node, from, corpus),
-            false => corpus.documents().next_block(from),
+        Ok(if leaves <= LEAVES_MAX {
+            self.first_block(&self.query.compiled.node, from, corpus)
+        } else {
+            corpus.documents().next_block(from)
         })
     }
 

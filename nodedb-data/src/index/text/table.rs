@@ -78,13 +78,14 @@ impl TablePage {
         let (mut low, mut high) = (0, self.heads.len());
         while low < high {
             let middle = low.midpoint(high);
-            match self.heads[middle]
+            if self.heads[middle]
                 .cmp(&wanted)
                 .then_with(|| self.get(middle).0.cmp(key))
                 .is_le()
             {
-                true => low = middle + 1,
-                false => high = middle,
+                low = middle + 1;
+            } else {
+                high = middle;
             }
         }
         low

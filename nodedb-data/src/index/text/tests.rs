@@ -200,9 +200,10 @@ impl Oracle {
             }
             let is_beginning = *is_last
                 || is_prefix && at + 1 == tokens.len() && !token.starts_with(|c| c >= '\u{3000}');
-            let wanted = match is_beginning {
-                true => Wanted::Beginning(token.clone()),
-                false => Wanted::Stem(self.stem(token)),
+            let wanted = if is_beginning {
+                Wanted::Beginning(token.clone())
+            } else {
+                Wanted::Stem(self.stem(token))
             };
             found.push((at as u32, wanted));
         }
@@ -361,9 +362,10 @@ pub(super) fn queries() -> impl Strategy<Value = Query> {
     leaf.prop_recursive(3, 12, 3, |inner| {
         let list = || prop::collection::vec(inner.clone(), 0..4);
         prop_oneof![
-            list().prop_map(|list| match list.is_empty() {
-                true => Query::Or(Vec::new()),
-                false => Query::And(list),
+            list().prop_map(|list| if list.is_empty() {
+                Query::Or(Vec::new())
+            } else {
+                Query::And(list)
             }),
             list().prop_map(Query::Or),
             (0usize..2, inner.clone())

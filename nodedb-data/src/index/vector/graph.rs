@@ -175,13 +175,15 @@ impl Graph {
             sets.stale.insert(row);
             self.changes += 1;
         }
-        let waiting = match sets.stale.contains(row) {
-            true => &mut sets.moved,
-            false => &mut sets.unlinked,
+        let waiting = if sets.stale.contains(row) {
+            &mut sets.moved
+        } else {
+            &mut sets.unlinked
         };
-        let is_changed = match is_linkable {
-            true => waiting.insert(row),
-            false => waiting.remove(row),
+        let is_changed = if is_linkable {
+            waiting.insert(row)
+        } else {
+            waiting.remove(row)
         };
         if was_node || is_changed {
             self.sets_id = None;

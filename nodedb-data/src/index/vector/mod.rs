@@ -78,12 +78,13 @@ enum Structure {
 
 impl Structure {
     fn new(metric: Metric, dimensions: usize, options: Options, pages: &Pages) -> Structure {
-        match Lists::suit(metric, dimensions) {
-            true => Structure::Lists(Box::new(Lists::new(metric, dimensions, pages))),
-            false => Structure::Graph(
+        if Lists::suit(metric, dimensions) {
+            Structure::Lists(Box::new(Lists::new(metric, dimensions, pages)))
+        } else {
+            Structure::Graph(
                 Box::new(Graph::new(options, pages)),
                 Linker::new(pages.buffer_pool()),
-            ),
+            )
         }
     }
 

@@ -197,9 +197,10 @@ impl VectorRanking {
         let reach = (u64::from(ef) * nodes).checked_div(linked)?;
         let visits = graph.options.m as u64 * (10 + reach * 2 / 3);
         let is_manhattan = self.probe.metric() == Metric::L1;
-        let scan = match is_manhattan {
-            true => linked / ROWS_PER_VISIT_WITHOUT_CODES,
-            false => linked / ROWS_PER_VISIT,
+        let scan = if is_manhattan {
+            linked / ROWS_PER_VISIT_WITHOUT_CODES
+        } else {
+            linked / ROWS_PER_VISIT
         };
         // Under a filter, an abandoned walk adds at most 40 % to the scan. Without one, walks differ little.
         let (expected_max, visits_max) = match class {

@@ -68,9 +68,10 @@ impl Sweep {
 
     pub(super) fn run(&mut self, points: &Points, graph: &mut Graph, budget: &Budget) -> Step<()> {
         loop {
-            let rows = match self.is_removing {
-                true => &self.stale,
-                false => &graph.sets().nodes,
+            let rows = if self.is_removing {
+                &self.stale
+            } else {
+                &graph.sets().nodes
             };
             let next = || rows.next_after(self.after).map(|row| (row, 0));
             let Some((row, level)) = self.at.or_else(next) else {
@@ -82,9 +83,10 @@ impl Sweep {
                 continue;
             };
             self.at = Some((row, level));
-            match self.is_removing {
-                true => graph.remove_links(level, row)?,
-                false => self.repair(points, graph, (row, level), budget)?,
+            if self.is_removing {
+                graph.remove_links(level, row)?;
+            } else {
+                self.repair(points, graph, (row, level), budget)?;
             }
             self.at = (level < graph.level_of(row)).then_some((row, level + 1));
             if self.at.is_none() {

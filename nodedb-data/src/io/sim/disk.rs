@@ -142,9 +142,10 @@ impl Disk {
                 let end = self.inodes[&opened.inode].now.len();
                 let (offset, len) = (*offset as usize, *len as usize);
                 let zeros = vec![0; len.min(end.saturating_sub(offset))];
-                match zeros.is_empty() {
-                    true => Some(Ok(IoValue::Unit)),
-                    false => self.write(opened.inode, offset, &zeros),
+                if zeros.is_empty() {
+                    Some(Ok(IoValue::Unit))
+                } else {
+                    self.write(opened.inode, offset, &zeros)
                 }
             }
             IoOp::Rename { from, to } => self.rename(from, to),

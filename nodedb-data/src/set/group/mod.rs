@@ -82,11 +82,12 @@ impl Computed {
     async fn evaluate(&self, cx: &Context, batch: &RecordBatch) -> Result<ArrayRef> {
         let own = batch.project(&self.columns).map_err(arrow_failure)?;
         let values = cx.evaluate(&self.expression, &own).await?;
-        match values.len() == batch.num_rows() {
-            true => Ok(values),
-            false => Err(Failure::internal(
+        if values.len() == batch.num_rows() {
+            Ok(values)
+        } else {
+            Err(Failure::internal(
                 "an expression must give one value per row",
-            )),
+            ))
         }
     }
 }

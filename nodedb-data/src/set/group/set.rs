@@ -154,9 +154,10 @@ impl GroupingSet {
 
     /// Groups held.
     fn len(&self) -> usize {
-        match self.keys.is_empty() {
-            true => usize::from(self.is_begun),
-            false => self.table.len(),
+        if self.keys.is_empty() {
+            usize::from(self.is_begun)
+        } else {
+            self.table.len()
         }
     }
 

@@ -230,9 +230,10 @@ impl Totals {
                 each(groups.len(), rows.counted, |row| {
                     let (group, value) = (groups[row] as usize, values.value(row).as_bytes());
                     let known = &mut best[group];
-                    let is_better = match greatest {
-                        true => value > &known[..],
-                        false => value < &known[..],
+                    let is_better = if greatest {
+                        value > &known[..]
+                    } else {
+                        value < &known[..]
                     };
                     if is_better || !rows.known[group] {
                         *bytes = *bytes + value.len() - known.len();
@@ -257,9 +258,10 @@ impl Totals {
     /// Returns the partial aggregates of a range of groups as an Arrow array.
     pub(super) fn values(&self, groups: Range<usize>) -> Result<ArrayRef> {
         let known = &self.known[groups.clone()];
-        let nulls = match known.iter().all(|known| *known) {
-            true => None,
-            false => Some(NullBuffer::from(known)),
+        let nulls = if known.iter().all(|known| *known) {
+            None
+        } else {
+            Some(NullBuffer::from(known))
         };
         Ok(match &self.state {
             State::Counts(counts) => primitive::<Int64Type>(counts[groups].iter().copied(), None),
@@ -363,9 +365,10 @@ impl Rows<'_> {
             #[inline(always)]
             |row| {
                 let (group, value) = (self.groups[row] as usize, value(row));
-                let is_better = match greatest {
-                    true => value > best[group],
-                    false => value < best[group],
+                let is_better = if greatest {
+                    value > best[group]
+                } else {
+                    value < best[group]
                 };
                 // With few rows in each group, a branch would often be mispredicted.
                 let is_first = !std::mem::replace(&mut self.known[group], true);

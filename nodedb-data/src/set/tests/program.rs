@@ -369,16 +369,18 @@ fn truth(set: &SetExpr, predicates: &[Predicate], id: i64, row: &Fields) -> Opti
         SetExpr::Source(at) => predicates[*at].value(id, row),
         SetExpr::And(terms) => {
             let values: Vec<_> = terms.iter().map(of).collect();
-            match values.contains(&Some(false)) {
-                true => Some(false),
-                false => (!values.contains(&None)).then_some(true),
+            if values.contains(&Some(false)) {
+                Some(false)
+            } else {
+                (!values.contains(&None)).then_some(true)
             }
         }
         SetExpr::Or(terms) => {
             let values: Vec<_> = terms.iter().map(of).collect();
-            match values.contains(&Some(true)) {
-                true => Some(true),
-                false => (!values.contains(&None)).then_some(false),
+            if values.contains(&Some(true)) {
+                Some(true)
+            } else {
+                (!values.contains(&None)).then_some(false)
             }
         }
         SetExpr::Not(term) => of(term).map(|value| !value),
@@ -618,9 +620,10 @@ fn check(program: &Program) -> Result<(), TestCaseError> {
     shards
         .iter()
         .for_each(|shard| shard.pend_every.set(program.pend_every));
-    let output = match program.count {
-        true => Output::Count,
-        false => Output::Rows(columns(program)),
+    let output = if program.count {
+        Output::Count
+    } else {
+        Output::Rows(columns(program))
     };
     let sources = program.predicates.iter().map(Predicate::source).collect();
     let asked = SetQuery {

@@ -128,9 +128,10 @@ impl RowGroupBuilder {
     /// Keeps a hidden key, and checks a declared one.
     fn push_key(&mut self, version: &Version<'_>, collection: &Collection) -> Result<()> {
         if self.has_key {
-            return match key_of(version.row, collection)? == version.key {
-                true => Ok(()),
-                false => Err(malformed("a row whose key differs from its key columns")),
+            return if key_of(version.row, collection)? == version.key {
+                Ok(())
+            } else {
+                Err(malformed("a row whose key differs from its key columns"))
             };
         }
         let hidden = keys::number(version.key);

@@ -248,9 +248,12 @@ impl ColumnBuilder {
 
     /// Appends each value's own bytes; gives the end of the lengths.
     fn put_texts(&self, out: &mut Vec<u8>) -> usize {
-        let text = |at: usize| match is_set(&self.nulls, at) {
-            true => &[][..],
-            false => self.words.get(self.integers[at] as usize),
+        let text = |at: usize| {
+            if is_set(&self.nulls, at) {
+                &[][..]
+            } else {
+                self.words.get(self.integers[at] as usize)
+            }
         };
         let lengths: Vec<i64> = (0..self.rows()).map(|at| text(at).len() as i64).collect();
         integers::encode(&lengths, out);

@@ -63,9 +63,10 @@ impl DictionaryBuilder {
     /// The size of the encoded dictionary, in bytes.
     pub fn encoded_bytes(&self) -> usize {
         let count = self.count();
-        match self.are_short() {
-            true => self.bytes.len() + count.div_ceil(GROUP) * (4 + GROUP),
-            false => self.bytes_max(),
+        if self.are_short() {
+            self.bytes.len() + count.div_ceil(GROUP) * (4 + GROUP)
+        } else {
+            self.bytes_max()
         }
     }
 
@@ -173,9 +174,10 @@ impl<'a> Dictionary<'a> {
     /// Wraps the encoded dictionary of a text column, which starts at `bytes` and has `count` distinct texts. `are_short`
     /// is true if it uses the compact encoding for texts shorter than 256 bytes.
     pub fn new(bytes: &'a [u8], count: usize, are_short: bool) -> Dictionary<'a> {
-        let (offsets, lengths) = match are_short {
-            true => (count.div_ceil(GROUP), count.next_multiple_of(GROUP)),
-            false => (count, 0),
+        let (offsets, lengths) = if are_short {
+            (count.div_ceil(GROUP), count.next_multiple_of(GROUP))
+        } else {
+            (count, 0)
         };
         let (offsets, rest) = bytes.split_at(offsets * 4);
         let (lengths, bytes) = rest.split_at(lengths);

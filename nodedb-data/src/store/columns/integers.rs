@@ -365,9 +365,10 @@ impl<'a> Integers<'a> {
         let header = self.header(number);
         let at = u32::from_le_bytes(header[24..28].try_into().expect("4 bytes")) as usize;
         let is_stepped = header[29] & 1 == 1;
-        let whole_bytes = match is_stepped {
-            true => self.length(number).div_ceil(STRIDE) * 8,
-            false => 0,
+        let whole_bytes = if is_stepped {
+            self.length(number).div_ceil(STRIDE) * 8
+        } else {
+            0
         };
         let (whole, rest) = self.vectors[at..].split_at(whole_bytes);
         let (patches, packed) = rest.split_at(u16_at(header, 30) * PATCH_BYTES);

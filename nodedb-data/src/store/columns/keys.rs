@@ -39,9 +39,10 @@ pub fn bounds(from: Bound<&[u8]>, ascending: bool) -> (i64, i64) {
     };
     // No key of a row group is above the largest number.
     let from = from.unwrap_or(i64::MAX);
-    match ascending {
-        true => (from.saturating_add(i64::from(is_excluded)), i64::MAX),
-        false => (0, from - i64::from(is_excluded)),
+    if ascending {
+        (from.saturating_add(i64::from(is_excluded)), i64::MAX)
+    } else {
+        (0, from - i64::from(is_excluded))
     }
 }
 
@@ -151,9 +152,10 @@ impl Columns {
         let row_groups =
             row_groups.filter(|(_, b)| b.has_keys() && wanted.meets(b.least_key, b.largest_key));
         let mut row_groups: Vec<_> = row_groups.collect();
-        match ascending {
-            true => row_groups.sort_by_key(|(_, row_group)| row_group.least_key),
-            false => row_groups.sort_by_key(|(_, row_group)| Reverse(row_group.largest_key)),
+        if ascending {
+            row_groups.sort_by_key(|(_, row_group)| row_group.least_key);
+        } else {
+            row_groups.sort_by_key(|(_, row_group)| Reverse(row_group.largest_key));
         }
         for (id_range, row_group) in row_groups {
             if wanted.meets(row_group.least_key, row_group.largest_key) {
@@ -182,9 +184,10 @@ impl KeySearch<'_> {
 
     fn sort(&mut self) {
         self.found.retain(|(_, row)| (self.is_newest)(*row));
-        match self.ascending {
-            true => self.found.sort_unstable(),
-            false => self.found.sort_unstable_by_key(|found| Reverse(*found)),
+        if self.ascending {
+            self.found.sort_unstable();
+        } else {
+            self.found.sort_unstable_by_key(|found| Reverse(*found));
         }
         self.found.truncate(self.max);
     }

@@ -398,9 +398,10 @@ impl Columns {
     /// Marks or unmarks a range of row ids as changed ("touched"). Marked ranges are later checked to see whether their
     /// rows should move to or from columnar storage. Any change to a row in the range marks it again.
     pub fn set_touched(&mut self, id_range: u32, is_touched: bool) {
-        match is_touched {
-            true => self.touched.insert(id_range),
-            false => self.touched.remove(&id_range),
+        if is_touched {
+            self.touched.insert(id_range);
+        } else {
+            self.touched.remove(&id_range);
         };
     }
 
@@ -655,9 +656,10 @@ impl Columns {
         assert_eq!(row_group.used, 0, "a dropped row group has no readable row");
         let is_empty = head.0.is_empty();
         drop(head);
-        match is_empty {
-            true => self.state.heads.remove(id_range),
-            false => self.state.heads.recharge(id_range),
+        if is_empty {
+            self.state.heads.remove(id_range);
+        } else {
+            self.state.heads.recharge(id_range);
         }
         for number in row_group.page..row_group.page + row_group.pages {
             self.state.parts.remove(number);

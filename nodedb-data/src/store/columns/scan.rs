@@ -189,21 +189,23 @@ impl Columns {
         let mut picked = if neighbours.are_all_here(end) {
             let run = first_row..neighbours.row(end - 1, &directory) + 1;
             let ids = &ids[neighbours.begun..end];
-            match run.len() == ids.len() {
-                true => RowSelection::Run(run),
-                false => RowSelection::Each(
+            if run.len() == ids.len() {
+                RowSelection::Run(run)
+            } else {
+                RowSelection::Each(
                     ids.iter()
                         .map(|id| id - ids[0] + first_row as u32)
                         .collect(),
-                ),
+                )
             }
         } else {
             let mut rows = Vec::with_capacity(end - neighbours.begun);
             let mut finder = locations.finder();
             for at in neighbours.begun..end {
-                match neighbours.is_here(at, &mut finder) {
-                    true => rows.push(neighbours.row(at, &directory) as u32),
-                    false => others.push(at),
+                if neighbours.is_here(at, &mut finder) {
+                    rows.push(neighbours.row(at, &directory) as u32)
+                } else {
+                    others.push(at)
                 }
             }
             RowSelection::Each(rows)
@@ -348,9 +350,10 @@ impl Columns {
     ) -> Result<Vec<Option<Ref<'_, ColumnPage>>>, PageMiss> {
         let (mut pages, mut miss) = (Vec::new(), None);
         for column in wanted {
-            let page = match OWN + column < directory.len() {
-                true => directory.entry(OWN + column).0,
-                false => 0,
+            let page = if OWN + column < directory.len() {
+                directory.entry(OWN + column).0
+            } else {
+                0
             };
             if page == 0 {
                 pages.push(None);

@@ -39,10 +39,7 @@ impl StoreFile {
             end,
             "no block was allocated meanwhile"
         );
-        match erases {
-            true => self.sync().await,
-            false => Ok(()),
-        }
+        if erases { self.sync().await } else { Ok(()) }
     }
 
     async fn release(&self, bytes: Range<u64>, erases: bool) -> Result<(), IoError> {

@@ -74,9 +74,10 @@ fn a_segment_that_begins_while_another_chain_is_copied_is_found() {
         let has_listed = std::future::poll_fn(|context| {
             let progress = extending.as_mut().poll(context);
             assert!(progress.is_pending(), "it has ended early");
-            match has_arrived.get() {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if has_arrived.get() {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         });
         has_listed.await;

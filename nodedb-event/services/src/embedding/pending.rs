@@ -96,9 +96,10 @@ fn left_by(change: &TableChange, embedding: &Embedding) -> Result<Option<Pending
 
 impl PendingRows {
     pub fn new(at: Position) -> PendingRows {
-        let phase = match at.offsets.is_empty() {
-            true => Phase::Scan(None),
-            false => Phase::Follow(Feeds::new(at.clone())),
+        let phase = if at.offsets.is_empty() {
+            Phase::Scan(None)
+        } else {
+            Phase::Follow(Feeds::new(at.clone()))
         };
         PendingRows {
             phase,

@@ -267,11 +267,10 @@ impl<'a> Member<'a> {
             // Published after the snapshot, and before the subscription.
             return Ok(Look::Rows(rows));
         }
-        Ok(match is_busy {
-            true => Look::Busy,
-            false => {
-                Look::Empty(async move { news.changed().await.unwrap_or_default() }.boxed_local())
-            }
+        Ok(if is_busy {
+            Look::Busy
+        } else {
+            Look::Empty(async move { news.changed().await.unwrap_or_default() }.boxed_local())
         })
     }
 

@@ -207,9 +207,10 @@ impl LiveQuery {
     /// if no run is due.
     pub(super) fn due_ns(&self) -> Option<u64> {
         let poll_ns = (LIVE_POLL_MS - LIVE_PAUSE_MS_MIN) * NS_PER_MS;
-        match self.is_stale {
-            true => Some(self.pause_until_ns),
-            false => (self.binding.plan.is_polled).then_some(self.pause_until_ns + poll_ns),
+        if self.is_stale {
+            Some(self.pause_until_ns)
+        } else {
+            (self.binding.plan.is_polled).then_some(self.pause_until_ns + poll_ns)
         }
     }
 

@@ -219,9 +219,10 @@ impl ResultSet {
         let unchanged = rows.iter().zip(&known);
         let unchanged = unchanged.map(|(row, known)| known.filter(|k| k.digest == row.digest));
         let unchanged: Vec<_> = unchanged.map(|known| known.map(|k| k.position)).collect();
-        let stays = match is_ordered {
-            true => longest_ascending(&unchanged),
-            false => unchanged.iter().map(Option::is_some).collect(),
+        let stays = if is_ordered {
+            longest_ascending(&unchanged)
+        } else {
+            unchanged.iter().map(Option::is_some).collect()
         };
         let mut previous = 0;
         for (position, row) in rows.iter().enumerate() {

@@ -42,9 +42,10 @@ impl Subscription {
         let opened = Found::all(&session, &session.worker().catalog.load(), name)?;
         let has_snapshot =
             since.is_none() && opened.iter().any(|own| own.stream.options.has_snapshot);
-        let snapshot = match has_snapshot {
-            true => budget::take_slot(&session)?.zip(Some(session.worker().runtime.now_ns())),
-            false => None,
+        let snapshot = if has_snapshot {
+            budget::take_slot(&session)?.zip(Some(session.worker().runtime.now_ns()))
+        } else {
+            None
         };
         if snapshot.is_some() {
             // A client that stops reading never gets to the check in `next`. This has it terminated.

@@ -113,9 +113,10 @@ fn applied_to(test: &Arc<dyn RowTest>, present: &Collection, old: &Collection) -
         .document()
         .is_some_and(|at| test.columns().contains(&at));
     let has_dropped = old.shown().any(|(at, _)| present.columns[at].is_hidden);
-    match test.columns().iter().all(is_same) && !(reads_fields && has_dropped) {
-        true => test.clone(),
-        false => Arc::new(NoRows),
+    if test.columns().iter().all(is_same) && !(reads_fields && has_dropped) {
+        test.clone()
+    } else {
+        Arc::new(NoRows)
     }
 }
 

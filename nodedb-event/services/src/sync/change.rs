@@ -109,9 +109,10 @@ impl Typed {
                 column(table, at),
                 Sql::parameter(self.key.len() + index + 1),
             );
-            match index < self.set.len() {
-                true => sql!("{} = {}", name, value),
-                false => sql!("{} = coalesce({}, 0) + {}", name, name, value),
+            if index < self.set.len() {
+                sql!("{} = {}", name, value)
+            } else {
+                sql!("{} = coalesce({}, 0) + {}", name, name, value)
             }
         };
         match op {
@@ -369,9 +370,12 @@ pub(super) async fn merge_change(
 /// that the session may not read is not compared, because the answer would confirm a guess (S1).
 fn changes_nothing(session: &Session, typed: &Typed, stored: &[Value], won: &[usize]) -> bool {
     let who = session.who();
-    let stays = |(at, value): &(usize, Value)| match may_read(&who, &typed.table, *at) {
-        true => write::is_identical(&stored[*at], value),
-        false => !won.contains(at),
+    let stays = |(at, value): &(usize, Value)| {
+        if may_read(&who, &typed.table, *at) {
+            write::is_identical(&stored[*at], value)
+        } else {
+            !won.contains(at)
+        }
     };
     typed.add.is_empty() && typed.set.iter().all(stays)
 }
@@ -443,14 +447,15 @@ async fn locked_row(
 /// Reads the row that a change names, even if it is hidden. Returns its values by the positions of their columns.
 async fn stored_row(session: &Session, typed: &Typed) -> Result<Option<Vec<Value>>> {
     let (table, is_deletion) = (&typed.table, typed.columns().next().is_none());
-    let columns = match is_deletion {
-        true => Vec::from_iter(table.kept()),
-        false => table
+    let columns = if is_deletion {
+        Vec::from_iter(table.kept())
+    } else {
+        table
             .key
             .iter()
             .copied()
             .chain(typed.set.iter().map(|(at, _)| *at))
-            .collect(),
+            .collect()
     };
     let types: Vec<DataType> = columns
         .iter()
@@ -506,9 +511,10 @@ async fn conflict(
         };
         Ok((to_json(&conflict).len(), conflict))
     };
-    let (mut bytes, mut conflict) = match is_large {
-        true => offload(session.worker(), &session.deadline(), render).await?,
-        false => budget::scope(render)?,
+    let (mut bytes, mut conflict) = if is_large {
+        offload(session.worker(), &session.deadline(), render).await?
+    } else {
+        budget::scope(render)?
     };
     // The values of other writers must leave room in the budget, or these could block the replica.
     if conflict.replica != replica

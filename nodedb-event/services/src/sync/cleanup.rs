@@ -60,11 +60,12 @@ fn lifetime_seconds(owners: &Owners, entry: &Entry) -> Option<u64> {
         Kind::Stamps => synced.is_some_and(|own| rest.starts_with(&own.epoch.to_be_bytes())),
         Kind::Conflict | Kind::Outbox | Kind::Record => table.is_some(),
     };
-    match has_owner {
-        true => entry
+    if has_owner {
+        entry
             .expires
-            .then(|| synced.map_or(SYNC_RETENTION_SECONDS, |own| own.retention_seconds)),
-        false => Some(ORPHAN_SECONDS),
+            .then(|| synced.map_or(SYNC_RETENTION_SECONDS, |own| own.retention_seconds))
+    } else {
+        Some(ORPHAN_SECONDS)
     }
 }
 

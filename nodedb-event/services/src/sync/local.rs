@@ -157,12 +157,13 @@ impl Local {
             }
             None => layout_of(&tables),
         };
-        let replica = match records.is_empty() {
-            true => Replica::new(&format!(
+        let replica = if records.is_empty() {
+            Replica::new(&format!(
                 "{:032x}",
                 u128::from_le_bytes(nodedb_transaction::random::random()?)
-            )),
-            false => Replica::load(records),
+            ))
+        } else {
+            Replica::load(records)
         };
         let mut local = Local {
             session,
@@ -582,9 +583,10 @@ impl Local {
         let others = columns.iter().filter(|at| !table.is_key(**at));
         let assignments =
             others.map(|at| sql!("{} = excluded.{}", column(table, *at), column(table, *at)));
-        let action = match columns.len() == table.key.len() {
-            true => sql!("NOTHING"),
-            false => sql!("UPDATE SET {}", Sql::list(assignments)),
+        let action = if columns.len() == table.key.len() {
+            sql!("NOTHING")
+        } else {
+            sql!("UPDATE SET {}", Sql::list(assignments))
         };
         let upsert = sql!(
             "INSERT INTO {} ({}) OVERRIDING SYSTEM VALUE VALUES {} ON CONFLICT ({}) DO {}",

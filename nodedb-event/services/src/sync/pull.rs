@@ -41,10 +41,12 @@ const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// When a copy must be read whole, by the monotone clock. `at_once`: the client does not wait, and wants the present.
 fn due_ns(copy: &Copied, catalog_version: u64, at_once: bool) -> u64 {
-    let pause_ns = match copy.is_polled || copy.catalog_version != catalog_version {
-        true if at_once => return 0,
-        true => SYNC_POLL_MS * NS_PER_MS,
-        false => SYNC_REFRESH_MS * NS_PER_MS,
+    let pause_ns = if !(copy.is_polled || copy.catalog_version != catalog_version) {
+        SYNC_REFRESH_MS * NS_PER_MS
+    } else if at_once {
+        return 0;
+    } else {
+        SYNC_POLL_MS * NS_PER_MS
     };
     copy.read_ns + pause_ns.max(copy.cost_ns * POLL_PAUSE_FACTOR)
 }
@@ -54,10 +56,11 @@ fn due_ns(copy: &Copied, catalog_version: u64, at_once: bool) -> u64 {
 fn pause_ns(position: &Position, began_ns: u64, ended_ns: u64) -> u64 {
     let is_reread = |copy: &Copied| !copy.is_polled && copy.read_ns >= began_ns;
     let round_ns = ended_ns - began_ns;
-    match position.copies.iter().any(is_reread) {
+    if position.copies.iter().any(is_reread) {
         // On a busy worker a round takes long, and a multiple of that would delay real changes.
-        true => round_ns.max((REREAD_PAUSE_FACTOR * round_ns).min(SYNC_POLL_MS * NS_PER_MS)),
-        false => round_ns,
+        round_ns.max((REREAD_PAUSE_FACTOR * round_ns).min(SYNC_POLL_MS * NS_PER_MS))
+    } else {
+        round_ns
     }
 }
 
@@ -103,9 +106,10 @@ async fn aside<T: Send + 'static>(
     is_large: bool,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T> {
-    match is_large {
-        true => offload(session.worker(), &session.deadline(), move || Ok(work())).await,
-        false => Ok(work()),
+    if is_large {
+        offload(session.worker(), &session.deadline(), move || Ok(work())).await
+    } else {
+        Ok(work())
     }
 }
 

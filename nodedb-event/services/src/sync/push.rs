@@ -321,10 +321,11 @@ async fn take_part(
         return Ok(());
     };
     let held = ledger.parts();
-    let done = match last.ends_transaction() {
-        true => Box::pin(merge_transaction(session, replica, held, part)).await,
+    let done = if last.ends_transaction() {
+        Box::pin(merge_transaction(session, replica, held, part)).await
+    } else {
         // A role that can write nothing must take no space.
-        false => change::check_change(session, last, part.format()).await,
+        change::check_change(session, last, part.format()).await
     };
     session.notices().take();
     let is_too_large =

@@ -273,9 +273,10 @@ impl Source {
                     let rows = Vec::from_iter(page.iter().zip(&keys).map(row));
                     Ok((rows, budget::held()))
                 };
-                let (page, held) = match bytes > ROW_BYTES_MAX {
-                    true => offload(session.worker(), &deadline, render).await?,
-                    false => budget::scope(render)?,
+                let (page, held) = if bytes > ROW_BYTES_MAX {
+                    offload(session.worker(), &deadline, render).await?
+                } else {
+                    budget::scope(render)?
                 };
                 // Documents, arrays and vectors are far larger as trees.
                 memory.add(held.saturating_sub(estimate))?;

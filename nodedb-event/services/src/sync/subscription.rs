@@ -282,17 +282,14 @@ impl Connection {
                 ));
             }
             let now_us = now_us(&self.worker);
-            match reply.refused.is_empty() {
-                true => {
-                    local
-                        .change(|replica| replica.pushed(reply, now_us))
-                        .await?
-                }
-                false => {
-                    local
-                        .change_rows(|replica| replica.pushed(reply, now_us))
-                        .await?
-                }
+            if reply.refused.is_empty() {
+                local
+                    .change(|replica| replica.pushed(reply, now_us))
+                    .await?
+            } else {
+                local
+                    .change_rows(|replica| replica.pushed(reply, now_us))
+                    .await?
             }
         }
         Ok(None)
@@ -339,17 +336,14 @@ async fn follow(
             () = retry, if unsent.is_some() => continue,
         };
         let (reply, now_us) = (reply?, now_us(worker));
-        let is_synced = match local.is_settled() && reply.tables.iter().all(Difference::is_empty) {
-            true => {
-                local
-                    .change(|replica| replica.pulled(reply, now_us))
-                    .await?
-            }
-            false => {
-                local
-                    .change_rows(|replica| replica.pulled(reply, now_us))
-                    .await?
-            }
+        let is_synced = if local.is_settled() && reply.tables.iter().all(Difference::is_empty) {
+            local
+                .change(|replica| replica.pulled(reply, now_us))
+                .await?
+        } else {
+            local
+                .change_rows(|replica| replica.pulled(reply, now_us))
+                .await?
         };
         if is_synced {
             local.fill_new_columns().await?;

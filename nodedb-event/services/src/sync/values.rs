@@ -42,10 +42,13 @@ impl Format {
     pub fn read(self, json: &Json, data_type: &DataType) -> Result<Value> {
         budget::scope(|| match json {
             Json::String(text) if self.is_text => text::parse(text, data_type),
-            _ if let Some(written) = unwrapped(json) => match data_type.is_json() {
-                true => text::parse(written, data_type),
-                false => json_value::read(json_value::validated(written)?, data_type),
-            },
+            _ if let Some(written) = unwrapped(json) => {
+                if data_type.is_json() {
+                    text::parse(written, data_type)
+                } else {
+                    json_value::read(json_value::validated(written)?, data_type)
+                }
+            }
             // What was pulled must be the same when it is pushed.
             _ => json_value::read(&json.to_string(), data_type),
         })

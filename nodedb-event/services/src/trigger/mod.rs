@@ -139,9 +139,10 @@ impl Planned {
             let is_same_enum = matches!(to, DataType::Logical(_))
                 && to.user_oid().is_some()
                 && to.user_oid() == from.user_oid();
-            values[at] = match from == to || is_same_enum {
-                true => row.column(at, &to)?.to_owned(),
-                false => converted(row.column(at, &from)?.to_owned(), &to)?,
+            values[at] = if from == to || is_same_enum {
+                row.column(at, &to)?.to_owned()
+            } else {
+                converted(row.column(at, &from)?.to_owned(), &to)?
             };
         }
         Ok(Some(values))

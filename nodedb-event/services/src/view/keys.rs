@@ -158,9 +158,10 @@ impl Restriction {
                 continue;
             };
             let list = parameter(Value::Array(Array::new(key.element, values)?));
-            terms.push(match key.has_null {
-                true => sql!("({} = ANY ({}) OR {} IS NULL)", name, list, name),
-                false => sql!("{} = ANY ({})", name, list),
+            terms.push(if key.has_null {
+                sql!("({} = ANY ({}) OR {} IS NULL)", name, list, name)
+            } else {
+                sql!("{} = ANY ({})", name, list)
             });
             // A range of buckets becomes a range of the source's time.
             if !key.has_null && micros(first).is_some() {

@@ -82,9 +82,10 @@ fn others(error: &str) -> (FailedKey, Cause) {
 
 impl Failures {
     pub(super) fn add(&mut self, key: FailedKey, cause: Cause) {
-        let (key, cause) = match self.0.len() < keys_max() || self.0.contains_key(&key) {
-            true => (key, cause),
-            false => others(&cause.error),
+        let (key, cause) = if self.0.len() < keys_max() || self.0.contains_key(&key) {
+            (key, cause)
+        } else {
+            others(&cause.error)
         };
         self.0.entry(key).or_insert(cause);
     }

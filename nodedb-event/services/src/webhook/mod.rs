@@ -84,9 +84,10 @@ impl Handler for Forwarder {
     }
 
     fn attempts_max(&self, _failure: &Failure) -> u32 {
-        match self.sender.has_refused_content() {
-            true => self.attempts_max.min(REFUSED_ATTEMPTS),
-            false => self.attempts_max,
+        if self.sender.has_refused_content() {
+            self.attempts_max.min(REFUSED_ATTEMPTS)
+        } else {
+            self.attempts_max
         }
     }
 

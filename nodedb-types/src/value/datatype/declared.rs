@@ -86,9 +86,10 @@ impl Declared {
 
     /// Returns the type as which results are described to clients. A domain is described as its base type.
     pub fn described(self) -> Declared {
-        match self.is_domain_array {
-            true => self,
-            false => self.data_type.into(),
+        if self.is_domain_array {
+            self
+        } else {
+            self.data_type.into()
         }
     }
 

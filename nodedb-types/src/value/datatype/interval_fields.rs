@@ -48,9 +48,10 @@ impl IntervalFields {
 
     /// The fields as SQL writes them, such as `day to second`.
     pub fn name(self) -> String {
-        match self.0 == self.1 {
-            true => self.0.name().to_owned(),
-            false => [self.0.name(), self.1.name()].join(" to "),
+        if self.0 == self.1 {
+            self.0.name().to_owned()
+        } else {
+            [self.0.name(), self.1.name()].join(" to ")
         }
     }
 

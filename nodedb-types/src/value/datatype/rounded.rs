@@ -146,12 +146,15 @@ impl Value {
     /// Rounds a time, timestamp or interval to the precision of a [`DataType::Rounded`].
     pub(crate) fn rounded(self, precision: u8) -> Result<Value> {
         let digits = digits_in(precision).unwrap_or(PRECISION_MAX);
-        let of_timestamp = |micros: i64| match datetime::is_finite(micros) {
-            true => nearest(micros - YEAR_2000_US, digits)
-                .and_then(|micros| micros.checked_add(YEAR_2000_US))
-                .ok_or_else(|| overflow("timestamp"))
-                .and_then(datetime::check_timestamp),
-            false => Ok(micros),
+        let of_timestamp = |micros: i64| {
+            if datetime::is_finite(micros) {
+                nearest(micros - YEAR_2000_US, digits)
+                    .and_then(|micros| micros.checked_add(YEAR_2000_US))
+                    .ok_or_else(|| overflow("timestamp"))
+                    .and_then(datetime::check_timestamp)
+            } else {
+                Ok(micros)
+            }
         };
         let of_time = |micros: i64| nearest(micros, digits).ok_or_else(|| overflow("interval"));
         Ok(match self {

@@ -183,9 +183,10 @@ impl RowType {
     }
 
     fn identity(&self) -> (u32, Handle) {
-        match self.is_composite {
-            true => (self.oid, Handle::NONE),
-            false => (self.oid, self.handle),
+        if self.is_composite {
+            (self.oid, Handle::NONE)
+        } else {
+            (self.oid, self.handle)
         }
     }
 

@@ -135,9 +135,12 @@ pub fn without(row: &[u8], columns: &[usize]) -> Result<Option<Reduced>> {
         return Ok(None);
     }
     let inline = view.inline();
-    let mut row = assembled(view.columns(), |at| match columns.contains(&at) {
-        true => Ok(None),
-        false => inline.column_bytes(at),
+    let mut row = assembled(view.columns(), |at| {
+        if columns.contains(&at) {
+            Ok(None)
+        } else {
+            inline.column_bytes(at)
+        }
     })?;
     let mut kept = Vec::new();
     for value in view

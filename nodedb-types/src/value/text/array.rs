@@ -57,9 +57,10 @@ impl Reader<'_> {
         while self.eat('[') {
             Dimension::check_count(dimensions.len() + 1)?;
             let first = self.subscript()?;
-            let (lower, upper) = match self.eat(':') {
-                true => (first, self.subscript()?),
-                false => (1, first),
+            let (lower, upper) = if self.eat(':') {
+                (first, self.subscript()?)
+            } else {
+                (1, first)
             };
             self.expect(']')?;
             if upper < lower {

@@ -106,9 +106,10 @@ impl Encoding {
         if self.is_unconverted() || bytes.is_ascii() {
             let text =
                 str::from_utf8(bytes).map_err(|e| invalid_utf8(&bytes[e.valid_up_to()..]))?;
-            return match text.contains('\0') {
-                true => Err(self.invalid(&[0])),
-                false => Ok(Cow::Borrowed(text)),
+            return if text.contains('\0') {
+                Err(self.invalid(&[0]))
+            } else {
+                Ok(Cow::Borrowed(text))
             };
         }
         let decoded = bytes.iter().map(|byte| match self.character(*byte) {
@@ -135,9 +136,10 @@ impl Encoding {
     /// Converts text to this encoding, and replaces each character that the encoding lacks with `?`. It is meant for
     /// messages and names.
     pub fn encode_lossy(self, text: &str) -> Cow<'_, [u8]> {
-        match self.is_unconverted() || text.is_ascii() {
-            true => Cow::Borrowed(text.as_bytes()),
-            false => text.chars().map(|c| self.byte(c).unwrap_or(b'?')).collect(),
+        if self.is_unconverted() || text.is_ascii() {
+            Cow::Borrowed(text.as_bytes())
+        } else {
+            text.chars().map(|c| self.byte(c).unwrap_or(b'?')).collect()
         }
     }
 
@@ -159,9 +161,10 @@ impl Encoding {
     }
 
     fn invalid(self, bytes: &[u8]) -> Failure {
-        let of = match self.is_unconverted() {
-            true => Encoding::Utf8.name(),
-            false => self.name(),
+        let of = if self.is_unconverted() {
+            Encoding::Utf8.name()
+        } else {
+            self.name()
         };
         let message = format!(
             "invalid byte sequence for encoding \"{of}\": {}",

@@ -31,9 +31,10 @@ pub(super) fn format_rounded(value: f64, digits: i32, out: &mut String) {
     let digits = digits.max(1);
     let scientific = format!("{value:.*e}", digits as usize - 1);
     let (mantissa, exponent) = scientific.split_once('e').unwrap_or_default();
-    let mantissa = match mantissa.contains('.') {
-        true => mantissa.trim_end_matches('0').trim_end_matches('.'),
-        false => mantissa,
+    let mantissa = if mantissa.contains('.') {
+        mantissa.trim_end_matches('0').trim_end_matches('.')
+    } else {
+        mantissa
     };
     push_shortest(&format!("{mantissa}e{exponent}"), digits, out);
 }

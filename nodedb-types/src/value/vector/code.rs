@@ -323,9 +323,10 @@ impl CodeProbe {
             (self.residual, of.residual),
             of,
         );
-        match of.residual.is_infinite() {
-            true => f64::INFINITY,
-            false => self.distance(product, self.slack, of),
+        if of.residual.is_infinite() {
+            f64::INFINITY
+        } else {
+            self.distance(product, self.slack, of)
         }
     }
 
@@ -385,9 +386,10 @@ impl CodeProbe {
             -self.slack,
             of,
         );
-        match residuals.1.is_infinite() {
-            true => f64::NEG_INFINITY,
-            false => bound,
+        if residuals.1.is_infinite() {
+            f64::NEG_INFINITY
+        } else {
+            bound
         }
     }
 

@@ -409,9 +409,10 @@ fn of_triggers(table: &Collection, reword: Reword<'_>) -> Result<Triggers> {
 fn of_table(table: &Arc<Collection>, reword: Reword<'_>) -> Result<Collection> {
     let mut new = Collection::clone(table);
     for column in &mut new.columns {
-        let place = match column.is_generated {
-            true => Place::Row(table, Some(column.data_type)),
-            false => Place::Default(column.data_type),
+        let place = if column.is_generated {
+            Place::Row(table, Some(column.data_type))
+        } else {
+            Place::Default(column.data_type)
         };
         if let Some(text) = &mut column.default {
             *text = reword(place, text)?;

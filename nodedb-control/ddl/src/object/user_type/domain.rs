@@ -83,11 +83,10 @@ fn apply(
             domain.collation = catalog.declared_collation(written, domain.base.data_type)?;
         }
         DomainClause::Default(value) => {
-            domain.default = match domain.base.data_type.needs_names() {
-                true => {
-                    create::default_of(&Column::new("", domain.base.data_type), value, catalog)?
-                }
-                false => create::default(value, catalog)?,
+            domain.default = if domain.base.data_type.needs_names() {
+                create::default_of(&Column::new("", domain.base.data_type), value, catalog)?
+            } else {
+                create::default(value, catalog)?
             };
             // Nothing would keep the sequence from being dropped.
             if domain

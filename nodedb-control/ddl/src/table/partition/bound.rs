@@ -121,12 +121,13 @@ fn check_form(parent: &Collection, written: &Bound<Expr>) -> Result<()> {
         }
         Bound::Range(from, to) => {
             let mut pairs = from.windows(2).chain(to.windows(2));
-            match pairs.any(|pair| !matches!(pair[0], Limit::Value(_)) && pair[0] != pair[1]) {
-                true => Err(Failure::new(
+            if pairs.any(|pair| !matches!(pair[0], Limit::Value(_)) && pair[0] != pair[1]) {
+                Err(Failure::new(
                     SqlState::DatatypeMismatch,
                     "every bound following MINVALUE or MAXVALUE must be the same",
-                )),
-                false => Ok(()),
+                ))
+            } else {
+                Ok(())
             }
         }
         Bound::List(_) | Bound::Hash { .. } => Ok(()),

@@ -201,12 +201,13 @@ pub fn check_unique(catalog: &Snapshot, name: &RelationName) -> Result<()> {
         .chain(table.has_key().then_some(&table.key));
     let is_in =
         |at: &usize, columns: &[usize]| columns.contains(at) && !table.columns[*at].is_hidden;
-    match keys.all(|columns| table.partition_key().iter().all(|at| is_in(at, columns))) {
-        true => Ok(()),
-        false => Err(Failure::new(
+    if keys.all(|columns| table.partition_key().iter().all(|at| is_in(at, columns))) {
+        Ok(())
+    } else {
+        Err(Failure::new(
             SqlState::FeatureNotSupported,
             "unique constraint on partitioned table must include all partitioning columns",
-        )),
+        ))
     }
 }
 
@@ -261,13 +262,14 @@ pub async fn create_index(
         async |stop: &mut Stop| computed::create_index(ddl, index, Comments::new(), stop).await;
     let name = ddl.catalog().relation(&index.table)?;
     // Another index takes nothing from a partition, so its writers go on.
-    match ddl
+    if ddl
         .catalog()
         .collection(&name)
         .is_some_and(|table| table.is_partitioned())
     {
-        true => changing(ddl, (&name, index.is_only), create, stop).await,
-        false => create(stop).await,
+        changing(ddl, (&name, index.is_only), create, stop).await
+    } else {
+        create(stop).await
     }
 }
 

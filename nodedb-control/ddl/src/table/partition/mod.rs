@@ -44,11 +44,12 @@ fn check_engine(table: &Collection) -> Result<()> {
     table.require_table()?;
     let is_plain = matches!(table.engine, Engine::DocumentStrict | Engine::Columnar)
         && !nodedb_expr::array::is_array(table);
-    match is_plain && table.at_commit == AtCommit::Stays {
-        true => Ok(()),
-        false => Err(Failure::unsupported(
+    if is_plain && table.at_commit == AtCommit::Stays {
+        Ok(())
+    } else {
+        Err(Failure::unsupported(
             "partitioning with ON COMMIT, or with an engine other than document_strict or columnar",
-        )),
+        ))
     }
 }
 
@@ -138,9 +139,10 @@ async fn lock_parent(
     let table = ddl
         .table(name, |table| ddl.owns(&table.access, "table", name), stop)
         .await?;
-    match table.is_partitioned() {
-        true => Ok(table),
-        false => Err(invalid(format!("\"{name}\" is not partitioned"))),
+    if table.is_partitioned() {
+        Ok(table)
+    } else {
+        Err(invalid(format!("\"{name}\" is not partitioned")))
     }
 }
 
@@ -301,19 +303,21 @@ async fn check_rows(ddl: &DdlContext, name: &RelationName, is_default: bool) -> 
         .copied()
         .map(OutputColumn::Column)
         .chain([OutputColumn::Shard]);
-    let message = match is_default {
-        true => format!(
+    let message = if is_default {
+        format!(
             "updated partition constraint for default partition \"{name}\" would be violated by some row"
-        ),
-        false => format!("partition constraint of relation \"{name}\" is violated by some row"),
+        )
+    } else {
+        format!("partition constraint of relation \"{name}\" is violated by some row")
     };
     entries::for_each_batch(ddl, table.id, columns.collect(), async |batch| {
         let routines = ddl.context.rules_of(&table);
         let holds = check.holds(&batch, &routines).await?;
         ddl.worker().runtime.yield_now().await;
-        match holds {
-            true => Ok(()),
-            false => Err(Failure::new(SqlState::CheckViolation, message.clone())),
+        if holds {
+            Ok(())
+        } else {
+            Err(Failure::new(SqlState::CheckViolation, message.clone()))
         }
     })
     .await
@@ -327,13 +331,14 @@ async fn detach(
     stop: &mut Stop,
 ) -> Result<()> {
     let parent = lock_parent(ddl, parent, stop).await?;
-    let is_partition = |table: &Collection| match ddl
-        .catalog()
-        .parent(table)
-        .is_some_and(|own| own.id == parent.id)
-    {
-        true => Ok(()),
-        false => {
+    let is_partition = |table: &Collection| {
+        if ddl
+            .catalog()
+            .parent(table)
+            .is_some_and(|own| own.id == parent.id)
+        {
+            Ok(())
+        } else {
             let message = format!(
                 "relation \"{name}\" is not a partition of relation \"{}\"",
                 parent.name

@@ -52,9 +52,10 @@ pub(super) fn internal(error: ArrowError) -> Failure {
 
 /// Keys in the form in which equal values have equal bytes.
 fn comparable(keys: &ArrayRef, key_type: DataType) -> Result<ArrayRef> {
-    match is_integer(key_type) {
-        true => cast(keys, &Arrow::Int64).map_err(internal),
-        false => Ok(key::of(keys, &key_type)),
+    if is_integer(key_type) {
+        cast(keys, &Arrow::Int64).map_err(internal)
+    } else {
+        Ok(key::of(keys, &key_type))
     }
 }
 
@@ -67,15 +68,12 @@ impl Dictionary {
         let field = SortField::new(form.data_type().clone());
         let converter = RowConverter::new(vec![field]).map_err(internal)?;
         let present = (0..keys.len()).filter(|at| keys.is_valid(*at));
-        let order: Vec<u32> = match is_integer(key_type) {
-            true => {
-                let values = form.as_primitive::<Int64Type>().values();
-                distinct_in_order(present.map(|at| (values[at], at as u32)).collect())
-            }
-            false => {
-                let rows = converter.convert_columns(&[form]).map_err(internal)?;
-                distinct_in_order(present.map(|at| (rows.row(at), at as u32)).collect())
-            }
+        let order: Vec<u32> = if is_integer(key_type) {
+            let values = form.as_primitive::<Int64Type>().values();
+            distinct_in_order(present.map(|at| (values[at], at as u32)).collect())
+        } else {
+            let rows = converter.convert_columns(&[form]).map_err(internal)?;
+            distinct_in_order(present.map(|at| (rows.row(at), at as u32)).collect())
         };
         let keys = take(keys, &UInt32Array::from(order)).map_err(internal)?;
         let form = comparable(&keys, key_type)?;

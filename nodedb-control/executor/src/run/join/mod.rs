@@ -165,9 +165,12 @@ fn join_in_steps(
 
 fn label(spec: &JoinSpec) -> String {
     let mut label = format!("JoinExec: {:?}", spec.mode);
-    let keys = spec.keys.iter().map(|key| match key.nulls_match {
-        true => format!("{:?} IS NOT DISTINCT FROM {:?}", key.left, key.right),
-        false => format!("{:?} = {:?}", key.left, key.right),
+    let keys = spec.keys.iter().map(|key| {
+        if key.nulls_match {
+            format!("{:?} IS NOT DISTINCT FROM {:?}", key.left, key.right)
+        } else {
+            format!("{:?} = {:?}", key.left, key.right)
+        }
     });
     let compare = spec.compare.iter();
     let compare = compare.map(|(op, l, r)| format!("{l:?} {} ANY {r:?}", op.symbol()));

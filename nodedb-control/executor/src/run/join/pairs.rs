@@ -158,9 +158,10 @@ enum LeftRows {
 impl LeftRows {
     fn new(rows: &[u32]) -> LeftRows {
         let first = rows.first().copied().unwrap_or(0);
-        match rows.iter().zip(first..).all(|(row, wanted)| *row == wanted) {
-            true => LeftRows::Range(first as usize, rows.len()),
-            false => LeftRows::Any(rows.to_vec().into()),
+        if rows.iter().zip(first..).all(|(row, wanted)| *row == wanted) {
+            LeftRows::Range(first as usize, rows.len())
+        } else {
+            LeftRows::Any(rows.to_vec().into())
         }
     }
 

@@ -115,13 +115,12 @@ impl Parts {
         let hashes = hashes(rows.keys.iter().copied(), rows.count);
         for (row, hash) in hashes.iter().enumerate() {
             let is_joinable = !is_null(rows.joinable, row);
-            let part = match is_joinable {
+            let part = if is_joinable {
                 // Hash tables use the bits as they are, so these must be others.
-                true => (mixed(*hash, 1) >> (depth * bits)) as usize % count,
-                false => {
-                    self.unmatchable += 1;
-                    self.unmatchable % count
-                }
+                (mixed(*hash, 1) >> (depth * bits)) as usize % count
+            } else {
+                self.unmatchable += 1;
+                self.unmatchable % count
             };
             if !is_needed(part, is_joinable) {
                 continue;

@@ -89,9 +89,10 @@ struct Walk {
 impl<'a> Probe<'a> {
     pub(super) async fn new(around: Surroundings<'a>, store: &'a Store) -> Result<Probe<'a>> {
         let (table, with_null) = super::exists::tables(around, store).await?;
-        let matched = match around.program.mode.asks_for_right_rows() {
-            true => store.per_row(false, around.emitter).await,
-            false => Vec::new(),
+        let matched = if around.program.mode.asks_for_right_rows() {
+            store.per_row(false, around.emitter).await
+        } else {
+            Vec::new()
         };
         let shapes = match &around.program.spatial {
             Some(of) => Some(Shapes::new(of, store, around.emitter).await.map_err(wrap)?),
@@ -185,9 +186,12 @@ impl<'a> Probe<'a> {
 
     /// Where the chain of each row begins.
     fn firsts(&self, block: &Block, hashes: &[u64]) -> Vec<u32> {
-        let first = |(row, hash): (usize, &u64)| match block.is_joinable(row) {
-            true => self.table.first(*hash),
-            false => NONE,
+        let first = |(row, hash): (usize, &u64)| {
+            if block.is_joinable(row) {
+                self.table.first(*hash)
+            } else {
+                NONE
+            }
         };
         hashes.iter().enumerate().map(first).collect()
     }

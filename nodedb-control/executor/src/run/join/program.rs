@@ -335,13 +335,14 @@ fn spatial(whole: Expr, keepers: &mut Keepers) -> Result<(Option<Spatial>, Optio
         // A row that an earlier term excludes by itself has no shape.
         let is_own = |term: &&Expr| side_of(term, &is_left) == Some(Some(side));
         let own: Vec<Expr> = before.iter().filter(is_own).cloned().collect();
-        let e = match own.is_empty() {
-            true => e.clone(),
-            false => Expr::Case {
+        let e = if own.is_empty() {
+            e.clone()
+        } else {
+            Expr::Case {
                 branches: vec![(Expr::all(own), e.clone())],
                 otherwise: Box::new(Expr::Constant(Value::Null, e.data_type())),
                 data_type: e.data_type(),
-            },
+            }
         };
         let at = match side {
             Side::Left => keepers.left.expression(&e),

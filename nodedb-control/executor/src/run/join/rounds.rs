@@ -71,16 +71,16 @@ impl Run<'_> {
             let (block, bytes) = self.left_block(rows)?;
             let to = from + block.rows.count;
             let mut forgotten = Vec::new();
-            let found = match found.is_empty() {
-                false => &mut found[from..to],
-                true => {
-                    forgotten.resize(block.rows.count, Found::Nothing);
-                    &mut forgotten
-                }
+            let found = if found.is_empty() {
+                forgotten.resize(block.rows.count, Found::Nothing);
+                &mut forgotten
+            } else {
+                &mut found[from..to]
             };
-            match self.around.program.mode.is_by_pair() {
-                true => probe.pairs(&block, found, false).await?,
-                false => probe.exists(&block, found).await?,
+            if self.around.program.mode.is_by_pair() {
+                probe.pairs(&block, found, false).await?;
+            } else {
+                probe.exists(&block, found).await?;
             }
             self.around.memory.shrink(bytes);
             from = to;

@@ -240,10 +240,10 @@ impl<'a> Shapes<'a> {
     ) -> Result<()> {
         budget::scope(|| {
             while search.row < block.rows.count && pairs.len() < most {
-                match is_open(search.row) {
-                    true if search.pending.is_empty() => self.look_up(block, search)?,
-                    true => {}
-                    false => search.pending.clear(),
+                if !is_open(search.row) {
+                    search.pending.clear();
+                } else if search.pending.is_empty() {
+                    self.look_up(block, search)?;
                 }
                 let from = search.pending.len().saturating_sub(most - pairs.len());
                 for right in search.pending.drain(from..) {

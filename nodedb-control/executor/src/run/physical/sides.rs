@@ -85,9 +85,10 @@ impl Physical {
             }
             return joined(mode, left, right, on.clone(), wanted, false);
         }
-        let mut handed = match mode.needs_right_rows() {
-            true => right.keys_for(&left, on),
-            false => Vec::new(),
+        let mut handed = if mode.needs_right_rows() {
+            right.keys_for(&left, on)
+        } else {
+            Vec::new()
         };
         let mut right = self.side(right, &mut Vec::new())?;
         let left = self.side(left, &mut handed)?;

@@ -76,9 +76,10 @@ pub(super) fn aggregate(
             let compare =
                 make_comparator(&values, &values, SortOptions::new(call.kind == Max, false))?;
             let best = groups.map(|own| own.min_by(|a, b| compare(*a, *b)).map(|at| at as u32));
-            match values.is_empty() {
-                true => arrow::array::new_null_array(values.data_type(), counts.len()),
-                false => take(&values, &UInt32Array::from_iter(best), None)?,
+            if values.is_empty() {
+                arrow::array::new_null_array(values.data_type(), counts.len())
+            } else {
+                take(&values, &UInt32Array::from_iter(best), None)?
             }
         }
         _ => return Ok(None),

@@ -181,9 +181,12 @@ impl Run<'_> {
         let mut all = results
             .try_collect::<Vec<RecordBatch>>()
             .err_into::<Abort>();
-        let step = |cx: &mut Context<'_>| match may_be_slow {
-            true => attempt(|| Ok(all.poll_unpin(cx)))?,
-            false => all.poll_unpin(cx),
+        let step = |cx: &mut Context<'_>| {
+            if may_be_slow {
+                attempt(|| Ok(all.poll_unpin(cx)))?
+            } else {
+                all.poll_unpin(cx)
+            }
         };
         let batches = std::future::poll_fn(step).await?;
         for (at, (id, _)) in calls.iter().enumerate() {

@@ -38,9 +38,10 @@ impl Run<'_> {
                     .extend(ids.iter().copied().zip(batch.columns().iter().cloned()));
                 parts.push(self.hold(rows).await?);
             }
-            let rows = match parts.is_empty() {
-                true => Rows::empty(&columns),
-                false => Rows::concat(parts)?.cut(plan.offset as usize, None)?,
+            let rows = if parts.is_empty() {
+                Rows::empty(&columns)
+            } else {
+                Rows::concat(parts)?.cut(plan.offset as usize, None)?
             };
             self.ctes
                 .borrow_mut()

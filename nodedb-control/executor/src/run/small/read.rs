@@ -46,9 +46,10 @@ fn stages(read: &Read, scope: Scope<'_>, goal: Option<usize>) -> Vec<Option<Rang
     let first = ((f64::from(shards) * FIRST_STAGE_ROWS / read.rows_each).ceil() as u16).max(1);
     let first = threshold(first, 1);
     let is_any = goal == Some(1) && read.is_seek && read.order.is_empty();
-    match is_any && first <= shards / 2 && read.scan.collection.shard_columns().is_empty() {
-        true => vec![Some(0..first), Some(first..shards)],
-        false => vec![None],
+    if is_any && first <= shards / 2 && read.scan.collection.shard_columns().is_empty() {
+        vec![Some(0..first), Some(first..shards)]
+    } else {
+        vec![None]
     }
 }
 
@@ -103,9 +104,10 @@ impl Run<'_> {
             .chain(optional)
             .collect();
         let groups = groups_by(&lookups, scope)?;
-        let rows_max = match pushed.is_none() && read.lookups.is_empty() {
-            true => threshold(LEADING_ROWS_MAX, 4),
-            false => ROWS_MAX,
+        let rows_max = if pushed.is_none() && read.lookups.is_empty() {
+            threshold(LEADING_ROWS_MAX, 4)
+        } else {
+            ROWS_MAX
         };
         let conditions = |group: usize| filled(read, &lookups, scope, groups.firsts[group]);
         let all = (0..groups.firsts.len()).map(conditions);
@@ -154,9 +156,10 @@ impl Run<'_> {
             }
             let all = lists.into_iter().zip(&groups.firsts).map(|(list, first)| {
                 let mut conditions = filled(read, &others, scope, *first)?;
-                conditions.push(match list.is_empty() {
-                    true => Expr::bool(false),
-                    false => Expr::InList(Box::new(inner.clone()), list),
+                conditions.push(if list.is_empty() {
+                    Expr::bool(false)
+                } else {
+                    Expr::InList(Box::new(inner.clone()), list)
                 });
                 Ok(conditions)
             });

@@ -71,9 +71,10 @@ fn taken(array: &ArrayRef, positions: &UInt32Array, bytes: &mut usize) -> Outcom
         None => positions.iter().map(size).sum(),
     };
     within(*bytes, BYTES_MAX)?;
-    Ok(match array.is_empty() {
-        true => new_null_array(array.data_type(), positions.len()),
-        false => take(array, positions, None)?,
+    Ok(if array.is_empty() {
+        new_null_array(array.data_type(), positions.len())
+    } else {
+        take(array, positions, None)?
     })
 }
 

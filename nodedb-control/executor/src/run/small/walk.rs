@@ -142,9 +142,10 @@ impl Run<'_> {
             within(count, ROWS_MAX)?;
             parts.push(self.hold(rows).await?);
         }
-        match parts.is_empty() {
-            true => Ok(Rows::empty(&plan.columns)),
-            false => Rows::concat(parts),
+        if parts.is_empty() {
+            Ok(Rows::empty(&plan.columns))
+        } else {
+            Rows::concat(parts)
         }
     }
 }

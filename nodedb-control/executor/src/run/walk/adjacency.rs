@@ -150,9 +150,10 @@ impl<'a, R: Reader> Adjacency<'a, R> {
 
     /// Returns a small number that identifies an edge. It is the same for both directions of the edge.
     pub(super) fn identity(&self, edge: u32) -> u32 {
-        match self.edge_keys.is_empty() {
-            true => edge,
-            false => self.details[edge as usize].identity,
+        if self.edge_keys.is_empty() {
+            edge
+        } else {
+            self.details[edge as usize].identity
         }
     }
 

@@ -232,9 +232,10 @@ impl<'a, R: Reader> Walker<'a, R> {
         };
         for target in few {
             let ends = in_order(side, source, *target);
-            match source == *target {
-                true => self.search_one_side(side, source, Some(&ends[..1])).await?,
-                false => self.search_both_sides(ends).await?,
+            if source == *target {
+                self.search_one_side(side, source, Some(&ends[..1])).await?
+            } else {
+                self.search_both_sides(ends).await?
             }
         }
         Ok(())

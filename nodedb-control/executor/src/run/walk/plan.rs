@@ -149,9 +149,10 @@ impl WalkPlan {
                     is_from_destination: entry == 1,
                     tables: [from.0, to.0],
                     to: positions(&to.1)?,
-                    key: match walk.needs_edge_keys() {
-                        true => positions(&edges.key)?,
-                        false => Vec::new(),
+                    key: if walk.needs_edge_keys() {
+                        positions(&edges.key)?
+                    } else {
+                        Vec::new()
                     },
                     cost: positions(edges.cost.as_slice())?.pop(),
                     elements,
@@ -206,10 +207,11 @@ fn bounds(
         bound(&walk.min)?,
         walk.max.as_ref().map_or(Ok(u32::MAX), bound)?,
     );
-    match min <= max {
-        true => Ok((min, max)),
-        false => Err(invalid(
+    if min <= max {
+        Ok((min, max))
+    } else {
+        Err(invalid(
             "the lower bound of a quantifier must not exceed its upper bound",
-        )),
+        ))
     }
 }

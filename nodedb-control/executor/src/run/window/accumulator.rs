@@ -91,9 +91,10 @@ impl<A: Accumulator> Accumulator for Filtered<A> {
 
     fn add(&self, state: &mut A::State, partition: &Partition, location: Location) -> Result<()> {
         let filter = array(partition, location, self.filter).as_boolean();
-        match filter.is_valid(location.at) && filter.value(location.at) {
-            true => self.accumulator.add(state, partition, location),
-            false => Ok(()),
+        if filter.is_valid(location.at) && filter.value(location.at) {
+            self.accumulator.add(state, partition, location)
+        } else {
+            Ok(())
         }
     }
 

@@ -93,11 +93,12 @@ impl<A: Accumulator> Function for Aggregated<A> {
             work.done += accumulator.result_work(&state);
             accumulator.result(&state)?
         } else {
-            let mut state = match before.is_empty() {
-                true => accumulator.empty(),
-                false => self.runs[0]
+            let mut state = if before.is_empty() {
+                accumulator.empty()
+            } else {
+                self.runs[0]
                     .state(accumulator, partition, before.start)?
-                    .into_owned(),
+                    .into_owned()
             };
             let more = if in_order { behind.clone() } else { 0..0 };
             for (count, row) in own.clone().chain(more).enumerate() {

@@ -156,9 +156,10 @@ impl Frames {
             Exclude::Group | Exclude::Ties => peers,
         };
         let before = rows.start..excluded.start.clamp(rows.start, rows.end);
-        let own = match self.exclude == Exclude::Ties && rows.contains(&row) {
-            true => row..row + 1,
-            false => before.end..before.end,
+        let own = if self.exclude == Exclude::Ties && rows.contains(&row) {
+            row..row + 1
+        } else {
+            before.end..before.end
         };
         let behind = excluded.end.clamp(rows.start, rows.end)..rows.end;
         Ok(Frame {
@@ -202,16 +203,17 @@ impl Frames {
                 let backwards =
                     matches!(end.bound, Bound::Preceding(_)) != range_key.options.descending;
                 let key = &partition.rows.block(location.block).keys[range_key.key];
-                let limit = match key.is_null(location.at) {
-                    true => Limit::Null,
-                    false => limit(
+                let limit = if key.is_null(location.at) {
+                    Limit::Null
+                } else {
+                    limit(
                         &key.column,
                         location.at,
                         range_key,
                         distance,
                         backwards,
                         end.side,
-                    )?,
+                    )?
                 };
                 let mut near = self.near;
                 end.at = first(end.at..partition.end, |other| {
@@ -242,9 +244,10 @@ fn first(rows: Range<usize>, mut test: impl FnMut(usize) -> bool) -> usize {
     };
     while low < high {
         let middle = low + (high - low) / 2;
-        match test(middle) {
-            true => high = middle,
-            false => low = middle + 1,
+        if test(middle) {
+            high = middle;
+        } else {
+            low = middle + 1;
         }
     }
     low

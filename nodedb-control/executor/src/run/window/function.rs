@@ -416,9 +416,10 @@ impl Function for Nth {
             _ => return block.end() > start,
         };
         // If all frames have the same start, only this row can be read, or one that has no result yet.
-        match self.frames.have_one_start() {
-            true => (block.start..block.end()).contains(&start.saturating_add(position)),
-            false => block.end() > start,
+        if self.frames.have_one_start() {
+            (block.start..block.end()).contains(&start.saturating_add(position))
+        } else {
+            block.end() > start
         }
     }
 

@@ -148,19 +148,22 @@ impl Accumulator for Floats {
         if state.count == 0 {
             return Ok(Outcome::Value(Value::Null));
         }
-        let value = match self.average {
-            true => Value::Float8(state.sum / state.count as f64),
+        let value = if self.average {
+            Value::Float8(state.sum / state.count as f64)
+        } else if self.returns == DataType::Float4 {
             // The sum of `real` is computed in double precision.
-            false if self.returns == DataType::Float4 => Value::Float4(state.sum as f32),
-            false => Value::Float8(state.sum),
+            Value::Float4(state.sum as f32)
+        } else {
+            Value::Float8(state.sum)
         };
         let is_infinite = match &value {
             Value::Float4(sum) => sum.is_infinite(),
             _ => state.sum.is_infinite(),
         };
-        match is_infinite && !state.has_infinity {
-            true => Err(out_of_range("value out of range: overflow")),
-            false => Ok(Outcome::Value(value)),
+        if is_infinite && !state.has_infinity {
+            Err(out_of_range("value out of range: overflow"))
+        } else {
+            Ok(Outcome::Value(value))
         }
     }
 }
@@ -236,9 +239,10 @@ impl Accumulator for FloatSpread {
         location: Location,
     ) -> Result<()> {
         let values = array(partition, location, self.column).as_primitive::<Float64Type>();
-        match values.is_valid(location.at) {
-            true => state.add(values.value(location.at)),
-            false => Ok(()),
+        if values.is_valid(location.at) {
+            state.add(values.value(location.at))
+        } else {
+            Ok(())
         }
     }
 

@@ -64,14 +64,15 @@ impl Output {
     /// Creates an empty collector for the results of one window function call. `picks` says whether the results are copied
     /// from input rows.
     pub(super) fn new(data_type: DataType, picks: bool) -> Output {
-        let form = match picks {
-            false => Form::Built(BatchBuilder::new(&[(String::new(), data_type)])),
-            true => Form::Picked {
+        let form = if picks {
+            Form::Picked {
                 picks: Vec::new(),
                 values: vec![Value::Null],
                 blocks: BTreeSet::new(),
                 bytes: 0,
-            },
+            }
+        } else {
+            Form::Built(BatchBuilder::new(&[(String::new(), data_type)]))
         };
         Output {
             data_type,

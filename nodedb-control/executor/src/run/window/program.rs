@@ -109,9 +109,10 @@ pub(super) struct Collector {
 
 /// Returns the conversion that the values of an expression need before they can be compared.
 pub(super) fn form_of_key(e: &Expr) -> Form {
-    match is_its_key(e.data_type()) {
-        true => Form::Plain,
-        false => Form::Key,
+    if is_its_key(e.data_type()) {
+        Form::Plain
+    } else {
+        Form::Key
     }
 }
 
@@ -212,9 +213,10 @@ impl Collector {
     }
 
     fn distance(&mut self, e: &Expr) -> Distance {
-        match e.any(|part| matches!(part, Expr::Column { .. })) {
-            true => Distance::Column(self.cells.location(e, Form::Plain), e.data_type()),
-            false => Distance::Fixed(e.clone()),
+        if e.any(|part| matches!(part, Expr::Column { .. })) {
+            Distance::Column(self.cells.location(e, Form::Plain), e.data_type())
+        } else {
+            Distance::Fixed(e.clone())
         }
     }
 }

@@ -119,9 +119,10 @@ impl Limit {
                     // Not reached: the limit was made from the same column.
                     _ => Ordering::Equal,
                 };
-                match options.descending {
-                    true => order.reverse(),
-                    false => order,
+                if options.descending {
+                    order.reverse()
+                } else {
+                    order
                 }
             }
         };

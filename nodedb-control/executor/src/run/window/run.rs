@@ -48,9 +48,10 @@ impl Running {
     fn charge(&self) -> Result<()> {
         let held = self.function.held() + self.output.held();
         let charged = self.memory.size();
-        match held > charged || held + 2 * BYTES_UNCHARGED < charged {
-            true => self.memory.try_resize(held + BYTES_UNCHARGED),
-            false => Ok(()),
+        if held > charged || held + 2 * BYTES_UNCHARGED < charged {
+            self.memory.try_resize(held + BYTES_UNCHARGED)
+        } else {
+            Ok(())
         }
     }
 }
@@ -110,9 +111,10 @@ pub(super) async fn run(
             let columns = batch.slice(from, count).columns().to_vec();
             from += count;
             last = Some(run.read(columns, count, last).await?);
-            let known = match needs.peers {
-                true => run.groups.last_start(),
-                false => run.end,
+            let known = if needs.peers {
+                run.groups.last_start()
+            } else {
+                run.end
             };
             let to = known.min(run.end.saturating_sub(needs.rows));
             if to > run.start {

@@ -163,9 +163,10 @@ impl Store {
             block.is_some_and(|block| block.start <= row && row < block.end())
         };
         if !has(*near) {
-            *near = match has(*near + 1) {
-                true => *near + 1,
-                false => self.gone + self.blocks.partition_point(|block| block.end() <= row),
+            *near = if has(*near + 1) {
+                *near + 1
+            } else {
+                self.gone + self.blocks.partition_point(|block| block.end() <= row)
             };
         }
         Location {

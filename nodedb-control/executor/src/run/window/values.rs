@@ -51,9 +51,10 @@ impl Extreme {
             let key =
                 |location: Location| &partition.rows.block(location.block).keys[self.key].column;
             let order = key(*best).order(best.at, key(other), other.at, self.of);
-            let better = match self.greatest {
-                true => Ordering::Greater,
-                false => Ordering::Less,
+            let better = if self.greatest {
+                Ordering::Greater
+            } else {
+                Ordering::Less
             };
             if order.map_err(wrap)? == better {
                 return Ok(());
@@ -84,9 +85,10 @@ impl Accumulator for Extreme {
         partition: &Partition,
         location: Location,
     ) -> Result<()> {
-        match array(partition, location, self.column).is_valid(location.at) {
-            true => self.choose(state, location, partition),
-            false => Ok(()),
+        if array(partition, location, self.column).is_valid(location.at) {
+            self.choose(state, location, partition)
+        } else {
+            Ok(())
         }
     }
 

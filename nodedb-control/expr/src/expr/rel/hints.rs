@@ -105,16 +105,17 @@ impl VertexReference {
     pub fn key(&self) -> Vec<(ColumnId, Expr)> {
         let defined = |&[(key, to), (own, from)]: &[(ColumnId, DataType); 2]| {
             let (operand, explicit) = (Box::new(Expr::column(own, from)), false);
-            match from == to {
-                true => (key, *operand),
-                false => (
+            if from == to {
+                (key, *operand)
+            } else {
+                (
                     key,
                     Expr::Cast {
                         operand,
                         to,
                         explicit,
                     },
-                ),
+                )
             }
         };
         self.columns.iter().map(defined).collect()

@@ -79,9 +79,10 @@ impl Extra {
     }
 
     pub fn data_type(&self) -> DataType {
-        match self.is_score() {
-            true => DataType::Float8,
-            false => DataType::Bool,
+        if self.is_score() {
+            DataType::Float8
+        } else {
+            DataType::Bool
         }
     }
 
@@ -107,9 +108,10 @@ impl Scan {
 
     /// Returns the columns by which an order breaks ties: the key, or the row id and the partition if the key is hidden.
     pub fn tie_columns(&self) -> Vec<(ColumnId, DataType)> {
-        match self.hints.is_key_hidden {
-            true => self.row_identity().step_by(self.identity.len()).collect(),
-            false => self.row_key(),
+        if self.hints.is_key_hidden {
+            self.row_identity().step_by(self.identity.len()).collect()
+        } else {
+            self.row_key()
         }
     }
 
@@ -117,9 +119,10 @@ impl Scan {
     pub fn row_key(&self) -> Vec<(ColumnId, DataType)> {
         let table = &self.collection;
         let column = |at: &usize| (self.columns[*at], table.columns[*at].data_type.unrounded());
-        match table.has_key() {
-            true => table.key.iter().map(column).collect(),
-            false => self.row_identity().skip(3).collect(),
+        if table.has_key() {
+            table.key.iter().map(column).collect()
+        } else {
+            self.row_identity().skip(3).collect()
         }
     }
 

@@ -418,9 +418,10 @@ fn opened(mut message: &[u8], password: &str) -> Result<Vec<u8>> {
         }
         _ => return Err(corrupt()),
     }
-    match message.is_empty() && body[size - 2..size] == body[size..size + 2] {
-        true => Ok(body.split_off(size + 2)),
-        false => Err(corrupt()),
+    if message.is_empty() && body[size - 2..size] == body[size..size + 2] {
+        Ok(body.split_off(size + 2))
+    } else {
+        Err(corrupt())
     }
 }
 
@@ -456,8 +457,9 @@ pub(super) fn decrypt<const IS_TEXT: bool>(values: &[Value]) -> Result<Value> {
         return Err(failed("Not text data"));
     }
     let text = Encoding::Utf8.decode(data)?;
-    Ok(Value::Text(match options.converts_line_ends {
-        true => text.replace("\r\n", "\n"),
-        false => text.into_owned(),
+    Ok(Value::Text(if options.converts_line_ends {
+        text.replace("\r\n", "\n")
+    } else {
+        text.into_owned()
     }))
 }

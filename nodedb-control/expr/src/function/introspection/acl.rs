@@ -38,9 +38,10 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
 fn entry(to: i64, by: i64, letters: &str, lookup: &dyn CatalogLookup) -> String {
     let name = |oid: i64| {
         let name = lookup.role_name(oid).unwrap_or_else(|| oid.to_string());
-        match name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
-            true => name,
-            false => format!("\"{}\"", name.replace('"', "\"\"")),
+        if name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_') {
+            name
+        } else {
+            format!("\"{}\"", name.replace('"', "\"\""))
         }
     };
     let grantee = if to == 0 { String::new() } else { name(to) };

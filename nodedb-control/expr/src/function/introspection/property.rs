@@ -69,9 +69,10 @@ fn of_existing(
     lookup: &dyn CatalogLookup,
 ) -> Result<Value> {
     // The tablespace 0 stands for the default one.
-    arguments!(values, Value::Int8(oid) => match lookup.row(table, *oid).is_some() || (table, *oid) == ("pg_tablespace", 0) {
-        true => Ok(answer),
-        false => Err(Failure::new(SqlState::UndefinedObject, format!("{kind} with OID {oid} does not exist"))),
+    arguments!(values, Value::Int8(oid) => if lookup.row(table, *oid).is_some() || (table, *oid) == ("pg_tablespace", 0) {
+    Ok(answer)
+    } else {
+    Err(Failure::new(SqlState::UndefinedObject, format!("{kind} with OID {oid} does not exist")))
     })
 }
 

@@ -363,9 +363,10 @@ impl Parser<'_> {
         let Some((min, max, is_range)) = self.quantifier()? else {
             return Ok(atom);
         };
-        let preference = match self.take("?") {
-            true => Preference::Shortest,
-            false => Preference::Longest,
+        let preference = if self.take("?") {
+            Preference::Shortest
+        } else {
+            Preference::Longest
         };
         Ok(Node::Repeat {
             body: Box::new(atom),

@@ -46,9 +46,10 @@ fn ring_n(geometry: &Geometry, at: Option<usize>) -> Result<Option<Geometry>> {
 }
 
 fn members(geometry: &Geometry) -> Vec<Tree> {
-    match geometry.is_empty() {
-        true => Vec::new(),
-        false => Tree::of(geometry).into_members(),
+    if geometry.is_empty() {
+        Vec::new()
+    } else {
+        Tree::of(geometry).into_members()
     }
 }
 
@@ -83,12 +84,12 @@ fn extracted(geometry: Geometry, code: i32) -> Result<Geometry> {
         1..=3 => Kind::ALL[code as usize - 1],
         _ => return Err(invalid("only points, lines and polygons can be extracted")),
     };
-    match is_single(geometry.shape()) {
-        true if geometry.kind() == kind => Ok(geometry),
-        true => Tree::empty(kind).like(&geometry),
-        false => {
-            Tree::collection(multi_of(kind), Tree::of(&geometry).leaves_of(kind)).like(&geometry)
-        }
+    if !is_single(geometry.shape()) {
+        Tree::collection(multi_of(kind), Tree::of(&geometry).leaves_of(kind)).like(&geometry)
+    } else if geometry.kind() == kind {
+        Ok(geometry)
+    } else {
+        Tree::empty(kind).like(&geometry)
     }
 }
 

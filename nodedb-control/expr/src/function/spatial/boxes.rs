@@ -27,9 +27,10 @@ fn corner(point: &Geometry) -> Result<Vertex> {
 
 /// Fails with 22023 unless all coordinates are finite.
 fn finite<const N: usize>(coordinates: [f64; N]) -> Result<[f64; N]> {
-    match coordinates.iter().all(|c| c.is_finite()) {
-        true => Ok(coordinates),
-        false => Err(invalid("coordinates must be finite")),
+    if coordinates.iter().all(|c| c.is_finite()) {
+        Ok(coordinates)
+    } else {
+        Err(invalid("coordinates must be finite"))
     }
 }
 

@@ -35,9 +35,10 @@ fn on_sphere(a: &Geometry, b: &Geometry, radius: f64) -> Result<Option<f64>> {
 }
 
 pub(super) fn on_globe(a: &Geometry, b: &Geometry, is_ellipsoid: bool) -> Result<Option<f64>> {
-    match is_ellipsoid {
-        true => geography::distance(a, b),
-        false => on_sphere(a, b, RADIUS),
+    if is_ellipsoid {
+        geography::distance(a, b)
+    } else {
+        on_sphere(a, b, RADIUS)
     }
 }
 

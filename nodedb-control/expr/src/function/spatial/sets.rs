@@ -135,9 +135,10 @@ fn dump(values: &[Value], piece: Piece, wants_paths: bool) -> Result<Vec<Value>>
         walk(Tree::of(&geometry), piece, &[], &mut |path, tree| {
             budget::reserve(size_of::<Value>());
             let numbers = || path.iter().copied().map(Value::Int4).collect::<Vec<_>>();
-            found.push(match wants_paths {
-                true => Value::Array(Array::new(Element::Int4, &numbers())?),
-                false => tree.like(&geometry)?.value(),
+            found.push(if wants_paths {
+                Value::Array(Array::new(Element::Int4, &numbers())?)
+            } else {
+                tree.like(&geometry)?.value()
             });
             Ok(())
         })?;
@@ -153,27 +154,24 @@ fn subdivide(values: &[Value]) -> Result<Vec<Value>> {
 
 /// The cell in column `i` and row `j` of a grid of squares or hexagons whose sides have the length `size`.
 pub(super) fn cell(is_hexagon: bool, size: f64, [i, j]: [f64; 2]) -> Shape {
-    let ring: Vec<(f64, f64)> = match is_hexagon {
-        true => {
-            let corners = [
-                (-1.0, 0.0),
-                (-0.5, -0.5),
-                (0.5, -0.5),
-                (1.0, 0.0),
-                (0.5, 0.5),
-                (-0.5, 0.5),
-            ];
-            let row = j + 0.5 * (i.abs() % 2.0);
-            corners
-                .map(|(x, y)| (size * (1.5 * i + x), size * 3f64.sqrt() * (row + y)))
-                .into()
-        }
-        false => {
-            let corners = [(0.0, 0.0), (0.0, 1.0), (1.0, 1.0), (1.0, 0.0)];
-            corners
-                .map(|(x, y)| (size * (i + x), size * (j + y)))
-                .into()
-        }
+    let ring: Vec<(f64, f64)> = if is_hexagon {
+        let corners = [
+            (-1.0, 0.0),
+            (-0.5, -0.5),
+            (0.5, -0.5),
+            (1.0, 0.0),
+            (0.5, 0.5),
+            (-0.5, 0.5),
+        ];
+        let row = j + 0.5 * (i.abs() % 2.0);
+        corners
+            .map(|(x, y)| (size * (1.5 * i + x), size * 3f64.sqrt() * (row + y)))
+            .into()
+    } else {
+        let corners = [(0.0, 0.0), (0.0, 1.0), (1.0, 1.0), (1.0, 0.0)];
+        corners
+            .map(|(x, y)| (size * (i + x), size * (j + y)))
+            .into()
     };
     Shape::Polygon(geo::Polygon::new(ring.into(), Vec::new()))
 }
@@ -192,9 +190,10 @@ fn grid(values: &[Value], is_hexagon: bool, column: usize) -> Result<Vec<Value>>
     } else {
         (size, size)
     };
-    let (first, last) = match is_hexagon {
-        true => (((x0 - size) / width).ceil(), ((x1 + size) / width).floor()),
-        false => ((x0 / width).floor(), (x1 / width).floor()),
+    let (first, last) = if is_hexagon {
+        (((x0 - size) / width).ceil(), ((x1 + size) / width).floor())
+    } else {
+        ((x0 / width).floor(), (x1 / width).floor())
     };
     let count = (last - first + 1.0) * ((y1 - y0) / height + 2.0);
     let is_in_range = [first, last, y0 / height, y1 / height]

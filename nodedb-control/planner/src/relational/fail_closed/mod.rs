@@ -207,9 +207,10 @@ impl FailClosed<'_> {
         let mut succeeded = Vec::new();
         let rest = self.without_fixed_parts(e, &mut succeeded);
         let rest = self.value(rest);
-        match rest.any(needs_subplan) {
-            true => plain,
-            false => Expr::all([succeeded, vec![rest]].concat()),
+        if rest.any(needs_subplan) {
+            plain
+        } else {
+            Expr::all([succeeded, vec![rest]].concat())
         }
     }
 
@@ -349,9 +350,10 @@ impl FailClosed<'_> {
     fn whole(&mut self, e: Expr) -> Expr {
         let is_search =
             |part: &Expr| matches!(part, Expr::Subquery(own) if own.kind != SubqueryKind::Scalar);
-        match is_fixed(&e) && e.any(is_search) {
-            true => tried(self.selected(one_row(), e)),
-            false => tried(e),
+        if is_fixed(&e) && e.any(is_search) {
+            tried(self.selected(one_row(), e))
+        } else {
+            tried(e)
         }
     }
 

@@ -172,31 +172,33 @@ impl Searches {
                 left,
                 right,
                 ..
-            } => match reads(query, &visible(right)) {
-                true => &mut **right,
-                false => &mut **left,
-            },
+            } => {
+                if reads(query, &visible(right)) {
+                    &mut **right
+                } else {
+                    &mut **left
+                }
+            }
             Rel::Filter { input, .. } => &mut **input,
             _ => return None,
         };
         let slot = source_of(rows, query);
         let (input, mut terms) = (std::mem::replace(slot, one_row()), same_row(scan, &columns));
-        *slot = match reads(query, &visible(&input)) {
-            true => for_each_row(input, plan, arguments, &columns),
-            false => {
-                let has_key = terms.iter().all(|e| reads(e, &visible(&input)));
-                let on = if has_key {
-                    std::mem::take(&mut terms)
-                } else {
-                    Vec::new()
-                };
-                join(
-                    JoinKind::Inner,
-                    for_each_row(one_row(), plan, arguments, &columns),
-                    input,
-                    on,
-                )
-            }
+        *slot = if reads(query, &visible(&input)) {
+            for_each_row(input, plan, arguments, &columns)
+        } else {
+            let has_key = terms.iter().all(|e| reads(e, &visible(&input)));
+            let on = if has_key {
+                std::mem::take(&mut terms)
+            } else {
+                Vec::new()
+            };
+            join(
+                JoinKind::Inner,
+                for_each_row(one_row(), plan, arguments, &columns),
+                input,
+                on,
+            )
         };
         self.scores
             .extend(score.map(|(id, _)| *id).zip(columns.last().copied()));

@@ -59,9 +59,10 @@ struct Chosen<'a> {
 }
 
 fn name(text: &str) -> Result<Sql> {
-    match text.is_empty() || text.contains('\0') {
-        true => Err(invalid("a name must not be empty or contain a zero byte")),
-        false => Ok(Sql::name(text)),
+    if text.is_empty() || text.contains('\0') {
+        Err(invalid("a name must not be empty or contain a zero byte"))
+    } else {
+        Ok(Sql::name(text))
     }
 }
 
@@ -155,14 +156,14 @@ impl Import {
         let parts = parts.map(|part| name(part).map(|_| Ident::with_quote('"', part)));
         let written = ObjectName::from(parts.collect::<Result<Vec<_>>>()?);
         let mut chosen = self.chosen(upload)?;
-        let relation = match self.create {
-            true => {
-                let relation = session.catalog().new_relation(&written)?;
-                self.create(session, &written, &chosen).await?;
-                relation
-            }
-            false if self.primary_key.is_empty() => session.catalog().relation(&written)?,
-            false => return Err(invalid("\"primary_key\" needs \"create\"")),
+        let relation = if self.create {
+            let relation = session.catalog().new_relation(&written)?;
+            self.create(session, &written, &chosen).await?;
+            relation
+        } else if self.primary_key.is_empty() {
+            session.catalog().relation(&written)?
+        } else {
+            return Err(invalid("\"primary_key\" needs \"create\""));
         };
         let table = session.catalog().require(&relation)?.clone();
         let are_documents = table.engine == Engine::Document
@@ -191,17 +192,16 @@ impl Import {
                 has_default: found.is_some_and(|own| own.default.is_some() || own.domain.is_some()),
             }
         };
-        let (columns, wanted) = match are_documents {
-            true => {
-                let declared = table
-                    .shown()
-                    .map(|(_, own)| (own.name.clone(), Shape::of_column(own)));
-                (vec![DOCUMENT], Wanted::Objects(declared.collect()))
-            }
-            false => (
+        let (columns, wanted) = if are_documents {
+            let declared = table
+                .shown()
+                .map(|(_, own)| (own.name.clone(), Shape::of_column(own)));
+            (vec![DOCUMENT], Wanted::Objects(declared.collect()))
+        } else {
+            (
                 chosen.iter().map(|own| own.name).collect(),
                 Wanted::Columns(chosen.iter().map(of_table).collect()),
-            ),
+            )
         };
         let in_file = upload.preview.columns.iter().map(|(name, _)| name.clone());
         let mut pieces = upload.file.rows(in_file.collect(), wanted)?;

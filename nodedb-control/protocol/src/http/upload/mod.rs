@@ -278,13 +278,16 @@ async fn receive(
         )
         .with_hint("Use ndb import, which reads the file on your machine."));
     }
-    let check_size = |bytes: u64| match bytes <= FILE_BYTES_MAX {
-        true => Ok(()),
-        false => Err(Failure::new(
-            SqlState::ProgramLimitExceeded,
-            "the file is larger than 1 GiB",
-        )
-        .with_hint("Compress it with gzip or zstd, or use ndb import.")),
+    let check_size = |bytes: u64| {
+        if bytes <= FILE_BYTES_MAX {
+            Ok(())
+        } else {
+            Err(Failure::new(
+                SqlState::ProgramLimitExceeded,
+                "the file is larger than 1 GiB",
+            )
+            .with_hint("Compress it with gzip or zstd, or use ndb import."))
+        }
     };
     let announced = headers.get(header::CONTENT_LENGTH);
     check_size(

@@ -87,9 +87,10 @@ fn links(
     depth: u32,
 ) -> Result<Vec<Expr>> {
     let via = relation.via.as_deref();
-    let (own_columns, above_columns) = match relation.is_many {
-        true => foreign_key(own, above, via).map(|key| (&key.columns, &key.to_columns))?,
-        false => foreign_key(above, own, via).map(|key| (&key.to_columns, &key.columns))?,
+    let (own_columns, above_columns) = if relation.is_many {
+        foreign_key(own, above, via).map(|key| (&key.columns, &key.to_columns))?
+    } else {
+        foreign_key(above, own, via).map(|key| (&key.to_columns, &key.columns))?
     };
     let column = |table: &Collection, depth, at: usize| {
         Expr::CompoundIdentifier(vec![name(&alias_at(depth)), name(&table.columns[at].name)])

@@ -585,12 +585,13 @@ impl Extended {
     }
 
     fn check_room(&self) -> Result<()> {
-        match self.portals.len() < PREPARED_PER_SESSION_MAX {
-            true => Ok(()),
-            false => Err(Failure::new(
+        if self.portals.len() < PREPARED_PER_SESSION_MAX {
+            Ok(())
+        } else {
+            Err(Failure::new(
                 SqlState::ProgramLimitExceeded,
                 format!("a session can have at most {PREPARED_PER_SESSION_MAX} portals"),
-            )),
+            ))
         }
     }
 
@@ -728,9 +729,10 @@ impl Extended {
                 return Box::pin(copy_to(socket, session, rows)).await;
             }
         }
-        self.deferred_bytes = match self.deferred.is_empty() {
-            true => 0,
-            false => self.deferred_bytes + portal.bytes(),
+        self.deferred_bytes = if self.deferred.is_empty() {
+            0
+        } else {
+            self.deferred_bytes + portal.bytes()
         };
         self.deferred.push(Deferred::Execute { portal, rows_max });
         Ok(())

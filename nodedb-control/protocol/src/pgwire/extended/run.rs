@@ -78,10 +78,11 @@ pub(in crate::pgwire) async fn execute(
         n => u64::from(n),
     };
     let form = Form::of(session, &portal.formats);
-    let (sent, rest) = match rest.is_none() && !execution.has_batches() {
-        true => (row(form, &mut execution, socket)?, None),
+    let (sent, rest) = if rest.is_none() && !execution.has_batches() {
+        (row(form, &mut execution, socket)?, None)
+    } else {
         // On the heap, so that the read of a row is not moved about with room for it.
-        false => Box::pin(rows(form, &mut execution, rest, limit, socket)).await?,
+        Box::pin(rows(form, &mut execution, rest, limit, socket)).await?
     };
     check_alive(session, &execution.tag)?;
     count_rows(session, sent);
@@ -118,9 +119,10 @@ async fn execute_cursor(
     let form = Form::of(session, &portal.formats);
     let (sent, _) = rows(form, &mut execution, None, u64::MAX, socket).await?;
     count_rows(session, sent);
-    match rows_max > 0 && sent == u64::from(rows_max) {
-        true => reply::empty(&mut socket.out, reply::PORTAL_SUSPENDED),
-        false => complete(socket, &execution.tag, sent),
+    if rows_max > 0 && sent == u64::from(rows_max) {
+        reply::empty(&mut socket.out, reply::PORTAL_SUSPENDED);
+    } else {
+        complete(socket, &execution.tag, sent);
     }
     Ok(())
 }

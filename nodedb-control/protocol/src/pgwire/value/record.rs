@@ -53,9 +53,10 @@ pub(super) fn decode(mut bytes: &[u8], of: RowType) -> Result<Value> {
             Err(_) => Value::Null,
         });
     }
-    match bytes.is_empty() {
-        true => Record::new(of, &values).map(Value::Record),
-        false => Err(bad()),
+    if bytes.is_empty() {
+        Record::new(of, &values).map(Value::Record)
+    } else {
+        Err(bad())
     }
 }
 

@@ -233,9 +233,10 @@ fn bind_branch(
         conditions.iter().chain(items.iter().map(|(_, e)| e)),
     )?;
     let aggregates = group::group_aggregates(binder, calls, &mut parts)?;
-    let input = Box::new(match is_possible {
-        true => joined_parts(binder, all, branch, parts, conditions)?,
-        false => no_columns(),
+    let input = Box::new(if is_possible {
+        joined_parts(binder, all, branch, parts, conditions)?
+    } else {
+        no_columns()
     });
     let (mut expressions, mut columns) = (Vec::new(), Vec::new());
     for (name, value) in items {
@@ -481,11 +482,12 @@ fn columns_in(e: &Expr) -> Vec<ColumnId> {
 }
 
 fn filtered(rel: Rel, conditions: Vec<Expr>) -> Rel {
-    match conditions.is_empty() {
-        true => rel,
-        false => Rel::Filter {
+    if conditions.is_empty() {
+        rel
+    } else {
+        Rel::Filter {
             input: Box::new(rel),
             predicate: Expr::all(conditions),
-        },
+        }
     }
 }

@@ -254,10 +254,14 @@ fn common_key_type(keys: impl Iterator<Item = Vec<DataType>>) -> DataType {
         [one] if array_type(plain(one)).is_ok() => plain(one),
         _ => TEXT,
     });
-    let common = types.reduce(|a, b| match a == b {
-        true => a,
-        false if is_integer(a) && is_integer(b) => DataType::Int8,
-        false => TEXT,
+    let common = types.reduce(|a, b| {
+        if a == b {
+            a
+        } else if is_integer(a) && is_integer(b) {
+            DataType::Int8
+        } else {
+            TEXT
+        }
     });
     common.unwrap_or(TEXT)
 }

@@ -325,9 +325,10 @@ impl Tolerant<'_> {
             unmatched[at] = error.map(|error| self.add(&mut added, error));
             is_present.push(is_set(self.add(&mut added, Expr::bool(true))));
             // An outer join makes the errors of a missing side NULL only if they are columns.
-            let (rel, own) = match has_unmatched || own.doubt.is_some() || !own.columns.is_empty() {
-                true => self.with_errors(rel, added, own),
-                false => (rel, own),
+            let (rel, own) = if has_unmatched || own.doubt.is_some() || !own.columns.is_empty() {
+                self.with_errors(rel, added, own)
+            } else {
+                (rel, own)
             };
             errors.columns.extend(own.columns);
             errors.doubt = first([errors.doubt.take(), own.doubt]);

@@ -200,9 +200,10 @@ pub(in crate::bind) fn narrow(statement: &mut Statement, rel: &Rel) {
         }
         _ => None,
     });
-    let unsorted = match matches!(rel, Rel::Sort { .. }) {
-        true => rel.inputs_mut().swap_remove(0),
-        false => rel,
+    let unsorted = if matches!(rel, Rel::Sort { .. }) {
+        rel.inputs_mut().swap_remove(0)
+    } else {
+        rel
     };
     let input = Box::new(std::mem::replace(unsorted, no_columns()));
     *unsorted = Rel::Filter { input, predicate };

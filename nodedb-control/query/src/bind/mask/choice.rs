@@ -146,9 +146,10 @@ impl Flow<'_> {
                 let shared =
                     |part: &Expr| matches!(part, Expr::Shared(_)).then(|| (**value).clone());
                 let is_masked = self.of(value)?.has_mask;
-                match is_masked && !body.any(|part| matches!(part, Expr::With(..))) {
-                    true => return self.of(&(**body).clone().replace(&shared)),
-                    false => self.of_each(e.children())?,
+                if is_masked && !body.any(|part| matches!(part, Expr::With(..))) {
+                    return self.of(&(**body).clone().replace(&shared));
+                } else {
+                    self.of_each(e.children())?
                 }
             }
             _ => self.of_each(e.children())?,
@@ -319,9 +320,10 @@ fn collects(kind: &AggregateKind) -> bool {
 fn of_case(operands: &[Sources]) -> (Sources, Sources) {
     let (mut conditions, mut results) = (Sources::default(), Sources::default());
     for (at, own) in operands.iter().enumerate() {
-        match at % 2 == 0 && at + 1 < operands.len() {
-            true => conditions = conditions.and(*own),
-            false => results = results.and(*own),
+        if at % 2 == 0 && at + 1 < operands.len() {
+            conditions = conditions.and(*own);
+        } else {
+            results = results.and(*own);
         }
     }
     (conditions, results)

@@ -310,9 +310,10 @@ fn algorithm_argument(
 
 /// The key that `source` gives, or the elements of the array `sources`.
 fn source_keys(binder: &mut Binder<'_>, arguments: &Arguments, key_type: DataType) -> Result<Rel> {
-    let wanted = match is_integer(key_type) {
-        true => DataType::Int8,
-        false => key_type,
+    let wanted = if is_integer(key_type) {
+        DataType::Int8
+    } else {
+        key_type
     };
     let mut rel = row_of(&mut binder.statement, Vec::new());
     let key = match (arguments.0.get("source"), arguments.0.get("sources")) {
@@ -360,9 +361,10 @@ fn single_key(
         }
         _ => columns.swap_remove(0),
     };
-    match is_integer(key_type) {
-        true => Ok(key),
-        false => binder.convert(key, key_type, true),
+    if is_integer(key_type) {
+        Ok(key)
+    } else {
+        binder.convert(key, key_type, true)
     }
 }
 

@@ -64,15 +64,16 @@ fn graph_named(binder: &mut Binder<'_>, schema: Option<&str>, name: &str) -> Res
     schema.map(|schema| binder.may_use(schema)).transpose()?;
     let (catalog, name) = (&binder.context.catalog, binder.relation_name(schema, name));
     let Some(definition) = catalog.property_graph(&name) else {
-        let (code, problem) = match catalog.has_relation(&name) {
-            true => (
+        let (code, problem) = if catalog.has_relation(&name) {
+            (
                 SqlState::WrongObjectType,
                 format!("\"{name}\" is not a property graph"),
-            ),
-            false => (
+            )
+        } else {
+            (
                 SqlState::UndefinedTable,
                 format!("property graph \"{}\" does not exist", name.wanted()),
-            ),
+            )
         };
         return Err(Failure::new(code, problem));
     };

@@ -425,15 +425,15 @@ fn collecting(
             _ => return Err(Failure::unsupported("a named argument of an aggregate")),
         };
         values.push(
-            match from.is_some_and(|from| {
+            if from.is_some_and(|from| {
                 from == *to || plain(from) == *to && nodedb_expr::coercion::passes_as_plain(from)
             }) {
-                true => value,
+                value
+            } else if *to == DataType::BPCHAR && matches!(from, Some(DataType::Char(_))) {
                 // The cast would leave a `char(n)` as it is. As the common type, `bpchar` gets its blanks.
-                false if *to == DataType::BPCHAR && matches!(from, Some(DataType::Char(_))) => {
-                    sql!("COALESCE({}, CAST(NULL AS {}))", value, Sql::data_type(to))
-                }
-                false => sql!("CAST({} AS {})", value, Sql::data_type(to)),
+                sql!("COALESCE({}, CAST(NULL AS {}))", value, Sql::data_type(to))
+            } else {
+                sql!("CAST({} AS {})", value, Sql::data_type(to))
             },
         );
     }

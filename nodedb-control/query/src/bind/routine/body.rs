@@ -43,11 +43,12 @@ pub fn result_of(
     context: &BindContext<'_>,
 ) -> Result<Projection> {
     let mismatch = |detail: String| {
-        let declared =
-            match callee.routine.outputs().count() > 1 || callee.routine.returns.is(RECORD) {
-                true => "record".into(),
-                false => callee.returns.plain_name(),
-            };
+        let declared = if callee.routine.outputs().count() > 1 || callee.routine.returns.is(RECORD)
+        {
+            "record".into()
+        } else {
+            callee.returns.plain_name()
+        };
         let message = format!("return type mismatch in function declared to return {declared}");
         Err(Failure::new(SqlState::InvalidFunctionDefinition, message).with_detail(detail))
     };
@@ -136,9 +137,10 @@ pub fn check_body(routine: &Arc<Routine>, context: &BindContext<'_>) -> Result<(
                 _ => None,
             };
         }
-        match callee.returns_void() {
-            true => Ok(()),
-            false => result_of(&callee, columns.as_deref(), context).map(drop),
+        if callee.returns_void() {
+            Ok(())
+        } else {
+            result_of(&callee, columns.as_deref(), context).map(drop)
         }
     };
     let context =

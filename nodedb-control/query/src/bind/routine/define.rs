@@ -294,11 +294,12 @@ fn check_domains(routine: &Routine, context: &BindContext<'_>) -> Result<()> {
         .outputs()
         .filter(|_| routine.kind == RoutineKind::Procedure);
     let mut unchecked = outputs.map(|p| &p.declared);
-    match unchecked.any(|declared| binder.domain_of(declared).is_some()) {
-        true => Err(Failure::unsupported(
+    if unchecked.any(|declared| binder.domain_of(declared).is_some()) {
+        Err(Failure::unsupported(
             "a domain as the type of an output parameter of a procedure",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -320,15 +321,15 @@ pub(super) fn check_types(routine: &Routine) -> Result<()> {
         let decides =
             |p: &Parameter| matches!(p.declared, Declared::Polymorphic(given) if tells(given));
         if !routine.inputs().any(decides) {
-            let inputs = match wanted.is_compatible {
-                true if wanted.shape.is_of_ranges() => {
-                    "anycompatiblerange or anycompatiblemultirange"
-                }
-                false if wanted.shape.is_of_ranges() => "anyrange or anymultirange",
-                true => {
+            let inputs = match (wanted.is_compatible, wanted.shape.is_of_ranges()) {
+                (true, true) => "anycompatiblerange or anycompatiblemultirange",
+                (false, true) => "anyrange or anymultirange",
+                (true, false) => {
                     "anycompatible, anycompatiblearray, anycompatiblenonarray, anycompatiblerange, or anycompatiblemultirange"
                 }
-                false => "anyelement, anyarray, anynonarray, anyenum, anyrange, or anymultirange",
+                (false, false) => {
+                    "anyelement, anyarray, anynonarray, anyenum, anyrange, or anymultirange"
+                }
             };
             let detail =
                 format!("A result of type {result} requires at least one input of type {inputs}.");

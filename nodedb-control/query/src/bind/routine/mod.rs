@@ -262,13 +262,15 @@ impl Binder<'_> {
         let written = name_parts(written)?[0];
         let is_internal = written.span == Span::empty() && written.quote_style.is_none();
         let is_resolved = is_internal || self.is_in_resolved_body();
-        let schemas: Vec<&str> = match self.statement.routines.is_of_row
+        let schemas: Vec<&str> = if is_resolved {
+            Vec::new()
+        } else if self.statement.routines.is_of_row
             && self.statement.routines.inlining.is_empty()
             && !self.statement.routines.is_of_statement
         {
-            _ if is_resolved => Vec::new(),
-            true => vec![PUBLIC],
-            false => path.filter(|schema| *schema != OWN_TEMPORARY).collect(),
+            vec![PUBLIC]
+        } else {
+            path.filter(|schema| *schema != OWN_TEMPORARY).collect()
         };
         let mut all = Vec::new();
         for (rank, schema) in [PG_CATALOG].into_iter().chain(schemas).enumerate() {
@@ -505,9 +507,10 @@ impl Binder<'_> {
             }
             None
         });
-        Ok(match edits.names.is_empty() {
-            true => expression.to_owned(),
-            false => edits.text(&tree),
+        Ok(if edits.names.is_empty() {
+            expression.to_owned()
+        } else {
+            edits.text(&tree)
         })
     }
 
@@ -600,9 +603,10 @@ impl Binder<'_> {
         let is_of_table =
             matches!(of.element_or_self(), DataType::Record(row) if !row.is_composite());
         let is_trusted = routine.attributes.is_security_definer;
-        match is_of_table && is_trusted && super::end_user::is_restricted(self) {
-            true => domain::in_declared(self, value, of.into()),
-            false => Ok(value),
+        if is_of_table && is_trusted && super::end_user::is_restricted(self) {
+            domain::in_declared(self, value, of.into())
+        } else {
+            Ok(value)
         }
     }
 
@@ -742,9 +746,10 @@ impl Binder<'_> {
         } else {
             2
         };
-        let returns = match columns.len() >= fewest {
-            true => DataType::Record(RowType::anonymous(columns)?),
-            false => held(actual.resolve(self.wanted(&routine.returns)?)?),
+        let returns = if columns.len() >= fewest {
+            DataType::Record(RowType::anonymous(columns)?)
+        } else {
+            held(actual.resolve(self.wanted(&routine.returns)?)?)
         };
         self.pin_type(returns);
         Ok(Callee {

@@ -103,9 +103,12 @@ impl Candidate {
         {
             return None;
         }
-        let wanted = |at: &usize| match list == Some(*at) {
-            true => declared[*at].element(),
-            false => declared[*at],
+        let wanted = |at: &usize| {
+            if list == Some(*at) {
+                declared[*at].element()
+            } else {
+                declared[*at]
+            }
         };
         Some(Candidate {
             routine: Some(routine.clone()),
@@ -177,9 +180,10 @@ impl Actual {
     }
 
     fn element_of(self, polymorphic: Polymorphic) -> Option<DataType> {
-        match polymorphic.is_compatible {
-            true => self.compatible,
-            false => self.element,
+        if polymorphic.is_compatible {
+            self.compatible
+        } else {
+            self.element
         }
     }
 

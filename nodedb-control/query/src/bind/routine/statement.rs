@@ -52,13 +52,12 @@ pub(in crate::bind) fn routine_relation(
     let value = Expr::column(id, call.returns);
     let value = binder.as_result(value, &routine)?;
     let mut calls = vec![(id, call)];
-    let mut shown = match fields.is_empty() {
-        false => binder.row_fields(value)?,
-        true => {
-            let own = routine.outputs().next().and_then(|p| p.name.clone());
-            let own = own.or_else(|| alias.map(|alias| fold_case(&alias.name)));
-            vec![(own.unwrap_or_else(|| routine.name.to_string()), value)]
-        }
+    let mut shown = if fields.is_empty() {
+        let own = routine.outputs().next().and_then(|p| p.name.clone());
+        let own = own.or_else(|| alias.map(|alias| fold_case(&alias.name)));
+        vec![(own.unwrap_or_else(|| routine.name.to_string()), value)]
+    } else {
+        binder.row_fields(value)?
     };
     if with_ordinality {
         let id = binder.column_id();

@@ -62,9 +62,10 @@ impl Fusion {
 /// Builds the condition under which a row takes part in an `rrf` ranking by `value`. A text score must be above 0, and a
 /// distance must not be NULL or NaN.
 pub(super) fn is_ranked(value: Expr, descending: bool) -> Expr {
-    let (op, bound) = match descending {
-        true => (CompareOp::Gt, 0.0),
-        false => (CompareOp::LtEq, f64::INFINITY),
+    let (op, bound) = if descending {
+        (CompareOp::Gt, 0.0)
+    } else {
+        (CompareOp::LtEq, f64::INFINITY)
     };
     let bound = Expr::Constant(Value::Float8(bound), DataType::Float8);
     compared(op, value, bound)
@@ -286,9 +287,10 @@ fn best_keys(
     let mut ties = keys[1..].to_vec();
     crate::bind::collation::collate_keys(&binder.statement, &mut ties)?;
     // The encoded key sorts as its columns do, unless they have a collation.
-    match scan.hints.is_key_hidden || ties.iter().any(|tie| tie.expr.as_column().is_none()) {
-        true => items.extend(keys[1..].iter().map(|tie| tie.expr.clone())),
-        false => ties = vec![ascending(key.clone())],
+    if scan.hints.is_key_hidden || ties.iter().any(|tie| tie.expr.as_column().is_none()) {
+        items.extend(keys[1..].iter().map(|tie| tie.expr.clone()));
+    } else {
+        ties = vec![ascending(key.clone())];
     }
     let items = items.into_iter().map(|e| (String::new(), e)).collect();
     let sorted = binder.finish_select(rows, items, keys, false, None)?;

@@ -55,9 +55,10 @@ pub(super) fn bind(
     {
         let fusion = fusion::of_table(binder, &mut table, &scan, id, fused, limits)?;
         // Later steps may remove rows, so that the page needs more of them.
-        let count = match shape.is_plain {
-            true => search::page_end(limits, 1),
-            false => null(DataType::Int8),
+        let count = if shape.is_plain {
+            search::page_end(limits, 1)
+        } else {
+            null(DataType::Int8)
         };
         return Ok(extended(
             &binder.statement,
@@ -265,9 +266,10 @@ impl<'r> InnerJoin<'r> {
             Rel::Project { input, .. } => {
                 let (mut computed, below) = (rel.columns(), visible(input));
                 computed.retain(|(id, _)| !has(&below, *id));
-                match is_tested(&computed) {
-                    true => self.inputs.push(rel),
-                    false => self.add(input, read),
+                if is_tested(&computed) {
+                    self.inputs.push(rel)
+                } else {
+                    self.add(input, read)
                 }
             }
             _ => self.inputs.push(rel),

@@ -193,9 +193,10 @@ impl Binder<'_> {
             Expr::column(id, DataType::Int8)
         };
         let number = numbered(self, WindowKind::RowNumber);
-        let place = match limits.with_ties {
-            true => numbered(self, WindowKind::Rank),
-            false => number.clone(),
+        let place = if limits.with_ties {
+            numbered(self, WindowKind::Rank)
+        } else {
+            number.clone()
         };
         let mut terms = Vec::new();
         let offset = match limits.offset {
@@ -221,12 +222,13 @@ impl Binder<'_> {
             input: Box::new(Rel::Window { input, calls }),
             predicate: Expr::all(terms),
         };
-        Ok(match keys.is_empty() {
-            true => kept,
-            false => Rel::Sort {
+        Ok(if keys.is_empty() {
+            kept
+        } else {
+            Rel::Sort {
                 input: Box::new(kept),
                 keys,
-            },
+            }
         })
     }
 

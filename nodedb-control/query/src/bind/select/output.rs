@@ -128,24 +128,23 @@ impl Binder<'_> {
 
     /// Keeps one of the rows that are equal, in all columns or in those of `DISTINCT ON`. `keys` is the query's order.
     fn distinct_rows(&mut self, rel: Rel, on: Option<Vec<Expr>>, keys: &[SortKey]) -> Result<Rel> {
-        let rel = match self.statement.rows.collations.are_used {
-            false => rel,
-            true => {
-                let all = || {
-                    rel.columns()
-                        .into_iter()
-                        .map(|(id, of)| Expr::column(id, of))
-                        .collect()
-                };
-                let (equal, order) = (
-                    on.clone().unwrap_or_else(all),
-                    if on.is_some() { keys } else { &[] },
-                );
-                match collation::distinct(self, rel, &equal, order)? {
-                    Ok(distinct) => return Ok(distinct),
-                    Err(rel) => rel,
-                }
+        let rel = if self.statement.rows.collations.are_used {
+            let all = || {
+                rel.columns()
+                    .into_iter()
+                    .map(|(id, of)| Expr::column(id, of))
+                    .collect()
+            };
+            let (equal, order) = (
+                on.clone().unwrap_or_else(all),
+                if on.is_some() { keys } else { &[] },
+            );
+            match collation::distinct(self, rel, &equal, order)? {
+                Ok(distinct) => return Ok(distinct),
+                Err(rel) => rel,
             }
+        } else {
+            rel
         };
         // Any order brings equal values together.
         let mut order = keys.to_vec();

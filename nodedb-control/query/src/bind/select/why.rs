@@ -269,9 +269,10 @@ fn scored<'e>(
         return rel;
     };
     let mut columns = used.into_iter().flat_map(Expr::columns);
-    match columns.any(|(id, _)| id == fusion.id) {
-        true => search::extended(statement, rel, vec![fusion.score()]),
-        false => rel,
+    if columns.any(|(id, _)| id == fusion.id) {
+        search::extended(statement, rel, vec![fusion.score()])
+    } else {
+        rel
     }
 }
 
@@ -325,14 +326,16 @@ fn rank_among(
             key.expr.clone(),
             for_row(binder, subject, key.expr.clone())?,
         );
-        let (first, last) = match key.nulls_first {
-            true => (other.clone(), own.clone()),
-            false => (own.clone(), other.clone()),
+        let (first, last) = if key.nulls_first {
+            (other.clone(), own.clone())
+        } else {
+            (own.clone(), other.clone())
         };
         let by_null = Expr::And(vec![is_null(first), is_null(last).negate()]);
-        let op = match key.descending {
-            true => CompareOp::Gt,
-            false => CompareOp::Lt,
+        let op = if key.descending {
+            CompareOp::Gt
+        } else {
+            CompareOp::Lt
         };
         let by_value = compared(op, other.clone(), own.clone());
         let is_before = Expr::Coalesce(vec![by_value, by_null], DataType::Bool);

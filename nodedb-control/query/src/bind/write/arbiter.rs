@@ -90,12 +90,13 @@ pub(super) fn infer(
             indexes.push(index);
         }
     }
-    match by_key || !indexes.is_empty() {
-        true => Ok((by_key, indexes)),
-        false => Err(Failure::new(
+    if by_key || !indexes.is_empty() {
+        Ok((by_key, indexes))
+    } else {
+        Err(Failure::new(
             SqlState::InvalidColumnReference,
             "there is no unique or exclusion constraint matching the ON CONFLICT specification",
-        )),
+        ))
     }
 }
 

@@ -238,8 +238,9 @@ fn refuse_update_clauses(update: &ast::Update) -> Result<()> {
         || update.limit.is_some()
         || !update.order_by.is_empty()
         || !update.table.joins.is_empty();
-    match is_foreign {
-        true => Err(Failure::unsupported("a clause of another SQL dialect")),
-        false => Ok(()),
+    if is_foreign {
+        Err(Failure::unsupported("a clause of another SQL dialect"))
+    } else {
+        Ok(())
     }
 }

@@ -151,9 +151,10 @@ pub(super) fn row_of(
     for (name, value) in fields {
         arguments.extend([text(&name), value]);
     }
-    let named = match arguments.is_empty() && whole.is_some() {
-        true => None,
-        false => Some(binder.call(OBJECT, arguments, Span::empty())?),
+    let named = if arguments.is_empty() && whole.is_some() {
+        None
+    } else {
+        Some(binder.call(OBJECT, arguments, Span::empty())?)
     };
     let Some(whole) = whole else {
         given[at] = named;
@@ -251,9 +252,10 @@ fn assigned_field(
         .scopes
         .last()
         .and_then(|scope| scope.relations.first());
-    let id = target.and_then(|target| match column == at {
-        true => target.document,
-        false => {
+    let id = target.and_then(|target| {
+        if column == at {
+            target.document
+        } else {
             let mut columns = target.columns.iter();
             columns.find(|c| c.name == definition.name).map(|c| c.id)
         }
@@ -275,10 +277,11 @@ pub(super) fn assign_field(
     paths: &mut Vec<AssignedPath>,
 ) -> Result<bool> {
     let Some((column, steps, stored)) = assigned_field(binder, collection, name)? else {
-        return match is_unset(value) {
-            true => Err(Failure::unsupported("UNSET of a column")
-                .with_hint("Set it to NULL, or to DEFAULT.")),
-            false => Ok(false),
+        return if is_unset(value) {
+            Err(Failure::unsupported("UNSET of a column")
+                .with_hint("Set it to NULL, or to DEFAULT."))
+        } else {
+            Ok(false)
         };
     };
     let path = AssignedPath {

@@ -72,9 +72,10 @@ impl WriteTemplate {
                     writes.push(write);
                 }
                 // Which of them are left out is told row by row where other unique indexes have a say.
-                WriteSource::Keyed(match arbiters.is_some() {
-                    true => writes,
-                    false => distinct(&self.collection, writes)?,
+                WriteSource::Keyed(if arbiters.is_some() {
+                    writes
+                } else {
+                    distinct(&self.collection, writes)?
                 })
             }
             WriteKind::Query { query, conflict } => {
@@ -312,9 +313,10 @@ impl WriteTemplate {
         let position = |id: ColumnId| self.columns.iter().position(|c| *c == id);
         let of = self.collection.clone();
         let checks = Checks::new(of, generated, conditions, policies, &position)?;
-        Ok(match given.environment.session.end_user.is_restricted {
-            true => checks.restricted(),
-            false => checks,
+        Ok(if given.environment.session.end_user.is_restricted {
+            checks.restricted()
+        } else {
+            checks
         })
     }
 
@@ -365,10 +367,12 @@ impl WriteTemplate {
                 allowed,
                 policies,
             } => {
-                let checks = match policies.is_empty() {
-                    _ if self.postpones_upsert_checks() => Checks::postponed(&self.collection)?,
-                    true => checks.clone(),
-                    false => self.checks_with(policies, given)?,
+                let checks = if self.postpones_upsert_checks() {
+                    Checks::postponed(&self.collection)?
+                } else if policies.is_empty() {
+                    checks.clone()
+                } else {
+                    self.checks_with(policies, given)?
                 };
                 moving = self
                     .may_move(update, conflict)
@@ -405,9 +409,10 @@ impl WriteTemplate {
             queried,
             moving,
         });
-        let by_key = match conflict.by_key {
-            true => on_conflict,
-            false => OnConflict::Fail,
+        let by_key = if conflict.by_key {
+            on_conflict
+        } else {
+            OnConflict::Fail
         };
         Ok((by_key, arbiters))
     }

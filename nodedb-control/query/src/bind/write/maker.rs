@@ -180,9 +180,10 @@ fn decoded<'a>(
 
 /// The columns that a row's key depends on.
 fn key_sources(table: &Collection) -> &[usize] {
-    match table.has_key() {
-        true => &table.key,
-        false => table.shard_columns(),
+    if table.has_key() {
+        &table.key
+    } else {
+        table.shard_columns()
     }
 }
 
@@ -221,9 +222,10 @@ impl WriteTemplate {
         let (mut held, mut expressions, mut columns) = (Vec::new(), Vec::new(), Vec::new());
         for ((e, column), at) in row.into_iter().zip(&self.collection.columns).zip(0..) {
             let (own, data_type) = (ColumnId(OLD_VALUES + at), column.data_type);
-            let value = match e.calls_routine() {
-                true => e.clone(),
-                false => Expr::column(own, data_type),
+            let value = if e.calls_routine() {
+                e.clone()
+            } else {
+                Expr::column(own, data_type)
             };
             let shown = ResultColumn::plain(column.name.clone(), data_type);
             held.push((own, data_type));
@@ -272,16 +274,17 @@ impl WriteTemplate {
             .into_iter()
             .map(cell)
             .collect::<Result<_>>()?;
-        let (checks, collection) = match is_held {
+        let (checks, collection) = if is_held {
             // A trigger may still supply the key.
-            true => (
+            (
                 Checks::postponed(&self.collection)?,
                 Arc::new(Collection {
                     key: Vec::new(),
                     ..self.collection.of_cores()
                 }),
-            ),
-            false => (self.checks(&given)?, self.collection.clone()),
+            )
+        } else {
+            (self.checks(&given)?, self.collection.clone())
         };
         Ok(RowMaker {
             types: types(&self.collection),

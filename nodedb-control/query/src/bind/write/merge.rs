@@ -93,9 +93,10 @@ impl Binder<'_> {
                 ));
             }
             // A row that matches nothing has only the source's columns.
-            self.levels.scopes.push(match is_matched {
-                true => both.clone(),
-                false => scope.clone(),
+            self.levels.scopes.push(if is_matched {
+                both.clone()
+            } else {
+                scope.clone()
             });
             let clause = self.merge_clause(written, is_matched, &scan);
             self.levels.scopes.pop();
@@ -120,20 +121,19 @@ impl Binder<'_> {
                 self.may_write(collection, Privilege::Delete, &[])?;
                 Action::Delete
             }
-            ast::MergeAction::Update(update) => match update.assignments.is_empty() {
-                // `DO NOTHING` shows which rows match, so it needs the privilege to read.
-                true => {
+            ast::MergeAction::Update(update) => {
+                if update.assignments.is_empty() {
+                    // `DO NOTHING` shows which rows match, so it needs the privilege to read.
                     let table = crate::bind::permit::Relation::Table(scan.collection.clone());
                     self.reads(table, &scan.columns, false)?;
                     Action::Nothing
-                }
-                false => {
+                } else {
                     let assignments = self.assignments(&update.assignments, scan)?;
                     let columns: Vec<usize> = assignments.iter().map(|(at, _)| *at).collect();
                     self.may_write(collection, Privilege::Update, &columns)?;
                     Action::Update(assignments)
                 }
-            },
+            }
             ast::MergeAction::Insert(insert) => {
                 match &insert.kind {
                     ast::MergeInsertKind::Values(values) => {
@@ -235,9 +235,10 @@ impl Binder<'_> {
         let target = policy::seen(self, Rel::Scan(scan.clone()), PolicyCommand::Select)?;
         let inserts = clauses.iter().any(|clause| !clause.is_matched);
         let mut joined = Rel::Join {
-            kind: match inserts {
-                true => JoinKind::Left,
-                false => JoinKind::Inner,
+            kind: if inserts {
+                JoinKind::Left
+            } else {
+                JoinKind::Inner
             },
             left: Box::new(source),
             right: Box::new(target),
@@ -249,9 +250,10 @@ impl Binder<'_> {
         let null = Expr::Constant(Value::Null, DataType::Int4);
         let mut commands = Vec::new();
         let branches = clauses.iter().enumerate().map(|(at, clause)| {
-            let mut test = vec![match clause.is_matched {
-                true => Expr::Not(Box::new(is_new.clone())),
-                false => is_new.clone(),
+            let mut test = vec![if clause.is_matched {
+                Expr::Not(Box::new(is_new.clone()))
+            } else {
+                is_new.clone()
             }];
             test.extend(clause.condition.clone());
             let (choice, command) = match clause.action {

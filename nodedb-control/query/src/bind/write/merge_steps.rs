@@ -61,13 +61,14 @@ impl Decided {
 /// The columns by which a step finds a row again.
 fn row_key(scan: &Scan) -> Vec<Expr> {
     let table = &scan.collection;
-    let mut key: Vec<Expr> = match table.has_key() {
-        true => table
+    let mut key: Vec<Expr> = if table.has_key() {
+        table
             .key
             .iter()
             .map(|at| Expr::column(scan.columns[*at], table.columns[*at].data_type))
-            .collect(),
-        false => vec![Expr::column(scan.identity[3], DataType::Bytea)],
+            .collect()
+    } else {
+        vec![Expr::column(scan.identity[3], DataType::Bytea)]
     };
     key.extend(
         scan.partitions

@@ -290,12 +290,13 @@ fn subscripts_of(
             );
         }
     }
-    Ok(match is_slice {
-        true => (binder.packed(positions, Element::Int8)?, of),
-        false => (
+    Ok(if is_slice {
+        (binder.packed(positions, Element::Int8)?, of)
+    } else {
+        (
             binder.packed(positions, Element::Int4)?,
             of.element_or_self(),
-        ),
+        )
     })
 }
 

@@ -519,11 +519,12 @@ impl WriteTemplate {
             let mut rel = rel.clone();
             rel.map_expressions(&mut |e| given.fold_node(e))?;
             for at in partitions::leaves_of(rel, scan.id)? {
-                match leaves.moves.is_empty() {
-                    true => write
+                if leaves.moves.is_empty() {
+                    write
                         .plans
-                        .push(write_of(leaves.writes[at].instantiate(given)?)?),
-                    false => write.updated.push((at, leaves.writes[at].input(given)?)),
+                        .push(write_of(leaves.writes[at].instantiate(given)?)?)
+                } else {
+                    write.updated.push((at, leaves.writes[at].input(given)?))
                 }
             }
         } else {
@@ -700,10 +701,11 @@ impl Router for LeafRouter {
 fn refuse_move(update: &WriteTemplate) -> Result<()> {
     let is_joined = |output: &OutputColumn| matches!(output, OutputColumn::Column(at) if *at >= update.columns.len());
     let returning = update.returning.as_ref();
-    match returning.is_some_and(|own| own.output.iter().any(is_joined)) {
-        true => Err(Failure::unsupported(
+    if returning.is_some_and(|own| own.output.iter().any(is_joined)) {
+        Err(Failure::unsupported(
             "moving a row out of a partition while RETURNING names another table",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }

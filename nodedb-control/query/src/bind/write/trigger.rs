@@ -61,20 +61,16 @@ pub fn trigger_condition(
         .filter_map(|(id, _)| versions.find(id))
     {
         let column = &table.columns[at];
-        let message = match is_new {
-            _ if !trigger.is_per_row => {
-                "statement trigger's WHEN condition cannot reference column values"
-            }
-            false if trigger.events.contains(&Event::Insert) => {
-                "INSERT trigger's WHEN condition cannot reference OLD values"
-            }
-            true if trigger.events.contains(&Event::Delete) => {
-                "DELETE trigger's WHEN condition cannot reference NEW values"
-            }
-            true if trigger.timing == Timing::Before && column.is_generated => {
-                "BEFORE trigger's WHEN condition cannot reference NEW generated columns"
-            }
-            _ => continue,
+        let message = if !trigger.is_per_row {
+            "statement trigger's WHEN condition cannot reference column values"
+        } else if !is_new && trigger.events.contains(&Event::Insert) {
+            "INSERT trigger's WHEN condition cannot reference OLD values"
+        } else if is_new && trigger.events.contains(&Event::Delete) {
+            "DELETE trigger's WHEN condition cannot reference NEW values"
+        } else if is_new && trigger.timing == Timing::Before && column.is_generated {
+            "BEFORE trigger's WHEN condition cannot reference NEW generated columns"
+        } else {
+            continue;
         };
         return Err(Failure::new(SqlState::InvalidObjectDefinition, message));
     }

@@ -185,17 +185,21 @@ impl Analyzer<'_> {
             return None;
         }
         let snapshot = self.snapshot;
-        let given = arguments.iter().map(|node| match node.of.is_unknown() {
-            true => Some(None),
-            false => snapshot.data_type_of(&node.of).map(Some),
+        let given = arguments.iter().map(|node| {
+            if node.of.is_unknown() {
+                Some(None)
+            } else {
+                snapshot.data_type_of(&node.of).map(Some)
+            }
         });
         let found = resolve(name, &given.collect::<Option<Vec<_>>>()?).ok()?;
         let mut cast = Vec::new();
         for (node, wanted) in arguments.into_iter().zip(&found.arguments) {
             // The binder converts the other arguments again when the definition is loaded.
-            cast.push(match node.of.is_unknown() {
-                true => self.coerce(node, &snapshot.type_of_data(*wanted)?)?,
-                false => node,
+            cast.push(if node.of.is_unknown() {
+                self.coerce(node, &snapshot.type_of_data(*wanted)?)?
+            } else {
+                node
             });
         }
         let qualifier = match Package::of_function(name) {

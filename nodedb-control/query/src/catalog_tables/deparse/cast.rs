@@ -199,9 +199,10 @@ impl Analyzer<'_> {
                 Some(Node::new(Kind::Collate(operand, name.clone()), of))
             }
             _ if to.is_domain() => {
-                let node = match from.is_unknown() || from != below {
-                    true => self.convert(node, &below, true)?,
-                    false => node,
+                let node = if from.is_unknown() || from != below {
+                    self.convert(node, &below, true)?
+                } else {
+                    node
                 };
                 self.cast_node(node, to.clone(), Method::Domain, is_implicit)
             }
@@ -212,9 +213,10 @@ impl Analyzer<'_> {
             // PostgreSQL casts each field of a row, which is done where the row is written.
             _ if from.name() == "record" => None,
             _ => {
-                let method = match TABLE.is_converted(&from, &below) {
-                    true => Method::Function,
-                    false => Method::Relabel,
+                let method = if TABLE.is_converted(&from, &below) {
+                    Method::Function
+                } else {
+                    Method::Relabel
                 };
                 self.cast_node(node, below, method, is_implicit)
             }
@@ -242,9 +244,10 @@ impl Analyzer<'_> {
         }
         let needs_length = to.has_modifier() && (is_converted || node.of.modifier != to.modifier);
         if needs_length || !is_converted && node.of.modifier != to.modifier {
-            let method = match needs_length && !to.is_array {
-                true => Method::Function,
-                false => Method::Relabel,
+            let method = if needs_length && !to.is_array {
+                Method::Function
+            } else {
+                Method::Relabel
             };
             return self.cast_node(self.coerce(node, to)?, to.clone(), method, is_implicit);
         }
@@ -253,9 +256,10 @@ impl Analyzer<'_> {
 
     /// Gives an untyped literal the type `text`.
     pub fn resolved(&self, node: Node) -> Option<Node> {
-        match node.of.is_unknown() {
-            true => self.coerce(node, &TEXT),
-            false => Some(node),
+        if node.of.is_unknown() {
+            self.coerce(node, &TEXT)
+        } else {
+            Some(node)
         }
     }
 
@@ -265,9 +269,10 @@ impl Analyzer<'_> {
         let common = common_type(&types)?;
         let nodes = nodes.into_iter().map(|node| self.coerce(node, &common));
         let nodes = nodes.collect::<Option<Vec<_>>>()?;
-        let of = match nodes.iter().all(|node| node.of == nodes[0].of) {
-            true => nodes[0].of.clone(),
-            false => common,
+        let of = if nodes.iter().all(|node| node.of == nodes[0].of) {
+            nodes[0].of.clone()
+        } else {
+            common
         };
         Some((nodes, of))
     }

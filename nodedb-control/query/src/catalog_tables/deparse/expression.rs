@@ -170,9 +170,10 @@ impl Analyzer<'_> {
             let empty = format!("ARRAY[]::{}", self.snapshot.type_text(&of)?);
             return Some(Node::form(Class::Closed, of, vec![text(empty)]));
         }
-        let to = match nodes.iter().any(|node| node.of.is_array) {
-            true => element.array(),
-            false => element.clone(),
+        let to = if nodes.iter().any(|node| node.of.is_array) {
+            element.array()
+        } else {
+            element.clone()
         };
         let nodes = nodes.into_iter().map(|node| self.cast(node, &to, false));
         Some(array_of(&nodes.collect::<Option<Vec<_>>>()?, &to))
@@ -236,9 +237,10 @@ impl Analyzer<'_> {
             parts.push(name(part)?);
             steps = rest;
         }
-        let mut node = match parts.is_empty() {
-            true => self.expr(root)?,
-            false => self.reference(&parts)?,
+        let mut node = if parts.is_empty() {
+            self.expr(root)?
+        } else {
+            self.reference(&parts)?
         };
         let is_subscript = |step: &AccessExpr| matches!(step, AccessExpr::Subscript(_));
         for group in steps.chunk_by(|a, b| is_subscript(a) && is_subscript(b)) {
@@ -271,9 +273,10 @@ impl Analyzer<'_> {
         let is_slice =
             |step: &AccessExpr| matches!(step, AccessExpr::Subscript(Subscript::Slice { .. }));
         let has_slice = steps.iter().any(is_slice);
-        let mut pieces = match container.is_column() || container.class() == Some(Class::Field) {
-            true => vec![container.plain()],
-            false => vec![text("("), container.plain(), text(")")],
+        let mut pieces = if container.is_column() || container.class() == Some(Class::Field) {
+            vec![container.plain()]
+        } else {
+            vec![text("("), container.plain(), text(")")]
         };
         for step in steps {
             let bounds = match step {
@@ -300,9 +303,10 @@ impl Analyzer<'_> {
             }
             pieces.extend([vec![text("[")], joined(printed, ":"), vec![text("]")]].concat());
         }
-        let of = match whole.name() == "jsonb" || has_slice {
-            true => whole,
-            false => whole.element()?,
+        let of = if whole.name() == "jsonb" || has_slice {
+            whole
+        } else {
+            whole.element()?
         };
         Some(Node::form(Class::Subscript, of, pieces))
     }

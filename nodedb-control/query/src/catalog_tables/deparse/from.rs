@@ -140,9 +140,10 @@ impl Analyzer<'_> {
                 Some(side.remove(at).1)
             };
             let (a, b) = (take(&mut left)?, take(&mut right)?);
-            let of = match a.of == b.of {
-                true => a.of.clone(),
-                false => common_type(&[a.of.clone(), b.of.clone()])?,
+            let of = if a.of == b.of {
+                a.of.clone()
+            } else {
+                common_type(&[a.of.clone(), b.of.clone()])?
             };
             let node = match kind {
                 "" | " LEFT" if a.of == of => a,

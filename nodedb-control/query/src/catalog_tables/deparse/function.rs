@@ -215,12 +215,13 @@ impl Analyzer<'_> {
             let before = is_list.then(|| text("VARIADIC ")).into_iter().chain(label);
             before.chain([node.shown()]).collect::<Vec<_>>()
         };
-        let pieces = match given.is_star {
-            true => vec![text("*")],
-            false => joined(
+        let pieces = if given.is_star {
+            vec![text("*")]
+        } else {
+            joined(
                 call.arguments.iter().take(count).enumerate().map(argument),
                 ", ",
-            ),
+            )
         };
         Some((call, pieces))
     }

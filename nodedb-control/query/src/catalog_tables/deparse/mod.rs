@@ -51,9 +51,10 @@ pub(super) use writer::Layout;
 
 /// Returns the stored text of a condition, with the parentheses that its layout has.
 fn enclosed(text: &str, is_pretty: bool) -> String {
-    match is_pretty {
-        true => bare(text),
-        false => parenthesized(text),
+    if is_pretty {
+        bare(text)
+    } else {
+        parenthesized(text)
     }
 }
 
@@ -76,9 +77,10 @@ impl Analyzer<'_> {
     /// Prints an expression whose value is assigned to the type `to`.
     fn assignment(&mut self, text: &str, to: &Type, layout: Layout) -> Option<String> {
         let node = self.parsed(text)?;
-        let to = match to.name().starts_with("any") {
-            true => node.of.clone(),
-            false => to.clone(),
+        let to = if to.name().starts_with("any") {
+            node.of.clone()
+        } else {
+            to.clone()
         };
         self.printed(self.cast(node, &to, true)?.plain(), layout)
     }
@@ -105,9 +107,10 @@ impl Snapshot {
     ) -> Option<String> {
         let text = column.default.as_ref()?;
         let print = || {
-            let mut analyzer = match column.is_generated {
-                true => self.analyzer_over(table, text)?,
-                false => self.analyzer(text)?,
+            let mut analyzer = if column.is_generated {
+                self.analyzer_over(table, text)?
+            } else {
+                self.analyzer(text)?
             };
             analyzer.assignment(text, &self.type_of_column(column)?, Layout::of(is_pretty))
         };

@@ -255,9 +255,10 @@ impl Analyzer<'_> {
 
     fn between(&mut self, e: &Expr, low: &Expr, high: &Expr, is_negated: bool) -> Option<Node> {
         let (low, is_symmetric) = extension::lower_bound(low);
-        let (inner, outer, [above, below]) = match is_negated {
-            false => (Class::And, Class::Or, [">=", "<="]),
-            true => (Class::Or, Class::And, ["<", ">"]),
+        let (inner, outer, [above, below]) = if is_negated {
+            (Class::Or, Class::And, ["<", ">"])
+        } else {
+            (Class::And, Class::Or, [">=", "<="])
         };
         let orders = [(low, high), (high, low)];
         let mut ranges = Vec::new();
@@ -275,9 +276,10 @@ impl Analyzer<'_> {
 
     /// Two or more items without columns become an array. Each other item is compared by itself.
     fn in_list(&mut self, e: &Expr, list: &[Expr], is_negated: bool) -> Option<Node> {
-        let (symbol, class) = match is_negated {
-            false => ("=", Class::Or),
-            true => ("<>", Class::And),
+        let (symbol, class) = if is_negated {
+            ("<>", Class::And)
+        } else {
+            ("=", Class::Or)
         };
         if row_items(e).is_some() {
             let terms = list.iter().map(|item| self.written_binary(symbol, e, item));
@@ -322,9 +324,10 @@ impl Analyzer<'_> {
     }
 
     fn over_array(&self, left: Node, symbol: &str, array: Node, is_any: bool) -> Option<Node> {
-        let element = match array.of.is_unknown() {
-            true => Node::new(Kind::Literal(None), UNKNOWN),
-            false => Node::form(Class::Closed, array.of.underlying().element()?, Vec::new()),
+        let element = if array.of.is_unknown() {
+            Node::new(Kind::Literal(None), UNKNOWN)
+        } else {
+            Node::form(Class::Closed, array.of.underlying().element()?, Vec::new())
         };
         let call = self.operator(symbol, vec![left, element])?;
         let array = self.coerce(array, &call.arguments.get(1)?.of.array())?;

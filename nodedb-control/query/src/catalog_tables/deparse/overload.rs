@@ -139,9 +139,10 @@ impl Actual {
         let Some((is_compatible, shape)) = polymorphic(declared) else {
             return Some(declared.clone());
         };
-        let element = match is_compatible {
-            true => self.compatible.as_ref()?,
-            false => self.element.as_ref()?,
+        let element = if is_compatible {
+            self.compatible.as_ref()?
+        } else {
+            self.element.as_ref()?
         };
         match shape {
             "array" => Some(element.array()),

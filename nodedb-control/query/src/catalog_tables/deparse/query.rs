@@ -254,9 +254,10 @@ impl Analyzer<'_> {
             if !aliases.is_empty() {
                 head += &super::from::name_list(aliases.iter());
             }
-            match with.recursive {
-                true => self.ctes[first + at].1 = Some(renamed(columns)),
-                false => self.ctes.push((own, Some(renamed(columns)))),
+            if with.recursive {
+                self.ctes[first + at].1 = Some(renamed(columns));
+            } else {
+                self.ctes.push((own, Some(renamed(columns))));
             }
             let materialized = cte.materialized.as_ref().map(|words| format!("{words} "));
             let head = text(format!("{head} AS {}(", materialized.unwrap_or_default()));

@@ -229,9 +229,10 @@ impl Snapshot {
                 self.catalog.user_type(name)?.declared().data_type
             }
         };
-        match of.is_array {
-            true => array_type(element).ok(),
-            false => Some(element),
+        if of.is_array {
+            array_type(element).ok()
+        } else {
+            Some(element)
         }
     }
 
@@ -252,9 +253,10 @@ impl Snapshot {
             Base::BuiltIn(_) => {
                 let name = format_type(of.element_oid()?, of.modifier);
                 // The types of extensions are always in `public`.
-                match !self.sees_public() && self.extension_schema_of(of).is_some() {
-                    true => format!("{PUBLIC}.{name}"),
-                    false => name,
+                if !self.sees_public() && self.extension_schema_of(of).is_some() {
+                    format!("{PUBLIC}.{name}")
+                } else {
+                    name
                 }
             }
             Base::Enum(name) | Base::Row(name) | Base::Domain(name, _) => self.type_name(name),
@@ -271,9 +273,10 @@ impl Snapshot {
                 || catalog.view(other).is_some()
         };
         let is_found = self.session.path.find(None, name, exists) == *name;
-        match is_found && !is_built_in(name) || name.schema() == PG_CATALOG {
-            true => quoted(name),
-            false => qualified(name),
+        if is_found && !is_built_in(name) || name.schema() == PG_CATALOG {
+            quoted(name)
+        } else {
+            qualified(name)
         }
     }
 }

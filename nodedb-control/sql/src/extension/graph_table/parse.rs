@@ -217,14 +217,17 @@ fn bounds(parser: &mut Parser) -> ParseResult<Option<Quantifier>> {
     if !parser.consume_token(&Token::LBrace) {
         return Ok(None);
     }
-    let min = match parser.sees(",") {
-        true => number(0),
-        false => parser.expr()?,
+    let min = if parser.sees(",") {
+        number(0)
+    } else {
+        parser.expr()?
     };
-    let max = match parser.eat(",") {
-        false => Some(min.clone()),
-        true if *parser.ahead(0) == Token::RBrace => None,
-        true => Some(parser.expr()?),
+    let max = if !parser.eat(",") {
+        Some(min.clone())
+    } else if *parser.ahead(0) == Token::RBrace {
+        None
+    } else {
+        Some(parser.expr()?)
     };
     parser.expect_token(&Token::RBrace)?;
     Ok(Some(Quantifier { min, max }))

@@ -96,9 +96,10 @@ impl Snapshot {
             }
             None
         });
-        match edits.names.is_empty() {
-            true => Ok(expression),
-            false => nodedb_sql::parse::expression(&edits.text(&expression)),
+        if edits.names.is_empty() {
+            Ok(expression)
+        } else {
+            nodedb_sql::parse::expression(&edits.text(&expression))
         }
     }
 

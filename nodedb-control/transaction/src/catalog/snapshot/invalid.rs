@@ -51,12 +51,15 @@ impl Snapshot {
 
     /// Returns the indexes of a table for the binder, with the invalid ones marked.
     pub(super) fn indexes_with_state(&self, table: CollectionId) -> Vec<Arc<Index>> {
-        let with_state = |index: &Arc<Index>| match self.is_invalid(index) {
-            true => Arc::new(Index {
-                state: IndexState::Invalid,
-                ..Index::clone(index)
-            }),
-            false => index.clone(),
+        let with_state = |index: &Arc<Index>| {
+            if self.is_invalid(index) {
+                Arc::new(Index {
+                    state: IndexState::Invalid,
+                    ..Index::clone(index)
+                })
+            } else {
+                index.clone()
+            }
         };
         self.indexes_of(table).map(with_state).collect()
     }

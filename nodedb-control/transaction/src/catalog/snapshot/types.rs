@@ -75,9 +75,10 @@ impl Snapshot {
         let id = oid::object_of(given)?;
         let name = self.type_names.get(&id).or_else(|| self.names.get(&id))?;
         let own = self.named_type(name).ok()??.data_type;
-        match given == oid::of_type(id) {
-            true => Some(own),
-            false => Element::of(own).map(DataType::Array),
+        if given == oid::of_type(id) {
+            Some(own)
+        } else {
+            Element::of(own).map(DataType::Array)
         }
     }
 

@@ -63,9 +63,10 @@ impl TableLock {
         self.taken = Some(who);
         let others = self.writers.keys().copied();
         let others: Vec<TxnId> = others.filter(|writer| *writer != who).collect();
-        match others.is_empty() {
-            true => Ok(()),
-            false => Err(others),
+        if others.is_empty() {
+            Ok(())
+        } else {
+            Err(others)
         }
     }
 

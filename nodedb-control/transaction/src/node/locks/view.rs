@@ -68,9 +68,10 @@ pub(in crate::node) fn blockers(node: &Node, process_id: i32) -> Vec<i32> {
     let mut found = Vec::new();
     for wanted in all.iter().filter(|own| is_own(own) && !own.is_granted) {
         let blocks = |other: &&Request| {
-            let conflicts = match other.is_granted {
-                true => other.is_exclusive || wanted.is_exclusive,
-                false => other.is_exclusive && !wanted.is_exclusive,
+            let conflicts = if other.is_granted {
+                other.is_exclusive || wanted.is_exclusive
+            } else {
+                other.is_exclusive && !wanted.is_exclusive
             };
             conflicts && other.target == wanted.target && !is_own(other)
         };

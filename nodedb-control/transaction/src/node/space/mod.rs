@@ -177,9 +177,10 @@ impl Measurement {
     }
 
     fn primary_key(&self, table: &Collection) -> Size {
-        match table.has_primary_key() {
-            true => self.keys(table.id),
-            false => Size::default(),
+        if table.has_primary_key() {
+            self.keys(table.id)
+        } else {
+            Size::default()
         }
     }
 

@@ -156,14 +156,15 @@ pub async fn share(context: &StatementContext, collection: CollectionId) -> Resu
         .relations
         .enter(collection, (who, context.session), false)
         .is_ok();
-    let held = match is_free {
-        true => Held {
+    let held = if is_free {
+        Held {
             node: node.clone(),
             collection,
             who,
             is_exclusive: false,
-        },
-        false => Box::pin(wait_to_share(context, collection, who)).await?,
+        }
+    } else {
+        Box::pin(wait_to_share(context, collection, who)).await?
     };
     match command {
         Some(command) => {
@@ -205,12 +206,13 @@ pub(crate) async fn enter_planned(
         Some(command) => command.transaction.catalog_version(),
         None => context.worker.catalog.version(),
     };
-    match context.catalog_version == version {
-        true => Ok(held),
-        false => Err(Failure::new(
+    if context.catalog_version == version {
+        Ok(held)
+    } else {
+        Err(Failure::new(
             SqlState::SerializationFailure,
             "the schema has changed since the statement was planned",
-        )),
+        ))
     }
 }
 

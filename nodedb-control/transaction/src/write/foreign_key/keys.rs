@@ -27,9 +27,10 @@ impl Keys {
         values: impl Iterator<Item = &'v Value> + Clone,
     ) -> Result<()> {
         if values.clone().any(Value::is_null) {
-            return match reference.is_match_full && !values.clone().all(Value::is_null) {
-                true => Err(mixes_nulls(of, reference)),
-                false => Ok(()),
+            return if reference.is_match_full && !values.clone().all(Value::is_null) {
+                Err(mixes_nulls(of, reference))
+            } else {
+                Ok(())
             };
         }
         let entry = self.0.entry(key::of_all(values.clone())?);

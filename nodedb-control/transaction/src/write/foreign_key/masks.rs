@@ -38,9 +38,10 @@ pub(super) async fn check_action(
     if !of.masks_any(&who) {
         return Ok(());
     }
-    let assigned = match is_delete && !reference.set_columns.is_empty() {
-        true => &reference.set_columns,
-        false => &reference.columns,
+    let assigned = if is_delete && !reference.set_columns.is_empty() {
+        &reference.set_columns
+    } else {
+        &reference.columns
     };
     let checked = RunAs::owner_of(of).with_bind_context(&catalog, context, |binding| {
         let tables = Vec::from_iter(catalog.descendants(of).into_iter().chain([of]));

@@ -85,11 +85,12 @@ async fn refuse_graph(
     let catalog = command.transaction.catalog();
     let has_keys =
         || !table.references.is_empty() || catalog.references_to(table.id).next().is_some();
-    match catalog.is_in_graph(&table.name) && has_keys() {
-        true => Err(Failure::unsupported(
+    if catalog.is_in_graph(&table.name) && has_keys() {
+        Err(Failure::unsupported(
             "writing to a table of a property graph while foreign keys are off",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 
@@ -97,6 +98,26 @@ async fn refuse_graph(
 /// user could then replace a protected row by another with its key.
 fn postpones_restrict(context: &StatementContext, command: &Command) -> bool {
     command.transaction.deferred.replay.is_relaxed.get() && !context.info.end_user.is_restricted
+}
+
+/// Adds a check to `checks` for each foreign key for which the changed rows have new values.
+fn add_presence_checks(
+    written: &Written,
+    changes: &[Change],
+    checks: &mut Vec<Check>,
+) -> Result<()> {
+    let table = &written.collection;
+    for reference in &table.references {
+        let keys = new_references((table, &written.watched), changes, reference)?;
+        if !keys.is_empty() {
+            checks.push(Check::Present {
+                of: table.clone(),
+                reference: reference.clone(),
+                keys,
+            });
+        }
+    }
+    Ok(())
 }
 
 /// Enforces the foreign keys for one write. Referential actions run through `writer`. Checks that must wait for the end of
@@ -114,19 +135,8 @@ pub(super) async fn enforce(
     if are_ignored(context, table) {
         return Box::pin(refuse_graph(context, command, table)).await;
     }
-    for reference in table
-        .references
-        .iter()
-        .filter(|_| !written.has_locked_referenced)
-    {
-        let keys = new_references((table, &written.watched), changes, reference)?;
-        if !keys.is_empty() {
-            checks.push(Check::Present {
-                of: written.collection.clone(),
-                reference: reference.clone(),
-                keys,
-            });
-        }
+    if !written.has_locked_referenced {
+        add_presence_checks(written, changes, checks)?;
     }
     if changes.iter().all(|change| change.before.is_none()) {
         return Ok(());
@@ -154,9 +164,10 @@ pub(super) async fn enforce(
                 }
                 ReferenceAction::Restrict => {
                     let keys = removed.into_iter().map(|removed| removed.before).collect();
-                    match postpones_restrict(context, command) {
-                        true => checks.push(unused(keys)),
-                        false => Box::pin(check(context, command, unused(keys))).await?,
+                    if postpones_restrict(context, command) {
+                        checks.push(unused(keys))
+                    } else {
+                        Box::pin(check(context, command, unused(keys))).await?
                     }
                 }
                 _ => {
@@ -252,12 +263,11 @@ async fn referring(
             }
             let is_inherited = reference.to != written.collection.id;
             let reference = catalog.narrowed(reference, &written.collection);
-            let removed = match is_inherited && written.moved_to.is_some() {
-                true => {
-                    let updates = partitions::as_updates(written, changes, &reference)?;
-                    removed(written, &updates, &reference)?
-                }
-                false => removed(written, changes, &reference)?,
+            let removed = if is_inherited && written.moved_to.is_some() {
+                let updates = partitions::as_updates(written, changes, &reference)?;
+                removed(written, &updates, &reference)?
+            } else {
+                removed(written, changes, &reference)?
             };
             if !removed.is_empty() {
                 for table in std::iter::once(of).chain(catalog.descendants(of)) {
@@ -732,9 +742,10 @@ async fn present(
 ) -> Result<()> {
     let catalog = command.transaction.catalog();
     let to = target(&catalog, reference)?;
-    let missing = match to.is_partitioned() {
-        true => Box::pin(partitions::lock_keys(context, command, of, reference, keys)).await?,
-        false => lock_keys(context, command, of, reference, keys).await?,
+    let missing = if to.is_partitioned() {
+        Box::pin(partitions::lock_keys(context, command, of, reference, keys)).await?
+    } else {
+        lock_keys(context, command, of, reference, keys).await?
     };
     missing.map_or(Ok(()), |key| Err(not_present(of, reference, &to, &key)))
 }

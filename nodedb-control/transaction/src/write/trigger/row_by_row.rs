@@ -236,9 +236,10 @@ impl Writer<'_> {
         for batch in batches {
             for row in 0..batch.num_rows() {
                 self.context.deadline.check()?;
-                match is_instead {
-                    true => self.instead(batch, row).await?,
-                    false => self.row(batch, row).await?,
+                if is_instead {
+                    self.instead(batch, row).await?
+                } else {
+                    self.row(batch, row).await?
                 }
             }
         }
@@ -290,10 +291,11 @@ impl Writer<'_> {
                 waiting: LockWaiting::Wait,
             };
             if Box::pin(lock_rows(self.context, self.command, rows)).await? == [Locked::Rewritten] {
-                return Err(match has_called {
+                return Err(if has_called {
                     // PostgreSQL speaks of an update here, also for a deletion.
-                    true => changed_by_routine(false),
-                    false => changed_twice(),
+                    changed_by_routine(false)
+                } else {
+                    changed_twice()
                 });
             }
         }
@@ -475,9 +477,10 @@ impl Writer<'_> {
             .arbiters
             .iter()
             .any(|own| !own.exclusions.is_empty());
-        match inserted.rows.is_empty() || may_be_excluded {
-            true => foreign_key::check_unwritten(context, table, values).await,
-            false => Ok(()),
+        if inserted.rows.is_empty() || may_be_excluded {
+            foreign_key::check_unwritten(context, table, values).await
+        } else {
+            Ok(())
         }
     }
 

@@ -243,9 +243,10 @@ impl IndexMethod for Composite {
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         let entry = self.entry(row)?;
-        let null = match begins_with_null(&entry) {
-            true => entry_hash(surrogate.get(), &[]),
-            false => 0,
+        let null = if begins_with_null(&entry) {
+            entry_hash(surrogate.get(), &[])
+        } else {
+            0
         };
         Ok(entry_hash(surrogate.get(), &entry) ^ null)
     }

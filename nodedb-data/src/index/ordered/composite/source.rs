@@ -71,9 +71,10 @@ impl CompositeSource {
         let Predicate::InRanges(ranges) = &self.predicate else {
             return index.content.nulls.len();
         };
-        match self.gathered.is_done() {
-            true => self.gathered.met,
-            false => estimate(&index.content.values, ranges),
+        if self.gathered.is_done() {
+            self.gathered.met
+        } else {
+            estimate(&index.content.values, ranges)
         }
     }
 
@@ -107,9 +108,10 @@ impl CompositeSource {
     pub(super) fn block(&mut self, index: &Composite, block: u16, budget: &Budget) -> Step<Truth> {
         let of_block = |rows: &RowSet| rows.block(block).cloned().unwrap_or_default();
         let yes = of_block(self.gather(index, budget)?);
-        let mut unknown = match self.has_unknown {
-            true => of_block(&index.content.nulls),
-            false => BlockSet::new(),
+        let mut unknown = if self.has_unknown {
+            of_block(&index.content.nulls)
+        } else {
+            BlockSet::new()
         };
         // The block is answered; a spent budget stops the next call.
         budget.spend(BLOCK_OPERATION);

@@ -108,9 +108,10 @@ impl Condition {
         match self {
             Condition::In(picks, listed) => {
                 let values: Vec<_> = picks.iter().map(value).collect();
-                match listed {
-                    true => Op::Listed(List::new(values).unwrap()),
-                    false => Op::In(values),
+                if *listed {
+                    Op::Listed(List::new(values).unwrap())
+                } else {
+                    Op::In(values)
                 }
             }
             Condition::Range(low, high) => Op::Range {
@@ -220,9 +221,10 @@ fn compare(columns: &[usize], orders: &[ColumnOrder], a: Fields, b: Fields) -> s
         match (a.is_null(), b.is_null()) {
             (false, false) => {
                 let ascending = key::of(a).unwrap().cmp(&key::of(b).unwrap());
-                match order.descending {
-                    true => ascending.reverse(),
-                    false => ascending,
+                if order.descending {
+                    ascending.reverse()
+                } else {
+                    ascending
                 }
             }
             (a, b) if order.nulls_first => b.cmp(&a),

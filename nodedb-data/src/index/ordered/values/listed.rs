@@ -130,9 +130,10 @@ impl Values {
                     else {
                         break;
                     };
-                    match walk.keys.key().is_some_and(|key| value.starts_with(key)) {
-                        true => walk.from = Some((value.to_vec(), block, 0)),
-                        false => walk.next_key(),
+                    if walk.keys.key().is_some_and(|key| value.starts_with(key)) {
+                        walk.from = Some((value.to_vec(), block, 0));
+                    } else {
+                        walk.next_key()
                     }
                 }
             }

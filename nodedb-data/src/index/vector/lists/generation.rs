@@ -70,9 +70,10 @@ impl Generation {
     /// Records that a commit has changed the vector of a row. `changes` counts the old vector and the new one.
     pub(super) fn note_change(&mut self, row: u32, needs_code: bool, changes: u64) {
         self.drift = self.drift.saturating_add(changes);
-        match needs_code && self.exists() {
-            true => self.waiting.insert(row),
-            false => self.waiting.remove(row),
+        if needs_code && self.exists() {
+            self.waiting.insert(row);
+        } else {
+            self.waiting.remove(row);
         };
     }
 

@@ -146,9 +146,10 @@ impl Lists {
     }
 
     fn listed_rows(&self) -> u64 {
-        match self.current.exists() {
-            true => self.rows.len().saturating_sub(self.current.waiting.len()),
-            false => 0,
+        if self.current.exists() {
+            self.rows.len().saturating_sub(self.current.waiting.len())
+        } else {
+            0
         }
     }
 
@@ -248,9 +249,10 @@ impl Lists {
                 epoch: Some(self.epoch),
                 ..Coverage::default()
             };
-            coverage.found.union(match self.current.exists() {
-                true => &self.current.waiting,
-                false => &self.rows,
+            coverage.found.union(if self.current.exists() {
+                &self.current.waiting
+            } else {
+                &self.rows
             });
             pay(budget, self.set_units())?;
         }

@@ -287,14 +287,16 @@ impl ListSearch {
                     open.next_page += 1;
                     self.scan(&page, probe.metric())
                 }
-                _ => match self.open_next(lists) {
-                    true => (2 + self.order.reads - reads) * points.units(),
-                    false if self.passed.is_empty() => break,
-                    false => {
+                _ => {
+                    if self.open_next(lists) {
+                        (2 + self.order.reads - reads) * points.units()
+                    } else if self.passed.is_empty() {
+                        break;
+                    } else {
                         self.is_measuring = true;
                         1
                     }
-                },
+                }
             };
             pay(budget, units)?;
         }

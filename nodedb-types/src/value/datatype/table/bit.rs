@@ -83,12 +83,15 @@ pub(super) static VARBIT_DEFINITION: TypeDefinition = TypeDefinition {
     methods: Some(&METHODS),
     length_modifier: Some(LengthModifier {
         max: BITS_MAX,
-        check: |stored, length| match Bits(stored).len() <= length {
-            true => Ok(()),
-            false => Err(Failure::new(
-                SqlState::StringTooLong,
-                format!("bit string too long for type bit varying({length})"),
-            )),
+        check: |stored, length| {
+            if Bits(stored).len() <= length {
+                Ok(())
+            } else {
+                Err(Failure::new(
+                    SqlState::StringTooLong,
+                    format!("bit string too long for type bit varying({length})"),
+                ))
+            }
         },
     }),
     ..TypeDefinition::new(VARBIT, VARYING.oid, "bit varying")

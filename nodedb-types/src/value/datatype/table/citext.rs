@@ -71,12 +71,12 @@ pub(super) static DEFINITION: TypeDefinition = TypeDefinition {
 /// Converts text to the lower-case form in which `citext` values are compared. The number of characters stays the
 /// same.
 pub fn folded(text: &str) -> String {
-    match text.is_ascii() {
-        true => text.to_ascii_lowercase(),
-        false => text
-            .chars()
+    if text.is_ascii() {
+        text.to_ascii_lowercase()
+    } else {
+        text.chars()
             .flat_map(|c| c.to_lowercase().take(1))
-            .collect(),
+            .collect()
     }
 }
 

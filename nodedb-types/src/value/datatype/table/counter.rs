@@ -29,9 +29,10 @@ fn is_wide(of: DataType) -> bool {
 }
 
 fn stored(of: DataType, count: u64) -> Datum {
-    Datum::Int8(match is_wide(of) {
-        true => count.cast_signed() ^ i64::MIN,
-        false => i64::from(count as u32),
+    Datum::Int8(if is_wide(of) {
+        count.cast_signed() ^ i64::MIN
+    } else {
+        i64::from(count as u32)
     })
 }
 

@@ -219,9 +219,10 @@ impl<'a> Fragment<'a> {
 
     /// Follows one step of a path: a key in an object, or an index in an array.
     pub fn step(self, step: &str) -> Option<Fragment<'a>> {
-        match self.0.starts_with('[') {
-            true => self.element(step.parse().ok()?),
-            false => self.member(step),
+        if self.0.starts_with('[') {
+            self.element(step.parse().ok()?)
+        } else {
+            self.member(step)
         }
     }
 

@@ -175,9 +175,10 @@ impl Address {
 
     /// Formats the address as `address/prefix`, but omits the prefix length for a single host.
     pub fn abbreviated(self) -> String {
-        match self.prefix == self.width {
-            true => self.host(),
-            false => self.with_length(),
+        if self.prefix == self.width {
+            self.host()
+        } else {
+            self.with_length()
         }
     }
 }

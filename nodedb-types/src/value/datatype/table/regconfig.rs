@@ -114,17 +114,18 @@ fn oid(value: &Value) -> Result<i64> {
 
 /// The OID and the name of every object of a type.
 fn objects(of: LogicalType) -> impl Iterator<Item = (i64, String)> {
-    let (first, ending, others): (_, _, &[_]) = match of == CONFIGURATION {
-        true => (
+    let (first, ending, others): (_, _, &[_]) = if of == CONFIGURATION {
+        (
             FIRST_DICTIONARY + 1,
             "",
             &[(SIMPLE_CONFIGURATION, "simple")],
-        ),
-        false => (
+        )
+    } else {
+        (
             FIRST_DICTIONARY,
             "_stem",
             &[(SIMPLE_DICTIONARY, "simple"), (UNACCENT, "unaccent")],
-        ),
+        )
     };
     let languages = (first..).step_by(2).zip(LANGUAGES);
     let others = others.iter().map(|(oid, name)| (*oid, (*name).to_owned()));

@@ -179,17 +179,20 @@ fn stored(dimensions: i64, entries: &[(i64, f32)]) -> Result<Datum> {
             return Err(out_of_bounds());
         }
         if position <= last {
-            return Err(data(match position == last {
-                true => "sparsevec indices must not contain duplicates",
-                false => "sparsevec indices must be in ascending order",
+            return Err(data(if position == last {
+                "sparsevec indices must not contain duplicates"
+            } else {
+                "sparsevec indices must be in ascending order"
             }));
         }
         last = position;
         vector::check_element_as(NAME, x)?;
-        let words = match x > 0.0 {
-            true => [!(position as u32), x.to_bits() ^ SIGN],
-            false if x == 0.0 => continue,
-            false => [position as u32, !x.to_bits()],
+        let words = if x > 0.0 {
+            [!(position as u32), x.to_bits() ^ SIGN]
+        } else if x == 0.0 {
+            continue;
+        } else {
+            [position as u32, !x.to_bits()]
         };
         bytes.extend(words.map(u32::to_be_bytes).as_flattened());
     }

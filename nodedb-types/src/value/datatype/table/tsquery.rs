@@ -133,12 +133,13 @@ pub enum Node {
 
 fn above(height: usize) -> Result<Height> {
     budget::tick();
-    match height < TSQUERY_DEPTH_MAX {
-        true => Ok(Height(height + 1)),
-        false => Err(Failure::new(
+    if height < TSQUERY_DEPTH_MAX {
+        Ok(Height(height + 1))
+    } else {
+        Err(Failure::new(
             SqlState::StatementTooComplex,
             format!("tsquery is nested more than {TSQUERY_DEPTH_MAX} levels deep"),
-        )),
+        ))
     }
 }
 
@@ -354,9 +355,10 @@ pub fn parse(text: &str) -> Result<Option<Node>> {
         return Ok(None);
     }
     let root = expression(&mut scan, 0, 0)?;
-    match scan.has_more() {
-        true => Err(scan.fail("syntax error")),
-        false => Ok(Some(root)),
+    if scan.has_more() {
+        Err(scan.fail("syntax error"))
+    } else {
+        Ok(Some(root))
     }
 }
 
@@ -445,9 +447,10 @@ fn receive(mut bytes: &[u8]) -> Result<Datum> {
     let count = take(&mut bytes).map(u32::from_be_bytes);
     let root = (count > Some(0)).then(|| node(&mut bytes, 0)).flatten();
     let found = root.as_ref().map_or(0, |root| root.nodes().count());
-    match bytes.is_empty() && count == Some(found as u32) {
-        true => encode(root.as_ref()),
-        false => Err(bad_binary(NAME)),
+    if bytes.is_empty() && count == Some(found as u32) {
+        encode(root.as_ref())
+    } else {
+        Err(bad_binary(NAME))
     }
 }
 

@@ -257,9 +257,10 @@ impl<'a> Scan<'a> {
                 None => break,
             }
         }
-        match word.is_empty() {
-            true => Err(self.fail("syntax error")),
-            false => Ok(word),
+        if word.is_empty() {
+            Err(self.fail("syntax error"))
+        } else {
+            Ok(word)
         }
     }
 

@@ -9,9 +9,10 @@
 /// Returns the shortest digits of a finite `f64` as PostgreSQL chooses them, in the form `d.ddde-x`.
 pub(super) fn float8(value: f64) -> String {
     let (shortest, binary) = (format!("{value:e}"), of_double(value));
-    match binary.is_plain(&shortest) {
-        true => shortest,
-        false => choose_double(value, &shortest, binary),
+    if binary.is_plain(&shortest) {
+        shortest
+    } else {
+        choose_double(value, &shortest, binary)
     }
 }
 

@@ -157,9 +157,12 @@ impl Numbers {
         } else {
             self.below(rows_max) + 1
         };
-        let mut value = |pool: &[Value]| match self.one_in(5) {
-            true => Value::Null,
-            false => self.of(pool),
+        let mut value = |pool: &[Value]| {
+            if self.one_in(5) {
+                Value::Null
+            } else {
+                self.of(pool)
+            }
         };
         let rows = (0..rows).map(|_| pools.iter().map(|(_, pool)| value(pool)).collect());
         let rows = rows.collect();
@@ -176,9 +179,10 @@ impl Numbers {
             self.relation(&pools, rows_max),
             self.relation(&pools, rows_max),
         );
-        let mode = match self.one_in(3) {
-            true => JoinMode::Mark,
-            false => self.of(&MODES),
+        let mode = if self.one_in(3) {
+            JoinMode::Mark
+        } else {
+            self.of(&MODES)
         };
         let types = left.types.clone();
         let operand = |at: usize| column(at, types[at]);
@@ -239,9 +243,10 @@ fn compared(op: CompareOp, l: &Value, r: &Value) -> Option<bool> {
 /// `AND` with three values.
 fn all(terms: impl Iterator<Item = Option<bool>>) -> Option<bool> {
     let terms: Vec<_> = terms.collect();
-    match terms.contains(&Some(false)) {
-        true => Some(false),
-        false => (!terms.contains(&None)).then_some(true),
+    if terms.contains(&Some(false)) {
+        Some(false)
+    } else {
+        (!terms.contains(&None)).then_some(true)
     }
 }
 
@@ -255,9 +260,10 @@ impl Naive<'_> {
     fn is_pair(&self, l: &Row, r: &Row) -> bool {
         let keys = self.spec.keys.iter().all(|key| {
             let (l, r) = (value(&key.left, l), value(&key.right, r));
-            match l.is_null() || r.is_null() {
-                true => key.nulls_match && l.is_null() && r.is_null(),
-                false => compared(CompareOp::Eq, l, r) == Some(true),
+            if l.is_null() || r.is_null() {
+                key.nulls_match && l.is_null() && r.is_null()
+            } else {
+                compared(CompareOp::Eq, l, r) == Some(true)
             }
         });
         keys && self.spec.filter.as_ref().is_none_or(|filter| {
@@ -274,10 +280,12 @@ impl Naive<'_> {
             all(comparisons.map(|(op, left, right)| compared(*op, value(left, l), value(right, r))))
         };
         let results: Vec<Option<bool>> = matches.iter().map(one).collect();
-        match results.contains(&Some(true)) {
-            true => Value::Bool(true),
-            false if results.contains(&None) => Value::Null,
-            false => Value::Bool(false),
+        if results.contains(&Some(true)) {
+            Value::Bool(true)
+        } else if results.contains(&None) {
+            Value::Null
+        } else {
+            Value::Bool(false)
         }
     }
 

@@ -45,9 +45,10 @@ fn short_frames_are_summed_from_the_first_row_on() {
     let given = sums(&floats, FrameBound::CurrentRow, FrameBound::Following(None));
     for (at, sum) in given.iter().enumerate() {
         let in_order = floats[at..].iter().fold(0.0, |sum, x| sum + x);
-        match at < 200 - 64 {
-            true => assert!((sum - in_order).abs() < 1e-12, "{sum}, {in_order}"),
-            false => assert_eq!(*sum, in_order),
+        if at < 200 - 64 {
+            assert!((sum - in_order).abs() < 1e-12, "{sum}, {in_order}")
+        } else {
+            assert_eq!(*sum, in_order)
         }
     }
 }

@@ -74,10 +74,8 @@ fn whole(value: &Value) -> Option<i64> {
 fn random_rows(random: &mut Random, order: DataType) -> Vec<Row> {
     let partitions = 1 + random.below(4);
     let values = 1 + random.below(12);
-    let or_null = |random: &mut Random, value: Value| match random.chance(8) {
-        true => Value::Null,
-        false => value,
-    };
+    let or_null =
+        |random: &mut Random, value: Value| if random.chance(8) { Value::Null } else { value };
     (0..random.below(60))
         .map(|_| {
             let partition = Value::Int4(random.below(partitions) as i32);
@@ -209,9 +207,10 @@ impl Part<'_> {
             FrameUnits::Groups => (self.group(row), self.group(of) + distance),
             FrameUnits::Range => match (whole(self.key(row)), whole(self.key(of))) {
                 (Some(this), Some(own)) if offset.is_some() => {
-                    let direction = match self.key.is_some_and(|key| key.descending) {
-                        true => -1,
-                        false => 1,
+                    let direction = if self.key.is_some_and(|key| key.descending) {
+                        -1
+                    } else {
+                        1
                     };
                     (direction * this, direction * own + distance)
                 }
@@ -363,9 +362,10 @@ fn random_calls_give_what_their_definitions_say() {
         let mut key = ascending(ORDER, order);
         key.descending = random.chance(2);
         key.nulls_first = random.chance(2);
-        let partition = match random.chance(3) {
-            true => Vec::new(),
-            false => vec![column(PARTITION, DataType::Int4)],
+        let partition = if random.chance(3) {
+            Vec::new()
+        } else {
+            vec![column(PARTITION, DataType::Int4)]
         };
         let is_ordered = !random.chance(5);
         let calls: Vec<WindowCall> = (0..1 + random.below(3))
@@ -376,9 +376,10 @@ fn random_calls_give_what_their_definitions_say() {
                 } else {
                     vec![]
                 },
-                frame: match is_ordered {
-                    true => random_frame(&mut random, order),
-                    false => None,
+                frame: if is_ordered {
+                    random_frame(&mut random, order)
+                } else {
+                    None
                 },
                 ..random_call(&mut random)
             })

@@ -87,9 +87,10 @@ fn operands(e: &ast::Expr) -> Vec<&ast::Expr> {
     };
     // A comparison of rows may have a subquery of several columns.
     let is_row = |e: &&E| crate::bind::row::row_of(without_parentheses(e)).is_some();
-    match all.iter().any(is_row) {
-        true => Vec::new(),
-        false => all,
+    if all.iter().any(is_row) {
+        Vec::new()
+    } else {
+        all
     }
 }
 

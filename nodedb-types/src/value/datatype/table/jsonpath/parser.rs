@@ -36,9 +36,10 @@ impl Path {
         };
         let is_strict = !parser.keyword("lax") && parser.keyword("strict");
         let root = parser.expression(OR)?;
-        match parser.rest.is_empty() {
-            true => Ok(Path { is_strict, root }),
-            false => Err(parser.unexpected()),
+        if parser.rest.is_empty() {
+            Ok(Path { is_strict, root })
+        } else {
+            Err(parser.unexpected())
         }
     }
 }
@@ -81,9 +82,10 @@ impl Parser {
     }
 
     fn need(&mut self, wanted: &'static str) -> Result<()> {
-        match self.symbol(wanted) || self.keyword(wanted) {
-            true => Ok(()),
-            false => Err(self.unexpected()),
+        if self.symbol(wanted) || self.keyword(wanted) {
+            Ok(())
+        } else {
+            Err(self.unexpected())
         }
     }
 
@@ -98,12 +100,13 @@ impl Parser {
     fn deepen(&mut self) -> Result<()> {
         budget::tick();
         self.deepest += 1;
-        match self.deepest > JSONPATH_DEPTH_MAX {
-            true => Err(Failure::new(
+        if self.deepest > JSONPATH_DEPTH_MAX {
+            Err(Failure::new(
                 SqlState::StatementTooComplex,
                 format!("jsonpath is nested more than {JSONPATH_DEPTH_MAX} levels deep"),
-            )),
-            false => Ok(()),
+            ))
+        } else {
+            Ok(())
         }
     }
 
@@ -313,9 +316,10 @@ impl Parser {
             self.deepen()?;
             steps.push(step);
         }
-        Ok(match steps.is_empty() {
-            true => start,
-            false => Expression::Chain(Box::new(start), steps),
+        Ok(if steps.is_empty() {
+            start
+        } else {
+            Expression::Chain(Box::new(start), steps)
         })
     }
 

@@ -30,9 +30,10 @@ pub(crate) fn format_in(value: &Value, style: &Style, out: &mut String) {
 
 pub(super) fn parse(text: &str, kind: Kind, of: DataType, style: &Style) -> Result<Vec<Range>> {
     let mut reader = Reader(text.chars().peekable());
-    let (what, written) = match of == kind.multirange {
-        true => ("multirange", reader.list()),
-        false => ("range", reader.range().map(|range| vec![range])),
+    let (what, written) = if of == kind.multirange {
+        ("multirange", reader.list())
+    } else {
+        ("range", reader.range().map(|range| vec![range]))
     };
     let Some(written) = written.filter(|_| reader.next().is_none()) else {
         let message = format!("malformed {what} literal: \"{text}\"");
