@@ -1,14 +1,11 @@
 //! The sockets on which a node takes clients.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use nodedb_control::worker::pool::Pool;
-use nodedb_protocol::stream::Stream;
-use nodedb_protocol::{http, line, sql_ports};
-use nodedb_transaction::node::Worker;
+use nodedb_protocol::{Serve, http, line, sql_ports};
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::{Failure, Result, SqlState};
 
@@ -114,14 +111,12 @@ impl Sockets {
     /// Starts accepting clients of all protocols on the workers of `pool`. If those workers stop, the sockets stay open,
     /// and new clients wait until this method is called with another pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_transaction::node::Node>) -> Result<()> {
-        for (socket, usual) in [
-            (&self.pg, Protocol::Postgres),
-            (&self.native, Protocol::Native),
-        ] {
-            accept(socket, pool, node, move |stream, worker| {
-                sql_ports::serve(stream, worker, usual)
-            })?;
-        }
+        accept(&self.pg, pool, node, |stream, worker| {
+            sql_ports::serve(stream, worker, Protocol::Postgres)
+        })?;
+        accept(&self.native, pool, node, |stream, worker| {
+            sql_ports::serve(stream, worker, Protocol::Native)
+        })?;
         if let Some(unix) = &self.unix {
             let socket = unix
                 .listener
@@ -156,16 +151,12 @@ impl Sockets {
 }
 
 /// Accepts the connections of a socket on the first worker, until the node stops.
-fn accept<F, W>(
+fn accept(
     socket: &TcpListener,
     pool: &Pool,
     node: &Arc<nodedb_transaction::node::Node>,
-    serve: F,
-) -> Result<()>
-where
-    F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
-    W: Future<Output = ()> + 'static,
-{
+    serve: Serve,
+) -> Result<()> {
     let (socket, workers, node) = (duplicate(socket)?, pool.clone(), node.clone());
     pool.submit_to_first(Box::new(move |_| {
         Box::pin(async move {

@@ -1,5 +1,6 @@
 //! `CREATE TOKEN` and `DROP TOKEN`.
 
+use futures::future::LocalBoxFuture;
 use nodedb_expr::function::add_in;
 use nodedb_transaction::node::activity::now_us;
 use nodedb_transaction::random::random;
@@ -51,63 +52,67 @@ fn check_permitted(ddl: &DdlContext, role: &Role) -> Result<()> {
 
 /// Creates an access token for a role, and returns the secret that clients log in with. Only a hash is stored, so the
 /// secret cannot be retrieved later.
-pub async fn create(
-    ddl: &DdlContext,
+pub fn create<'a>(
+    ddl: &'a DdlContext,
     name: String,
-    role: &str,
+    role: &'a str,
     valid_for: Interval,
     restriction: Option<access_token::Restriction>,
-    stop: &mut Stop,
-) -> Result<String> {
-    let may = |role: &Role| check_permitted(ddl, role);
-    let mut role = held(ddl, role, may, stop).await?;
-    if role.tokens.iter().any(|token| token.name == name) {
-        return Err(duplicate(SqlState::DuplicateObject, "token", &name));
-    }
-    if role.tokens.len() >= ACCESS_TOKENS_MAX {
-        let message = format!("a role has at most {ACCESS_TOKENS_MAX} tokens");
-        let hint = "Use DROP TOKEN to remove tokens that are no longer needed.";
-        return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
-    }
-    if restriction.is_some() {
-        end_user::check_version(ddl)?;
-        end_user::check_restrictable(&role)?;
-    }
-    let created = now_us(&ddl.worker().node.clock);
-    let valid_until = expiry(created, valid_for, &ddl.context.info.style.zone)?;
-    let text = access_token::new_text(role.id, random()?);
-    role.tokens.push(AccessToken {
-        name,
-        hash: access_token::hash(&text),
-        created,
-        valid_until,
-        restriction,
-    });
-    write(ddl, role).await?;
-    Ok(text)
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<String>> {
+    Box::pin(async move {
+        let may = |role: &Role| check_permitted(ddl, role);
+        let mut role = held(ddl, role, may, stop).await?;
+        if role.tokens.iter().any(|token| token.name == name) {
+            return Err(duplicate(SqlState::DuplicateObject, "token", &name));
+        }
+        if role.tokens.len() >= ACCESS_TOKENS_MAX {
+            let message = format!("a role has at most {ACCESS_TOKENS_MAX} tokens");
+            let hint = "Use DROP TOKEN to remove tokens that are no longer needed.";
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint));
+        }
+        if restriction.is_some() {
+            end_user::check_version(ddl)?;
+            end_user::check_restrictable(&role)?;
+        }
+        let created = now_us(&ddl.worker().node.clock);
+        let valid_until = expiry(created, valid_for, &ddl.context.info.style.zone)?;
+        let text = access_token::new_text(role.id, random()?);
+        role.tokens.push(AccessToken {
+            name,
+            hash: access_token::hash(&text),
+            created,
+            valid_until,
+            restriction,
+        });
+        write(ddl, role).await?;
+        Ok(text)
+    })
 }
 
-pub async fn drop_token(
-    ddl: &DdlContext,
-    name: &str,
-    role: &str,
+pub fn drop_token<'a>(
+    ddl: &'a DdlContext,
+    name: &'a str,
+    role: &'a str,
     if_exists: bool,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let may = |role: &Role| check_permitted(ddl, role);
-    let mut role = match held(ddl, role, may, stop).await {
-        Err(failure) if failure.code() == SqlState::UndefinedObject => {
-            return missing(SqlState::UndefinedObject, "role", role, if_exists);
-        }
-        held => held?,
-    };
-    check_permitted(ddl, &role)?;
-    let Some(at) = role.tokens.iter().position(|token| token.name == name) else {
-        return missing(SqlState::UndefinedObject, "token", name, if_exists);
-    };
-    role.tokens.remove(at);
-    write(ddl, role).await?;
-    Ok(Outcome::Done)
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let may = |role: &Role| check_permitted(ddl, role);
+        let mut role = match held(ddl, role, may, stop).await {
+            Err(failure) if failure.code() == SqlState::UndefinedObject => {
+                return missing(SqlState::UndefinedObject, "role", role, if_exists);
+            }
+            held => held?,
+        };
+        check_permitted(ddl, &role)?;
+        let Some(at) = role.tokens.iter().position(|token| token.name == name) else {
+            return missing(SqlState::UndefinedObject, "token", name, if_exists);
+        };
+        role.tokens.remove(at);
+        write(ddl, role).await?;
+        Ok(Outcome::Done)
+    })
 }
 
 #[cfg(test)]

@@ -16,6 +16,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::Files;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::object::Kind;
@@ -170,11 +171,7 @@ pub async fn run<T>(
             let before = ddl.catalog();
             ddl.keep_database(stop).await?;
             let output = task(&ddl, stop).await?;
-            Box::pin(object::literals::follow(&ddl, &before, stop)).await?;
-            Box::pin(object::indirect::after_statement(&ddl, &before, stop)).await?;
-            Box::pin(object::user_type::check_cascaded(&ddl, &before, stop)).await?;
-            Box::pin(ddl.lock_changed(stop)).await?;
-            Box::pin(object::hold_used(&ddl, &before, stop)).await?;
+            finish(&ddl, &before, stop).await?;
             Ok(output)
         };
         let outcome: Result<T> = Box::pin(whole).await;
@@ -182,7 +179,7 @@ pub async fn run<T>(
         let has_lost_type =
             matches!(&outcome, Err(f) if f.code() == SqlState::Internal) && ddl.has_lost_type();
         let has_opened_files = match &files {
-            Some(files) => Box::pin(files.open_wanted(&ddl.context)).await?,
+            Some(files) => files.open_wanted(&ddl.context).await?,
             None => false,
         };
         if !has_opened_files {
@@ -223,7 +220,7 @@ impl DdlContext {
         };
         let found = find();
         if let Some(id) = found {
-            Box::pin(table::take(&self.context, &self.command, id)).await?;
+            table::take(&self.context, &self.command, id).await?;
         }
         if find() != found || !definition.is_same([&self.attempt.start, &published(&self.context)])
         {
@@ -273,4 +270,19 @@ impl DdlContext {
         }
         Ok(())
     }
+}
+
+/// Updates and locks what depends on the changes of an attempt. `before` is the catalog at its beginning.
+fn finish<'a>(
+    ddl: &'a DdlContext,
+    before: &'a Arc<Snapshot>,
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        Box::pin(object::literals::follow(ddl, before, stop)).await?;
+        Box::pin(object::indirect::after_statement(ddl, before, stop)).await?;
+        Box::pin(object::user_type::check_cascaded(ddl, before, stop)).await?;
+        Box::pin(ddl.lock_changed(stop)).await?;
+        Box::pin(object::hold_used(ddl, before, stop)).await
+    })
 }

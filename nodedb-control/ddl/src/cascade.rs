@@ -8,6 +8,7 @@
 
 use std::collections::BTreeSet;
 
+use futures::future::LocalBoxFuture;
 use nodedb_sql::name::ident;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_transaction::catalog::Snapshot;
@@ -28,25 +29,27 @@ const LISTED_MAX: usize = 100;
 ///
 /// With `cascade`, other dependent objects are dropped too, and the returned notices name them. Without it, such a
 /// dependent makes the call fail with 2BP01.
-pub async fn drop_all(
-    ddl: &DdlContext,
-    targets: &[Address],
+pub fn drop_all<'a>(
+    ddl: &'a DdlContext,
+    targets: &'a [Address],
     cascade: bool,
-    stop: &mut Stop,
-) -> Result<Vec<Failure>> {
-    let all = lock_all(ddl, || with_partitions(&ddl.catalog(), targets), stop).await?;
-    let catalog = ddl.catalog();
-    let edges = all.iter().flat_map(|target| edges_to(&catalog, target));
-    let edges = closure(&catalog, edges.collect(), &all);
-    let mut notices = report(&catalog, targets, &edges, cascade)?;
-    // The policies are bound again afterwards, in case one needs something to which it has no edge.
-    let broken = ddl.broken_policies();
-    let doomed = Doomed::new(&all, &edges);
-    for target in targets {
-        notices.extend(remove(ddl, target, &doomed, stop).await?);
-    }
-    notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
-    Ok(notices)
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Vec<Failure>>> {
+    Box::pin(async move {
+        let all = lock_all(ddl, || with_partitions(&ddl.catalog(), targets), stop).await?;
+        let catalog = ddl.catalog();
+        let edges = all.iter().flat_map(|target| edges_to(&catalog, target));
+        let edges = closure(&catalog, edges.collect(), &all);
+        let mut notices = report(&catalog, targets, &edges, cascade)?;
+        // The policies are bound again afterwards, in case one needs something to which it has no edge.
+        let broken = ddl.broken_policies();
+        let doomed = Doomed::new(&all, &edges);
+        for target in targets {
+            notices.extend(remove(ddl, target, &doomed, stop).await?);
+        }
+        notices.extend(ddl.revalidate_policies(&broken, cascade, stop).await?);
+        Ok(notices)
+    })
 }
 
 /// Partitions go with their table, also without `CASCADE`.

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::{RowWrite, SchemaStep};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
@@ -298,66 +299,68 @@ impl DdlContext {
 }
 
 /// Creates a collection together with its unique `indexes`. The ids of the collection and the indexes are allocated here.
-pub async fn create_collection(
-    ddl: &DdlContext,
+pub fn create_collection<'a>(
+    ddl: &'a DdlContext,
     mut collection: Collection,
     mut indexes: Vec<Index>,
     if_not_exists: bool,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    super::table::sync::fit(&mut collection, || ddl.worker().node.clock.next().0)?;
-    key_value::check_constraints(&collection, indexes.iter())?;
-    collection.check_sharding()?;
-    collated::check_keys(&ddl.catalog(), &collection)?;
-    for index in &mut indexes {
-        collated::fit(&ddl.catalog(), &mut collection, index)?;
-    }
-    type_use::qualify_table(&ddl.catalog(), &mut collection);
-    let name = &collection.name;
-    if ddl.catalog().has_relation(name) {
-        let failure = duplicate(SqlState::DuplicateTable, "relation", name);
-        return exists(failure, if_not_exists);
-    }
-    match ddl.name(collection.relation_names(), stop).await {
-        Err(failure) if failure.code() == SqlState::DuplicateTable => {
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        super::table::sync::fit(&mut collection, || ddl.worker().node.clock.next().0)?;
+        key_value::check_constraints(&collection, indexes.iter())?;
+        collection.check_sharding()?;
+        collated::check_keys(&ddl.catalog(), &collection)?;
+        for index in &mut indexes {
+            collated::fit(&ddl.catalog(), &mut collection, index)?;
+        }
+        type_use::qualify_table(&ddl.catalog(), &mut collection);
+        let name = &collection.name;
+        if ddl.catalog().has_relation(name) {
+            let failure = duplicate(SqlState::DuplicateTable, "relation", name);
             return exists(failure, if_not_exists);
         }
-        named => named?,
-    }
-    for index in &indexes {
-        ddl.name(vec![index.name.clone()], stop).await?;
-    }
-    // A referenced table must not be dropped meanwhile, and later deletes there must see the new foreign keys.
-    let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
-    for id in referred.into_iter().filter(|id| *id != collection.id) {
-        let to = ddl.lock_exclusive(id, stop).await?;
-        key_value::check_referred(&to)?;
-        for reference in collection.references.iter().filter(|r| r.to == id) {
-            ddl.may_refer(&to, &reference.to_columns)?;
-            super::table::partition::referenced::lock_leaves(ddl, &to, reference, stop).await?;
+        match ddl.name(collection.relation_names(), stop).await {
+            Err(failure) if failure.code() == SqlState::DuplicateTable => {
+                return exists(failure, if_not_exists);
+            }
+            named => named?,
         }
-    }
-    super::table::sync::invalidate_references(&mut collection, &ddl.catalog());
-    let worker = ddl.worker();
-    let own = collection.id;
-    collection.id = object::new_id(ddl, stop).await?;
-    let to_itself = collection.references.iter_mut().filter(|r| r.to == own);
-    to_itself.for_each(|reference| reference.to = collection.id);
-    let collection = Arc::new(collection);
-    ddl.note(Change::MakeCollection(collection.clone()));
-    everywhere(worker, &SchemaStep::CreateCollection(collection.clone())).await?;
-    let row = system::collection_row(&collection, ddl.database())?;
-    let row = store::row_write(system::COLLECTIONS, &row)?;
-    ddl.write(system::COLLECTIONS, vec![row]).await?;
-    for mut index in indexes {
-        index.collection = collection.id;
-        let job = index_job(&ddl.context, &index);
-        let built = draw_and_build(ddl, &collection, index, &job, stop).await;
-        job.finish(built.as_ref().map(|_| ()));
-        let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
-        ddl.write(system::INDEXES, vec![row]).await?;
-    }
-    Ok(Outcome::Done)
+        for index in &indexes {
+            ddl.name(vec![index.name.clone()], stop).await?;
+        }
+        // A referenced table must not be dropped meanwhile, and later deletes there must see the new foreign keys.
+        let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
+        for id in referred.into_iter().filter(|id| *id != collection.id) {
+            let to = ddl.lock_exclusive(id, stop).await?;
+            key_value::check_referred(&to)?;
+            for reference in collection.references.iter().filter(|r| r.to == id) {
+                ddl.may_refer(&to, &reference.to_columns)?;
+                super::table::partition::referenced::lock_leaves(ddl, &to, reference, stop).await?;
+            }
+        }
+        super::table::sync::invalidate_references(&mut collection, &ddl.catalog());
+        let worker = ddl.worker();
+        let own = collection.id;
+        collection.id = object::new_id(ddl, stop).await?;
+        let to_itself = collection.references.iter_mut().filter(|r| r.to == own);
+        to_itself.for_each(|reference| reference.to = collection.id);
+        let collection = Arc::new(collection);
+        ddl.note(Change::MakeCollection(collection.clone()));
+        everywhere(worker, &SchemaStep::CreateCollection(collection.clone())).await?;
+        let row = system::collection_row(&collection, ddl.database())?;
+        let row = store::row_write(system::COLLECTIONS, &row)?;
+        ddl.write(system::COLLECTIONS, vec![row]).await?;
+        for mut index in indexes {
+            index.collection = collection.id;
+            let job = index_job(&ddl.context, &index);
+            let built = draw_and_build(ddl, &collection, index, &job, stop).await;
+            job.finish(built.as_ref().map(|_| ()));
+            let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
+            ddl.write(system::INDEXES, vec![row]).await?;
+        }
+        Ok(Outcome::Done)
+    })
 }
 
 /// Locks a table and its sequences for dropping them. False if it does not exist.

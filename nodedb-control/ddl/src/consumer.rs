@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_transaction::catalog::consumer::{self, AT_COMMIT, Position};
 use nodedb_transaction::catalog::pending::Change;
@@ -111,65 +112,76 @@ pub async fn delete_letters(ddl: &DdlContext, id: CollectionId) -> Result<()> {
 
 /// Cleans up after the event consumers that a statement has dropped. It deletes their stored state, their hidden change
 /// streams and their failed events (dead letters). `before` is the catalog at the start of the statement.
-pub async fn forget_dropped(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
-    let mut gone = consumer::all(before);
-    if gone.is_empty() {
-        return Ok(());
-    }
-    let present: BTreeSet<_> = consumer::all(&ddl.catalog())
-        .iter()
-        .map(|known| known.id)
-        .collect();
-    gone.retain(|old| !present.contains(&old.id));
-    for old in gone {
-        for feed in consumer::feeds(before, old.id) {
-            // A dropped table has taken its feeds out of the catalog.
-            while let Some(table) = ddl.catalog().stream(&feed.name).map(|now| now.collection) {
-                ddl.lock(Definition::Table(table)).await?;
-                table::take(&ddl.context, &ddl.command, table).await?;
-                let now = ddl.catalog().stream(&feed.name).cloned();
-                if let Some(now) = now.filter(|now| now.collection == table) {
-                    ddl.note(Change::DropFeed(now));
-                }
-            }
-            ddl.delete(system::STREAMS, Value::Int8(i64::from(feed.id.0)))
-                .await?;
-            let history = before.history(feed.id);
-            let keys = history
-                .iter()
-                .map(|entry| stream_history::key(feed.id, entry.number));
-            delete_all(ddl, system::STREAM_HISTORY, keys.collect()).await?;
+pub fn forget_dropped<'a>(
+    ddl: &'a DdlContext,
+    before: &'a Snapshot,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let mut gone = consumer::all(before);
+        if gone.is_empty() {
+            return Ok(());
         }
-        // First, so that no batch adds a dead letter afterwards.
-        ddl.delete(system::CONSUMERS, key(old.id)).await?;
-        let keys = letter_keys(ddl.worker(), old.id).await?;
-        delete_all(ddl, system::DEAD_LETTERS, keys).await?;
-    }
-    Ok(())
+        let present: BTreeSet<_> = consumer::all(&ddl.catalog())
+            .iter()
+            .map(|known| known.id)
+            .collect();
+        gone.retain(|old| !present.contains(&old.id));
+        for old in gone {
+            for feed in consumer::feeds(before, old.id) {
+                // A dropped table has taken its feeds out of the catalog.
+                while let Some(table) = ddl.catalog().stream(&feed.name).map(|now| now.collection) {
+                    ddl.lock(Definition::Table(table)).await?;
+                    table::take(&ddl.context, &ddl.command, table).await?;
+                    let now = ddl.catalog().stream(&feed.name).cloned();
+                    if let Some(now) = now.filter(|now| now.collection == table) {
+                        ddl.note(Change::DropFeed(now));
+                    }
+                }
+                ddl.delete(system::STREAMS, Value::Int8(i64::from(feed.id.0)))
+                    .await?;
+                let history = before.history(feed.id);
+                let keys = history
+                    .iter()
+                    .map(|entry| stream_history::key(feed.id, entry.number));
+                delete_all(ddl, system::STREAM_HISTORY, keys.collect()).await?;
+            }
+            // First, so that no batch adds a dead letter afterwards.
+            ddl.delete(system::CONSUMERS, key(old.id)).await?;
+            let keys = letter_keys(ddl.worker(), old.id).await?;
+            delete_all(ddl, system::DEAD_LETTERS, keys).await?;
+        }
+        Ok(())
+    })
 }
 
 /// Pauses the consumers whose owner the statement has changed, and returns a notice for each. This keeps the old
 /// owner's code from running with the new owner's privileges (S2). It skips consumer groups, and consumers whose old
 /// owner was a superuser.
-pub async fn pause_reassigned(ddl: &DdlContext, before: &Snapshot) -> Result<Vec<Failure>> {
-    let mut owners = BTreeMap::new();
-    owners.extend(consumer::all(before).iter().map(|old| (old.id, old.owner)));
-    let mut notices = Vec::new();
-    if owners.is_empty() {
-        return Ok(notices);
-    }
-    for new in consumer::all(&ddl.catalog()) {
-        let gains = |old: &RoleId| *old != new.owner && !before.authority(*old).is_superuser;
-        if new.kind != consumer::Kind::Group && owners.get(&new.id).is_some_and(gains) {
-            ddl.write(system::CONSUMERS, vec![Edit::Pause(true).of(new.id)?])
-                .await?;
-            let message = format!("consumer {} has a new owner and is paused", new.name);
-            let notice = Failure::new(SqlState::SuccessfulCompletion, message);
-            notices
-                .push(notice.with_hint("Check what it runs, then use ALTER CONSUMER ... RESUME."));
+pub fn pause_reassigned<'a>(
+    ddl: &'a DdlContext,
+    before: &'a Snapshot,
+) -> LocalBoxFuture<'a, Result<Vec<Failure>>> {
+    Box::pin(async move {
+        let mut owners = BTreeMap::new();
+        owners.extend(consumer::all(before).iter().map(|old| (old.id, old.owner)));
+        let mut notices = Vec::new();
+        if owners.is_empty() {
+            return Ok(notices);
         }
-    }
-    Ok(notices)
+        for new in consumer::all(&ddl.catalog()) {
+            let gains = |old: &RoleId| *old != new.owner && !before.authority(*old).is_superuser;
+            if new.kind != consumer::Kind::Group && owners.get(&new.id).is_some_and(gains) {
+                ddl.write(system::CONSUMERS, vec![Edit::Pause(true).of(new.id)?])
+                    .await?;
+                let message = format!("consumer {} has a new owner and is paused", new.name);
+                let notice = Failure::new(SqlState::SuccessfulCompletion, message);
+                notices.push(
+                    notice.with_hint("Check what it runs, then use ALTER CONSUMER ... RESUME."),
+                );
+            }
+        }
+        Ok(notices)
+    })
 }
 
 async fn delete_all(ddl: &DdlContext, collection: CollectionId, keys: Vec<Value>) -> Result<()> {

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
+use futures::future::LocalBoxFuture;
 use nodedb_transaction::catalog::object::Object;
 use nodedb_transaction::catalog::snapshot::RUN_REDIS_SCRIPTS;
 use nodedb_transaction::node::Worker;
@@ -114,15 +115,20 @@ fn dropped_database() -> Failure {
 
 impl DdlContext {
     /// Keeps the session's database from being dropped or copied until the transaction ends. Fails with 3D000 if it is gone.
-    pub(super) async fn keep_database(&self, stop: &mut Stop) -> Result<()> {
-        let session = self.worker().node.sessions.activity(self.context.session);
-        // `CREATE DATABASE` and `DROP DATABASE` run in a database that is not their session's.
-        if session.is_some_and(|session| session.database != self.database()) {
-            return Ok(());
-        }
-        self.share(contents_of(self.database()), stop).await?;
-        self.share(schema_changes_in(self.database()), stop).await?;
-        check_exists(self.worker())
+    pub(super) fn keep_database<'a>(
+        &'a self,
+        stop: &'a mut Stop,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let session = self.worker().node.sessions.activity(self.context.session);
+            // `CREATE DATABASE` and `DROP DATABASE` run in a database that is not their session's.
+            if session.is_some_and(|session| session.database != self.database()) {
+                return Ok(());
+            }
+            self.share(contents_of(self.database()), stop).await?;
+            self.share(schema_changes_in(self.database()), stop).await?;
+            check_exists(self.worker())
+        })
     }
 
     /// Locks the relations that a new definition refers to, so that they are not changed or dropped before the commit.

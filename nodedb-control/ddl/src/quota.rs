@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::share::{Claimant, allowance};
 use nodedb_planner::plan::Cost;
 use nodedb_transaction::catalog::pending::Change;
@@ -53,34 +54,36 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
 /// Checks that the definitions that a DDL statement has added or changed fit the catalog's memory limits. Call it at
 /// the end of the statement. `before` is the catalog at its start. `is_loading` is true while a superuser loads a dump,
 /// and turns off the size limit for single definitions.
-pub async fn check_statement(
-    ddl: &DdlContext,
-    before: &Arc<Snapshot>,
+pub fn check_statement<'a>(
+    ddl: &'a DdlContext,
+    before: &'a Arc<Snapshot>,
     is_loading: bool,
-) -> Result<()> {
-    let (transaction, number) = (
-        &ddl.command.transaction,
-        ddl.command.transaction_ref.command,
-    );
-    let changes = transaction.schema.since(number);
-    if !is_loading {
-        changes
-            .iter()
-            .try_for_each(|change| check_size(ddl, before, change))?;
-    }
-    if ddl.context.deadline.claimant() == Claimant::Superuser {
-        // It may have given definitions to other roles.
-        ddl.worker().node.footprints.set_credit(0);
-        return Ok(());
-    }
-    charge_pending(ddl)?;
-    check(
-        &ddl.context,
-        before.clone(),
-        transaction.catalog(),
-        &changes,
-    )
-    .await
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let (transaction, number) = (
+            &ddl.command.transaction,
+            ddl.command.transaction_ref.command,
+        );
+        let changes = transaction.schema.since(number);
+        if !is_loading {
+            changes
+                .iter()
+                .try_for_each(|change| check_size(ddl, before, change))?;
+        }
+        if ddl.context.deadline.claimant() == Claimant::Superuser {
+            // It may have given definitions to other roles.
+            ddl.worker().node.footprints.set_credit(0);
+            return Ok(());
+        }
+        charge_pending(ddl)?;
+        check(
+            &ddl.context,
+            before.clone(),
+            transaction.catalog(),
+            &changes,
+        )
+        .await
+    })
 }
 
 /// Fails with 54000 if a change makes a definition that leaves no room in its row for a dump and a load (C1). A load may

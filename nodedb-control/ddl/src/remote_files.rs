@@ -5,6 +5,7 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::{FileWriter, Files, ResultColumn, VirtualTable};
 use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::transaction::StatementContext;
@@ -31,17 +32,22 @@ impl RemoteFiles {
     }
 
     /// Opens a URL that the last attempt has asked for in vain. Returns false if there is none.
-    pub async fn open_wanted(&self, context: &StatementContext) -> Result<bool> {
-        let wanted = self
-            .tables()
-            .iter()
-            .find_map(|(path, table)| table.is_none().then(|| path.clone()));
-        let Some(path) = wanted else { return Ok(false) };
-        let files = self.files.clone();
-        let open = move || Ok((files.table(&path), path));
-        let (table, path) = offload(&context.worker, &context.deadline, open).await?;
-        self.tables().insert(path, Some(table));
-        Ok(true)
+    pub fn open_wanted<'a>(
+        &'a self,
+        context: &'a StatementContext,
+    ) -> LocalBoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let wanted = self
+                .tables()
+                .iter()
+                .find_map(|(path, table)| table.is_none().then(|| path.clone()));
+            let Some(path) = wanted else { return Ok(false) };
+            let files = self.files.clone();
+            let open = move || Ok((files.table(&path), path));
+            let (table, path) = offload(&context.worker, &context.deadline, open).await?;
+            self.tables().insert(path, Some(table));
+            Ok(true)
+        })
     }
 }
 

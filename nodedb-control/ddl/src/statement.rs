@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_sql::name;
 use nodedb_sql::query::names_in;
 use nodedb_sql::statement::alter_table::ColumnChange;
@@ -30,92 +31,100 @@ use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// Runs a schema statement other than `CREATE TABLE AS`. That one runs through [`rewrite::create_as`], because the session
 /// binds its query. The names of temporary relations must already be qualified with their session's schema.
-pub async fn run(ddl: &DdlContext, statement: SchemaStatement, stop: &mut Stop) -> Result<Outcome> {
-    let catalog = ddl.catalog();
-    // On the heap, so that this future is not as large as the largest of them.
-    match statement {
-        SchemaStatement::CreateTable(table) => Box::pin(create_table(ddl, &table, stop)).await,
-        SchemaStatement::AlterTable(altered) => Box::pin(alter_table(ddl, altered, stop)).await,
-        SchemaStatement::CreateIndex(index) => {
-            Box::pin(partition::inherit::create_index(ddl, &index, stop)).await
-        }
-        SchemaStatement::RenameIndex {
-            name,
-            to,
-            if_exists,
-        } => {
-            rename::index(
-                ddl,
-                &catalog.relation(&name)?,
-                name::fold(&to)?,
+pub fn run<'a>(
+    ddl: &'a DdlContext,
+    statement: SchemaStatement,
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let catalog = ddl.catalog();
+        // On the heap, so that this future is not as large as the largest of them.
+        match statement {
+            SchemaStatement::CreateTable(table) => Box::pin(create_table(ddl, &table, stop)).await,
+            SchemaStatement::AlterTable(altered) => Box::pin(alter_table(ddl, altered, stop)).await,
+            SchemaStatement::CreateIndex(index) => {
+                Box::pin(partition::inherit::create_index(ddl, &index, stop)).await
+            }
+            SchemaStatement::RenameIndex {
+                name,
+                to,
                 if_exists,
-                stop,
-            )
-            .await
-        }
-        SchemaStatement::CreateView(new) => Box::pin(view::create(ddl, &new, stop)).await,
-        SchemaStatement::CreateMaterializedView(new) => {
-            let made = Box::pin(materialized::create(ddl, &new, false, stop)).await;
-            made.map(|(outcome, _)| outcome)
-        }
-        SchemaStatement::Refresh(view) => Box::pin(materialized::refresh(ddl, &view, stop)).await,
-        SchemaStatement::CreateTopic(new) => Box::pin(topic::create(ddl, &new, stop)).await,
-        SchemaStatement::Object(statement) => super::object::run(ddl, statement, stop).await,
-        SchemaStatement::Subscription(statement) => {
-            Box::pin(super::subscription::run(ddl, statement, stop)).await
-        }
-        SchemaStatement::CreateSchema {
-            name,
-            owner,
-            if_not_exists,
-            elements,
-        } => {
-            Box::pin(create_schema(
-                ddl,
-                (name, owner),
+            } => {
+                rename::index(
+                    ddl,
+                    &catalog.relation(&name)?,
+                    name::fold(&to)?,
+                    if_exists,
+                    stop,
+                )
+                .await
+            }
+            SchemaStatement::CreateView(new) => Box::pin(view::create(ddl, &new, stop)).await,
+            SchemaStatement::CreateMaterializedView(new) => {
+                let made = materialized::create(ddl, &new, false, stop).await;
+                made.map(|(outcome, _)| outcome)
+            }
+            SchemaStatement::Refresh(view) => materialized::refresh(ddl, &view, stop).await,
+            SchemaStatement::CreateTopic(new) => Box::pin(topic::create(ddl, &new, stop)).await,
+            SchemaStatement::Object(statement) => super::object::run(ddl, statement, stop).await,
+            SchemaStatement::Subscription(statement) => {
+                Box::pin(super::subscription::run(ddl, statement, stop)).await
+            }
+            SchemaStatement::CreateSchema {
+                name,
+                owner,
                 if_not_exists,
                 elements,
-                stop,
-            ))
-            .await
+            } => {
+                Box::pin(create_schema(
+                    ddl,
+                    (name, owner),
+                    if_not_exists,
+                    elements,
+                    stop,
+                ))
+                .await
+            }
+            SchemaStatement::RenameSchema { name, to } => {
+                Box::pin(namespace::rename(
+                    ddl,
+                    &name::fold(&name)?,
+                    name::fold(&to)?,
+                    stop,
+                ))
+                .await
+            }
+            SchemaStatement::Database(statement) => {
+                Box::pin(super::database::run(ddl, statement, stop)).await
+            }
+            SchemaStatement::Reindex(what) => {
+                Box::pin(super::index::reindex::run(ddl, &what, stop)).await
+            }
+            SchemaStatement::CreateExtension(new) => {
+                Box::pin(super::object::extension::create(ddl, &new, stop)).await
+            }
+            SchemaStatement::Drop(dropped) => Box::pin(drop::run(ddl, dropped, stop)).await,
+            SchemaStatement::Truncate {
+                tables,
+                restart,
+                cascade,
+            } => {
+                let names = rewrite::truncated(&catalog, &tables)?;
+                rewrite::truncate(ddl, names, restart, cascade, stop).await
+            }
+            SchemaStatement::Sequence(statement) => change_sequence(ddl, statement, stop).await,
+            SchemaStatement::Comment(comment) => comment::comment(ddl, comment, stop).await,
+            SchemaStatement::Role(statement) => change_role(ddl, statement, stop).await,
+            SchemaStatement::Grant(statement) => Box::pin(grant::run(ddl, statement, stop)).await,
+            SchemaStatement::Type(statement) => {
+                Box::pin(user_type::run(ddl, statement, stop)).await
+            }
+            SchemaStatement::Trigger(statement) => {
+                Box::pin(partition::inherit::change_trigger(ddl, statement, stop)).await
+            }
+            SchemaStatement::Policy(statement) => policy::run(ddl, statement, stop).await,
         }
-        SchemaStatement::RenameSchema { name, to } => {
-            Box::pin(namespace::rename(
-                ddl,
-                &name::fold(&name)?,
-                name::fold(&to)?,
-                stop,
-            ))
-            .await
-        }
-        SchemaStatement::Database(statement) => {
-            Box::pin(super::database::run(ddl, statement, stop)).await
-        }
-        SchemaStatement::Reindex(what) => {
-            Box::pin(super::index::reindex::run(ddl, &what, stop)).await
-        }
-        SchemaStatement::CreateExtension(new) => {
-            Box::pin(super::object::extension::create(ddl, &new, stop)).await
-        }
-        SchemaStatement::Drop(dropped) => Box::pin(drop::run(ddl, dropped, stop)).await,
-        SchemaStatement::Truncate {
-            tables,
-            restart,
-            cascade,
-        } => {
-            let names = rewrite::truncated(&catalog, &tables)?;
-            Box::pin(rewrite::truncate(ddl, names, restart, cascade, stop)).await
-        }
-        SchemaStatement::Sequence(statement) => change_sequence(ddl, statement, stop).await,
-        SchemaStatement::Comment(comment) => comment::comment(ddl, comment, stop).await,
-        SchemaStatement::Role(statement) => change_role(ddl, statement, stop).await,
-        SchemaStatement::Grant(statement) => Box::pin(grant::run(ddl, statement, stop)).await,
-        SchemaStatement::Type(statement) => Box::pin(user_type::run(ddl, statement, stop)).await,
-        SchemaStatement::Trigger(statement) => {
-            Box::pin(partition::inherit::change_trigger(ddl, statement, stop)).await
-        }
-        SchemaStatement::Policy(statement) => policy::run(ddl, statement, stop).await,
-    }
+    })
 }
 
 async fn create_schema(
@@ -172,7 +181,7 @@ async fn create_schema(
             );
             return Err(Failure::new(SqlState::InvalidTableDefinition, message));
         }
-        Box::pin(run(within, element, stop)).await?;
+        run(within, element, stop).await?;
     }
     Ok(done)
 }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::similar;
 use nodedb_query::BindContext;
 use nodedb_sql::name::fold;
@@ -271,46 +272,52 @@ async fn define_with_locks(
     }
 }
 
-pub async fn create(by: &By, new: &NewStream, stop: &mut Stop) -> Result<Outcome> {
-    let worker = &by.context.worker;
-    if new.tables.len() > STREAM_TABLES_MAX {
-        let message = format!("a change stream can have at most {STREAM_TABLES_MAX} tables");
-        return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
-    }
-    let tables = |now: &Snapshot| {
-        new.tables
-            .iter()
-            .filter_map(|(name, _)| Some(now.collection(name)?.id))
-            .collect()
-    };
-    let held = lock(by, &new.name, tables, stop).await?;
-    if worker.catalog.load().stream(&new.name).is_some() {
-        return exists(
-            duplicate(SqlState::DuplicateObject, "change stream", &new.name),
-            new.if_not_exists,
-        );
-    }
-    let (now, mut streams) = define_with_locks(by, new, &held, stop).await?;
-    let added: Vec<_> = streams.iter().cloned().map(Arc::new).collect();
-    let after = (added.iter().cloned()).fold(Snapshot::clone(&now), Snapshot::with_stream);
-    let changes: Vec<_> = added.into_iter().map(Change::ChangeStream).collect();
-    super::quota::check(&by.context, now.clone(), Arc::new(after), &changes).await?;
-    if let Err(failure) = start(by, &now, &mut streams).await {
-        for stream in &streams {
-            sweep(
-                worker,
-                emit_step(stream.collection, now.retention_of(stream.collection)),
-            )
-            .await;
+pub fn create<'a>(
+    by: &'a By,
+    new: &'a NewStream,
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let worker = &by.context.worker;
+        if new.tables.len() > STREAM_TABLES_MAX {
+            let message = format!("a change stream can have at most {STREAM_TABLES_MAX} tables");
+            return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
         }
-        return Err(failure);
-    }
-    let add = |catalog: Snapshot, stream| catalog.with_stream(Arc::new(stream));
-    worker
-        .node
-        .catalogs
-        .change(&worker.catalog, |now| streams.into_iter().fold(now, add));
-    Ok(Outcome::Done)
+        let tables = |now: &Snapshot| {
+            new.tables
+                .iter()
+                .filter_map(|(name, _)| Some(now.collection(name)?.id))
+                .collect()
+        };
+        let held = lock(by, &new.name, tables, stop).await?;
+        if worker.catalog.load().stream(&new.name).is_some() {
+            return exists(
+                duplicate(SqlState::DuplicateObject, "change stream", &new.name),
+                new.if_not_exists,
+            );
+        }
+        let (now, mut streams) = define_with_locks(by, new, &held, stop).await?;
+        let added: Vec<_> = streams.iter().cloned().map(Arc::new).collect();
+        let after = (added.iter().cloned()).fold(Snapshot::clone(&now), Snapshot::with_stream);
+        let changes: Vec<_> = added.into_iter().map(Change::ChangeStream).collect();
+        super::quota::check(&by.context, now.clone(), Arc::new(after), &changes).await?;
+        if let Err(failure) = start(by, &now, &mut streams).await {
+            for stream in &streams {
+                sweep(
+                    worker,
+                    emit_step(stream.collection, now.retention_of(stream.collection)),
+                )
+                .await;
+            }
+            return Err(failure);
+        }
+        let add = |catalog: Snapshot, stream| catalog.with_stream(Arc::new(stream));
+        worker
+            .node
+            .catalogs
+            .change(&worker.catalog, |now| streams.into_iter().fold(now, add));
+        Ok(Outcome::Done)
+    })
 }
 
 /// Makes the cores log what the streams show, gives them their ids, and writes their rows.
@@ -347,57 +354,64 @@ async fn start(by: &By, now: &Snapshot, streams: &mut [Stream]) -> Result<()> {
         .await
 }
 
-pub async fn drop(by: &By, name: &str, if_exists: bool, stop: &mut Stop) -> Result<Outcome> {
-    let worker = &by.context.worker;
-    let tables = |now: &Snapshot| now.captured(name).iter().map(|one| one.table.id).collect();
-    let held = lock(by, name, tables, stop).await?;
-    let now = worker.catalog.load();
-    let all = now.captured(name);
-    if all.is_empty() || !all.iter().all(|one| held.tables.contains(&one.table.id)) {
-        return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
-    }
-    let source = Source::Stream(all[0].stream.id);
-    if let Some(webhook) = now.all_webhooks().find(|webhook| webhook.source == source) {
-        let message = format!(
-            "cannot drop change stream {name} because webhook {} reads it",
-            webhook.name
-        );
-        return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
-            .with_hint("Drop the webhook first."));
-    }
-    if let Some(group) = now.all_groups().find(|group| group.source == source) {
-        let message = format!(
-            "cannot drop change stream {name} because consumer group {} reads it",
-            group.name
-        );
-        return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
-            .with_hint("Drop the consumer group first."));
-    }
-    let mut rows = Vec::new();
-    for one in &all {
-        let row = store::row_delete(&Value::Int8(one.stream.id.0.into()))?;
-        rows.extend([
-            (system::STREAMS, row.clone()),
-            (system::STREAM_OPTIONS, row),
-        ]);
-    }
-    by.autocommit_all("DROP CHANGE STREAM", &format!("change stream {name}"), rows)
-        .await?;
-    let without = |now: Snapshot| {
-        all.iter()
-            .fold(now, |next, one| next.without_stream(&one.stream.name))
-    };
-    let next = without(Snapshot::clone(&now));
-    worker.node.catalogs.change(&worker.catalog, without);
-    for one in &all {
-        sweep(
-            worker,
-            emit_step(one.table.id, next.retention_of(one.table.id)),
-        )
-        .await;
-        stream_history::delete(worker, one.stream.id, &now.history(one.stream.id)).await;
-    }
-    Ok(Outcome::Done)
+pub fn drop<'a>(
+    by: &'a By,
+    name: &'a str,
+    if_exists: bool,
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let worker = &by.context.worker;
+        let tables = |now: &Snapshot| now.captured(name).iter().map(|one| one.table.id).collect();
+        let held = lock(by, name, tables, stop).await?;
+        let now = worker.catalog.load();
+        let all = now.captured(name);
+        if all.is_empty() || !all.iter().all(|one| held.tables.contains(&one.table.id)) {
+            return missing(SqlState::UndefinedObject, "change stream", name, if_exists);
+        }
+        let source = Source::Stream(all[0].stream.id);
+        if let Some(webhook) = now.all_webhooks().find(|webhook| webhook.source == source) {
+            let message = format!(
+                "cannot drop change stream {name} because webhook {} reads it",
+                webhook.name
+            );
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_hint("Drop the webhook first."));
+        }
+        if let Some(group) = now.all_groups().find(|group| group.source == source) {
+            let message = format!(
+                "cannot drop change stream {name} because consumer group {} reads it",
+                group.name
+            );
+            return Err(Failure::new(SqlState::DependentObjectsStillExist, message)
+                .with_hint("Drop the consumer group first."));
+        }
+        let mut rows = Vec::new();
+        for one in &all {
+            let row = store::row_delete(&Value::Int8(one.stream.id.0.into()))?;
+            rows.extend([
+                (system::STREAMS, row.clone()),
+                (system::STREAM_OPTIONS, row),
+            ]);
+        }
+        by.autocommit_all("DROP CHANGE STREAM", &format!("change stream {name}"), rows)
+            .await?;
+        let without = |now: Snapshot| {
+            all.iter()
+                .fold(now, |next, one| next.without_stream(&one.stream.name))
+        };
+        let next = without(Snapshot::clone(&now));
+        worker.node.catalogs.change(&worker.catalog, without);
+        for one in &all {
+            sweep(
+                worker,
+                emit_step(one.table.id, next.retention_of(one.table.id)),
+            )
+            .await;
+            stream_history::delete(worker, one.stream.id, &now.history(one.stream.id)).await;
+        }
+        Ok(Outcome::Done)
+    })
 }
 
 /// Fails with 2BP01 if the filter of a change stream reads this column. Without the column, the filter could not be applied

@@ -38,55 +38,59 @@ use nodedb_transaction::node::{Node, Worker};
 pub type Serve = fn(Stream, Rc<Worker>) -> LocalBoxFuture<'static, ()>;
 
 /// Accepts connections until the node stops. Each connection is passed to a worker, which calls `serve` with it.
-pub async fn accept<F, W>(listener: TcpListener, pool: Pool, node: Arc<Node>, serve: F)
-where
-    F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
-    W: Future<Output = ()> + 'static,
-{
-    let accepting = accept_all(&listener, &pool, &node, serve);
-    // The stop closes the socket.
-    node.shutdown.unless_begun(accepting, || true).await;
+pub fn accept(
+    listener: TcpListener,
+    pool: Pool,
+    node: Arc<Node>,
+    serve: Serve,
+) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move {
+        let accepting = accept_all(&listener, &pool, &node, serve);
+        // The stop closes the socket.
+        node.shutdown.unless_begun(accepting, || true).await;
+    })
 }
 
 /// Accepts the connections of a Unix socket until the node stops. `port` is the number in the socket's name.
-pub async fn accept_unix(listener: UnixListener, port: u16, pool: Pool, node: Arc<Node>) {
-    let next = || async { Ok((listener.accept().await?.0.into_std()?, stream::UNIX_CLIENT)) };
-    let accepting = async {
-        loop {
-            let (socket, admission, eviction) = admission::accept(next, &node).await;
-            // A refusal closes the connection.
-            let _ = pool.submit(Box::new(move |worker| {
-                Box::pin(async move {
-                    if let Ok(socket) = UnixStream::from_std(socket) {
-                        let stream = Stream::unix(socket, port, admission);
-                        let served = sql_ports::serve(stream, worker, Protocol::Postgres);
-                        admission::unless_evicted(eviction, std::pin::pin!(served)).await;
-                    }
-                })
-            }));
-        }
-    };
-    let _: Option<()> = node.shutdown.unless_begun(accepting, || true).await;
+pub fn accept_unix(
+    listener: UnixListener,
+    port: u16,
+    pool: Pool,
+    node: Arc<Node>,
+) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move {
+        let next = || async { Ok((listener.accept().await?.0.into_std()?, stream::UNIX_CLIENT)) };
+        let accepting = async {
+            loop {
+                let (socket, admission, eviction) = admission::accept(next, &node).await;
+                // A refusal closes the connection.
+                let _ = pool.submit(Box::new(move |worker| {
+                    Box::pin(async move {
+                        if let Ok(socket) = UnixStream::from_std(socket) {
+                            let stream = Stream::unix(socket, port, admission);
+                            let served = sql_ports::serve(stream, worker, Protocol::Postgres);
+                            admission::unless_evicted(eviction, served).await;
+                        }
+                    })
+                }));
+            }
+        };
+        let _: Option<()> = node.shutdown.unless_begun(accepting, || true).await;
+    })
 }
 
-async fn accept_all<F, W>(listener: &TcpListener, pool: &Pool, node: &Node, serve: F)
-where
-    F: Fn(Stream, Rc<Worker>) -> W + Clone + Send + 'static,
-    W: Future<Output = ()> + 'static,
-{
+async fn accept_all(listener: &TcpListener, pool: &Pool, node: &Node, serve: Serve) {
     loop {
         let (stream, admission, eviction) = admission::accept(|| listener.accept(), node).await;
         let Ok(stream) = stream.into_std() else {
             continue;
         };
-        let serve = serve.clone();
         // A refusal closes the connection; there is nothing to say it with yet.
         let _ = pool.submit(Box::new(move |worker| {
             Box::pin(async move {
                 if let Ok(stream) = TcpStream::from_std(stream) {
                     let stream = Stream::accepted(stream, admission);
-                    admission::unless_evicted(eviction, std::pin::pin!(serve(stream, worker)))
-                        .await;
+                    admission::unless_evicted(eviction, serve(stream, worker)).await;
                 }
             })
         }));

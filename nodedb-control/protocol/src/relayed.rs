@@ -21,44 +21,46 @@ use crate::{Serve, line, native, pgwire};
 /// Serves a client whose connection another node of the cluster relays to this one. That node must authenticate first.
 /// Until it has, `opening` counts the connection against the connection limits, and the connection is closed if the
 /// future `evicted` completes. `serve_redis` serves the clients of the Redis engine, which lies above this crate.
-pub async fn serve(
+pub fn serve(
     socket: TcpStream,
     worker: Rc<Worker>,
     opening: Opening,
     evicted: BoxFuture<'static, ()>,
     serve_redis: Serve,
-) {
-    let node = worker.node.clone();
-    let peers = node.shared().peers.get().expect("it has a cluster");
-    // reason: the other node may be gone.
-    let accepted = timeout(INTRODUCTION_MAX, accept(&node, &**peers, socket));
-    let accepted = tokio::select! {
-        accepted = node.shutdown.unless_begun(accepted, || true) => accepted,
-        () = evicted => None,
-    };
-    let Some(Ok(Ok((mut stream, protocol, follower)))) = accepted else {
-        return;
-    };
-    drop(opening);
-    let eviction;
-    (stream.admission, eviction) = Admission::begin(&node, stream.client());
-    let served: LocalBoxFuture<'_, ()> = match protocol {
-        Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)),
-        Protocol::Native => Box::pin(native::serve(stream, worker)),
-        Protocol::Resp => serve_redis(stream, worker),
-        Protocol::Points => Box::pin(line::tcp::serve(stream, worker)),
-        Protocol::Http => {
-            let requests = node.shared().relayed_http.get();
-            // A full queue closes the connection.
-            if let Some(requests) = requests {
-                let _ = requests.try_send((stream, eviction));
-            }
+) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move {
+        let node = worker.node.clone();
+        let peers = node.shared().peers.get().expect("it has a cluster");
+        // reason: the other node may be gone.
+        let accepted = timeout(INTRODUCTION_MAX, accept(&node, &**peers, socket));
+        let accepted = tokio::select! {
+            accepted = node.shutdown.unless_begun(accepted, || true) => accepted,
+            () = evicted => None,
+        };
+        let Some(Ok(Ok((mut stream, protocol, follower)))) = accepted else {
             return;
-        }
-    };
-    // The session of a follower that is cut off must not keep its locks.
-    let served = pin!(admission::unless_evicted(eviction, served));
-    select(served, peers.node_lost(follower)).await;
+        };
+        drop(opening);
+        let eviction;
+        (stream.admission, eviction) = Admission::begin(&node, stream.client());
+        let served: LocalBoxFuture<'_, ()> = match protocol {
+            Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)),
+            Protocol::Native => Box::pin(native::serve(stream, worker)),
+            Protocol::Resp => serve_redis(stream, worker),
+            Protocol::Points => line::tcp::serve(stream, worker),
+            Protocol::Http => {
+                let requests = node.shared().relayed_http.get();
+                // A full queue closes the connection.
+                if let Some(requests) = requests {
+                    let _ = requests.try_send((stream, eviction));
+                }
+                return;
+            }
+        };
+        // The session of a follower that is cut off must not keep its locks.
+        let served = pin!(admission::unless_evicted(eviction, served));
+        select(served, peers.node_lost(follower)).await;
+    })
 }
 
 pub(crate) async fn accept(

@@ -19,9 +19,9 @@ use nodedb_types::role::{Right, Role};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::Ident;
 
-use super::Session;
 use super::execution::{Execution, Tag};
 use super::utility::{self, TEXT, rows, text};
+use super::{Session, schema};
 
 /// The command tag of `CREATE TOKEN`. A result with this tag contains the secret token, so the server must not store it.
 pub const CREATED: Tag = Tag::Plain("CREATE TOKEN");
@@ -81,7 +81,7 @@ pub(super) async fn run_token_statement(
                 Ok(Outcome::Done)
             };
             session
-                .change_schema("CREATE TOKEN", deadline, task)
+                .change_schema("CREATE TOKEN", deadline, schema::boxed(task))
                 .await?;
             let columns = created_columns();
             let batches = rows(&columns, vec![vec![text(made.take())]])?;
@@ -97,7 +97,9 @@ pub(super) async fn run_token_statement(
                 let stop = &mut stop;
                 access_token::drop_token(&ddl, &name, &role, if_exists, stop).await
             };
-            session.change_schema("DROP TOKEN", deadline, task).await
+            session
+                .change_schema("DROP TOKEN", deadline, schema::boxed(task))
+                .await
         }
         TokenStatement::Show => show_tokens(session),
     }

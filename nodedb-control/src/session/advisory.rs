@@ -30,7 +30,7 @@ pub(super) async fn run_locking(
         let run = match plan {
             Plan::Lock(lock) => {
                 session.check_writable("SELECT FOR UPDATE")?;
-                let done = Box::pin(write::row_locks::select(&context, &lock)).await;
+                let done = write::row_locks::select(&context, &lock).await;
                 let columns = columns.clone().unwrap_or_else(|| [].into());
                 done.map(|done| {
                     Execution::ready(columns, Tag::Rows("SELECT"), done.returning)
@@ -41,7 +41,7 @@ pub(super) async fn run_locking(
                 session.check_may_write(&write)?;
                 let command = write.command;
                 let again = async || written_again(again().await?);
-                let done = write::write(&context, *write, again).await;
+                let done = write::write(&context, *write, &again).await;
                 done.map(|done| session.written(command, columns.clone(), done))
             }
             plan => {

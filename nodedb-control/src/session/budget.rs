@@ -7,6 +7,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::meter::{Allowance, Held};
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::throttle::Throttle;
@@ -284,18 +285,20 @@ pub(super) fn needs_transaction(session: &Session, prepared: &Prepared) -> bool 
 
 /// Returns the failure that the client gets. If the budget has caused it, that is 53N01, after a pause. The HTTP listener
 /// pauses by itself.
-pub async fn refusal(session: &Session, failure: Failure) -> Failure {
-    let Some(own) = of_client(session) else {
-        return failure;
-    };
-    let (failure, runtime) = (own.explain(failure), &session.worker.runtime);
-    if failure.code() == SqlState::BudgetExceeded
-        && session.activity().origin.protocol != Protocol::Http
-    {
-        let now_ns = runtime.now_ns();
-        runtime
-            .sleep_until(now_ns + own.allowance.refuse(now_ns))
-            .await;
-    }
-    failure
+pub fn refusal(session: &Session, failure: Failure) -> LocalBoxFuture<'_, Failure> {
+    Box::pin(async move {
+        let Some(own) = of_client(session) else {
+            return failure;
+        };
+        let (failure, runtime) = (own.explain(failure), &session.worker.runtime);
+        if failure.code() == SqlState::BudgetExceeded
+            && session.activity().origin.protocol != Protocol::Http
+        {
+            let now_ns = runtime.now_ns();
+            runtime
+                .sleep_until(now_ns + own.allowance.refuse(now_ns))
+                .await;
+        }
+        failure
+    })
 }

@@ -7,6 +7,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::Plan;
@@ -128,26 +129,31 @@ impl Session {
         self.forget_preparing();
         let all = match budget::attempt(|| parse::parse(text)) {
             Some(all) => all,
-            None => Box::pin(self.parse_aside(text)).await,
+            None => self.parse_aside(text).await,
         };
         let all = all.inspect_err(|f| self.activity().failed(text, f))?;
         Ok(all.into_iter().map(Arc::new).collect())
     }
 
-    pub(super) async fn parse_aside(&self, text: &str) -> Result<Vec<Parsed>> {
-        nodedb_sql::limits::check_length(text)?;
-        let text = text.to_owned();
-        let (mut all, memory) = self.prepare_aside(move || parse::parse(&text)).await?;
-        let memory = memory.map(|charge| {
-            Arc::new(parse::TreeMemory {
-                bytes: charge.bytes(),
-                charge: Box::new(charge),
-            })
-        });
-        for parsed in &mut all {
-            parsed.memory.clone_from(&memory);
-        }
-        Ok(all)
+    pub(super) fn parse_aside<'a>(
+        &'a self,
+        text: &'a str,
+    ) -> LocalBoxFuture<'a, Result<Vec<Parsed>>> {
+        Box::pin(async move {
+            nodedb_sql::limits::check_length(text)?;
+            let text = text.to_owned();
+            let (mut all, memory) = self.prepare_aside(move || parse::parse(&text)).await?;
+            let memory = memory.map(|charge| {
+                Arc::new(parse::TreeMemory {
+                    bytes: charge.bytes(),
+                    charge: Box::new(charge),
+                })
+            });
+            for parsed in &mut all {
+                parsed.memory.clone_from(&memory);
+            }
+            Ok(all)
+        })
     }
 
     /// Prepares SQL text from a client. The text may hold at most one statement. Returns `None` if it holds none.
@@ -206,13 +212,18 @@ impl Session {
     }
 
     /// Prepares an outdated statement for the current catalog and settings.
-    pub(super) async fn prepare_again(&self, old: &Prepared) -> Result<Rc<Prepared>> {
-        let own = match &old.instance {
-            Some(instance) => only_one(self.parse_inner(&instance.text).await?)?,
-            None => None,
-        };
-        self.prepare_part(own.as_ref().unwrap_or(&old.parsed), old)
-            .await
+    pub(super) fn prepare_again<'a>(
+        &'a self,
+        old: &'a Prepared,
+    ) -> LocalBoxFuture<'a, Result<Rc<Prepared>>> {
+        Box::pin(async move {
+            let own = match &old.instance {
+                Some(instance) => only_one(self.parse_inner(&instance.text).await?)?,
+                None => None,
+            };
+            self.prepare_part(own.as_ref().unwrap_or(&old.parsed), old)
+                .await
+        })
     }
 
     /// Prepares a statement that was built as a syntax tree instead of being parsed. The plan cache is keyed by SQL text,
@@ -259,7 +270,7 @@ impl Session {
         if let Some(prepared) = budget::attempt(|| self.prepared(parsed, declared)) {
             return prepared;
         }
-        let prepared = Box::pin(self.bind_aside(parsed, declared)).await?;
+        let prepared = self.bind_aside(parsed, declared).await?;
         self.remember(parsed.text.clone(), &prepared);
         Ok(prepared)
     }
@@ -294,50 +305,58 @@ impl Session {
         })
     }
 
-    async fn bind_aside(
-        &self,
-        parsed: &Arc<Parsed>,
-        declared: Declared<'_>,
-    ) -> Result<Rc<Prepared>> {
-        super::end_user::check_statement(self, parsed)?;
-        if bindable(&parsed.statement).is_none() {
-            return self.bind(parsed.clone(), declared, None);
-        }
-        let snapshot = self.catalog();
-        let (catalog, info) = (self.session_catalog(snapshot.clone()), self.info.clone());
-        let (own, types) = (parsed.clone(), declared.hints.to_vec());
-        let variables = declared.variables.cloned();
-        let bind = move || {
-            let context = BindContext {
-                catalog,
-                session: &info,
-                text: &own.text,
+    fn bind_aside<'a>(
+        &'a self,
+        parsed: &'a Arc<Parsed>,
+        declared: Declared<'a>,
+    ) -> LocalBoxFuture<'a, Result<Rc<Prepared>>> {
+        Box::pin(async move {
+            super::end_user::check_statement(self, parsed)?;
+            if bindable(&parsed.statement).is_none() {
+                return self.bind(parsed.clone(), declared, None);
+            }
+            let snapshot = self.catalog();
+            let (catalog, info) = (self.session_catalog(snapshot.clone()), self.info.clone());
+            let (own, types) = (parsed.clone(), declared.hints.to_vec());
+            let variables = declared.variables.cloned();
+            let bind = move || {
+                let context = BindContext {
+                    catalog,
+                    session: &info,
+                    text: &own.text,
+                };
+                let statement = bindable(&own.statement);
+                let statement = statement.ok_or_else(|| Failure::internal("nothing to bind"))?;
+                let declared = Declared {
+                    hints: &types,
+                    variables: variables.as_ref(),
+                };
+                declared.bind(statement, &context).map(Arc::new)
             };
-            let statement = bindable(&own.statement);
-            let statement = statement.ok_or_else(|| Failure::internal("nothing to bind"))?;
-            let declared = Declared {
-                hints: &types,
-                variables: variables.as_ref(),
+            let (bound, memory) = self.prepare_aside(bind).await?;
+            let offloaded = Offloaded {
+                snapshot,
+                bound,
+                memory,
             };
-            declared.bind(statement, &context).map(Arc::new)
-        };
-        let (bound, memory) = self.prepare_aside(bind).await?;
-        let offloaded = Offloaded {
-            snapshot,
-            bound,
-            memory,
-        };
-        self.bind(parsed.clone(), declared, Some(offloaded))
+            self.bind(parsed.clone(), declared, Some(offloaded))
+        })
     }
 
     /// Prepares and runs an internal statement, which the server has built as a syntax tree. The types of its parameters
     /// are taken from the values in `parameters`.
-    pub async fn run_built(&mut self, statement: &Sql, parameters: &[Value]) -> Result<Execution> {
-        let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
-        let prepared = self
-            .prepare(&Arc::new(statement.statement()?), &types)
-            .await?;
-        self.run(&prepared, &parameters.into()).await
+    pub fn run_built<'a>(
+        &'a mut self,
+        statement: &'a Sql,
+        parameters: &'a [Value],
+    ) -> LocalBoxFuture<'a, Result<Execution>> {
+        Box::pin(async move {
+            let types: Vec<_> = parameters.iter().map(Value::data_type_hint).collect();
+            let prepared = self
+                .prepare(&Arc::new(statement.statement()?), &types)
+                .await?;
+            self.run(&prepared, &parameters.into()).await
+        })
     }
 }
 
@@ -376,7 +395,7 @@ impl<'a> Planner<'a> {
 
     async fn measure_sizes(&self) -> Result<()> {
         if self.bound.shows_sizes() {
-            Box::pin(space::measure(self.worker, self.deadline)).await
+            space::measure(self.worker, self.deadline).await
         } else {
             Ok(())
         }

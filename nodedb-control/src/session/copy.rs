@@ -20,6 +20,7 @@ use std::sync::Arc;
 
 use self::columns::{Columns, Input};
 use self::options::{Options, position};
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_expr::catalog::{SessionInfo, Setting};
@@ -134,29 +135,34 @@ pub struct CopyOut {
 
 impl Session {
     /// Begins `COPY … TO STDOUT`; `None` when the statement is something else.
-    pub async fn copy_out(&mut self, parsed: &Parsed) -> Result<Option<CopyOut>> {
-        let parse::Statement::CopyTo(copy) = &parsed.statement else {
-            return Ok(None);
-        };
-        if copy.file.is_some() {
-            return Ok(None);
-        }
-        super::end_user::check_statement(self, parsed)?;
-        let prepared = self.prepare_copy_query(copy, &parsed.text).await?;
-        if !prepared.parameters.is_empty() {
-            let message = "there is no parameter $1";
-            return Err(Failure::new(SqlState::UndefinedParameter, message));
-        }
-        // Before it runs, because it may write.
-        let columns = prepared.columns.clone().unwrap_or_else(|| [].into());
-        let options = OutOptions::new(&copy.options, &columns, self.settings.encoding())?;
-        // The flag would also reach the statements of routines.
-        self.preparing.is_export =
-            !matches!(&prepared.kind, Kind::Bound(bound) if bound.calls_routines());
-        let execution = self.run(&prepared, &Arc::default()).await;
-        self.preparing.is_export = false;
-        let execution = execution?;
-        Ok(Some(CopyOut { options, execution }))
+    pub fn copy_out<'a>(
+        &'a mut self,
+        parsed: &'a Parsed,
+    ) -> LocalBoxFuture<'a, Result<Option<CopyOut>>> {
+        Box::pin(async move {
+            let parse::Statement::CopyTo(copy) = &parsed.statement else {
+                return Ok(None);
+            };
+            if copy.file.is_some() {
+                return Ok(None);
+            }
+            super::end_user::check_statement(self, parsed)?;
+            let prepared = self.prepare_copy_query(copy, &parsed.text).await?;
+            if !prepared.parameters.is_empty() {
+                let message = "there is no parameter $1";
+                return Err(Failure::new(SqlState::UndefinedParameter, message));
+            }
+            // Before it runs, because it may write.
+            let columns = prepared.columns.clone().unwrap_or_else(|| [].into());
+            let options = OutOptions::new(&copy.options, &columns, self.settings.encoding())?;
+            // The flag would also reach the statements of routines.
+            self.preparing.is_export =
+                !matches!(&prepared.kind, Kind::Bound(bound) if bound.calls_routines());
+            let execution = self.run(&prepared, &Arc::default()).await;
+            self.preparing.is_export = false;
+            let execution = execution?;
+            Ok(Some(CopyOut { options, execution }))
+        })
     }
 
     /// Prepares the query of a `COPY … TO`. `text`: the whole statement.
@@ -447,17 +453,19 @@ impl CopyIn {
     }
 
     /// Consumes the next chunk of `COPY` input. A chunk may end in the middle of a row.
-    pub async fn feed(&mut self, data: &[u8]) -> Result<()> {
-        let taken = async {
-            // In parts, so that a large row is known to be one before it is decoded.
-            for part in data.chunks(ROW_BYTES_MAX) {
-                self.take(part).await?;
-            }
-            Ok(())
-        };
-        let taken: Result<()> = taken.await;
-        let taken = taken.inspect_err(|f| self.running.failed(f));
-        taken.map_err(|f| self.redacted(f))
+    pub fn feed<'a>(&'a mut self, data: &'a [u8]) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let taken = async {
+                // In parts, so that a large row is known to be one before it is decoded.
+                for part in data.chunks(ROW_BYTES_MAX) {
+                    self.take(part).await?;
+                }
+                Ok(())
+            };
+            let taken: Result<()> = taken.await;
+            let taken = taken.inspect_err(|f| self.running.failed(f));
+            taken.map_err(|f| self.redacted(f))
+        })
     }
 
     /// A failure without values that the role may not read, such as defaults and generated columns.
@@ -569,51 +577,57 @@ impl CopyIn {
     }
 
     /// Finishes a `COPY FROM` at the end of its input: writes the remaining rows, and fires the table's triggers.
-    pub async fn finish_in(mut self, session: &mut Session) -> Result<Execution> {
-        let Some(mut bound) = self.triggering.take() else {
-            return self.finish().await;
-        };
-        let written = async {
-            while self.take_row(true).await? {}
-            bound = self.renew()?.unwrap_or(bound.clone());
-            let rows = || self.held.rows.iter().map(|row| row.row);
-            session
-                .copy_with_triggers(&bound, rows, self.filter.as_ref(), &self.context)
+    pub fn finish_in(mut self, session: &mut Session) -> LocalBoxFuture<'_, Result<Execution>> {
+        Box::pin(async move {
+            let Some(mut bound) = self.triggering.take() else {
+                return self.finish().await;
+            };
+            let written = async {
+                while self.take_row(true).await? {}
+                bound = self.renew()?.unwrap_or(bound.clone());
+                let rows = || self.held.rows.iter().map(|row| row.row);
+                session
+                    .copy_with_triggers(&bound, rows, self.filter.as_ref(), &self.context)
+                    .await
+            };
+            let written = Box::pin(written)
                 .await
-        };
-        let written = Box::pin(written)
-            .await
-            .inspect_err(|failure| self.running.failed(failure));
-        Ok(Execution::done(Tag::Changed(
-            "COPY",
-            written.map_err(|f| self.redacted(f))?,
-        )))
+                .inspect_err(|failure| self.running.failed(failure));
+            Ok(Execution::done(Tag::Changed(
+                "COPY",
+                written.map_err(|f| self.redacted(f))?,
+            )))
+        })
     }
 
     /// Writes the rows that are still buffered, and completes a bulk write that was begun by [`Session::write_rows`].
     /// Panics if the write has to fire triggers.
-    pub async fn finish(mut self) -> Result<Execution> {
-        assert!(
-            self.triggering.is_none(),
-            "rows that must pass triggers were not checked"
-        );
-        let written = self.write().await;
-        let written = written.inspect_err(|failure| {
-            if !self.expects_duplicates || failure.code() != SqlState::UniqueViolation {
-                self.running.failed(failure);
-            }
-        });
-        let rows = written.map_err(|f| self.redacted(f))?;
-        Ok(Execution::done(Tag::Changed("COPY", rows)))
+    pub fn finish(mut self) -> LocalBoxFuture<'static, Result<Execution>> {
+        Box::pin(async move {
+            assert!(
+                self.triggering.is_none(),
+                "rows that must pass triggers were not checked"
+            );
+            let written = self.write().await;
+            let written = written.inspect_err(|failure| {
+                if !self.expects_duplicates || failure.code() != SqlState::UniqueViolation {
+                    self.running.failed(failure);
+                }
+            });
+            let rows = written.map_err(|f| self.redacted(f))?;
+            Ok(Execution::done(Tag::Changed("COPY", rows)))
+        })
     }
 
     /// Aborts a failed `COPY` and discards its rows. Returns the failure to report.
-    pub async fn give_up(mut self, failure: Failure) -> Failure {
-        let failure = match self.load.take() {
-            Some(load) => load.give_up(failure).await,
-            None => failure,
-        };
-        self.redacted(failure)
+    pub fn give_up(mut self, failure: Failure) -> LocalBoxFuture<'static, Failure> {
+        Box::pin(async move {
+            let failure = match self.load.take() {
+                Some(load) => load.give_up(failure).await,
+                None => failure,
+            };
+            self.redacted(failure)
+        })
     }
 
     async fn write(&mut self) -> Result<u64> {
@@ -667,7 +681,7 @@ impl CopyIn {
                 check_queries: None,
             };
             let again = async || Ok(plan(rows.clone()));
-            match write::write(&self.context, plan(rows.clone()), again).await {
+            match write::write(&self.context, plan(rows.clone()), &again).await {
                 Err(failure) if failure.retry() && !self.is_current() => {}
                 done => break done?,
             }

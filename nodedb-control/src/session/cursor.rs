@@ -547,7 +547,7 @@ impl Session {
     async fn with_row_keys(&self, query: &Rc<Prepared>) -> Result<Rc<Prepared>> {
         // The tree of a shared plan has parameters in place of literals, so its text is no key for it.
         let query = &if query.instance.is_some() {
-            Box::pin(self.prepare_again(query)).await?
+            self.prepare_again(query).await?
         } else {
             query.clone()
         };
@@ -606,7 +606,7 @@ impl Session {
             own.account(&self.worker.node),
             self.keep(query.kept_bytes() + text.len())?,
         );
-        let run = Box::pin(self.run_counted(query, parameters, own));
+        let run = self.run_counted(query, parameters, own);
         let execution = deadline.guard(run).await??;
         let all = execution.columns.as_deref().unwrap_or_default();
         let tables = nodedb_query::cursor_tables(all);

@@ -29,7 +29,7 @@ use nodedb_types::{Collection, DatabaseId, Failure, Result, SqlState};
 use super::budget::Spending;
 use super::execution::{Execution, Tag};
 use super::{
-    Preparing, Session, authority, cursor, end_user, kept, shown, statistics, transaction,
+    Preparing, Session, authority, cursor, end_user, kept, schema, shown, statistics, transaction,
 };
 
 /// The settings that the database and the role give to a client. Later ones take precedence.
@@ -469,7 +469,9 @@ impl Session {
             statement::run(&ddl, SchemaStatement::Database(of), &mut stop).await
         };
         let worker = context.worker.clone();
-        let done = self.schema_change(context, tag, task).await?;
+        let done = self
+            .schema_change(context, tag, schema::boxed(task))
+            .await?;
         // The status in memory must show which of the copied consumers are paused.
         let copied = nodedb_transaction::catalog::consumer::all(&worker.catalog.load());
         for consumer in copied {

@@ -337,7 +337,7 @@ async fn run(
     let deadline = context.deadline.clone();
     match plan {
         Plan::Write(write) => {
-            let done = write::write(context, *write, again).await?;
+            let done = write::write(context, *write, &again).await?;
             Ok(Analyzed {
                 rows: done.affected,
                 ..Analyzed::default()

@@ -266,7 +266,7 @@ impl Session {
     pub async fn parse_inner(&self, text: &str) -> Result<Vec<Parsed>> {
         let all = match budget::attempt(|| nodedb_sql::parse::parse(text)) {
             Some(all) => all,
-            None => Box::pin(self.parse_aside(text)).await,
+            None => self.parse_aside(text).await,
         };
         all.map_err(Failure::without_position)
     }
@@ -280,7 +280,7 @@ impl Session {
         let deadline = self.inner.deadline().ok_or_else(no_routine)?;
         self.admit_inner(prepared)?;
         self.pace(&deadline).await?;
-        match Box::pin(self.run_counted(prepared, parameters, deadline)).await {
+        match self.run_counted(prepared, parameters, deadline).await {
             Ok(mut execution) => {
                 self.queue_notices(&mut execution);
                 Ok(execution)

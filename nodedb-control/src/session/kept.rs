@@ -10,6 +10,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool};
 use nodedb_bridge::heap_limit::HeapLimit;
 use nodedb_bridge::offload::Delegate;
@@ -209,15 +210,20 @@ impl Session {
 
     /// Returns a stored prepared statement in runnable form. If its plan was evicted to save memory, prepares it again.
     /// That fails with 0A000 if its parameter types or result columns have changed.
-    pub async fn restore(&self, statement: &KeptStatement) -> Result<Rc<Prepared>> {
-        let evicted = match statement {
-            KeptStatement::Whole(prepared) => return Ok(prepared.clone()),
-            KeptStatement::Evicted(evicted) => evicted,
-        };
-        let again = Box::pin(self.prepare_client_text(&evicted.text, &evicted.hints)).await?;
-        let again = again.ok_or_else(|| Failure::internal("a statement without a text"))?;
-        again.check_shape(&evicted.parameters, evicted.columns.as_deref())?;
-        Ok(again)
+    pub fn restore<'a>(
+        &'a self,
+        statement: &'a KeptStatement,
+    ) -> LocalBoxFuture<'a, Result<Rc<Prepared>>> {
+        Box::pin(async move {
+            let evicted = match statement {
+                KeptStatement::Whole(prepared) => return Ok(prepared.clone()),
+                KeptStatement::Evicted(evicted) => evicted,
+            };
+            let again = Box::pin(self.prepare_client_text(&evicted.text, &evicted.hints)).await?;
+            let again = again.ok_or_else(|| Failure::internal("a statement without a text"))?;
+            again.check_shape(&evicted.parameters, evicted.columns.as_deref())?;
+            Ok(again)
+        })
     }
 
     /// Charges the memory of the session's settings before they grow by `more` bytes. Fails with 53200 if it does not fit.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::key_operation::{KeyOperation, PlacedOperation};
 use nodedb_expr::name::qualified;
 use nodedb_transaction::catalog::{Snapshot, key_value};
@@ -188,74 +189,79 @@ impl Session {
 
     /// Runs key operations that write, such as Redis `SET`, independently: one can fail while the others take effect.
     /// Returns one result per operation. `command` is the statement text for `pg_stat_activity`.
-    pub async fn run_operations_apart(
-        &self,
-        tables: &Tables,
-        operations: &[PlacedOperation],
-        command: &Arc<str>,
-    ) -> Vec<Result<Box<[u8]>>> {
-        let counters = &self.worker.node.counters;
-        Counters::add(&counters.statements, operations.len() as u64);
-        let running = self.activity().run(command, &Arc::default());
-        let refused = tables.denied.iter().flatten().next().cloned();
-        let refused = refused.or_else(|| self.check_writable(command).err());
-        let found = match refused {
-            Some(failure) => operations.iter().map(|_| Err(failure.clone())).collect(),
-            None => {
-                let deadline = self.deadline();
-                let mut context = self.statement_context(tables.schema_versions.clone(), &deadline);
-                context.catalog_version = tables.catalog_version;
-                key_operation::run_apart(&context, &tables.on, operations).await
+    pub fn run_operations_apart<'a>(
+        &'a self,
+        tables: &'a Tables,
+        operations: &'a [PlacedOperation],
+        command: &'a Arc<str>,
+    ) -> LocalBoxFuture<'a, Vec<Result<Box<[u8]>>>> {
+        Box::pin(async move {
+            let counters = &self.worker.node.counters;
+            Counters::add(&counters.statements, operations.len() as u64);
+            let running = self.activity().run(command, &Arc::default());
+            let refused = tables.denied.iter().flatten().next().cloned();
+            let refused = refused.or_else(|| self.check_writable(command).err());
+            let found = match refused {
+                Some(failure) => operations.iter().map(|_| Err(failure.clone())).collect(),
+                None => {
+                    let deadline = self.deadline();
+                    let mut context =
+                        self.statement_context(tables.schema_versions.clone(), &deadline);
+                    context.catalog_version = tables.catalog_version;
+                    key_operation::run_apart(&context, &tables.on, operations).await
+                }
+            };
+            if let Some(failure) = found.iter().find_map(|found| found.as_ref().err()) {
+                Counters::add(&counters.failures, 1);
+                running.failed(failure);
             }
-        };
-        if let Some(failure) = found.iter().find_map(|found| found.as_ref().err()) {
-            Counters::add(&counters.failures, 1);
-            running.failed(failure);
-        }
-        found
+            found
+        })
     }
 
     /// Runs key operations, such as Redis commands, as one statement, and returns their replies. `writes` says whether any
     /// of them writes. `command` is the statement text for the server log and `pg_stat_activity`.
-    pub async fn run_operations(
-        &self,
-        tables: &Tables,
-        operations: &[PlacedOperation],
-        command: &Arc<str>,
+    pub fn run_operations<'a>(
+        &'a self,
+        tables: &'a Tables,
+        operations: &'a [PlacedOperation],
+        command: &'a Arc<str>,
         writes: bool,
-    ) -> Result<Vec<Box<[u8]>>> {
-        let counters = &self.worker.node.counters;
-        Counters::add(&counters.statements, operations.len() as u64);
-        let running = self.activity().run(command, &Arc::default());
-        let run = async {
-            tables.check(writes)?;
-            let deadline = self.deadline();
-            let mut context = self.statement_context(tables.schema_versions.clone(), &deadline);
-            context.catalog_version = tables.catalog_version;
-            if !writes {
-                context.policies = self.preparing.policies.get();
-                let found = key_operation::look(&context, &tables.on, operations).await;
-                if found.is_err() {
-                    let tables = &tables.schema_versions;
-                    Box::pin(policy_changes::wait_for_policies(
-                        self,
-                        context.policies,
-                        tables,
-                        &deadline,
-                    ))
-                    .await?;
+    ) -> LocalBoxFuture<'a, Result<Vec<Box<[u8]>>>> {
+        Box::pin(async move {
+            let counters = &self.worker.node.counters;
+            Counters::add(&counters.statements, operations.len() as u64);
+            let running = self.activity().run(command, &Arc::default());
+            let run = async {
+                tables.check(writes)?;
+                let deadline = self.deadline();
+                let mut context = self.statement_context(tables.schema_versions.clone(), &deadline);
+                context.catalog_version = tables.catalog_version;
+                if !writes {
+                    context.policies = self.preparing.policies.get();
+                    let found = key_operation::look(&context, &tables.on, operations).await;
+                    if found.is_err() {
+                        let tables = &tables.schema_versions;
+                        Box::pin(policy_changes::wait_for_policies(
+                            self,
+                            context.policies,
+                            tables,
+                            &deadline,
+                        ))
+                        .await?;
+                    }
+                    return found;
                 }
-                return found;
+                self.check_writable(command)?;
+                key_operation::run(&context, &tables.on, operations).await
+            };
+            let run = run.await;
+            if let Err(failure) = &run {
+                Counters::add(&counters.failures, 1);
+                running.failed(failure);
             }
-            self.check_writable(command)?;
-            key_operation::run(&context, &tables.on, operations).await
-        };
-        let run = run.await;
-        if let Err(failure) = &run {
-            Counters::add(&counters.failures, 1);
-            running.failed(failure);
-        }
-        run
+            run
+        })
     }
 }
 

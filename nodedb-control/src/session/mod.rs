@@ -74,6 +74,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::GetRow;
 use nodedb_expr::catalog::environment::{Environment, RandomCounter};
 use nodedb_expr::catalog::{ResultColumn, SessionInfo};
@@ -362,7 +363,7 @@ impl Session {
             || budget::needs_transaction(self, prepared)
         {
             self.begin_implicit();
-            let run = Box::pin(self.run_checked(prepared, parameters)).await;
+            let run = self.run_checked(prepared, parameters).await;
             let execution = run.inspect_err(|_| self.fail())?;
             let has_written = self.transaction().is_some_and(|own| own.has_row_locks());
             self.end_implicit().await?;
@@ -397,13 +398,13 @@ impl Session {
                     Ok(row) => Ok(Execution::row(columns, Tag::Rows("SELECT"), row)),
                     // The schema moved; the long way tries again.
                     Err(failure) if failure.retry() => {
-                        Box::pin(self.run_counted(prepared, parameters, deadline)).await
+                        self.run_counted(prepared, parameters, deadline).await
                     }
                     Err(failure) => Err(failure),
                 }
             }
             // On the heap, so that the read of a row is not moved about with room for the rest.
-            Ok(None) => Box::pin(self.run_counted(prepared, parameters, deadline)).await,
+            Ok(None) => self.run_counted(prepared, parameters, deadline).await,
             Err(failure) => Err(failure),
         };
         self.forget_preparing();
@@ -416,7 +417,7 @@ impl Session {
                 Ok(execution.with_running(running).measured(measurement, span))
             }
             Err(failure) => {
-                let failure = Box::pin(budget::refusal(self, failure)).await;
+                let failure = budget::refusal(self, failure).await;
                 Counters::add(&self.worker.node.counters.failures, 1);
                 running.failed(&failure);
                 span.iter_mut().for_each(|span| span.fail(&failure));
@@ -426,16 +427,18 @@ impl Session {
     }
 
     /// Runs a statement before its commit, and fails if the budget would refuse to send its rows.
-    async fn run_checked(
-        &mut self,
-        prepared: &Rc<Prepared>,
-        parameters: &Arc<[Value]>,
-    ) -> Result<Execution> {
-        let mut execution = self.run(prepared, parameters).await?;
-        match execution.check_ready().await {
-            Ok(()) => Ok(execution),
-            Err(failure) => Err(budget::refusal(self, failure).await),
-        }
+    fn run_checked<'a>(
+        &'a mut self,
+        prepared: &'a Rc<Prepared>,
+        parameters: &'a Arc<[Value]>,
+    ) -> LocalBoxFuture<'a, Result<Execution>> {
+        Box::pin(async move {
+            let mut execution = self.run(prepared, parameters).await?;
+            match execution.check_ready().await {
+                Ok(()) => Ok(execution),
+                Err(failure) => Err(budget::refusal(self, failure).await),
+            }
+        })
     }
 
     /// The read of one row by its key, if the statement is that: the one that clients run most
@@ -458,104 +461,124 @@ impl Session {
         }))
     }
 
-    pub async fn run_counted(
-        &mut self,
-        prepared: &Rc<Prepared>,
-        parameters: &Arc<[Value]>,
+    /// Runs a statement that [`Session::run`] has admitted, or a part of one. It is bound again if the schema changes.
+    pub fn run_counted<'a>(
+        &'a mut self,
+        prepared: &'a Rc<Prepared>,
+        parameters: &'a Arc<[Value]>,
         deadline: Deadline,
-    ) -> Result<Execution> {
-        end_user::check_statement(self, &prepared.parsed)?;
-        let mut prepared = prepared.clone();
-        for attempt in 0.. {
-            prepared = self.current(prepared).await?;
-            let parameters = prepared.values(parameters);
-            if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
-                self.check_objects(bound)?;
-                if bound.shows_core_counters() {
-                    Box::pin(deadline.guard(monitor::collect_cores(&self.worker))).await??;
-                }
-                if let Some(examined) = &deadline.examined {
-                    examined.note_reader(self.info.role, bound.hides_rows());
-                }
-            }
-            let policies = self.preparing.policies.get();
-            let sequences = match &prepared.kind {
-                Kind::Bound(bound) if !bound.calls_routines() => self.sequence_calls(bound, false),
-                _ => None,
-            };
-            let run = match &prepared.kind {
-                Kind::Utility
-                    if let Statement::Transaction(control) = &prepared.parsed.statement =>
-                {
-                    return self.control(control, &deadline).await;
-                }
-                // On the heap, so that a write is not moved about with room for these.
-                Kind::Utility => {
-                    return Box::pin(self.run_utility(&prepared, parameters, deadline)).await;
-                }
-                Kind::Explain { bound, options } if options.analyze && bound.calls_routines() => {
-                    Box::pin(explain::explain_calling(
-                        self, bound, *options, parameters, &deadline,
-                    ))
-                    .await
-                }
-                Kind::Explain { bound, options } => {
-                    let run = explain::explain(self, bound, *options, parameters, &deadline);
-                    Box::pin(run).await
-                }
-                Kind::Bound(bound) if bound.calls_routines() || bound.takes_locks_in_parts() => {
-                    let columns = prepared.columns.clone();
-                    let run = calling::run_calling(self, bound, columns, parameters, &deadline);
-                    Box::pin(run).await
-                }
-                Kind::Bound(bound) => {
-                    let columns = prepared.columns.clone();
-                    let padding = match &columns {
-                        Some(columns) if prepared.writes() => {
-                            execution::reserve_padding(self, columns)?
-                        }
-                        _ => None,
-                    };
-                    self.run_bound(bound, columns, parameters, &deadline, sequences.clone())
-                        .await
-                        .map(|execution| execution.with_padding(padding))
-                }
-            };
-            match run {
-                // The schema moved under the plan; a write has its own, longer retry.
-                Err(failure) if failure.retry() && attempt < STATEMENT_RETRIES_MAX => {
-                    Counters::add(&self.worker.node.counters.retries, 1);
-                    deadline.check()?;
-                    if failure.code() != SqlState::SerializationFailure {
-                        return Err(failure);
+    ) -> LocalBoxFuture<'a, Result<Execution>> {
+        Box::pin(async move {
+            end_user::check_statement(self, &prepared.parsed)?;
+            let mut prepared = prepared.clone();
+            for attempt in 0.. {
+                prepared = self.current(prepared).await?;
+                let parameters = prepared.values(parameters);
+                if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind {
+                    self.check_objects(bound)?;
+                    if bound.shows_core_counters() {
+                        deadline
+                            .guard(monitor::collect_cores(&self.worker))
+                            .await??;
                     }
-                    let has_waited = match &prepared.kind {
-                        Kind::Bound(bound) | Kind::Explain { bound, .. } => {
-                            let tables = bound.schema_versions();
-                            Box::pin(policy_changes::wait_for_policies(
-                                self, policies, tables, &deadline,
-                            ))
-                            .await?
-                        }
-                        Kind::Utility => false,
-                    };
-                    // The cores know of an invalid index before the catalog does.
-                    if !has_waited && (self.worker.node.is_following() || failure.needs_new_plan())
+                    if let Some(examined) = &deadline.examined {
+                        examined.note_reader(self.info.role, bound.hides_rows());
+                    }
+                }
+                let policies = self.preparing.policies.get();
+                let sequences = match &prepared.kind {
+                    Kind::Bound(bound) if !bound.calls_routines() => {
+                        self.sequence_calls(bound, false)
+                    }
+                    _ => None,
+                };
+                let run = match &prepared.kind {
+                    Kind::Utility
+                        if let Statement::Transaction(control) = &prepared.parsed.statement =>
                     {
-                        let later = follower::later_catalog(&self.worker, prepared.catalog_version);
-                        Box::pin(deadline.guard(later)).await?;
+                        return self.control(control, &deadline).await;
                     }
-                    if !has_waited && prepared.catalog_version == self.catalog_version() {
-                        return Err(failure);
+                    // On the heap, so that a write is not moved about with room for these.
+                    Kind::Utility => {
+                        return Box::pin(self.run_utility(&prepared, parameters, deadline)).await;
                     }
-                    if let Some(calls) = sequences {
-                        calls.give_back();
+                    Kind::Explain { bound, options }
+                        if options.analyze && bound.calls_routines() =>
+                    {
+                        Box::pin(explain::explain_calling(
+                            self, bound, *options, parameters, &deadline,
+                        ))
+                        .await
                     }
+                    Kind::Explain { bound, options } => {
+                        let run = explain::explain(self, bound, *options, parameters, &deadline);
+                        Box::pin(run).await
+                    }
+                    Kind::Bound(bound)
+                        if bound.calls_routines() || bound.takes_locks_in_parts() =>
+                    {
+                        let columns = prepared.columns.clone();
+                        let run = calling::run_calling(self, bound, columns, parameters, &deadline);
+                        Box::pin(run).await
+                    }
+                    Kind::Bound(bound) => {
+                        let columns = prepared.columns.clone();
+                        let padding = match &columns {
+                            Some(columns) if prepared.writes() => {
+                                execution::reserve_padding(self, columns)?
+                            }
+                            _ => None,
+                        };
+                        self.run_bound(bound, columns, parameters, &deadline, sequences.clone())
+                            .await
+                            .map(|execution| execution.with_padding(padding))
+                    }
+                };
+                match run {
+                    // The schema moved under the plan; a write has its own, longer retry.
+                    Err(failure) if failure.retry() && attempt < STATEMENT_RETRIES_MAX => {
+                        Counters::add(&self.worker.node.counters.retries, 1);
+                        deadline.check()?;
+                        if failure.code() != SqlState::SerializationFailure {
+                            return Err(failure);
+                        }
+                        if !Box::pin(self.wait_for_change(&prepared, policies, &failure, &deadline))
+                            .await?
+                        {
+                            return Err(failure);
+                        }
+                        if let Some(calls) = sequences {
+                            calls.give_back();
+                        }
+                    }
+                    other => return Ok(other?.of(&prepared, self.is_in_transaction())),
                 }
-                other => return Ok(other?.of(&prepared, self.is_in_transaction())),
             }
+            Err(Failure::internal("a statement was tried without end"))
+        })
+    }
+
+    /// Waits for the change of the schema or of a policy that has made a statement fail. Returns false if there is none, so
+    /// that another attempt would fail too.
+    async fn wait_for_change(
+        &self,
+        prepared: &Prepared,
+        policies: Epoch,
+        failure: &Failure,
+        deadline: &Deadline,
+    ) -> Result<bool> {
+        if let Kind::Bound(bound) | Kind::Explain { bound, .. } = &prepared.kind
+            && policy_changes::wait_for_policies(self, policies, bound.schema_versions(), deadline)
+                .await?
+        {
+            return Ok(true);
         }
-        Err(Failure::internal("a statement was tried without end"))
+        // The cores know of an invalid index before the catalog does.
+        if self.worker.node.is_following() || failure.needs_new_plan() {
+            let later = follower::later_catalog(&self.worker, prepared.catalog_version);
+            deadline.guard(later).await?;
+        }
+        Ok(prepared.catalog_version != self.catalog_version())
     }
 
     /// Whether a statement was prepared for the present catalog and what it knows of the session's settings.
@@ -592,7 +615,7 @@ impl Session {
         if self.is_current(&prepared) || matches!(prepared.kind, Kind::Utility) {
             return Ok(prepared);
         }
-        let again = Box::pin(self.prepare_again(&prepared)).await?;
+        let again = self.prepare_again(&prepared).await?;
         again.check_shape(&prepared.parameters, prepared.columns.as_deref())?;
         Ok(again)
     }
@@ -650,13 +673,13 @@ impl Session {
                 let tag = write.command;
                 self.check_may_write(&write)?;
                 let again = async || written_again(again().await?);
-                let done = write::write(&context, *write, again).await?;
+                let done = write::write(&context, *write, &again).await?;
                 Ok(self.written(tag, columns, done))
             }
             Plan::Lock(lock) => {
                 self.check_writable("SELECT FOR UPDATE")?;
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
-                let done = Box::pin(write::row_locks::select(&context, &lock)).await?;
+                let done = write::row_locks::select(&context, &lock).await?;
                 context.wait_for_sequences().await?;
                 let execution = Execution::ready(columns, Tag::Rows("SELECT"), done.returning);
                 Ok(execution.with_memory(done.memory))
@@ -665,9 +688,9 @@ impl Session {
                 let columns = columns.unwrap_or_else(|| Vec::new().into());
                 let cursor = context.command.as_ref().map(Command::cursor);
                 let mut rows = if self.preparing.is_export {
-                    Box::pin(export::start(context, plan, &columns)).await?
+                    export::start(context, plan, &columns).await?
                 } else {
-                    Box::pin(read::start(context, plan)).await?
+                    read::start(context, plan).await?
                 };
                 if let Some(calls) = sequences.clone() {
                     rows = calls.before(rows, self.worker.clone());

@@ -9,6 +9,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use futures::future::LocalBoxFuture;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -73,17 +74,23 @@ pub fn register(session: &mut Session, name: String, portal: Weak<dyn Portal>) {
 
 /// Reads the next `rows_max` rows of a cursor for an Execute message, or all rows if that is 0. Fails with 34000 if there
 /// is no such cursor.
-pub async fn read_cursor(session: &mut Session, name: &str, rows_max: u32) -> Result<Execution> {
-    let fetch = match rows_max {
-        0 => sql!("FETCH ALL FROM {}", Sql::name(name)),
-        rows => sql!(
-            "FETCH FORWARD {} FROM {}",
-            Sql::integer(rows),
-            Sql::name(name)
-        ),
-    };
-    let fetch = session.prepare(&Arc::new(fetch.statement()?), &[]).await?;
-    let mut execution = session.run(&fetch, &Arc::default()).await?;
-    execution.tag = Tag::Rows("SELECT");
-    Ok(execution)
+pub fn read_cursor<'a>(
+    session: &'a mut Session,
+    name: &'a str,
+    rows_max: u32,
+) -> LocalBoxFuture<'a, Result<Execution>> {
+    Box::pin(async move {
+        let fetch = match rows_max {
+            0 => sql!("FETCH ALL FROM {}", Sql::name(name)),
+            rows => sql!(
+                "FETCH FORWARD {} FROM {}",
+                Sql::integer(rows),
+                Sql::name(name)
+            ),
+        };
+        let fetch = session.prepare(&Arc::new(fetch.statement()?), &[]).await?;
+        let mut execution = session.run(&fetch, &Arc::default()).await?;
+        execution.tag = Tag::Rows("SELECT");
+        Ok(execution)
+    })
 }

@@ -190,7 +190,7 @@ impl Session {
                 }
                 let values = self.arguments(name, &prepared, arguments, deadline).await?;
                 let run = self.run_counted(&prepared, &values, deadline.clone());
-                Box::pin(run).await
+                run.await
             }
         }
     }
@@ -228,7 +228,7 @@ impl Session {
         );
         let query = self.prepare(&Arc::new(query.statement()?), &[]).await?;
         let none = Arc::default();
-        let run = Box::pin(self.run_counted(&query, &none, deadline.clone()));
+        let run = self.run_counted(&query, &none, deadline.clone());
         let rows = run.await?.collect().await?;
         let row = rows.first().filter(|row| row.num_rows() == 1);
         let row: &RecordBatch = row.ok_or_else(|| Failure::internal("values without a row"))?;

@@ -37,32 +37,37 @@ use super::{Session, temporary};
 /// A dump may be loaded on a machine that is this many times slower.
 const LOADING_TIME_FACTOR: u64 = 10;
 
+/// One attempt of a schema change. It is boxed, so that the code around it is compiled once and not for each caller.
+pub(super) type Task = Box<dyn Fn(DdlContext, Stop) -> LocalBoxFuture<'static, Result<Outcome>>>;
+
+/// Makes a [`Task`] of a closure, which is cloned for each attempt.
+pub(super) fn boxed<T>(task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static) -> Task
+where
+    T: Future<Output = Result<Outcome>> + 'static,
+{
+    Box::new(move |ddl, stop| Box::pin(task.clone()(ddl, stop)))
+}
+
 impl Session {
     /// Runs a schema change in the session's transaction, or in a transaction of its own if there is none.
-    pub(super) async fn change_schema<T>(
+    pub(super) async fn change_schema(
         &self,
         tag: &'static str,
         deadline: &Deadline,
-        task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
-    ) -> Result<Execution>
-    where
-        T: Future<Output = Result<Outcome>> + 'static,
-    {
+        task: Task,
+    ) -> Result<Execution> {
         let context = self.statement_context([].into(), deadline);
         self.schema_change(context, tag, task).await
     }
 
     /// Like [`Session::change_schema`] for a change that computes or tests rows, and so may call routines. These can only
     /// read.
-    pub(super) async fn change_schema_calling<T>(
+    pub(super) async fn change_schema_calling(
         &mut self,
         tag: &'static str,
         deadline: &Deadline,
-        task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
-    ) -> Result<Execution>
-    where
-        T: Future<Output = Result<Outcome>> + 'static,
-    {
+        task: Task,
+    ) -> Result<Execution> {
         let is_alone = !self.is_in_transaction();
         let run = async |session: &mut Session, _| {
             if is_alone {
@@ -82,15 +87,12 @@ impl Session {
     }
 
     /// Returns a future that runs a schema change without borrowing the session.
-    pub(super) fn schema_change<T>(
+    pub(super) fn schema_change(
         &self,
         mut context: StatementContext,
         tag: &'static str,
-        task: impl FnOnce(DdlContext, Stop) -> T + Clone + 'static,
-    ) -> LocalBoxFuture<'static, Result<Execution>>
-    where
-        T: Future<Output = Result<Outcome>> + 'static,
-    {
+        task: Task,
+    ) -> LocalBoxFuture<'static, Result<Execution>> {
         let deadline = context.deadline.clone();
         let is_alone = context.command.is_none();
         let command = match context.command.take() {
@@ -104,13 +106,13 @@ impl Session {
         let is_loading = self.is_loading();
         let once = async move |ddl: &DdlContext, stop: &mut Stop| {
             let before = ddl.command.transaction.catalog();
-            let done = match task.clone()(ddl.clone(), stop.clone()).await? {
+            let done = match task(ddl.clone(), stop.clone()).await? {
                 skipped @ Outcome::Skipped(_) => return Ok(skipped),
                 done => done.into_notices(),
             };
-            Box::pin(consumer::forget_dropped(ddl, &before)).await?;
-            let paused = Box::pin(consumer::pause_reassigned(ddl, &before)).await?;
-            Box::pin(quota::check_statement(ddl, &before, is_loading)).await?;
+            consumer::forget_dropped(ddl, &before).await?;
+            let paused = consumer::pause_reassigned(ddl, &before).await?;
+            quota::check_statement(ddl, &before, is_loading).await?;
             by.changed(&ddl.command, tag, &before).await?;
             Ok(Outcome::noted([done, paused].concat()))
         };
@@ -241,7 +243,7 @@ impl Session {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
                 };
-                Box::pin(self.change_schema_calling(tag, deadline, task)).await?
+                Box::pin(self.change_schema_calling(tag, deadline, boxed(task))).await?
             }
             statement @ SchemaStatement::Truncate { .. } => {
                 Box::pin(self.truncate(statement, tag, deadline)).await?
@@ -250,13 +252,13 @@ impl Session {
                 let task = move |ddl, mut stop| async move {
                     materialized::refresh(&ddl, &view, &mut stop).await
                 };
-                Box::pin(self.change_schema_calling(tag, deadline, task)).await?
+                Box::pin(self.change_schema_calling(tag, deadline, boxed(task))).await?
             }
             statement => {
                 let task = move |ddl, mut stop| async move {
                     statement::run(&ddl, statement, &mut stop).await
                 };
-                self.change_schema(tag, deadline, task).await?
+                self.change_schema(tag, deadline, boxed(task)).await?
             }
         };
         if starts_later {
@@ -296,7 +298,7 @@ impl Session {
             counted.set(rows);
             Ok(made)
         };
-        let change = self.change_schema_calling("CREATE TABLE AS", deadline, task);
+        let change = self.change_schema_calling("CREATE TABLE AS", deadline, boxed(task));
         let mut done = Box::pin(change).await?;
         if done.notices.is_empty() && is_filled {
             done.tag = Tag::Changed("SELECT", rows.get());
@@ -361,13 +363,13 @@ impl Session {
             change::create_collection(&ddl, table, Vec::new(), skip, &mut stop).await
         };
         let mut done = self
-            .change_schema("CREATE TABLE AS", &deadline, task)
+            .change_schema("CREATE TABLE AS", &deadline, boxed(task))
             .await?;
         if done.notices.is_empty() && with_data {
             let insert = self.prepare_part(&insert, of).await?;
             let inserted = match self.inner.deadline() {
                 Some(_) => self.run_inner(&insert, parameters).await?,
-                None => Box::pin(self.run_counted(&insert, parameters, deadline)).await?,
+                None => self.run_counted(&insert, parameters, deadline).await?,
             };
             if let Tag::Changed(_, rows) = inserted.tag {
                 done.tag = Tag::Changed("SELECT", rows);
@@ -389,7 +391,7 @@ impl Session {
             counted.set(rows);
             Ok(made)
         };
-        let mut done = Box::pin(self.change_schema_calling(tag, deadline, task)).await?;
+        let mut done = Box::pin(self.change_schema_calling(tag, deadline, boxed(task))).await?;
         if let Some(rows) = rows.get() {
             done.tag = Tag::Changed("SELECT", rows);
         }

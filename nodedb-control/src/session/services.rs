@@ -124,34 +124,40 @@ impl Session {
     /// Runs the statement of a schedule in the open transaction, and returns its command tag. `claim` is the row that
     /// records this run of the schedule; the caller has already inserted it in that transaction. Some statements, such as
     /// `CALL`, can commit the transaction. This function then leaves a new one open.
-    pub async fn run_scheduled(&mut self, parsed: &Arc<Parsed>, claim: RowWrite) -> Result<String> {
-        let (prepared, none) = (self.prepare(parsed, &[]).await?, Arc::default());
-        if !prepared.parameters.is_empty() {
-            return Err(Failure::new(
-                SqlState::UndefinedParameter,
-                "there is no parameter $1",
-            ));
-        }
-        if ["CALL", "DO"].contains(&parsed.syntax.tag) {
-            // As an inner statement, it may end the transaction.
-            let _running = self.activity().run(&parsed.text, &none);
-            let _nested = self.enter_routine(&self.deadline(), None)?;
-            self.inner.claim.replace(Some(claim));
-            self.inner.pass_commit(true);
-            return drain(self.run_inner(&prepared, &none).await?).await;
-        }
-        let runs_alone = matches!(
-            parsed.statement,
-            Statement::Maintenance(_) | Statement::Stream(_)
-        );
-        if runs_alone {
-            self.commit_block().await?;
-        }
-        let tag = drain(self.run(&prepared, &none).await?).await?;
-        if runs_alone {
-            self.begin_block(Modes::default())?;
-        }
-        Ok(tag)
+    pub fn run_scheduled<'a>(
+        &'a mut self,
+        parsed: &'a Arc<Parsed>,
+        claim: RowWrite,
+    ) -> LocalBoxFuture<'a, Result<String>> {
+        Box::pin(async move {
+            let (prepared, none) = (self.prepare(parsed, &[]).await?, Arc::default());
+            if !prepared.parameters.is_empty() {
+                return Err(Failure::new(
+                    SqlState::UndefinedParameter,
+                    "there is no parameter $1",
+                ));
+            }
+            if ["CALL", "DO"].contains(&parsed.syntax.tag) {
+                // As an inner statement, it may end the transaction.
+                let _running = self.activity().run(&parsed.text, &none);
+                let _nested = self.enter_routine(&self.deadline(), None)?;
+                self.inner.claim.replace(Some(claim));
+                self.inner.pass_commit(true);
+                return drain(self.run_inner(&prepared, &none).await?).await;
+            }
+            let runs_alone = matches!(
+                parsed.statement,
+                Statement::Maintenance(_) | Statement::Stream(_)
+            );
+            if runs_alone {
+                self.commit_block().await?;
+            }
+            let tag = drain(self.run(&prepared, &none).await?).await?;
+            if runs_alone {
+                self.begin_block(Modes::default())?;
+            }
+            Ok(tag)
+        })
     }
 
     /// Inserts the row that records a schedule's run again, if a rollback has undone it. Called in the new transaction

@@ -24,7 +24,7 @@ pub(super) async fn set_config(
     let shape = nodedb_sql::build::cache_key(&set.arguments);
     let query = Parsed::new(&shape, Statement::Sql(Box::new(set.arguments.clone())));
     let query = session.prepare_part(&Arc::new(query), prepared).await?;
-    let given = Box::pin(session.run_counted(&query, parameters, deadline.clone()));
+    let given = session.run_counted(&query, parameters, deadline.clone());
     let given = given.await?.collect().await?;
     let given = given.first().filter(|row| row.num_rows() == 1);
     let given = given.ok_or_else(|| Failure::internal("arguments without a row"))?;

@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_ddl::table::partition::inherit::with_those_of_partitions;
@@ -163,13 +164,19 @@ impl Session {
     }
 
     /// Writes rows of a system collection as a statement of the open transaction. Returns the number of changed rows.
-    pub async fn write_system(&self, collection: CollectionId, rows: Vec<RowWrite>) -> Result<u64> {
-        let deadline = self.deadline();
-        let context = self.statement_context([].into(), &deadline);
-        match &context.command {
-            Some(command) => write::write_system(&context, command, collection, rows).await,
-            None => Err(Failure::internal("there is no transaction to write in")),
-        }
+    pub fn write_system(
+        &self,
+        collection: CollectionId,
+        rows: Vec<RowWrite>,
+    ) -> LocalBoxFuture<'_, Result<u64>> {
+        Box::pin(async move {
+            let deadline = self.deadline();
+            let context = self.statement_context([].into(), &deadline);
+            match &context.command {
+                Some(command) => write::write_system(&context, command, collection, rows).await,
+                None => Err(Failure::internal("there is no transaction to write in")),
+            }
+        })
     }
 
     pub async fn roll_back_block(&mut self) {
@@ -324,50 +331,55 @@ impl Session {
         }
     }
 
-    pub(super) async fn commit(&mut self, deadline: &Deadline) -> Result<()> {
-        // Appending messages locks their partitions, so no check may wait after that (B2).
-        let checks_first = self.transaction().is_some_and(|transaction| {
-            transaction.deferred.has_triggers() || !transaction.deferred.messages.is_empty()
-        });
-        if checks_first && let Err(failure) = Box::pin(self.run_deferred(true, deadline)).await {
-            self.roll_back().await;
-            return Err(redacted(&self.catalog(), &self.info, failure));
-        }
-        // After the triggers, which may read and create temporary tables.
-        if self.at_commit
-            && let Err(failure) = Box::pin(temporary::before_commit(self, deadline)).await
-        {
-            self.roll_back().await;
-            return Err(failure);
-        }
-        if self
-            .transaction()
-            .is_some_and(|transaction| !transaction.deferred.messages.is_empty())
-            && let Err(failure) = Box::pin(write::topic::append(
-                &self.statement_context([].into(), deadline),
-            ))
-            .await
-        {
-            self.roll_back().await;
-            return Err(failure.without_retry());
-        }
-        let committed = match self.block.transaction.clone() {
-            Some(transaction) => {
-                let mut context = self.statement_context([].into(), deadline);
-                context.command = None;
-                transaction.commit(&context).await
+    pub(super) fn commit<'a>(
+        &'a mut self,
+        deadline: &'a Deadline,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            // Appending messages locks their partitions, so no check may wait after that (B2).
+            let checks_first = self.transaction().is_some_and(|transaction| {
+                transaction.deferred.has_triggers() || !transaction.deferred.messages.is_empty()
+            });
+            if checks_first && let Err(failure) = Box::pin(self.run_deferred(true, deadline)).await
+            {
+                self.roll_back().await;
+                return Err(redacted(&self.catalog(), &self.info, failure));
             }
-            None => Ok(()),
-        };
-        // A deferred foreign key fails here, with the values of a row.
-        let committed = committed.map_err(|failure| redacted(&self.catalog(), &self.info, failure));
-        self.leave(committed.is_err());
-        committed
+            // After the triggers, which may read and create temporary tables.
+            if self.at_commit
+                && let Err(failure) = Box::pin(temporary::before_commit(self, deadline)).await
+            {
+                self.roll_back().await;
+                return Err(failure);
+            }
+            if self
+                .transaction()
+                .is_some_and(|transaction| !transaction.deferred.messages.is_empty())
+                && let Err(failure) =
+                    write::topic::append(&self.statement_context([].into(), deadline)).await
+            {
+                self.roll_back().await;
+                return Err(failure.without_retry());
+            }
+            let committed = match self.block.transaction.clone() {
+                Some(transaction) => {
+                    let mut context = self.statement_context([].into(), deadline);
+                    context.command = None;
+                    transaction.commit(&context).await
+                }
+                None => Ok(()),
+            };
+            // A deferred foreign key fails here, with the values of a row.
+            let committed =
+                committed.map_err(|failure| redacted(&self.catalog(), &self.info, failure));
+            self.leave(committed.is_err());
+            committed
+        })
     }
 
     async fn roll_back(&mut self) {
         if let Some(transaction) = self.block.transaction.clone() {
-            Box::pin(transaction.roll_back()).await;
+            transaction.roll_back().await;
         }
         self.leave(true);
     }
@@ -487,7 +499,7 @@ impl Session {
                     ));
                 }
                 self.block_for("ROLLBACK TO SAVEPOINT")?;
-                Box::pin(self.roll_back_to(name)).await?;
+                self.roll_back_to(name).await?;
                 "ROLLBACK"
             }
             Control::Set(modes) => {
@@ -573,23 +585,25 @@ impl Session {
     }
 
     /// Rolls back to the newest savepoint of this name. The savepoint itself is kept.
-    pub async fn roll_back_to(&mut self, name: &str) -> Result<()> {
-        let transaction = self.require_transaction()?.clone();
-        let from = transaction.roll_back_to(name).await?;
-        self.named.undo(from);
-        let savepoints = &mut self.block.savepoints;
-        if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
-            savepoints.truncate(at + 1);
-            let savepoint = savepoints[at].clone();
-            self.settings.go_back_to(savepoint.settings);
-            self.block.local = savepoint.local;
-            self.block.is_read_only = savepoint.is_read_only;
-            self.show_modes();
-            self.settings_changed();
-        }
-        self.block.has_failed = false;
-        self.show_block();
-        Ok(())
+    pub fn roll_back_to<'a>(&'a mut self, name: &'a str) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let transaction = self.require_transaction()?.clone();
+            let from = transaction.roll_back_to(name).await?;
+            self.named.undo(from);
+            let savepoints = &mut self.block.savepoints;
+            if let Some(at) = savepoints.iter().rposition(|s| s.name == *name) {
+                savepoints.truncate(at + 1);
+                let savepoint = savepoints[at].clone();
+                self.settings.go_back_to(savepoint.settings);
+                self.block.local = savepoint.local;
+                self.block.is_read_only = savepoint.is_read_only;
+                self.show_modes();
+                self.settings_changed();
+            }
+            self.block.has_failed = false;
+            self.show_block();
+            Ok(())
+        })
     }
 
     /// Runs `COMMIT` or `ROLLBACK` inside a routine. The next transaction begins at once, with the same modes if `chain` is

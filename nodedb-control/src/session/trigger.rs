@@ -20,10 +20,10 @@ use nodedb_types::{
     Collection, CollectionId, Failure, RelationName, Result, RoleId, SqlState, Value,
 };
 
-use super::Session;
 use super::execution::Execution;
 use super::routine::calling;
 use super::routine::isolated::Isolated;
+use super::{Session, schema};
 
 /// Tables with their `TRUNCATE` triggers, and the role for these if it is not the session's.
 type Truncated = Vec<(Arc<Collection>, Arc<Triggers>, Option<RoleId>)>;
@@ -54,13 +54,17 @@ impl Session {
         let empty =
             move |ddl, mut stop| async move { statement::run(&ddl, statement, &mut stop).await };
         let run = async |session: &mut Session, _| {
-            session.change_schema(tag, deadline, lock).await?;
+            session
+                .change_schema(tag, deadline, schema::boxed(lock))
+                .await?;
             let (named, all) = locked.take();
             let tables = session.truncate_triggers(&named, &all)?;
             session
                 .fire_truncate(&tables, Timing::Before, deadline)
                 .await?;
-            let done = session.change_schema(tag, deadline, empty).await?;
+            let done = session
+                .change_schema(tag, deadline, schema::boxed(empty))
+                .await?;
             session
                 .fire_truncate(&tables, Timing::After, deadline)
                 .await?;
@@ -146,7 +150,7 @@ impl Session {
                 Ok(plan)
             };
             let work =
-                async { nodedb_transaction::write::write(&context, plan().await?, plan).await };
+                async { nodedb_transaction::write::write(&context, plan().await?, &plan).await };
             calling::serving(session, requests, &begun.deadline, work).await
         };
         Ok(self.in_transaction(&begun.deadline, run).await?.affected)

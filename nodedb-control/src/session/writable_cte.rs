@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_planner::plan::{Command, Plan};
@@ -46,21 +47,29 @@ impl Parts for Planned<'_> {
         self.planner.bound.written_collections()
     }
 
-    async fn plan(&self, at: usize, written: &[Arc<dyn VirtualTable>]) -> Result<Plan> {
-        let mut environment = self.environment.clone();
-        environment.written = written.to_vec();
-        self.planner.plan_part(at, &environment).await
+    fn plan<'a>(
+        &'a self,
+        at: usize,
+        written: &'a [Arc<dyn VirtualTable>],
+    ) -> LocalBoxFuture<'a, Result<Plan>> {
+        Box::pin(async move {
+            let mut environment = self.environment.clone();
+            environment.written = written.to_vec();
+            self.planner.plan_part(at, &environment).await
+        })
     }
 
-    async fn plan_correlated(
-        &self,
+    fn plan_correlated<'a>(
+        &'a self,
         at: usize,
         outer: Vec<Value>,
-        written: &[Arc<dyn VirtualTable>],
-    ) -> Result<Plan> {
-        let mut environment = self.environment.clone();
-        environment.written = written.to_vec();
-        self.planner.plan_correlated(at, outer, &environment).await
+        written: &'a [Arc<dyn VirtualTable>],
+    ) -> LocalBoxFuture<'a, Result<Plan>> {
+        Box::pin(async move {
+            let mut environment = self.environment.clone();
+            environment.written = written.to_vec();
+            self.planner.plan_correlated(at, outer, &environment).await
+        })
     }
 
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {

@@ -282,8 +282,8 @@ impl Supervisor {
         });
         planes.run(async |worker| {
             let runtime = worker.runtime.clone();
-            runtime.spawn(Box::pin(vacuum::follow_requests(worker.clone())));
-            runtime.spawn(Box::pin(follower::follow(worker)));
+            runtime.spawn(vacuum::follow_requests(worker.clone()));
+            runtime.spawn(follower::follow(worker));
             Ok(())
         })?;
         let sockets = self.sockets.as_ref().expect("the node has not stopped");

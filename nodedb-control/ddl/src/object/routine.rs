@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::routine::{Declared, Form, Language, Mode, Parameter, Routine, RoutineKind};
 use nodedb_query::{BindContext, CallSite, declared_type};
@@ -27,24 +28,26 @@ use crate::{cascade, locks, namespace};
 
 /// Runs `CREATE`, `ALTER` or `DROP` of a function or a procedure. The body of a new routine is checked with the search path
 /// `body_path`, or not at all if that is `None`.
-pub async fn run(
-    ddl: &DdlContext,
+pub fn run<'a>(
+    ddl: &'a DdlContext,
     statement: RoutineStatement,
     body_path: Option<Arc<SearchPath>>,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    match statement {
-        RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
-        RoutineStatement::Alter(signature, alteration) => {
-            alter(ddl, &signature, &alteration, stop).await?
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        match statement {
+            RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
+            RoutineStatement::Alter(signature, alteration) => {
+                alter(ddl, &signature, &alteration, stop).await?
+            }
+            RoutineStatement::Drop {
+                routines,
+                if_exists,
+                cascade,
+            } => return drop_all(ddl, &routines, if_exists, cascade, stop).await,
         }
-        RoutineStatement::Drop {
-            routines,
-            if_exists,
-            cascade,
-        } => return drop_all(ddl, &routines, if_exists, cascade, stop).await,
-    }
-    Ok(Outcome::Done)
+        Ok(Outcome::Done)
+    })
 }
 
 async fn create(

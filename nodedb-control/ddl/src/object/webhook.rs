@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_expr::name::denied;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::topic::GroupSource;
@@ -121,12 +122,19 @@ fn configure(ddl: &DdlContext, webhook: &mut Webhook, delivery: Delivery) -> Res
 }
 
 /// Returns the position just after the last committed event of a stream or a topic.
-pub async fn end_of(worker: &Worker, catalog: &Snapshot, source: Source) -> Result<Position> {
-    let mut end = Position::at(CommitTs(worker.node.clock.now().0 + 1));
-    if let Source::Topic(id) = source {
-        let partitions =
-            topic::partitions(worker, catalog.collection_by_id(id).ok_or_else(dropped)?).await?;
-        end.offsets = partitions.iter().map(|partition| partition.next).collect();
-    }
-    Ok(end)
+pub fn end_of<'a>(
+    worker: &'a Worker,
+    catalog: &'a Snapshot,
+    source: Source,
+) -> LocalBoxFuture<'a, Result<Position>> {
+    Box::pin(async move {
+        let mut end = Position::at(CommitTs(worker.node.clock.now().0 + 1));
+        if let Source::Topic(id) = source {
+            let partitions =
+                topic::partitions(worker, catalog.collection_by_id(id).ok_or_else(dropped)?)
+                    .await?;
+            end.offsets = partitions.iter().map(|partition| partition.next).collect();
+        }
+        Ok(end)
+    })
 }

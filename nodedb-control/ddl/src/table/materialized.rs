@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::collation::declared_columns;
 use nodedb_planner::plan::Plan;
@@ -37,62 +38,65 @@ const NEW_ROWS: &str = "\0the new rows of the materialized view";
 
 /// Runs `CREATE MATERIALIZED VIEW`. Also returns the view's row count, which is `None` for `WITH NO DATA` or if
 /// `IF NOT EXISTS` skipped the statement. `is_loading` is true while a superuser loads a dump.
-pub async fn create(
-    ddl: &DdlContext,
-    statement: &CreateMaterializedView,
+pub fn create<'a>(
+    ddl: &'a DdlContext,
+    statement: &'a CreateMaterializedView,
     is_loading: bool,
-    stop: &mut Stop,
-) -> Result<(Outcome, Option<u64>)> {
-    let name = ddl.catalog().new_relation(&statement.name)?;
-    let names = statement.columns.iter().map(name::fold);
-    let names = names.collect::<Result<Vec<_>>>()?;
-    let bind = || {
-        ddl.bind_as(ddl.who(), |context| {
-            nodedb_query::view_of(name.clone(), &statement.query, &names, context)
-        })
-    };
-    let is_incremental = incremental::is_wanted(&statement.options)?;
-    let has_written = is_incremental && incremental::may_have_written(ddl, &bind()?.reads);
-    let reads = || Ok(bind()?.reads.into_iter().map(|(name, _)| name).collect());
-    ddl.lock_reads(reads, stop).await?;
-    let (view, skip) = (bind()?, statement.if_not_exists);
-    if ddl.catalog().has_relation(&name) {
-        let failure = duplicate(SqlState::DuplicateTable, "relation", &name);
-        return Ok((exists(failure, skip)?, None));
-    }
-    if name.is_temporary() || view.reads.iter().any(|(read, _)| read.is_temporary()) {
-        let message = "materialized views must not use temporary tables or views";
-        return Err(Failure::new(SqlState::FeatureNotSupported, message));
-    }
-    if statement.with_data {
-        rewrite::check_snapshot(ddl)?;
-    }
-    let (mut collection, before) = (collection_of(ddl, statement, view)?, ddl.catalog());
-    if is_incremental {
-        let is_restored = is_loading && !statement.with_data;
-        let consumer = incremental::create_consumer(ddl, &collection, is_restored, stop).await?;
-        if let Some(materialized) = &mut collection.materialized {
-            Arc::make_mut(materialized).consumer = Some(consumer);
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<(Outcome, Option<u64>)>> {
+    Box::pin(async move {
+        let name = ddl.catalog().new_relation(&statement.name)?;
+        let names = statement.columns.iter().map(name::fold);
+        let names = names.collect::<Result<Vec<_>>>()?;
+        let bind = || {
+            ddl.bind_as(ddl.who(), |context| {
+                nodedb_query::view_of(name.clone(), &statement.query, &names, context)
+            })
+        };
+        let is_incremental = incremental::is_wanted(&statement.options)?;
+        let has_written = is_incremental && incremental::may_have_written(ddl, &bind()?.reads);
+        let reads = || Ok(bind()?.reads.into_iter().map(|(name, _)| name).collect());
+        ddl.lock_reads(reads, stop).await?;
+        let (view, skip) = (bind()?, statement.if_not_exists);
+        if ddl.catalog().has_relation(&name) {
+            let failure = duplicate(SqlState::DuplicateTable, "relation", &name);
+            return Ok((exists(failure, skip)?, None));
         }
-        incremental::restart(ddl, &collection, has_written).await?;
-    } else {
-        for (name, value) in statement
-            .options
-            .iter()
-            .filter(|own| property::is_of_tables(&own.0))
-        {
-            property::set(&mut collection.properties.storage, name, Some(value))?;
+        if name.is_temporary() || view.reads.iter().any(|(read, _)| read.is_temporary()) {
+            let message = "materialized views must not use temporary tables or views";
+            return Err(Failure::new(SqlState::FeatureNotSupported, message));
         }
-    }
-    let made = change::create_collection(ddl, collection, Vec::new(), skip, stop).await?;
-    crate::object::hold_used(ddl, &before, stop).await?;
-    if made != Outcome::Done || !statement.with_data {
-        return Ok((made, None));
-    }
-    let new = ddl.catalog().require(&name)?.clone();
-    ddl.note(Change::FillCollection(new.id));
-    let rows = stop.unless(fill(ddl, &new, |_| {})).await??;
-    Ok((made, Some(rows)))
+        if statement.with_data {
+            rewrite::check_snapshot(ddl)?;
+        }
+        let (mut collection, before) = (collection_of(ddl, statement, view)?, ddl.catalog());
+        if is_incremental {
+            let is_restored = is_loading && !statement.with_data;
+            let consumer =
+                incremental::create_consumer(ddl, &collection, is_restored, stop).await?;
+            if let Some(materialized) = &mut collection.materialized {
+                Arc::make_mut(materialized).consumer = Some(consumer);
+            }
+            incremental::restart(ddl, &collection, has_written).await?;
+        } else {
+            for (name, value) in statement
+                .options
+                .iter()
+                .filter(|own| property::is_of_tables(&own.0))
+            {
+                property::set(&mut collection.properties.storage, name, Some(value))?;
+            }
+        }
+        let made = change::create_collection(ddl, collection, Vec::new(), skip, stop).await?;
+        crate::object::hold_used(ddl, &before, stop).await?;
+        if made != Outcome::Done || !statement.with_data {
+            return Ok((made, None));
+        }
+        let new = ddl.catalog().require(&name)?.clone();
+        ddl.note(Change::FillCollection(new.id));
+        let rows = stop.unless(fill(ddl, &new, |_| {})).await??;
+        Ok((made, Some(rows)))
+    })
 }
 
 fn collection_of(
@@ -190,45 +194,52 @@ pub(super) async fn fill(ddl: &DdlContext, new: &Collection, report: impl Fn(u64
     rewrite::copy(ddl, &run_as, catalog, &insert, new, report).await
 }
 
-pub async fn refresh(ddl: &DdlContext, statement: &Refresh, stop: &mut Stop) -> Result<Outcome> {
-    let name = ddl.catalog().relation(&statement.name)?;
-    let may = |view: &Collection| {
-        ddl.owns(&view.access, view.kind_name(), &name)?;
-        match view.materialized {
-            Some(_) => Ok(()),
-            None => Err(Failure::new(
-                SqlState::FeatureNotSupported,
-                not_materialized(&name).message(),
-            )),
+pub fn refresh<'a>(
+    ddl: &'a DdlContext,
+    statement: &'a Refresh,
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let name = ddl.catalog().relation(&statement.name)?;
+        let may = |view: &Collection| {
+            ddl.owns(&view.access, view.kind_name(), &name)?;
+            match view.materialized {
+                Some(_) => Ok(()),
+                None => Err(Failure::new(
+                    SqlState::FeatureNotSupported,
+                    not_materialized(&name).message(),
+                )),
+            }
+        };
+        let old = ddl.table(&name, may, stop).await?;
+        if statement.is_concurrent {
+            create::refuse(
+                old.consumer().is_some(),
+                "a concurrent refresh of an incremental view",
+            )?;
+            refresh_concurrently(ddl, &old, statement.with_data, stop).await?;
+            return Ok(Outcome::Done);
         }
-    };
-    let old = ddl.table(&name, may, stop).await?;
-    if statement.is_concurrent {
-        create::refuse(
-            old.consumer().is_some(),
-            "a concurrent refresh of an incremental view",
-        )?;
-        refresh_concurrently(ddl, &old, statement.with_data, stop).await?;
-        return Ok(Outcome::Done);
-    }
-    let mut new = Collection::clone(&old);
-    if let Some(materialized) = &mut new.materialized {
-        Arc::make_mut(materialized).is_populated = statement.with_data;
-    }
-    let has_written = |view: &Arc<Materialized>| incremental::may_have_written(ddl, &view.reads);
-    incremental::restart(
-        ddl,
-        &new,
-        new.materialized.as_ref().is_some_and(has_written),
-    )
-    .await?;
-    let rows = if statement.with_data {
-        Rows::OfQuery
-    } else {
-        Rows::None
-    };
-    rewrite::rebuild(ddl, &old, new, rows, stop).await?;
-    Ok(Outcome::Done)
+        let mut new = Collection::clone(&old);
+        if let Some(materialized) = &mut new.materialized {
+            Arc::make_mut(materialized).is_populated = statement.with_data;
+        }
+        let has_written =
+            |view: &Arc<Materialized>| incremental::may_have_written(ddl, &view.reads);
+        incremental::restart(
+            ddl,
+            &new,
+            new.materialized.as_ref().is_some_and(has_written),
+        )
+        .await?;
+        let rows = if statement.with_data {
+            Rows::OfQuery
+        } else {
+            Rows::None
+        };
+        rewrite::rebuild(ddl, &old, new, rows, stop).await?;
+        Ok(Outcome::Done)
+    })
 }
 
 async fn refresh_concurrently(
@@ -345,7 +356,7 @@ async fn apply_difference(
         let (context, first) = planned()?;
         let again = async || planned().map(|(_, plan)| plan);
         let command = context.require_command()?;
-        Box::pin(staged::write(&context, command, first, again)).await?;
+        staged::write(&context, command, first, &again).await?;
     }
     Ok(())
 }

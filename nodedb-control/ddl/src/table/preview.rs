@@ -8,6 +8,7 @@ use std::sync::Arc;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use futures::StreamExt;
+use futures::future::LocalBoxFuture;
 use nodedb_query::Trial;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation, TemporalChange};
@@ -46,47 +47,49 @@ impl Prediction {
 }
 
 /// Runs `EXPLAIN ALTER TABLE`, and returns the lines of its output.
-pub async fn preview(
-    ddl: &DdlContext,
-    table: &RelationName,
-    operations: &[Operation],
-) -> Result<Vec<String>> {
-    let catalog = ddl.catalog();
-    let collection = catalog.require(table)?;
-    collection.require_table()?;
-    collection.refuse_partitioned("EXPLAIN ALTER TABLE")?;
-    let from = Sql::relation(table);
-    let total = count(
-        ddl,
-        &trial(ddl, collection),
-        &sql!("SELECT count(*) FROM {}", from),
-    )
-    .await?;
-    let mut lines = vec![format!("Alter Table on {table}")];
-    for operation in operations {
-        super::array::check_operation(collection, operation)?;
-        let of = Subject {
+pub fn preview<'a>(
+    ddl: &'a DdlContext,
+    table: &'a RelationName,
+    operations: &'a [Operation],
+) -> LocalBoxFuture<'a, Result<Vec<String>>> {
+    Box::pin(async move {
+        let catalog = ddl.catalog();
+        let collection = catalog.require(table)?;
+        collection.require_table()?;
+        collection.refuse_partitioned("EXPLAIN ALTER TABLE")?;
+        let from = Sql::relation(table);
+        let total = count(
             ddl,
-            collection,
-            from: &from,
-            total,
-        };
-        let prediction = of.operation(operation).await?;
-        lines.push(format!("  ->  {}", print::text(operation)));
-        let rows = match prediction.effect {
-            Effect::Untouched => "untouched".to_owned(),
-            Effect::Read => format!("{total} to verify"),
-            Effect::Written => format!("{total} to write again"),
-        };
-        lines.push(format!("        Rows: {rows}"));
-        if prediction.failing > 0 {
-            lines.push(format!("        Fails for: {}", prediction.failing));
+            &trial(ddl, collection),
+            &sql!("SELECT count(*) FROM {}", from),
+        )
+        .await?;
+        let mut lines = vec![format!("Alter Table on {table}")];
+        for operation in operations {
+            super::array::check_operation(collection, operation)?;
+            let of = Subject {
+                ddl,
+                collection,
+                from: &from,
+                total,
+            };
+            let prediction = of.operation(operation).await?;
+            lines.push(format!("  ->  {}", print::text(operation)));
+            let rows = match prediction.effect {
+                Effect::Untouched => "untouched".to_owned(),
+                Effect::Read => format!("{total} to verify"),
+                Effect::Written => format!("{total} to write again"),
+            };
+            lines.push(format!("        Rows: {rows}"));
+            if prediction.failing > 0 {
+                lines.push(format!("        Fails for: {}", prediction.failing));
+            }
+            if let lost @ 1.. = of.lost_values(operation).await? {
+                lines.push(format!("        Values lost: {lost}"));
+            }
         }
-        if let lost @ 1.. = of.lost_values(operation).await? {
-            lines.push(format!("        Values lost: {lost}"));
-        }
-    }
-    Ok(lines)
+        Ok(lines)
+    })
 }
 
 /// The rights of the preview's queries.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use arrow::array::AsArray;
 use arrow::datatypes::Int64Type;
 use futures::StreamExt;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
 use nodedb_expr::name::denied;
@@ -349,44 +350,46 @@ pub(super) async fn copy(
 }
 
 /// Runs `CREATE TABLE … AS`: creates a collection and fills it from a query. Returns the outcome and the number of rows.
-pub async fn create_as(
-    ddl: &DdlContext,
+pub fn create_as<'a>(
+    ddl: &'a DdlContext,
     collection: Collection,
     query: Option<Box<ast::Query>>,
     if_not_exists: bool,
-    stop: &mut Stop,
-) -> Result<(Outcome, u64)> {
-    check_snapshot(ddl)?;
-    let name = collection.name.clone();
-    let (schema, kind) = (collection.name.schema(), ObjectKind::Table);
-    let collection = Collection {
-        access: ddl.access_of_new(kind, schema),
-        ..collection
-    };
-    let before = ddl.catalog();
-    // The session has bound the query before this attempt began.
-    let mut types = collection
-        .columns
-        .iter()
-        .filter_map(|own| own.data_type.user_oid());
-    if types.any(|oid| before.type_of_oid(oid).is_none()) {
-        let message = "a type that the statement uses was dropped meanwhile";
-        return Err(Failure::new(SqlState::UndefinedObject, message));
-    }
-    let made = change::create_collection(ddl, collection, Vec::new(), if_not_exists, stop);
-    let made = made.await?;
-    object::hold_used(ddl, &before, stop).await?;
-    let Some(query) = query.filter(|_| made == Outcome::Done) else {
-        return Ok((made, 0));
-    };
-    let insert = insert_of(&name, query)?;
-    let catalog = ddl.catalog();
-    let new = catalog.require(&name)?.clone();
-    ddl.note(Change::FillCollection(new.id));
-    // Its query reads what the role may read.
-    let run_as = RunAs::role_of(&ddl.context);
-    let copied = copy(ddl, &run_as, catalog, &insert, &new, |_| {});
-    Ok((made, stop.unless(copied).await??))
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<(Outcome, u64)>> {
+    Box::pin(async move {
+        check_snapshot(ddl)?;
+        let name = collection.name.clone();
+        let (schema, kind) = (collection.name.schema(), ObjectKind::Table);
+        let collection = Collection {
+            access: ddl.access_of_new(kind, schema),
+            ..collection
+        };
+        let before = ddl.catalog();
+        // The session has bound the query before this attempt began.
+        let mut types = collection
+            .columns
+            .iter()
+            .filter_map(|own| own.data_type.user_oid());
+        if types.any(|oid| before.type_of_oid(oid).is_none()) {
+            let message = "a type that the statement uses was dropped meanwhile";
+            return Err(Failure::new(SqlState::UndefinedObject, message));
+        }
+        let made = change::create_collection(ddl, collection, Vec::new(), if_not_exists, stop);
+        let made = made.await?;
+        object::hold_used(ddl, &before, stop).await?;
+        let Some(query) = query.filter(|_| made == Outcome::Done) else {
+            return Ok((made, 0));
+        };
+        let insert = insert_of(&name, query)?;
+        let catalog = ddl.catalog();
+        let new = catalog.require(&name)?.clone();
+        ddl.note(Change::FillCollection(new.id));
+        // Its query reads what the role may read.
+        let run_as = RunAs::role_of(&ddl.context);
+        let copied = copy(ddl, &run_as, catalog, &insert, &new, |_| {});
+        Ok((made, stop.unless(copied).await??))
+    })
 }
 
 /// Builds an `INSERT` statement that writes the rows of `query` into `table`.
@@ -482,25 +485,27 @@ pub fn nulls_in(collection: &Collection, failure: Failure) -> Failure {
 }
 
 /// Runs `TRUNCATE`, which replaces each table with an empty one. `restart` stands for `RESTART IDENTITY`.
-pub async fn truncate(
-    ddl: &DdlContext,
+pub fn truncate<'a>(
+    ddl: &'a DdlContext,
     names: Vec<RelationName>,
     restart: bool,
     cascade: bool,
-    stop: &mut Stop,
-) -> Result<Outcome> {
-    let (tables, notices) = lock_to_truncate(ddl, &names, cascade, stop).await?;
-    for id in tables {
-        let catalog = ddl.catalog();
-        let Some(old) = catalog.collection_by_id(id) else {
-            continue;
-        };
-        if restart {
-            sequence::restart_owned(ddl, id, stop).await?;
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<Outcome>> {
+    Box::pin(async move {
+        let (tables, notices) = lock_to_truncate(ddl, &names, cascade, stop).await?;
+        for id in tables {
+            let catalog = ddl.catalog();
+            let Some(old) = catalog.collection_by_id(id) else {
+                continue;
+            };
+            if restart {
+                sequence::restart_owned(ddl, id, stop).await?;
+            }
+            replace(ddl, old, Collection::clone(old), None, stop).await?;
         }
-        replace(ddl, old, Collection::clone(old), None, stop).await?;
-    }
-    Ok(Outcome::noted(notices))
+        Ok(Outcome::noted(notices))
+    })
 }
 
 /// Resolves the table names of a `TRUNCATE`. The flag beside each name says whether it was written with `ONLY`. Fails
@@ -528,71 +533,73 @@ pub fn truncated(
 }
 
 /// Locks the tables that a `TRUNCATE` empties. Returns their ids, and a notice for each table that `CASCADE` has added.
-pub async fn lock_to_truncate(
-    ddl: &DdlContext,
-    names: &[RelationName],
+pub fn lock_to_truncate<'a>(
+    ddl: &'a DdlContext,
+    names: &'a [RelationName],
     cascade: bool,
-    stop: &mut Stop,
-) -> Result<(Vec<CollectionId>, Vec<Failure>)> {
-    let mut notices = Vec::new();
-    let mut tables: Vec<CollectionId> = Vec::new();
-    let may = |table: &Collection| {
-        table.require_table()?;
-        if table.properties.versioning.is_some() {
-            return Err(history::cannot_truncate(table));
-        }
-        let may = table.access.allows(ObjectKind::Table, &ddl.who());
-        if may.has(Privilege::Truncate) {
-            Ok(())
-        } else {
-            Err(denied("table", &table.name))
-        }
-    };
-    for name in names {
-        let id = ddl.table(name, may, stop).await?.id;
-        if !tables.contains(&id) {
-            tables.push(id);
-        }
-    }
-    let mut at = 0;
-    while at < tables.len() {
-        ddl.command.transaction.check_settled(tables[at])?;
-        let catalog = ddl.catalog();
-        let partitions = catalog
-            .collection_by_id(tables[at])
-            .into_iter()
-            .flat_map(|table| catalog.descendants(table));
-        if let Some(partition) = partitions.map(|own| own.id).find(|id| !tables.contains(id)) {
-            // They need no privilege of their own.
-            tables.push(ddl.lock_exclusive(partition, stop).await?.id);
-        } else if let Some((of, _)) = catalog
-            .collection_by_id(tables[at])
-            .into_iter()
-            .flat_map(|table| catalog.references_reaching(table))
-            .find(|(of, _)| !tables.contains(&of.id))
-        {
-            if !cascade {
-                let to = catalog.collection_by_id(tables[at]);
-                let to = to.map_or("", |to| &to.name);
-                return Err(Failure::new(
-                    SqlState::FeatureNotSupported,
-                    "cannot truncate a table referenced in a foreign key constraint",
-                )
-                .with_detail(format!("Table \"{}\" references \"{to}\".", of.name))
-                .with_hint(format!(
-                    "Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.",
-                    of.name
-                )));
+    stop: &'a mut Stop,
+) -> LocalBoxFuture<'a, Result<(Vec<CollectionId>, Vec<Failure>)>> {
+    Box::pin(async move {
+        let mut notices = Vec::new();
+        let mut tables: Vec<CollectionId> = Vec::new();
+        let may = |table: &Collection| {
+            table.require_table()?;
+            if table.properties.versioning.is_some() {
+                return Err(history::cannot_truncate(table));
             }
-            may(of)?;
-            tables.push(ddl.lock_exclusive(of.id, stop).await?.id);
-            let notice = format!("truncate cascades to table \"{}\"", of.name);
-            notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
-        } else {
-            at += 1;
+            let may = table.access.allows(ObjectKind::Table, &ddl.who());
+            if may.has(Privilege::Truncate) {
+                Ok(())
+            } else {
+                Err(denied("table", &table.name))
+            }
+        };
+        for name in names {
+            let id = ddl.table(name, may, stop).await?.id;
+            if !tables.contains(&id) {
+                tables.push(id);
+            }
         }
-    }
-    Ok((tables, notices))
+        let mut at = 0;
+        while at < tables.len() {
+            ddl.command.transaction.check_settled(tables[at])?;
+            let catalog = ddl.catalog();
+            let partitions = catalog
+                .collection_by_id(tables[at])
+                .into_iter()
+                .flat_map(|table| catalog.descendants(table));
+            if let Some(partition) = partitions.map(|own| own.id).find(|id| !tables.contains(id)) {
+                // They need no privilege of their own.
+                tables.push(ddl.lock_exclusive(partition, stop).await?.id);
+            } else if let Some((of, _)) = catalog
+                .collection_by_id(tables[at])
+                .into_iter()
+                .flat_map(|table| catalog.references_reaching(table))
+                .find(|(of, _)| !tables.contains(&of.id))
+            {
+                if !cascade {
+                    let to = catalog.collection_by_id(tables[at]);
+                    let to = to.map_or("", |to| &to.name);
+                    return Err(Failure::new(
+                        SqlState::FeatureNotSupported,
+                        "cannot truncate a table referenced in a foreign key constraint",
+                    )
+                    .with_detail(format!("Table \"{}\" references \"{to}\".", of.name))
+                    .with_hint(format!(
+                        "Truncate table \"{}\" at the same time, or use TRUNCATE ... CASCADE.",
+                        of.name
+                    )));
+                }
+                may(of)?;
+                tables.push(ddl.lock_exclusive(of.id, stop).await?.id);
+                let notice = format!("truncate cascades to table \"{}\"", of.name);
+                notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
+            } else {
+                at += 1;
+            }
+        }
+        Ok((tables, notices))
+    })
 }
 
 /// Waits for the writers of the tables that refer to a locked table, and keeps them out. Their locks on its rows and unique

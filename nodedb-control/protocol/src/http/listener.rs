@@ -175,7 +175,7 @@ async fn connection(
     let (stream, scope) = match opened {
         Some(Opened::Here(stream, scope)) => (stream, scope),
         Some(Opened::Relayed(mut stream, upstream)) => {
-            return Box::pin(upstream.carry(node, &mut stream)).await;
+            return upstream.carry(node, &mut stream).await;
         }
         None => return,
     };

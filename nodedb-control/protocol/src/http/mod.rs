@@ -47,6 +47,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::cluster::Cluster;
 use nodedb_transaction::node::principal::Principal;
@@ -99,49 +100,51 @@ struct Server {
 
 /// Serves HTTP until the node stops and all running requests are answered. `replies_kept` is how long the reply to a
 /// request with an `Idempotency-Key` is stored.
-pub async fn serve(
+pub fn serve(
     listener: TcpListener,
     pool: Pool,
     node: Arc<Node>,
     replies_kept: Duration,
     origins: Origins,
-) -> std::io::Result<()> {
-    let server = Server {
-        pool,
-        node: node.clone(),
-        address: listener.local_addr()?,
-        transactions: Arc::default(),
-        sessions: Arc::default(),
-        queries: Arc::default(),
-        uploads: Arc::default(),
-        replies_kept,
-        origins: origins.clone(),
-    };
-    let (router, uploads) = (routes::router(&server), server.uploads.clone());
-    let router = router
-        .layer(axum::middleware::from_fn_with_state(
-            server.clone(),
-            authenticate::authenticate,
-        ))
-        .layer(axum::middleware::from_fn(live::token_from_address))
-        .layer(axum::middleware::from_fn_with_state(
-            server.clone(),
-            check_host,
-        ))
-        .layer(axum::middleware::from_fn(influx::as_influx))
-        .layer(axum::middleware::from_fn_with_state(
-            origins,
-            origins::share,
-        ))
-        .layer(axum::middleware::map_response(protect))
-        .with_state(server);
-    let listener = Listener::new(listener, node.clone());
-    let stopped = async move { node.shutdown.reached(Stage::Stopping).await };
-    tokio::select! {
-        () = listener::serve(listener, router, stopped) => {}
-        () = uploads.expire() => {}
-    }
-    Ok(())
+) -> LocalBoxFuture<'static, std::io::Result<()>> {
+    Box::pin(async move {
+        let server = Server {
+            pool,
+            node: node.clone(),
+            address: listener.local_addr()?,
+            transactions: Arc::default(),
+            sessions: Arc::default(),
+            queries: Arc::default(),
+            uploads: Arc::default(),
+            replies_kept,
+            origins: origins.clone(),
+        };
+        let (router, uploads) = (routes::router(&server), server.uploads.clone());
+        let router = router
+            .layer(axum::middleware::from_fn_with_state(
+                server.clone(),
+                authenticate::authenticate,
+            ))
+            .layer(axum::middleware::from_fn(live::token_from_address))
+            .layer(axum::middleware::from_fn_with_state(
+                server.clone(),
+                check_host,
+            ))
+            .layer(axum::middleware::from_fn(influx::as_influx))
+            .layer(axum::middleware::from_fn_with_state(
+                origins,
+                origins::share,
+            ))
+            .layer(axum::middleware::map_response(protect))
+            .with_state(server);
+        let listener = Listener::new(listener, node.clone());
+        let stopped = async move { node.shutdown.reached(Stage::Stopping).await };
+        tokio::select! {
+            () = listener::serve(listener, router, stopped) => {}
+            () = uploads.expire() => {}
+        }
+        Ok(())
+    })
 }
 
 /// No reply is taken for another type, run as a page, or cached, unless it says otherwise.

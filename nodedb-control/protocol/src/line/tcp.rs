@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use nodedb_control::session::Session;
 use nodedb_transaction::node::activity::{Origin, Protocol};
 use nodedb_transaction::node::{Node, Worker};
@@ -35,15 +36,17 @@ const READ_BYTES: usize = 64 << 10;
 const PAUSE: Duration = Duration::from_millis(50);
 
 /// Serves one line protocol client until it disconnects or the node stops.
-pub async fn serve(stream: Stream, worker: Rc<Worker>) {
-    let client = stream.client();
-    let idle = Cell::new(true);
-    let served = run(stream, &worker, &idle);
-    let served = worker.node.shutdown.unless_begun(served, || idle.get());
-    if let Some(Err(failure)) = served.await {
-        let client = client.map(|client| client.to_string());
-        tracing::warn!(client, "points over TCP are refused: {failure}");
-    }
+pub fn serve(stream: Stream, worker: Rc<Worker>) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move {
+        let client = stream.client();
+        let idle = Cell::new(true);
+        let served = run(stream, &worker, &idle);
+        let served = worker.node.shutdown.unless_begun(served, || idle.get());
+        if let Some(Err(failure)) = served.await {
+            let client = client.map(|client| client.to_string());
+            tracing::warn!(client, "points over TCP are refused: {failure}");
+        }
+    })
 }
 
 /// What a client has sent and what of it is not written yet.

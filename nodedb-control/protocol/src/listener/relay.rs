@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::{BoxFuture, Either, select};
-use nodedb_bridge::descriptors;
+use nodedb_bridge::budget::descriptors;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_transaction::shutdown::FAREWELL;
@@ -164,39 +164,41 @@ impl Upstream {
     /// Relays bytes between the client and the leader, until the leader disconnects or becomes unreachable. If this
     /// node shuts down, the client's pending request is still answered. The tunnel is then half-closed, and the leader
     /// ends the session (57P01 over pgwire).
-    pub async fn carry(self, node: &Node, stream: &mut Stream) {
-        let peers = node.shared().peers.get().expect("it has a cluster");
-        let client = stream.client();
-        let (mut from_client, mut to_client) = tokio::io::split(stream);
-        let (mut from_leader, mut to_leader) = tokio::io::split(self.tunnel);
-        let is_answered = AtomicBool::new(true);
-        let requests = async {
-            let sending = copy(
-                &mut from_client,
-                &mut to_leader,
-                &is_answered,
-                false,
-                std::future::pending,
-            );
-            let is_idle = || is_answered.load(Ordering::Relaxed);
-            let closed = match node.shutdown.unless_begun(sending, is_idle).await {
-                Some(closed) => closed,
-                None => to_leader.shutdown().await,
+    pub fn carry<'a>(self, node: &'a Node, stream: &'a mut Stream) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let peers = node.shared().peers.get().expect("it has a cluster");
+            let client = stream.client();
+            let (mut from_client, mut to_client) = tokio::io::split(stream);
+            let (mut from_leader, mut to_leader) = tokio::io::split(self.tunnel);
+            let is_answered = AtomicBool::new(true);
+            let requests = async {
+                let sending = copy(
+                    &mut from_client,
+                    &mut to_leader,
+                    &is_answered,
+                    false,
+                    std::future::pending,
+                );
+                let is_idle = || is_answered.load(Ordering::Relaxed);
+                let closed = match node.shutdown.unless_begun(sending, is_idle).await {
+                    Some(closed) => closed,
+                    None => to_leader.shutdown().await,
+                };
+                // A client may close its half and still read.
+                if closed.is_ok() {
+                    std::future::pending::<()>().await;
+                }
             };
-            // A client may close its half and still read.
-            if closed.is_ok() {
-                std::future::pending::<()>().await;
-            }
-        };
-        let carried = async {
-            tokio::select! {
-                biased;
-                _ = copy(&mut from_leader, &mut to_client, &is_answered, true, || evicted_if_stalled(node, client)) => {}
-                () = requests => {}
-                () = peers.leader_lost(self.leader) => {}
-            }
-        };
-        node.shutdown.unless_begun(carried, || false).await;
+            let carried = async {
+                tokio::select! {
+                    biased;
+                    _ = copy(&mut from_leader, &mut to_client, &is_answered, true, || evicted_if_stalled(node, client)) => {}
+                    () = requests => {}
+                    () = peers.leader_lost(self.leader) => {}
+                }
+            };
+            node.shutdown.unless_begun(carried, || false).await;
+        })
     }
 }
 
@@ -252,7 +254,7 @@ pub async fn is_served_here(node: &Node, stream: &mut Stream, protocol: Protocol
     let routed = Box::pin(route(node, stream, protocol));
     match node.shutdown.unless_begun(routed, || true).await {
         Some(Ok(None)) => return true,
-        Some(Ok(Some(upstream))) => Box::pin(upstream.carry(node, stream)).await,
+        Some(Ok(Some(upstream))) => upstream.carry(node, stream).await,
         Some(Err(_)) | None => {}
     }
     false

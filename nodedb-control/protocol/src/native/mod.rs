@@ -397,9 +397,7 @@ impl Connection {
             _counted,
         } = decoded;
         if let Err(failure) = admit(session, &request) {
-            return Ok(Err(Box::pin(budget::refusal(session, failure))
-                .await
-                .into()));
+            return Ok(Err(budget::refusal(session, failure).await.into()));
         }
         session.settings.requested_accuracy = match statement::accuracy(&request) {
             Ok(accuracy) => accuracy,

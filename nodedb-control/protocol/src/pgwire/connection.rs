@@ -92,7 +92,7 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
             }
         }
         Some(Ok(Started::Relayed(upstream))) => {
-            return Box::pin(upstream.carry(&worker.node, &mut socket.stream)).await;
+            return upstream.carry(&worker.node, &mut socket.stream).await;
         }
         Some(Ok(Started::Done)) => Ok(()),
         Some(Err(end)) => Err(end),
@@ -430,7 +430,7 @@ impl Connection<'_> {
                 && self.socket.stream.take_has_read()
             {
                 let mode = self.session.settings.follower_reads();
-                let prepared = Box::pin(follower::prepare_read(worker, cluster, mode)).await;
+                let prepared = follower::prepare_read(worker, cluster, mode).await;
                 prepared.map_err(End::Broken)?;
             }
             self.socket.encoding = self.session.settings.encoding();

@@ -32,7 +32,7 @@ pub(in crate::session) async fn copy_to_file(
     let files = files.ok_or_else(|| Failure::unsupported("COPY to a file on this server"))?;
     let prepared = session.prepare_copy_query(copy, text).await?;
     let parameters = Arc::default();
-    let run = Box::pin(session.run_counted(&prepared, &parameters, deadline.clone()));
+    let run = session.run_counted(&prepared, &parameters, deadline.clone());
     let mut execution = run.await?;
     let columns = execution.columns.clone().unwrap_or_else(|| [].into());
     let is_remote = path.starts_with("s3://");

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::StreamExt;
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::function::caught::redact;
@@ -143,7 +143,7 @@ async fn attempt(
     if !writes.is_empty() {
         writable_cte::check_parts(session, bound, &writes)?;
         let parts = Planned::new(planner, environment, writes.len());
-        let work = Box::pin(write::writable_cte::run(&context, &parts));
+        let work = write::writable_cte::run(&context, &parts);
         let done = serving(session, requests, &deadline, work).await?;
         return context.wait_for_sequences().await.map(|()| done);
     }
@@ -158,7 +158,7 @@ async fn attempt(
             Plan::Write(write) => {
                 // A routine may have used the values of sequences, so they are not given back.
                 let again = async || written_again(planner.plan(&environment).await?);
-                Box::pin(write::write(&context, *write, again)).await?
+                Box::pin(write::write(&context, *write, &again)).await?
             }
             Plan::Lock(lock) => Box::pin(write::row_locks::select(&context, &lock)).await?,
             plan => Box::pin(collect(&context, plan)).await?,
@@ -191,7 +191,7 @@ pub(in crate::session) async fn serving<T>(
             .map(|transaction| transaction.last_command());
         let origin = calls.first().map(|call| call.callee.origin);
         let serve = async |session: &mut Session| {
-            Box::pin(serve(session, calls, table_owner, &requests, deadline)).await
+            serve(session, calls, table_owner, &requests, deadline).await
         };
         let results = match origin {
             Some(CallOrigin::HidingCondition) => Box::pin(run_muted(session, serve)).await,
@@ -230,49 +230,51 @@ async fn run_muted<T>(
     outcome
 }
 
-async fn serve(
-    session: &mut Session,
+fn serve<'a>(
+    session: &'a mut Session,
     mut calls: Vec<Invocation>,
     table_owner: Option<RoleId>,
-    requests: &Requests,
-    deadline: &Deadline,
-) -> Result<Vec<Returned>> {
-    // A role that changes a table or loads a dump has not chosen to run the functions of the table's rules (S3).
-    let restricted_to = requests.shared.restricted_to.get();
-    let owner = table_owner.filter(|_| restricted_to.is_some() || session.is_loading());
-    let owner = match (owner.or(restricted_to), calls.first()) {
-        (Some(role), Some(call)) => domain_owner(session, &call.callee, role)?.or(owner),
-        _ => owner,
-    };
-    // The binder has checked the statement's role, not the owner. A load must restore the rows that other roles wrote.
-    if let (Some(owner), Some(call)) = (owner, calls.first())
-        && !session.is_loading()
-    {
-        check_may_call(session, owner, &call.callee.routine)?;
-    }
-    if owner.is_some() {
-        calls.iter_mut().for_each(|call| call.role = None);
-    }
-    let role = owner.or(restricted_to);
-    let scope = Restricted::enter(
-        session,
-        role,
-        calls.first().map(|call| &*call.callee.routine),
-    )?;
-    let mut results = Vec::with_capacity(calls.len());
-    // A call is charged for its own result only while it runs.
-    let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
-    for call in calls {
-        let reading = requests.shared.reading();
-        let unchecked = requests.shared.unchecked_rows();
-        let returned = (scope.session).invoke_with(call, deadline, reading, false, unchecked);
-        let returned = returned.await?;
-        if let Some(memory) = &mut memory {
-            memory.add(returned.bytes())?;
+    requests: &'a Requests,
+    deadline: &'a Deadline,
+) -> LocalBoxFuture<'a, Result<Vec<Returned>>> {
+    Box::pin(async move {
+        // A role that changes a table or loads a dump has not chosen to run the functions of the table's rules (S3).
+        let restricted_to = requests.shared.restricted_to.get();
+        let owner = table_owner.filter(|_| restricted_to.is_some() || session.is_loading());
+        let owner = match (owner.or(restricted_to), calls.first()) {
+            (Some(role), Some(call)) => domain_owner(session, &call.callee, role)?.or(owner),
+            _ => owner,
+        };
+        // The binder has checked the statement's role, not the owner. A load must restore the rows that other roles wrote.
+        if let (Some(owner), Some(call)) = (owner, calls.first())
+            && !session.is_loading()
+        {
+            check_may_call(session, owner, &call.callee.routine)?;
         }
-        results.push(returned);
-    }
-    Ok(results)
+        if owner.is_some() {
+            calls.iter_mut().for_each(|call| call.role = None);
+        }
+        let role = owner.or(restricted_to);
+        let scope = Restricted::enter(
+            session,
+            role,
+            calls.first().map(|call| &*call.callee.routine),
+        )?;
+        let mut results = Vec::with_capacity(calls.len());
+        // A call is charged for its own result only while it runs.
+        let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));
+        for call in calls {
+            let reading = requests.shared.reading();
+            let unchecked = requests.shared.unchecked_rows();
+            let returned = (scope.session).invoke_with(call, deadline, reading, false, unchecked);
+            let returned = returned.await?;
+            if let Some(memory) = &mut memory {
+                memory.add(returned.bytes())?;
+            }
+            results.push(returned);
+        }
+        Ok(results)
+    })
 }
 
 /// `given`: one row with the arguments.

@@ -12,7 +12,7 @@ use nodedb_types::{Result, budget};
 
 use crate::session::execution::Execution;
 use crate::session::plpgsql::extra::report_shadowing;
-use crate::session::{Session, temporary};
+use crate::session::{Session, schema, temporary};
 
 pub(in crate::session) async fn change_routine(
     session: &mut Session,
@@ -45,9 +45,11 @@ pub(in crate::session) async fn change_routine(
     let task =
         move |ddl, mut stop| async move { routine::run(&ddl, statement, path, &mut stop).await };
     if session.catalog().has_routines() {
-        Box::pin(session.change_schema_calling(tag, deadline, task)).await
+        Box::pin(session.change_schema_calling(tag, deadline, schema::boxed(task))).await
     } else {
-        session.change_schema(tag, deadline, task).await
+        session
+            .change_schema(tag, deadline, schema::boxed(task))
+            .await
     }
 }
 

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{SetExpr, SetQuery};
 use nodedb_bridge::reply::Frame;
@@ -21,9 +22,11 @@ use nodedb_dispatch::collect::{broken_off, unexpected};
 const SAMPLE_BYTES_MAX: usize = 16 << 20;
 
 /// Counts the committed rows of a table.
-pub async fn count(worker: &Worker, table: CollectionId) -> Result<u64> {
-    let snapshot = worker.slot.acquire();
-    count_at(worker, &worker.system_statement(snapshot.snapshot()), table).await
+pub fn count(worker: &Worker, table: CollectionId) -> LocalBoxFuture<'_, Result<u64>> {
+    Box::pin(async move {
+        let snapshot = worker.slot.acquire();
+        count_at(worker, &worker.system_statement(snapshot.snapshot()), table).await
+    })
 }
 
 async fn count_at(worker: &Worker, statement: &Arc<Statement>, table: CollectionId) -> Result<u64> {
@@ -35,12 +38,18 @@ async fn count_at(worker: &Worker, statement: &Arc<Statement>, table: Collection
 }
 
 /// Replaces the row count and the sample of a committed table. Does nothing if the table is dropped or changed meanwhile.
-pub async fn analyze(worker: &Worker, table: &Arc<Collection>, deadline: &Deadline) -> Result<()> {
-    let outcome = deadline.guard(sample(worker, table, deadline)).await?;
-    match worker.catalog.load().collection_by_id(table.id) {
-        Some(now) if now.version == table.version => outcome,
-        _ => Ok(()),
-    }
+pub fn analyze<'a>(
+    worker: &'a Worker,
+    table: &'a Arc<Collection>,
+    deadline: &'a Deadline,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let outcome = deadline.guard(sample(worker, table, deadline)).await?;
+        match worker.catalog.load().collection_by_id(table.id) {
+            Some(now) if now.version == table.version => outcome,
+            _ => Ok(()),
+        }
+    })
 }
 
 async fn sample(worker: &Worker, table: &Arc<Collection>, deadline: &Deadline) -> Result<()> {

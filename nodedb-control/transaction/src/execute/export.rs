@@ -12,6 +12,7 @@ use std::sync::Arc;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::interleave_record_batch;
 use futures::StreamExt;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Output, OutputColumn, SetQuery};
 use nodedb_bridge::reply::Frame;
@@ -32,20 +33,22 @@ type Position = (usize, usize);
 /// Starts the query of a `COPY … TO`, whose result has these `columns`. A plain export of one table is sorted by key,
 /// so that the same data gives the same dump. The sort is skipped if it does not fit in memory, or if the export omits
 /// a primary key column.
-pub async fn start(
+pub fn start(
     context: StatementContext,
     plan: Plan,
     columns: &[ResultColumn],
-) -> Result<Rows> {
-    if let Plan::Set(set) = &plan
-        && let Some(query) = with_keys(set, columns)
-    {
-        match context.deadline.guard(sorted(&context, set, query)).await? {
-            Err(failure) if failure.code() == SqlState::OutOfMemory => {}
-            rows => return rows,
+) -> LocalBoxFuture<'_, Result<Rows>> {
+    Box::pin(async move {
+        if let Plan::Set(set) = &plan
+            && let Some(query) = with_keys(set, columns)
+        {
+            match context.deadline.guard(sorted(&context, set, query)).await? {
+                Err(failure) if failure.code() == SqlState::OutOfMemory => {}
+                rows => return rows,
+            }
         }
-    }
-    read::start(context, plan).await
+        read::start(context, plan).await
+    })
 }
 
 /// The query with the key as a last column. `None` if its rows are not to be sorted.

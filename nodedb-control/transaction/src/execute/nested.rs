@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{Files, SessionInfo};
 use nodedb_planner::plan::{Plan, WritePlan};
@@ -35,6 +36,18 @@ use crate::transaction::sequence_calls::{Calls, Mode};
 /// because the write pipeline runs them from a queue.
 const DEPTH_MAX: u8 = 32;
 
+/// Plans a write again after a conflict. It is a trait object, so that the write pipeline is compiled once and not for
+/// each caller. An async closure that returns the plan implements it.
+pub trait Replan {
+    fn plan(&self) -> LocalBoxFuture<'_, Result<WritePlan>>;
+}
+
+impl<F: AsyncFn() -> Result<WritePlan>> Replan for F {
+    fn plan(&self) -> LocalBoxFuture<'_, Result<WritePlan>> {
+        Box::pin(self())
+    }
+}
+
 /// Runs the plan of a nested write. Nested statements reach the write pipeline, which is a higher layer, only through this
 /// trait.
 pub trait Writer {
@@ -43,7 +56,7 @@ pub trait Writer {
         &mut self,
         context: &StatementContext,
         first: WritePlan,
-        again: impl AsyncFn() -> Result<WritePlan>,
+        again: &dyn Replan,
     ) -> impl Future<Output = Result<()>>;
 }
 
@@ -136,15 +149,17 @@ impl RunAs {
     }
 
     /// All rows that a query returns in the caller's transaction.
-    pub async fn query(
-        &self,
-        context: &StatementContext,
-        query: &Sql,
+    pub fn query<'a>(
+        &'a self,
+        context: &'a StatementContext,
+        query: &'a Sql,
         parameters: Vec<Value>,
-    ) -> Result<Vec<RecordBatch>> {
-        let mut context = context.clone();
-        let plan = self.plan(&mut context, query, parameters)?;
-        read::collect(context, plan).await
+    ) -> LocalBoxFuture<'a, Result<Vec<RecordBatch>>> {
+        Box::pin(async move {
+            let mut context = context.clone();
+            let plan = self.plan(&mut context, query, parameters)?;
+            read::collect(context, plan).await
+        })
     }
 
     /// Runs an INSERT, UPDATE, DELETE or MERGE in the caller's transaction.
@@ -164,7 +179,7 @@ impl RunAs {
         };
         let (nested, first) = plan()?;
         let again = async || plan().map(|(_, again)| again);
-        writer.run(&nested, first, again).await
+        writer.run(&nested, first, &again).await
     }
 
     /// Plans an internal statement, such as a constraint check, with the privileges of this `RunAs`. It also prepares
@@ -245,18 +260,20 @@ impl RunAs {
     }
 
     /// Like [`RunAs::plan_over`], for a statement with a user's query. That may show sizes, which are measured first.
-    pub async fn plan_query_over(
-        &self,
+    pub fn plan_query_over<'a>(
+        &'a self,
         catalog: Arc<Snapshot>,
-        context: &mut StatementContext,
-        statement: &ast::Statement,
-    ) -> Result<Plan> {
-        self.check_owned(&catalog)?;
-        let bound = self.bind(nodedb_query::bind, &catalog, context, statement, &[])?;
-        if bound.shows_sizes() {
-            Box::pin(super::space::measure(&context.worker, &context.deadline)).await?;
-        }
-        self.instantiate(catalog, context, &bound, &[])
+        context: &'a mut StatementContext,
+        statement: &'a ast::Statement,
+    ) -> LocalBoxFuture<'a, Result<Plan>> {
+        Box::pin(async move {
+            self.check_owned(&catalog)?;
+            let bound = self.bind(nodedb_query::bind, &catalog, context, statement, &[])?;
+            if bound.shows_sizes() {
+                super::space::measure(&context.worker, &context.deadline).await?;
+            }
+            self.instantiate(catalog, context, &bound, &[])
+        })
     }
 
     /// Fails with 40001 if another relation has taken the name of the table whose owner it runs as (S3).

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use arrow::array::RecordBatch;
+use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 
@@ -23,9 +24,11 @@ pub type Rows = LocalBoxStream<'static, Result<RecordBatch>>;
 
 /// Starts a query and waits for its first rows. Because it waits, a plan that a schema change has outdated fails in
 /// this call, and the caller can still plan again. The returned `Rows` holds the query's MVCC snapshot.
-pub async fn start(context: StatementContext, plan: Plan) -> Result<Rows> {
-    let deadline = context.deadline.clone();
-    deadline.guard(std::pin::pin!(begin(context, plan))).await?
+pub fn start(context: StatementContext, plan: Plan) -> LocalBoxFuture<'static, Result<Rows>> {
+    Box::pin(async move {
+        let deadline = context.deadline.clone();
+        deadline.guard(std::pin::pin!(begin(context, plan))).await?
+    })
 }
 
 async fn begin(context: StatementContext, plan: Plan) -> Result<Rows> {
@@ -35,7 +38,7 @@ async fn begin(context: StatementContext, plan: Plan) -> Result<Rows> {
             Ok(futures::stream::iter(batches.into_iter().map(Ok)).boxed_local())
         }
         Plan::Set(set) => Box::pin(set_rows(context, set)).await,
-        Plan::Relational(plan) => Box::pin(scan::relational(context, *plan, None)).await,
+        Plan::Relational(plan) => scan::relational(context, *plan, None).await,
         Plan::Cached(plan) => {
             if let Some(rows) = scan::cached(&context, &plan).await? {
                 return Ok(rows);
@@ -168,12 +171,12 @@ pub async fn ask(
 }
 
 /// Like [`ask`], for a query that may rank its rows by distance or text score.
-pub async fn ask_ranked(
-    context: &StatementContext,
-    statement: &Arc<Statement>,
-    query: &Arc<SetQuery>,
-) -> Result<Vec<ReplyReader>> {
-    send_completed(context, statement, query, ask).await
+pub fn ask_ranked<'a>(
+    context: &'a StatementContext,
+    statement: &'a Arc<Statement>,
+    query: &'a Arc<SetQuery>,
+) -> LocalBoxFuture<'a, Result<Vec<ReplyReader>>> {
+    Box::pin(async move { send_completed(context, statement, query, ask).await })
 }
 
 /// Records a set query in the statistics and the read set, and returns the shards to ask. `None` stands for all.

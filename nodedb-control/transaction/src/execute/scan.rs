@@ -144,92 +144,96 @@ pub async fn cached(context: &StatementContext, plan: &CachedPlan) -> Result<Opt
 
 /// Starts executing a relational plan, and returns once its first rows are ready. A query with `FROM` tries the small
 /// executor first.
-pub async fn relational(
+pub fn relational(
     statement_context: StatementContext,
     mut plan: RelationalPlan,
     explain: Option<Reports>,
-) -> Result<Rows> {
-    let (statement, guard) = statement_context.snapshot();
-    // After the first row the statement could not run again.
-    statement_context.check_policies()?;
-    let small = SmallContext {
-        host: &Direct(&statement_context, &statement),
-        account: &statement.account,
-        mode: statement_context.reading.small_executor,
-        foreign_keys_hold: foreign_keys_hold(&statement_context),
-        reports: explain.as_ref(),
-    };
-    // A select list alone needs no lookups.
-    let is_constant = one_row(&plan).is_some();
-    let is_tried =
-        !is_constant || small.mode == Mode::On || statement_context.reading.explained.is_some();
-    if is_tried && !explain.as_ref().is_some_and(Reports::is_of_plan) {
-        let result = Box::pin(run_small(&plan, &small)).await?;
-        let outline = statement_context
-            .reading
-            .explained
-            .as_ref()
-            .and_then(Reports::outline);
-        if let Some(outline) = outline.filter(|_| statement_context.depth == 0) {
-            outline.note_run(result.as_ref().map(|result| result.plan.clone()));
+) -> LocalBoxFuture<'static, Result<Rows>> {
+    Box::pin(async move {
+        let (statement, guard) = statement_context.snapshot();
+        // After the first row the statement could not run again.
+        statement_context.check_policies()?;
+        let small = SmallContext {
+            host: &Direct(&statement_context, &statement),
+            account: &statement.account,
+            mode: statement_context.reading.small_executor,
+            foreign_keys_hold: foreign_keys_hold(&statement_context),
+            reports: explain.as_ref(),
+        };
+        // A select list alone needs no lookups.
+        let is_constant = one_row(&plan).is_some();
+        let is_tried =
+            !is_constant || small.mode == Mode::On || statement_context.reading.explained.is_some();
+        if is_tried && !explain.as_ref().is_some_and(Reports::is_of_plan) {
+            let result = Box::pin(run_small(&plan, &small)).await?;
+            let outline = statement_context
+                .reading
+                .explained
+                .as_ref()
+                .and_then(Reports::outline);
+            if let Some(outline) = outline.filter(|_| statement_context.depth == 0) {
+                outline.note_run(result.as_ref().map(|result| result.plan.clone()));
+            }
+            if let Some(result) = result {
+                return Ok(result.into_stream());
+            }
         }
-        if let Some(result) = result {
+        let (asks, mut waiting) = mpsc::channel(ASKS);
+        let routines = statement_context
+            .routines
+            .as_ref()
+            .filter(|_| plan.calls_routines());
+        if let (Some(routines), Some(command)) = (routines, &statement_context.command) {
+            routines.read_as(command.clone().at(guard.clone()));
+        }
+        let is_inline = routines.is_some() && explain.is_none() && plan.is_only_calls();
+        let role = statement_context.nested_role();
+        let context = RunContext {
+            routines: routines.map(|routines| routines.port(role)),
+            scans: Arc::new(Port { asks }),
+            account: statement.account.clone(),
+            explain: explain.clone(),
+            foreign_keys_hold: small.foreign_keys_hold,
+        };
+        if !is_inline
+            && is_tried
+            && let Some(result) = run_small_parts(&mut plan, &small, &context).await?
+        {
             return Ok(result.into_stream());
         }
-    }
-    let (asks, mut waiting) = mpsc::channel(ASKS);
-    let routines = statement_context
-        .routines
-        .as_ref()
-        .filter(|_| plan.calls_routines());
-    if let (Some(routines), Some(command)) = (routines, &statement_context.command) {
-        routines.read_as(command.clone().at(guard.clone()));
-    }
-    let is_inline = routines.is_some() && explain.is_none() && plan.is_only_calls();
-    let role = statement_context.nested_role();
-    let context = RunContext {
-        routines: routines.map(|routines| routines.port(role)),
-        scans: Arc::new(Port { asks }),
-        account: statement.account.clone(),
-        explain: explain.clone(),
-        foreign_keys_hold: small.foreign_keys_hold,
-    };
-    if !is_inline
-        && is_tried
-        && let Some(result) = run_small_parts(&mut plan, &small, &context).await?
-    {
-        return Ok(result.into_stream());
-    }
-    let worker = statement_context.worker.clone();
-    let runtime = worker.runtime.clone();
-    let open_scans = async move {
-        // The snapshot stays readable while scans can be opened or read.
-        let _guard = guard;
-        while let Some((ask, answer)) = waiting.next().await {
-            let opened = match ask {
-                Ask::Query(query) => {
-                    read::ask_ranked(&statement_context, &statement, &(*query).into()).await
-                }
-                Ask::Count(tables) => {
-                    // If a table cannot be read, its scan reports that.
-                    let count = async |id| analyze::count(&statement_context.worker, id).await.ok();
-                    futures::future::join_all(tables.iter().map(|own| own.recount(&count))).await;
-                    Ok(Vec::new())
-                }
-                Ask::Get(get) => Ok(read::ask_keys(&statement_context, &statement, get).await),
-            };
-            // A query that ended meanwhile does not want it any more.
-            let _ = answer.send(opened);
+        let worker = statement_context.worker.clone();
+        let runtime = worker.runtime.clone();
+        let open_scans = async move {
+            // The snapshot stays readable while scans can be opened or read.
+            let _guard = guard;
+            while let Some((ask, answer)) = waiting.next().await {
+                let opened = match ask {
+                    Ask::Query(query) => {
+                        read::ask_ranked(&statement_context, &statement, &(*query).into()).await
+                    }
+                    Ask::Count(tables) => {
+                        // If a table cannot be read, its scan reports that.
+                        let count =
+                            async |id| analyze::count(&statement_context.worker, id).await.ok();
+                        futures::future::join_all(tables.iter().map(|own| own.recount(&count)))
+                            .await;
+                        Ok(Vec::new())
+                    }
+                    Ask::Get(get) => Ok(read::ask_keys(&statement_context, &statement, get).await),
+                };
+                // A query that ended meanwhile does not want it any more.
+                let _ = answer.send(opened);
+            }
+        };
+        if !is_constant {
+            runtime.spawn(Box::pin(open_scans));
         }
-    };
-    if !is_constant {
-        runtime.spawn(Box::pin(open_scans));
-    }
-    let mut rows: BoxStream<'static, Result<RecordBatch>> = match &worker.node.executor {
-        Some(executor) if !is_inline => executor.run(plan, context)?.boxed(),
-        _ => nodedb_executor::run_inline(plan, context),
-    };
-    let first = rows.next().await.transpose()?;
-    let first = futures::stream::iter(first.map(Ok));
-    Ok(first.chain(rows).boxed_local())
+        let mut rows: BoxStream<'static, Result<RecordBatch>> = match &worker.node.executor {
+            Some(executor) if !is_inline => executor.run(plan, context)?.boxed(),
+            _ => nodedb_executor::run_inline(plan, context),
+        };
+        let first = rows.next().await.transpose()?;
+        let first = futures::stream::iter(first.map(Ok));
+        Ok(first.chain(rows).boxed_local())
+    })
 }

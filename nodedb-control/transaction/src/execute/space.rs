@@ -5,6 +5,7 @@ use std::fs::DirEntry;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_types::Result;
@@ -54,31 +55,33 @@ fn files_of(data_dir: &Path) -> BTreeMap<String, u64> {
 }
 
 /// Measures the sizes of everything that the node stores, and publishes them.
-pub async fn measure(worker: &Worker, deadline: &Deadline) -> Result<()> {
-    let (node, dispatcher) = (&worker.node, &worker.dispatcher);
-    let mut all = Measurement {
-        begun_ns: node.clock.time().monotonic_ns(),
-        ..Measurement::default()
-    };
-    let statement = worker.statement_for(deadline.claimant(), node.clock.now());
-    let mut take = |frame| match frame {
-        Frame::Space(report) => {
-            all.cores.merge(*report);
-            Ok(())
+pub fn measure<'a>(worker: &'a Worker, deadline: &'a Deadline) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let (node, dispatcher) = (&worker.node, &worker.dispatcher);
+        let mut all = Measurement {
+            begun_ns: node.clock.time().monotonic_ns(),
+            ..Measurement::default()
+        };
+        let statement = worker.statement_for(deadline.claimant(), node.clock.now());
+        let mut take = |frame| match frame {
+            Frame::Space(report) => {
+                all.cores.merge(*report);
+                Ok(())
+            }
+            other => Err(unexpected(&other)),
+        };
+        for reader in deadline
+            .guard(dispatcher.broadcast(&statement, |_| Op::Space))
+            .await?
+        {
+            deadline
+                .guard(dispatcher.drain(reader, &mut take))
+                .await??;
         }
-        other => Err(unexpected(&other)),
-    };
-    for reader in deadline
-        .guard(dispatcher.broadcast(&statement, |_| Op::Space))
-        .await?
-    {
-        deadline
-            .guard(dispatcher.drain(reader, &mut take))
-            .await??;
-    }
-    if let Some(data_dir) = node.space.data_dir.get().cloned() {
-        all.files = offload(worker, deadline, move || Ok(files_of(&data_dir))).await?;
-    }
-    node.space.publish(all);
-    Ok(())
+        if let Some(data_dir) = node.space.data_dir.get().cloned() {
+            all.files = offload(worker, deadline, move || Ok(files_of(&data_dir))).await?;
+        }
+        node.space.publish(all);
+        Ok(())
+    })
 }

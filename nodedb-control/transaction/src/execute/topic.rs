@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::share::Claimant;
@@ -59,13 +60,15 @@ pub async fn partitions(worker: &Worker, topic: &Collection) -> Result<Vec<Parti
 
 /// Reads the range of message offsets that each partition of a topic retains, at the MVCC snapshot of `statement`.
 /// Returns an empty list if that snapshot is older than the topic.
-pub async fn partitions_at(
-    worker: &Worker,
-    statement: &Arc<Statement>,
-    topic: &Collection,
-) -> Result<Vec<Partition>> {
-    let rows = parts::rows(worker, statement, system::PARTITIONS, topic.id).await?;
-    rows.iter().map(|row| Partition::read(row)).collect()
+pub fn partitions_at<'a>(
+    worker: &'a Worker,
+    statement: &'a Arc<Statement>,
+    topic: &'a Collection,
+) -> LocalBoxFuture<'a, Result<Vec<Partition>>> {
+    Box::pin(async move {
+        let rows = parts::rows(worker, statement, system::PARTITIONS, topic.id).await?;
+        rows.iter().map(|row| Partition::read(row)).collect()
+    })
 }
 
 /// Reads at most `limit` messages of a partition from `offset` on, at a new snapshot. Fails with 55000 if retention has
@@ -112,29 +115,31 @@ pub fn check_retained(
 /// Reads the messages in the range `offsets` from one partition of a topic. It stops early once it has read about
 /// [`GROUP_BATCH_BYTES`] bytes. `retained` says which offsets the partition holds. The caller must have read it at the
 /// same MVCC snapshot, that of `statement`.
-pub async fn read_at(
-    worker: &Worker,
-    statement: &Arc<Statement>,
-    topic: &Collection,
-    (partition, retained): (u16, &Partition),
+pub fn read_at<'a>(
+    worker: &'a Worker,
+    statement: &'a Arc<Statement>,
+    topic: &'a Collection,
+    (partition, retained): (u16, &'a Partition),
     offsets: Range<i64>,
-) -> Result<Vec<Message>> {
-    check_retained(topic, (partition, retained), offsets.start)?;
-    let average = retained.bytes / (retained.next - retained.first).max(1);
-    let step = (REQUEST_BYTES / average.max(1)).clamp(1, REQUEST_ROWS_MAX);
-    let (mut from, end) = (offsets.start, offsets.end.min(retained.next));
-    let (mut messages, mut bytes) = (Vec::new(), 0);
-    while from < end && bytes < GROUP_BATCH_BYTES {
-        let to = end.min(from + step);
-        for message in fetch(worker, statement, topic, partition, from..to).await? {
-            if bytes < GROUP_BATCH_BYTES {
-                bytes += size_of::<Message>() + message.bytes();
-                messages.push(message);
+) -> LocalBoxFuture<'a, Result<Vec<Message>>> {
+    Box::pin(async move {
+        check_retained(topic, (partition, retained), offsets.start)?;
+        let average = retained.bytes / (retained.next - retained.first).max(1);
+        let step = (REQUEST_BYTES / average.max(1)).clamp(1, REQUEST_ROWS_MAX);
+        let (mut from, end) = (offsets.start, offsets.end.min(retained.next));
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        while from < end && bytes < GROUP_BATCH_BYTES {
+            let to = end.min(from + step);
+            for message in fetch(worker, statement, topic, partition, from..to).await? {
+                if bytes < GROUP_BATCH_BYTES {
+                    bytes += size_of::<Message>() + message.bytes();
+                    messages.push(message);
+                }
             }
+            from = to;
         }
-        from = to;
-    }
-    Ok(messages)
+        Ok(messages)
+    })
 }
 
 /// Returns the shard and the encoded key of the row that stores a topic's message at `offset` in `partition`.

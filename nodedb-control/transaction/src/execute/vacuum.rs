@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::space::{Retainer, VacuumStep, VacuumTargets};
@@ -79,13 +80,15 @@ async fn run_steps(worker: &Worker, steps: &[VacuumStep]) -> Result<BTreeSet<Ret
 }
 
 /// Runs `VACUUM` without `FULL` on this node.
-pub async fn plain(worker: &Worker) -> Result<()> {
-    run_steps(
-        worker,
-        &[VacuumStep::Compact, VacuumStep::Release { erases: false }],
-    )
-    .await
-    .map(drop)
+pub fn plain(worker: &Worker) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        run_steps(
+            worker,
+            &[VacuumStep::Compact, VacuumStep::Release { erases: false }],
+        )
+        .await
+        .map(drop)
+    })
 }
 
 fn dropped_columns(table: &Collection) -> Vec<usize> {
@@ -145,33 +148,35 @@ async fn rewrite(worker: &Worker, keys: &BTreeSet<String>) -> Result<Retained> {
 }
 
 /// Runs `VACUUM FULL` on this node. The other nodes of a cluster follow in the background.
-pub async fn full(worker: &Worker, scopes: &[Scope]) -> Result<Retained> {
-    let (node, keys) = (&worker.node, scopes.iter().map(|scope| scope.key()));
-    if node.cluster().is_none() {
-        return rewrite(worker, &keys.collect()).await;
-    }
-    let mut progress = node.space.vacuuming.lock().await;
-    let earlier = requests(worker).await?;
-    // A follower may look between two commits, so each row has its own timestamp.
-    let rows = keys.map(|key| vec![Value::Text(key), Value::Int8(node.clock.next().0 as i64)]);
-    store::put_all(worker, COUNTERS, &Vec::from_iter(rows)).await?;
-    // Every request covers what was dropped.
-    let mut existing = BTreeSet::new();
-    for catalog in node.catalogs.snapshots() {
-        existing.insert(Scope::Database(catalog.database_id()).key());
-        existing.extend(
-            catalog
-                .all_collections()
-                .map(|own| Scope::Table(own.first_id()).key()),
-        );
-    }
-    for (key, _) in earlier
-        .into_iter()
-        .filter(|(key, _)| !existing.contains(key))
-    {
-        store::delete(worker, COUNTERS, &Value::Text(key)).await?;
-    }
-    carry_out(worker, &mut progress).await
+pub fn full<'a>(worker: &'a Worker, scopes: &'a [Scope]) -> LocalBoxFuture<'a, Result<Retained>> {
+    Box::pin(async move {
+        let (node, keys) = (&worker.node, scopes.iter().map(|scope| scope.key()));
+        if node.cluster().is_none() {
+            return rewrite(worker, &keys.collect()).await;
+        }
+        let mut progress = node.space.vacuuming.lock().await;
+        let earlier = requests(worker).await?;
+        // A follower may look between two commits, so each row has its own timestamp.
+        let rows = keys.map(|key| vec![Value::Text(key), Value::Int8(node.clock.next().0 as i64)]);
+        store::put_all(worker, COUNTERS, &Vec::from_iter(rows)).await?;
+        // Every request covers what was dropped.
+        let mut existing = BTreeSet::new();
+        for catalog in node.catalogs.snapshots() {
+            existing.insert(Scope::Database(catalog.database_id()).key());
+            existing.extend(
+                catalog
+                    .all_collections()
+                    .map(|own| Scope::Table(own.first_id()).key()),
+            );
+        }
+        for (key, _) in earlier
+            .into_iter()
+            .filter(|(key, _)| !existing.contains(key))
+        {
+            store::delete(worker, COUNTERS, &Value::Text(key)).await?;
+        }
+        carry_out(worker, &mut progress).await
+    })
 }
 
 /// Returns the key and the timestamp of each stored request.
@@ -258,31 +263,33 @@ async fn carry_out(worker: &Worker, progress: &mut VacuumProgress) -> Result<Ret
 }
 
 /// The background task of a cluster node that carries out the requests which it has not made itself or not finished.
-pub async fn follow_requests(worker: Rc<Worker>) {
-    let Some(cluster) = worker.node.cluster() else {
-        return;
-    };
-    let mut pause_ns = LOOK_NS;
-    loop {
-        worker
-            .runtime
-            .sleep_until(worker.runtime.now_ns() + pause_ns)
-            .await;
-        pause_ns = LOOK_NS;
-        let has_catalog = match cluster.role() {
-            Role::Following => cluster.catalog_read_at.lock().await.is_some(),
-            role => role == Role::Leading,
+pub fn follow_requests(worker: Rc<Worker>) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Some(cluster) = worker.node.cluster() else {
+            return;
         };
-        let mut progress = worker.node.space.vacuuming.lock().await;
-        if has_catalog
-            && let Err(failure) = carry_out(&worker, &mut progress).await
-            && !failure.retry()
-            && failure.code() != SqlState::SnapshotTooOld
-        {
-            tracing::warn!("the requests for VACUUM FULL will be tried again: {failure}");
-            pause_ns = RETRY_NS;
+        let mut pause_ns = LOOK_NS;
+        loop {
+            worker
+                .runtime
+                .sleep_until(worker.runtime.now_ns() + pause_ns)
+                .await;
+            pause_ns = LOOK_NS;
+            let has_catalog = match cluster.role() {
+                Role::Following => cluster.catalog_read_at.lock().await.is_some(),
+                role => role == Role::Leading,
+            };
+            let mut progress = worker.node.space.vacuuming.lock().await;
+            if has_catalog
+                && let Err(failure) = carry_out(&worker, &mut progress).await
+                && !failure.retry()
+                && failure.code() != SqlState::SnapshotTooOld
+            {
+                tracing::warn!("the requests for VACUUM FULL will be tried again: {failure}");
+                pause_ns = RETRY_NS;
+            }
         }
-    }
+    })
 }
 
 #[cfg(test)]

@@ -69,44 +69,48 @@ pub fn is_refusal(failure: &Failure) -> bool {
 impl Embedder {
     /// Returns one embedding vector for each text, with the model's dimensions. Fails with 22023 or 54000 if the model
     /// rejects a text, and with 39000 if the model is unavailable or its response is invalid.
-    pub async fn embed(
-        &mut self,
-        worker: &Worker,
+    pub fn embed<'a>(
+        &'a mut self,
+        worker: &'a Worker,
         claimant: Claimant,
-        model: &Model,
-        texts: &[&str],
-    ) -> Result<Vec<Vec<f32>>> {
-        let options = &model.options;
-        (self.retry_after, self.is_unavailable, self.is_busy) = (Duration::ZERO, false, false);
-        let vectors = match options.provider {
-            _ if texts
-                .iter()
-                .any(|text| text.len() > EMBEDDING_TEXT_BYTES_MAX) =>
-            {
-                let message = format!("a text can have at most {EMBEDDING_TEXT_BYTES_MAX} bytes");
-                Err(Failure::new(SqlState::ProgramLimitExceeded, message))
-            }
-            Provider::OpenAi => self.request(worker, claimant, options, texts).await,
-            Provider::Local => {
-                let (models, name) = (
-                    worker.node.sessions.consumers.local_models()?,
-                    options.model.as_deref(),
-                );
-                models
-                    .embed(
-                        name.unwrap_or_default(),
-                        texts.iter().map(|text| (*text).to_owned()).collect(),
-                    )
-                    .await
-            }
-        };
-        let checked = vectors
-            .and_then(|all| check(&all, texts.len(), options.dimensions as usize).map(|()| all));
-        checked.map_err(|failure| {
-            Failure::new(
-                failure.code(),
-                format!("model {}: {}", &*model.name, failure.message()),
-            )
+        model: &'a Model,
+        texts: &'a [&'a str],
+    ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>> {
+        Box::pin(async move {
+            let options = &model.options;
+            (self.retry_after, self.is_unavailable, self.is_busy) = (Duration::ZERO, false, false);
+            let vectors = match options.provider {
+                _ if texts
+                    .iter()
+                    .any(|text| text.len() > EMBEDDING_TEXT_BYTES_MAX) =>
+                {
+                    let message =
+                        format!("a text can have at most {EMBEDDING_TEXT_BYTES_MAX} bytes");
+                    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+                }
+                Provider::OpenAi => self.request(worker, claimant, options, texts).await,
+                Provider::Local => {
+                    let (models, name) = (
+                        worker.node.sessions.consumers.local_models()?,
+                        options.model.as_deref(),
+                    );
+                    models
+                        .embed(
+                            name.unwrap_or_default(),
+                            texts.iter().map(|text| (*text).to_owned()).collect(),
+                        )
+                        .await
+                }
+            };
+            let checked = vectors.and_then(|all| {
+                check(&all, texts.len(), options.dimensions as usize).map(|()| all)
+            });
+            checked.map_err(|failure| {
+                Failure::new(
+                    failure.code(),
+                    format!("model {}: {}", &*model.name, failure.message()),
+                )
+            })
         })
     }
 

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::latency::SharedLatencies;
 use nodedb_bridge::replica::NodeInfo;
 use nodedb_bridge::report::CoreReport;
@@ -108,30 +109,32 @@ pub fn collect_sessions(node: &Node) -> Vec<Arc<Activity>> {
 }
 
 /// Asks every core for its report, and keeps the sums that the views show.
-pub async fn collect_cores(worker: &Worker) -> Result<Vec<CoreReport>> {
-    let (node, dispatcher) = (&worker.node, &worker.dispatcher);
-    let statement = worker.system_statement(node.clock.now());
-    let readers = dispatcher.broadcast(&statement, |_| Op::Report).await;
-    let reports = readers.into_iter().map(|reader| dispatcher.report(reader));
-    let reports = futures::future::try_join_all(reports).await?;
-    let totals = &node.monitor.cores;
-    let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
-    totals.checkpoints.raise(sum(|r| r.checkpoints.ended));
-    totals
-        .checkpoint_bytes
-        .raise(sum(|r| r.checkpoints.written_bytes));
-    totals.pages_read.raise(sum(|r| r.pages.read));
-    totals.wal_records.raise(sum(|r| r.activity.wal_records));
-    totals
-        .wal_bytes
-        .raise(sum(|r| r.activity.wal_written_bytes));
-    totals
-        .wal_syncs
-        .raise(sum(|r| r.activity.wal_syncs.count()));
-    totals
-        .wal_sync_us
-        .raise(sum(|r| r.activity.wal_syncs.sum_us));
-    Ok(reports)
+pub fn collect_cores(worker: &Worker) -> LocalBoxFuture<'_, Result<Vec<CoreReport>>> {
+    Box::pin(async move {
+        let (node, dispatcher) = (&worker.node, &worker.dispatcher);
+        let statement = worker.system_statement(node.clock.now());
+        let readers = dispatcher.broadcast(&statement, |_| Op::Report).await;
+        let reports = readers.into_iter().map(|reader| dispatcher.report(reader));
+        let reports = futures::future::try_join_all(reports).await?;
+        let totals = &node.monitor.cores;
+        let sum = |of: fn(&CoreReport) -> u64| reports.iter().map(of).sum::<u64>();
+        totals.checkpoints.raise(sum(|r| r.checkpoints.ended));
+        totals
+            .checkpoint_bytes
+            .raise(sum(|r| r.checkpoints.written_bytes));
+        totals.pages_read.raise(sum(|r| r.pages.read));
+        totals.wal_records.raise(sum(|r| r.activity.wal_records));
+        totals
+            .wal_bytes
+            .raise(sum(|r| r.activity.wal_written_bytes));
+        totals
+            .wal_syncs
+            .raise(sum(|r| r.activity.wal_syncs.count()));
+        totals
+            .wal_sync_us
+            .raise(sum(|r| r.activity.wal_syncs.sum_us));
+        Ok(reports)
+    })
 }
 
 /// The row of `pg_stat_bgwriter`. No timer starts a checkpoint, and only checkpoints write pages.

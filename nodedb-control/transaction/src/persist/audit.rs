@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::op::ordered;
 use nodedb_bridge::plan::{
     Direction, KeyList, Order, Output, OutputColumn, RowWrite, SetExpr, SetQuery, Source,
@@ -147,11 +148,13 @@ async fn read_last(worker: &Worker) -> Result<Last> {
 
 /// Seals all committed rows of the audit log: numbers them and adds them to the hash chain that makes tampering
 /// detectable. The work continues even if the returned future is dropped.
-pub async fn seal(worker: &Rc<Worker>) -> Result<()> {
-    let own = worker.clone();
-    let task = async move { seal_all(&own).await };
-    let sealed = runtime::spawn(&*worker.runtime, task).await;
-    sealed.unwrap_or_else(|| Err(shutdown::terminated()))
+pub fn seal(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let own = worker.clone();
+        let task = async move { seal_all(&own).await };
+        let sealed = runtime::spawn(&*worker.runtime, task).await;
+        sealed.unwrap_or_else(|| Err(shutdown::terminated()))
+    })
 }
 
 async fn seal_all(worker: &Worker) -> Result<()> {
@@ -268,47 +271,54 @@ async fn removed_before(worker: &Worker) -> Result<i64> {
 /// `sys.counters` that must commit with it. Returns `None` if they are removed already.
 ///
 /// Fails with 22023 if no row would be left, and with XX001 if the removal would hide a break of the chain.
-pub async fn plan_removal(worker: &Rc<Worker>, first: i64) -> Result<Option<(String, RowWrite)>> {
-    seal(worker).await?;
-    let (last, problem) = check(worker).await?;
-    if first > last.number.max(1) {
-        return Err(match problem {
-            Some(problem) => Failure::new(
-                SqlState::DataCorrupted,
-                format!("the audit log is damaged: {problem}"),
-            ),
-            None => Failure::new(
-                SqlState::InvalidParameterValue,
-                format!("the audit log has no row {first}"),
-            )
-            .with_hint("Give the number of the oldest row to keep."),
-        });
-    }
-    let oldest = layout(worker)
-        .first_kept(last.number)
-        .max(removed_before(worker).await?);
-    if first <= oldest {
-        return Ok(None);
-    }
-    let before = (
-        None,
-        numbers(Bound::Included(first - 1), Bound::Excluded(first)),
-    );
-    let end = read_sorted(worker, before, ALL)
-        .await?
-        .pop()
-        .and_then(|(_, row)| Last::of(&row));
-    let write = store::row_put(
-        COUNTERS,
-        &[Value::Text(REMOVED_BEFORE.to_owned()), Value::Int8(first)],
-    )?;
-    Ok(end.map(|end| (end.describe_removal(oldest), write)))
+pub fn plan_removal(
+    worker: &Rc<Worker>,
+    first: i64,
+) -> LocalBoxFuture<'_, Result<Option<(String, RowWrite)>>> {
+    Box::pin(async move {
+        seal(worker).await?;
+        let (last, problem) = check(worker).await?;
+        if first > last.number.max(1) {
+            return Err(match problem {
+                Some(problem) => Failure::new(
+                    SqlState::DataCorrupted,
+                    format!("the audit log is damaged: {problem}"),
+                ),
+                None => Failure::new(
+                    SqlState::InvalidParameterValue,
+                    format!("the audit log has no row {first}"),
+                )
+                .with_hint("Give the number of the oldest row to keep."),
+            });
+        }
+        let oldest = layout(worker)
+            .first_kept(last.number)
+            .max(removed_before(worker).await?);
+        if first <= oldest {
+            return Ok(None);
+        }
+        let before = (
+            None,
+            numbers(Bound::Included(first - 1), Bound::Excluded(first)),
+        );
+        let end = read_sorted(worker, before, ALL)
+            .await?
+            .pop()
+            .and_then(|(_, row)| Last::of(&row));
+        let write = store::row_put(
+            COUNTERS,
+            &[Value::Text(REMOVED_BEFORE.to_owned()), Value::Int8(first)],
+        )?;
+        Ok(end.map(|end| (end.describe_removal(oldest), write)))
+    })
 }
 
 /// Deletes the rows whose removal is committed. After a crash, the first sealing does that.
-pub async fn finish_removal(worker: &Rc<Worker>) -> Result<()> {
-    seal(worker).await?;
-    remove_oldest(worker, 0).await
+pub fn finish_removal(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        seal(worker).await?;
+        remove_oldest(worker, 0).await
+    })
 }
 
 /// Deletes the rows that a log no longer keeps whose newest row is `last`.
@@ -387,67 +397,72 @@ pub fn seal_soon(worker: &Rc<Worker>) {
 }
 
 /// Seals the remaining audit log rows (adds them to the hash chain) at shutdown, after all sessions have ended.
-pub async fn close(worker: &Worker) {
-    if let Err(failure) = seal_all(worker).await {
-        // The next start does it.
-        tracing::warn!("rows of the audit log are not sealed yet: {failure}");
-    }
+pub fn close(worker: &Worker) -> LocalBoxFuture<'_, ()> {
+    Box::pin(async move {
+        if let Err(failure) = seal_all(worker).await {
+            // The next start does it.
+            tracing::warn!("rows of the audit log are not sealed yet: {failure}");
+        }
+    })
 }
 
 /// Verifies the audit log by recomputing all hashes. Returns the last valid row. If an invalid row follows it, a
 /// description of the problem is returned too.
-pub async fn check(worker: &Worker) -> Result<(Last, Option<String>)> {
-    let newest_number = async || Result::Ok(newest(worker).await?.map_or(0, |(number, _)| number));
-    let (layout, mut last) = (layout(worker), Last::NONE);
-    let mut end = newest_number().await?;
-    // The oldest row after `REMOVE AUDIT ROWS`, until the record of that removal is found.
-    let (removed_before, mut unconfirmed) = (removed_before(worker).await?, None::<Vec<Value>>);
-    // Cores hold the numbers of the rows that they put in order.
-    while last.number < end {
-        let first = layout
-            .first_kept(end)
-            .max(removed_before)
-            .max(last.number + 1);
-        let part = numbers(
-            Bound::Included(first),
-            Bound::Excluded(first + CHECKED_AT_A_TIME),
-        );
-        let rows = read_sorted(worker, (None, part), ALL).await?;
-        let now = newest_number().await?;
-        if layout.first_kept(now) > first {
-            // A full log may have removed some of them meanwhile.
-            end = now;
-            continue;
-        }
-        let mut rows = rows.iter().map(|(_, row)| row).peekable();
-        if rows.peek().is_none() {
-            return Ok((last, Some(missing(first))));
-        }
-        if first > last.number + 1 {
-            // The predecessor of the oldest row was removed, so the chain starts at that row's hash.
-            let row = rows.next();
-            unconfirmed = row.filter(|_| first == removed_before).cloned();
-            match row.and_then(|row| Last::of(row)) {
-                Some(oldest) if oldest.number == first => last = oldest,
-                _ => return Ok((last, Some(missing(first)))),
+pub fn check(worker: &Worker) -> LocalBoxFuture<'_, Result<(Last, Option<String>)>> {
+    Box::pin(async move {
+        let newest_number =
+            async || Result::Ok(newest(worker).await?.map_or(0, |(number, _)| number));
+        let (layout, mut last) = (layout(worker), Last::NONE);
+        let mut end = newest_number().await?;
+        // The oldest row after `REMOVE AUDIT ROWS`, until the record of that removal is found.
+        let (removed_before, mut unconfirmed) = (removed_before(worker).await?, None::<Vec<Value>>);
+        // Cores hold the numbers of the rows that they put in order.
+        while last.number < end {
+            let first = layout
+                .first_kept(end)
+                .max(removed_before)
+                .max(last.number + 1);
+            let part = numbers(
+                Bound::Included(first),
+                Bound::Excluded(first + CHECKED_AT_A_TIME),
+            );
+            let rows = read_sorted(worker, (None, part), ALL).await?;
+            let now = newest_number().await?;
+            if layout.first_kept(now) > first {
+                // A full log may have removed some of them meanwhile.
+                end = now;
+                continue;
+            }
+            let mut rows = rows.iter().map(|(_, row)| row).peekable();
+            if rows.peek().is_none() {
+                return Ok((last, Some(missing(first))));
+            }
+            if first > last.number + 1 {
+                // The predecessor of the oldest row was removed, so the chain starts at that row's hash.
+                let row = rows.next();
+                unconfirmed = row.filter(|_| first == removed_before).cloned();
+                match row.and_then(|row| Last::of(row)) {
+                    Some(oldest) if oldest.number == first => last = oldest,
+                    _ => return Ok((last, Some(missing(first)))),
+                }
+            }
+            for row in rows {
+                if let Some(problem) = last.follow(row) {
+                    return Ok((last, Some(problem)));
+                }
+                if let Some(mut removed) =
+                    Last::removed_by(row).filter(|own| own.number + 1 == removed_before)
+                    && let Some(problem) = unconfirmed
+                        .take()
+                        .and_then(|oldest| removed.follow(&oldest))
+                {
+                    return Ok((removed, Some(problem)));
+                }
             }
         }
-        for row in rows {
-            if let Some(problem) = last.follow(row) {
-                return Ok((last, Some(problem)));
-            }
-            if let Some(mut removed) =
-                Last::removed_by(row).filter(|own| own.number + 1 == removed_before)
-                && let Some(problem) = unconfirmed
-                    .take()
-                    .and_then(|oldest| removed.follow(&oldest))
-            {
-                return Ok((removed, Some(problem)));
-            }
-        }
-    }
-    Ok(match unconfirmed {
-        Some(_) => (Last::NONE, Some(missing(removed_before - 1))),
-        None => (last, None),
+        Ok(match unconfirmed {
+            Some(_) => (Last::NONE, Some(missing(removed_before - 1))),
+            None => (last, None),
+        })
     })
 }

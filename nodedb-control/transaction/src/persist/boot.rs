@@ -10,6 +10,7 @@ use std::num::NonZeroU64;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::report::CoreReport;
 use nodedb_bridge::request::Op;
@@ -33,21 +34,23 @@ use crate::shutdown;
 
 /// Loads and publishes the catalog at startup. Also drops orphans: objects that exist on the cores but not in the
 /// catalog.
-pub async fn boot(worker: &Rc<Worker>) -> Result<()> {
-    let reports = reports(worker).await?;
-    make_system_collections(worker, &reports).await?;
-    let catalogs = read(worker, &Scope::All).await?;
-    drop_orphans(worker, &reports, &catalogs).await?;
-    for catalog in &catalogs {
-        reconcile_streams(worker, &reports, catalog).await?;
-    }
-    reconcile_names(worker, &catalogs).await?;
-    super::consumer::load_all(worker).await?;
-    super::restored::load(worker).await?;
-    worker.node.catalogs.replace(catalogs, Snapshot::succeeding);
-    // What a crash has left.
-    audit::seal_soon(worker);
-    Ok(())
+pub fn boot(worker: &Rc<Worker>) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let reports = reports(worker).await?;
+        make_system_collections(worker, &reports).await?;
+        let catalogs = read(worker, &Scope::All).await?;
+        drop_orphans(worker, &reports, &catalogs).await?;
+        for catalog in &catalogs {
+            reconcile_streams(worker, &reports, catalog).await?;
+        }
+        reconcile_names(worker, &catalogs).await?;
+        super::consumer::load_all(worker).await?;
+        super::restored::load(worker).await?;
+        worker.node.catalogs.replace(catalogs, Snapshot::succeeding);
+        // What a crash has left.
+        audit::seal_soon(worker);
+        Ok(())
+    })
 }
 
 async fn reports(worker: &Worker) -> Result<Vec<CoreReport>> {
@@ -421,17 +424,19 @@ pub async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Res
 }
 
 /// Durably allocates `count` consecutive ids from the counter named `kind`, and returns the last of them.
-pub async fn next_ids(
-    worker: &Rc<Worker>,
+pub fn next_ids<'a>(
+    worker: &'a Rc<Worker>,
     kind: &'static str,
     first: u32,
     count: u32,
-) -> Result<u32> {
-    let own = worker.clone();
-    // In its own task: the caller may be dropped, and the lock must last until the core has written the counter.
-    let task = async move { advance_counter(&own, kind, first, count).await };
-    let drawn = runtime::spawn(&*worker.runtime, task).await;
-    drawn.unwrap_or_else(|| Err(shutdown::terminated()))
+) -> LocalBoxFuture<'a, Result<u32>> {
+    Box::pin(async move {
+        let own = worker.clone();
+        // In its own task: the caller may be dropped, and the lock must last until the core has written the counter.
+        let task = async move { advance_counter(&own, kind, first, count).await };
+        let drawn = runtime::spawn(&*worker.runtime, task).await;
+        drawn.unwrap_or_else(|| Err(shutdown::terminated()))
+    })
 }
 
 async fn advance_counter(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {

@@ -6,6 +6,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::runtime;
 use nodedb_query::settings::FollowerReads;
 use nodedb_types::{Collection, CommitTs, Failure, Result, SqlState};
@@ -125,12 +126,18 @@ async fn read_catalogs(
 /// Waits until this follower has caught up with the leader, before a statement reads on it. It does not wait if `mode`
 /// allows stale reads and the catalog is loaded. Fails with 57P03 if it must reach the leader and cannot, or if this
 /// node has become the leader.
-pub async fn prepare_read(worker: &Worker, cluster: &Cluster, mode: FollowerReads) -> Result<()> {
-    if mode == FollowerReads::Stale && has_catalog(cluster).await {
-        Ok(())
-    } else {
-        catch_up(worker, cluster).await
-    }
+pub fn prepare_read<'a>(
+    worker: &'a Worker,
+    cluster: &'a Cluster,
+    mode: FollowerReads,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        if mode == FollowerReads::Stale && has_catalog(cluster).await {
+            Ok(())
+        } else {
+            catch_up(worker, cluster).await
+        }
+    })
 }
 
 /// Waits until new snapshots hold every commit that was acknowledged before this call.
@@ -164,22 +171,24 @@ pub async fn later_catalog(worker: &Worker, version: u64) {
 
 /// Keeps advancing a follower's commit clock to the closed timestamp, the point up to which the follower has applied all
 /// commits. It runs for as long as the node is a follower.
-pub async fn follow(worker: Rc<Worker>) {
-    let Some(cluster) = worker.node.cluster() else {
-        return;
-    };
-    let (mut samples, mut turn) = (LogSamples::default(), 0_u64);
-    while cluster.role() == Role::Following {
-        if let Err(failure) = advance(&worker, cluster, cluster.raft.closed()).await {
-            tracing::debug!("the catalog was not read: {failure}");
+pub fn follow(worker: Rc<Worker>) -> LocalBoxFuture<'static, ()> {
+    Box::pin(async move {
+        let Some(cluster) = worker.node.cluster() else {
+            return;
+        };
+        let (mut samples, mut turn) = (LogSamples::default(), 0_u64);
+        while cluster.role() == Role::Following {
+            if let Err(failure) = advance(&worker, cluster, cluster.raft.closed()).await {
+                tracing::debug!("the catalog was not read: {failure}");
+            }
+            if turn % HOLD_LOG_EVERY == 0 {
+                hold_log(&worker, cluster, &mut samples).await;
+            }
+            turn += 1;
+            let next = worker.runtime.now_ns() + ADVANCE_EVERY_NS;
+            worker.runtime.sleep_until(next).await;
         }
-        if turn % HOLD_LOG_EVERY == 0 {
-            hold_log(&worker, cluster, &mut samples).await;
-        }
-        turn += 1;
-        let next = worker.runtime.now_ns() + ADVANCE_EVERY_NS;
-        worker.runtime.sleep_until(next).await;
-    }
+    })
 }
 
 /// Keeps the log that the consumers would need if this node led. Until the first call all of it is kept.
@@ -213,8 +222,10 @@ async fn hold_log(worker: &Worker, cluster: &Cluster, samples: &mut LogSamples) 
 
 /// Prepares this follower to become the leader: sets its role to `Promoting`, waits for a running catalog reload to
 /// finish, and terminates all sessions. Only after this may the caller advance the commit clock as a leader does.
-pub async fn stop_following(worker: &Worker, cluster: &Cluster) {
-    cluster.advance(Role::Promoting);
-    let _idle = cluster.catalog_read_at.lock().await;
-    worker.node.sessions.end_those(|_| true);
+pub fn stop_following<'a>(worker: &'a Worker, cluster: &'a Cluster) -> LocalBoxFuture<'a, ()> {
+    Box::pin(async move {
+        cluster.advance(Role::Promoting);
+        let _idle = cluster.catalog_read_at.lock().await;
+        worker.node.sessions.end_those(|_| true);
+    })
 }

@@ -2,6 +2,7 @@
 //!
 //! A row's name has the id of the data directory. Each restore gives a new id, so a copy of a copy is held again.
 
+use futures::future::LocalBoxFuture;
 use nodedb_types::{CollectionId, Result, Value};
 
 use super::store;
@@ -43,11 +44,13 @@ pub(super) async fn load(worker: &Worker) -> Result<()> {
 
 /// Allows the consumer `id` to run again in a database that was restored from a backup, where consumers start out
 /// paused. The permission is stored, so it survives a restart.
-pub async fn resume(worker: &Worker, id: CollectionId) -> Result<()> {
-    let held = &worker.node.sessions.consumers.held;
-    if let Some(database) = held.database() {
-        store::put(worker, COUNTERS, row(database, id)).await?;
-        held.release(id);
-    }
-    Ok(())
+pub fn resume(worker: &Worker, id: CollectionId) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let held = &worker.node.sessions.consumers.held;
+        if let Some(database) = held.database() {
+            store::put(worker, COUNTERS, row(database, id)).await?;
+            held.release(id);
+        }
+        Ok(())
+    })
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::runtime;
 use nodedb_bridge::share::Claimant;
 use nodedb_types::sequence::Position;
@@ -138,22 +139,26 @@ pub(super) async fn delete(worker: &Worker, values: &Values) {
 }
 
 /// Stores the current position of each sequence at shutdown, after all sessions have ended.
-pub async fn close(worker: &Worker) {
-    let catalogs = worker.node.catalogs.snapshots();
-    let (mut held, mut rows) = (Vec::new(), Vec::new());
-    for NodeSequence { values, .. } in catalogs.iter().flat_map(|catalog| catalog.all_sequences()) {
-        let row = values.row.lock().await;
-        if *row != Row::Gone
-            && let Some(position) = values.release()
+pub fn close(worker: &Worker) -> LocalBoxFuture<'_, ()> {
+    Box::pin(async move {
+        let catalogs = worker.node.catalogs.snapshots();
+        let (mut held, mut rows) = (Vec::new(), Vec::new());
+        for NodeSequence { values, .. } in
+            catalogs.iter().flat_map(|catalog| catalog.all_sequences())
         {
-            rows.push(values.row_at(position));
-            held.push(row);
+            let row = values.row.lock().await;
+            if *row != Row::Gone
+                && let Some(position) = values.release()
+            {
+                rows.push(values.row_at(position));
+                held.push(row);
+            }
         }
-    }
-    if let Err(failure) = store::put_all(worker, system::SEQUENCE_VALUES, &rows).await {
-        // The next start goes on behind the reservations.
-        tracing::warn!(
-            "could not save the positions of sequences, so values will be skipped: {failure}"
-        );
-    }
+        if let Err(failure) = store::put_all(worker, system::SEQUENCE_VALUES, &rows).await {
+            // The next start goes on behind the reservations.
+            tracing::warn!(
+                "could not save the positions of sequences, so values will be skipped: {failure}"
+            );
+        }
+    })
 }

@@ -126,7 +126,7 @@ impl Command {
     }
 
     /// What it writes under after routines have run statements, because the cores need ascending numbers.
-    fn renumbered(&self) -> Arc<TransactionRef> {
+    pub(super) fn renumbered(&self) -> Arc<TransactionRef> {
         let mut transaction_ref = Arc::unwrap_or_clone(self.again().transaction_ref);
         transaction_ref.first = self.transaction_ref.command;
         assert!(

@@ -305,64 +305,70 @@ pub(super) async fn check_all(
 
 /// Runs the queued checks that are no longer deferred, or all of them at the commit. Checks that are queued meanwhile are
 /// included.
-pub async fn run_due(context: &StatementContext, command: &Command, is_commit: bool) -> Result<()> {
-    let deferred = &command.transaction.deferred;
-    let (running, number) = (deferred.running.clone(), command.transaction_ref.command);
-    let mut from = deferred.passed.get();
-    for entry in &mut deferred.entries.borrow_mut()[from..] {
-        entry.command_max = entry.command_max.max(number);
-    }
-    let mark = |at: usize, has_passed: bool| {
-        if let Some(entry) = deferred.entries.borrow_mut().get_mut(at) {
-            entry.passed_in = has_passed.then_some(number);
+pub fn run_due<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
+    is_commit: bool,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let deferred = &command.transaction.deferred;
+        let (running, number) = (deferred.running.clone(), command.transaction_ref.command);
+        let mut from = deferred.passed.get();
+        for entry in &mut deferred.entries.borrow_mut()[from..] {
+            entry.command_max = entry.command_max.max(number);
         }
-    };
-    while let checks @ [.., (last, _)] = &deferred.next_checks(from)[..] {
-        from = last + 1;
-        // A check sees what the triggers before it have written.
-        let context = context.after_routines();
-        let command = context.require_command()?;
-        let mut batches = BTreeMap::new();
-        for (_, check) in checks.iter().filter(|_| checks.len() > 1) {
-            if let Some((rule, keys)) = check.keys() {
-                let (_, all) = batches.entry(rule).or_insert((check, Vec::new()));
-                all.extend_from_slice(keys);
+        let mark = |at: usize, has_passed: bool| {
+            if let Some(entry) = deferred.entries.borrow_mut().get_mut(at) {
+                entry.passed_in = has_passed.then_some(number);
+            }
+        };
+        while let checks @ [.., (last, _)] = &deferred.next_checks(from)[..] {
+            from = last + 1;
+            // A check sees what the triggers before it have written.
+            let context = context.after_routines();
+            let command = context.require_command()?;
+            let mut batches = BTreeMap::new();
+            for (_, check) in checks.iter().filter(|_| checks.len() > 1) {
+                if let Some((rule, keys)) = check.keys() {
+                    let (_, all) = batches.entry(rule).or_insert((check, Vec::new()));
+                    all.extend_from_slice(keys);
+                }
+            }
+            let mut outcomes = BTreeMap::new();
+            for (rule, (check, keys)) in batches {
+                match check.run(&context, command, &keys, is_commit).await {
+                    // Its checks run one by one, so that the error is that of the first statement with a violation.
+                    Err(failure) if failure.object().constraint.is_some() => None,
+                    has_run => outcomes.insert(rule, has_run?),
+                };
+            }
+            for (at, check) in checks {
+                // A trigger that runs `SET CONSTRAINTS` must not fire itself again.
+                mark(*at, true);
+                let (rule, keys) = check.keys().unzip();
+                let has_run = match rule.and_then(|rule| outcomes.get(&rule)) {
+                    Some(has_run) => Ok(*has_run),
+                    None => {
+                        check
+                            .run(&context, command, keys.unwrap_or_default(), is_commit)
+                            .await
+                    }
+                };
+                mark(*at, has_run == Ok(true));
+                has_run?;
             }
         }
-        let mut outcomes = BTreeMap::new();
-        for (rule, (check, keys)) in batches {
-            match check.run(&context, command, &keys, is_commit).await {
-                // Its checks run one by one, so that the error is that of the first statement with a violation.
-                Err(failure) if failure.object().constraint.is_some() => None,
-                has_run => outcomes.insert(rule, has_run?),
-            };
+        // Each running call holds one reference, and the transaction another.
+        if Rc::strong_count(&running) == 2 {
+            let mut entries = deferred.entries.borrow_mut();
+            if !command.transaction.has_savepoints() {
+                entries.retain(|entry| entry.passed_in.is_none());
+                deferred.passed.set(0);
+            }
+            let later = entries[deferred.passed.get()..].iter();
+            let more = later.take_while(|entry| entry.passed_in.is_some()).count();
+            deferred.passed.set(deferred.passed.get() + more);
         }
-        for (at, check) in checks {
-            // A trigger that runs `SET CONSTRAINTS` must not fire itself again.
-            mark(*at, true);
-            let (rule, keys) = check.keys().unzip();
-            let has_run = match rule.and_then(|rule| outcomes.get(&rule)) {
-                Some(has_run) => Ok(*has_run),
-                None => {
-                    check
-                        .run(&context, command, keys.unwrap_or_default(), is_commit)
-                        .await
-                }
-            };
-            mark(*at, has_run == Ok(true));
-            has_run?;
-        }
-    }
-    // Each running call holds one reference, and the transaction another.
-    if Rc::strong_count(&running) == 2 {
-        let mut entries = deferred.entries.borrow_mut();
-        if !command.transaction.has_savepoints() {
-            entries.retain(|entry| entry.passed_in.is_none());
-            deferred.passed.set(0);
-        }
-        let later = entries[deferred.passed.get()..].iter();
-        let more = later.take_while(|entry| entry.passed_in.is_some()).count();
-        deferred.passed.set(deferred.passed.get() + more);
-    }
-    Ok(())
+        Ok(())
+    })
 }

@@ -16,7 +16,7 @@ mod identity;
 mod lock_set;
 pub mod locks;
 pub mod messages;
-pub(crate) mod moved_rows;
+pub mod moved_rows;
 pub mod notifications;
 pub mod payments;
 pub(crate) mod pinned;
@@ -33,6 +33,7 @@ use std::collections::BTreeMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
@@ -486,136 +487,151 @@ impl Transaction {
     }
 
     /// Undoes the statements from this number on. With `keeps_locks`, their rows stay locked.
-    async fn undo_from(&self, from: CommandNumber, keeps_locks: bool) -> Result<()> {
-        self.undo_rows(from, keeps_locks).await?;
-        self.deferred.undo(from);
-        self.outbox.undo(from);
-        self.moved_rows.undo(from);
-        let kept = self
-            .held
-            .advisory
-            .borrow()
-            .partition_point(|(at, _)| *at < from);
-        self.held.advisory.borrow_mut().truncate(kept);
-        let leftovers = self.schema.undo(from);
-        for leftover in &leftovers {
-            match leftover {
-                Leftover::OfCores(SchemaStep::DropCollection(id)) => self.reads.forget(*id),
-                Leftover::OfCores(SchemaStep::CreateCollection(old)) => self.reads.widen(old.id),
-                Leftover::OfCores(SchemaStep::DropIndex(id)) => {
-                    self.reads.widen_without(|index| index == *id)
+    fn undo_from(&self, from: CommandNumber, keeps_locks: bool) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            self.undo_rows(from, keeps_locks).await?;
+            self.deferred.undo(from);
+            self.outbox.undo(from);
+            self.moved_rows.undo(from);
+            let kept = self
+                .held
+                .advisory
+                .borrow()
+                .partition_point(|(at, _)| *at < from);
+            self.held.advisory.borrow_mut().truncate(kept);
+            let leftovers = self.schema.undo(from);
+            for leftover in &leftovers {
+                match leftover {
+                    Leftover::OfCores(SchemaStep::DropCollection(id)) => self.reads.forget(*id),
+                    Leftover::OfCores(SchemaStep::CreateCollection(old)) => {
+                        self.reads.widen(old.id)
+                    }
+                    Leftover::OfCores(SchemaStep::DropIndex(id)) => {
+                        self.reads.widen_without(|index| index == *id)
+                    }
+                    _ => {}
                 }
-                _ => {}
             }
-        }
-        sweep(&self.worker, leftovers).await;
-        if !keeps_locks {
-            // Last, so that the next holder finds the table as it was.
-            self.held.release_from(from);
-        }
-        Ok(())
+            sweep(&self.worker, leftovers).await;
+            if !keeps_locks {
+                // Last, so that the next holder finds the table as it was.
+                self.held.release_from(from);
+            }
+            Ok(())
+        })
     }
 
     /// Commits the transaction: all its writes become durable and visible, or none does. `context` is that of the statement
     /// that commits.
-    pub async fn commit(self: &Rc<Self>, context: &StatementContext) -> Result<()> {
-        self.end_cursors();
-        if !self.deferred.messages.is_empty() {
-            Box::pin(self.roll_back()).await;
-            return Err(Failure::internal("a commit without its messages"));
-        }
-        if let Some(calls) = &context.sequences {
-            let notifications = calls.notifications.take();
-            self.outbox
-                .notify(self.last.get(), notifications, || context.account())?;
-        }
-        if self.shards.borrow().writes == 0 {
-            identity::end(self.identity.take(), None);
-            // Before its locks are released, so that the next holder's notifications come later.
-            let (ticket, now) = (self.ticket(), self.worker.node.clock.now());
-            Box::pin(self.roll_back()).await;
-            if let Some(ticket) = ticket {
-                Box::pin(self.outbox.publish(
-                    ticket,
-                    now,
-                    (context.session, self.worker.database()),
-                ))
-                .await;
+    pub fn commit<'a>(
+        self: &'a Rc<Self>,
+        context: &'a StatementContext,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            self.end_cursors();
+            if !self.deferred.messages.is_empty() {
+                self.roll_back().await;
+                return Err(Failure::internal("a commit without its messages"));
             }
-            return Ok(());
-        }
-        let ready = async {
-            if !self.deferred.is_empty() {
-                Box::pin(deferred::check_all(context, self)).await?;
+            if let Some(calls) = &context.sequences {
+                let notifications = calls.notifications.take();
+                self.outbox
+                    .notify(self.last.get(), notifications, || context.account())?;
             }
-            admission::admit(context, self).await
-        };
-        if let Err(failure) = ready.await {
-            Box::pin(self.roll_back()).await;
-            return Err(failure);
-        }
-        for (_, mut payment) in self.deferred.payments.take() {
-            payment.settle();
-        }
-        (self.deferred.synced.borrow().iter()).for_each(sync::Writing::begin_commit);
-        let mut only_locking = self.cores();
-        let Shards {
-            written, writes, ..
-        } = self.shards.take();
-        let shards = Vec::from_iter(written);
-        let writing = self.worker.dispatcher.owners(shards.iter().copied());
-        only_locking.retain(|core| !writing.contains(core));
-        // The commit goes on even if the session ends.
-        let identity = self.identity.take();
-        if shards.is_empty() {
-            identity::end(identity, None);
-            self.held.take_write_locks();
-            return Ok(());
-        }
-        let (transaction, by) = (self.clone(), context.clone());
-        let check = self.validate();
-        let permit = self.deferred.admission.take().and_then(|own| own.permit);
-        let task = async move {
-            let is_small = writes <= threshold(SMALL_ROWS_MAX, 1);
-            let node = &transaction.worker.node;
-            let announced =
-                stream_history::announce(&node.stream_commits, &node.clock, &transaction.schema);
-            let tables = transaction.restricted_tables();
-            let policies = (!tables.is_empty()).then(|| node.policy_changes.announce(Some(tables)));
-            let (ticket, session) = (
-                transaction.ticket(),
-                (by.session, transaction.worker.database()),
-            );
-            let committed =
-                two_phase::end(by, transaction.id, shards, check, is_small, permit).await;
-            if let Ok(commit_ts) = &committed {
-                identity::note_commit(identity.as_deref(), *commit_ts);
+            if self.shards.borrow().writes == 0 {
+                self.commit_without_rows(context).await;
+                return Ok(());
             }
-            identity::end(identity, committed.as_ref().err());
-            let steps = match &committed {
-                Ok(commit_ts) => transaction.publish(*commit_ts),
-                Err(_) => transaction.schema.undo(0),
+            let ready = async {
+                if !self.deferred.is_empty() {
+                    Box::pin(deferred::check_all(context, self)).await?;
+                }
+                admission::admit(context, self).await
             };
-            drop((announced, policies));
-            // After the decision, so that the next holder of these locks sees the transaction's rows.
-            let released = discard(&transaction.worker, transaction.id, only_locking).await;
-            transaction.deferred.synced.take();
-            transaction.deferred.messages.announce(&node.topics);
-            if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
-                Box::pin(transaction.outbox.publish(ticket, *commit_ts, session)).await;
+            if let Err(failure) = ready.await {
+                self.roll_back().await;
+                return Err(failure);
             }
-            sweep(&transaction.worker, steps).await;
-            transaction.worker.node.victims.remove(transaction.id);
-            // Released after publishing, so that a waiter sees the new catalog.
-            transaction.held.take_write_locks();
-            if committed.is_ok() && transaction.is_audited.get() {
-                audit::seal_soon(&transaction.worker);
+            for (_, mut payment) in self.deferred.payments.take() {
+                payment.settle();
             }
-            // A `NOWAIT` that follows the commit must find these rows free.
-            let _ = transaction.worker.dispatcher.all_done(released).await;
-            committed.map(drop)
-        };
-        two_phase::unhindered(context, Box::pin(task)).await
+            (self.deferred.synced.borrow().iter()).for_each(sync::Writing::begin_commit);
+            let mut only_locking = self.cores();
+            let Shards {
+                written, writes, ..
+            } = self.shards.take();
+            let shards = Vec::from_iter(written);
+            let writing = self.worker.dispatcher.owners(shards.iter().copied());
+            only_locking.retain(|core| !writing.contains(core));
+            // The commit goes on even if the session ends.
+            let identity = self.identity.take();
+            if shards.is_empty() {
+                identity::end(identity, None);
+                self.held.take_write_locks();
+                return Ok(());
+            }
+            let (transaction, by) = (self.clone(), context.clone());
+            let check = self.validate();
+            let permit = self.deferred.admission.take().and_then(|own| own.permit);
+            let task = async move {
+                let is_small = writes <= threshold(SMALL_ROWS_MAX, 1);
+                let node = &transaction.worker.node;
+                let announced = stream_history::announce(
+                    &node.stream_commits,
+                    &node.clock,
+                    &transaction.schema,
+                );
+                let tables = transaction.restricted_tables();
+                let policies =
+                    (!tables.is_empty()).then(|| node.policy_changes.announce(Some(tables)));
+                let (ticket, session) = (
+                    transaction.ticket(),
+                    (by.session, transaction.worker.database()),
+                );
+                let committed =
+                    two_phase::end(by, transaction.id, shards, check, is_small, permit).await;
+                if let Ok(commit_ts) = &committed {
+                    identity::note_commit(identity.as_deref(), *commit_ts);
+                }
+                identity::end(identity, committed.as_ref().err());
+                let steps = match &committed {
+                    Ok(commit_ts) => transaction.publish(*commit_ts),
+                    Err(_) => transaction.schema.undo(0),
+                };
+                drop((announced, policies));
+                // After the decision, so that the next holder of these locks sees the transaction's rows.
+                let released = discard(&transaction.worker, transaction.id, only_locking).await;
+                transaction.deferred.synced.take();
+                transaction.deferred.messages.announce(&node.topics);
+                if let (Some(ticket), Ok(commit_ts)) = (ticket, &committed) {
+                    Box::pin(transaction.outbox.publish(ticket, *commit_ts, session)).await;
+                }
+                sweep(&transaction.worker, steps).await;
+                transaction.worker.node.victims.remove(transaction.id);
+                // Released after publishing, so that a waiter sees the new catalog.
+                transaction.held.take_write_locks();
+                if committed.is_ok() && transaction.is_audited.get() {
+                    audit::seal_soon(&transaction.worker);
+                }
+                // A `NOWAIT` that follows the commit must find these rows free.
+                let _ = transaction.worker.dispatcher.all_done(released).await;
+                committed.map(drop)
+            };
+            two_phase::unhindered(context, Box::pin(task)).await
+        })
+    }
+
+    /// Ends a transaction that has written no rows, and publishes its notifications.
+    async fn commit_without_rows(&self, context: &StatementContext) {
+        identity::end(self.identity.take(), None);
+        // Before its locks are released, so that the next holder's notifications come later.
+        let (ticket, now) = (self.ticket(), self.worker.node.clock.now());
+        self.roll_back().await;
+        if let Some(ticket) = ticket {
+            context.commits.record();
+            let session = (context.session, self.worker.database());
+            Box::pin(self.outbox.publish(ticket, now, session)).await;
+        }
     }
 
     /// The tables in which an older plan could see rows that this transaction both writes and hides. It has locked every
@@ -670,12 +686,14 @@ impl Transaction {
     }
 
     /// Rolls the transaction back.
-    pub async fn roll_back(&self) {
-        self.deferred.payments.take();
-        self.deferred.admission.take();
-        if let Some(end) = self.abort() {
-            Box::pin(end).await;
-        }
+    pub fn roll_back(&self) -> LocalBoxFuture<'_, ()> {
+        Box::pin(async move {
+            self.deferred.payments.take();
+            self.deferred.admission.take();
+            if let Some(end) = self.abort() {
+                Box::pin(end).await;
+            }
+        })
     }
 
     /// What is to be done to end it without an effect.

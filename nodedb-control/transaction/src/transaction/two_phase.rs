@@ -12,6 +12,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::meter::CommitPermit;
 use nodedb_bridge::plan::{
     CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, TransactionRef,
@@ -81,51 +82,53 @@ struct TwoPhaseCommit {
 }
 
 /// Stages the rows of an autocommit statement on their cores and commits them with two-phase commit.
-pub async fn commit(
+pub fn commit(
     context: StatementContext,
     collection: CollectionId,
     mut rows: Vec<StagedRow>,
-) -> Result<()> {
-    let mut shards: Vec<ShardId> = rows.iter().map(|row| row.shard).collect();
-    shards.sort_unstable();
-    shards.dedup();
-    let txn = TxnId(context.worker.node.clock.next().0);
-    let mut transaction = TwoPhaseCommit::new(&context, txn, shards);
-    let mut statement = transaction.statement.clone();
-    if are_few(&rows) {
-        // Only an open transaction can log its rows with the decision. It takes its rows in order, so deletions go first.
-        rows.sort_by_key(|row| row.row.is_some());
-        transaction.last_decides = true;
-        statement = context.statement_of(Some(Arc::new(TransactionRef {
-            txn,
-            command: 1,
-            first: 1,
-            points: [].into(),
-            keeps_below: 0,
-            keeps_snapshot: false,
-            lock_timeout_ns: Some(0),
-        })));
-    }
-    let count = rows.len();
-    let admitted = match transaction.stage(&statement, collection, rows).await {
-        Ok(()) => admission::permit(&context, txn, count, 0).await,
-        Err(failure) => Err(failure),
-    };
-    let outcome = match admitted {
-        Ok(permit) => transaction
-            .with_permit(permit)
-            .finish(&context, None)
-            .await
-            .map(drop),
-        Err(mut failure) => {
-            if failure.code() == SqlState::LockNotAvailable {
-                failure = changed_meanwhile().retryable();
-            }
-            transaction.abort(&context, failure).await
+) -> LocalBoxFuture<'static, Result<()>> {
+    Box::pin(async move {
+        let mut shards: Vec<ShardId> = rows.iter().map(|row| row.shard).collect();
+        shards.sort_unstable();
+        shards.dedup();
+        let txn = TxnId(context.worker.node.clock.next().0);
+        let mut transaction = TwoPhaseCommit::new(&context, txn, shards);
+        let mut statement = transaction.statement.clone();
+        if are_few(&rows) {
+            // Only an open transaction can log its rows with the decision. It takes its rows in order, so deletions go first.
+            rows.sort_by_key(|row| row.row.is_some());
+            transaction.last_decides = true;
+            statement = context.statement_of(Some(Arc::new(TransactionRef {
+                txn,
+                command: 1,
+                first: 1,
+                points: [].into(),
+                keeps_below: 0,
+                keeps_snapshot: false,
+                lock_timeout_ns: Some(0),
+            })));
         }
-    };
-    context.worker.dispatcher.end_writes(txn);
-    outcome
+        let count = rows.len();
+        let admitted = match transaction.stage(&statement, collection, rows).await {
+            Ok(()) => admission::permit(&context, txn, count, 0).await,
+            Err(failure) => Err(failure),
+        };
+        let outcome = match admitted {
+            Ok(permit) => transaction
+                .with_permit(permit)
+                .finish(&context, None)
+                .await
+                .map(drop),
+            Err(mut failure) => {
+                if failure.code() == SqlState::LockNotAvailable {
+                    failure = changed_meanwhile().retryable();
+                }
+                transaction.abort(&context, failure).await
+            }
+        };
+        context.worker.dispatcher.end_writes(txn);
+        outcome
+    })
 }
 
 /// Commits an open transaction whose rows are already on the cores, and returns the commit timestamp. `shards` must be

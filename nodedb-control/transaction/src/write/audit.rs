@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_planner::plan;
 use nodedb_sql::statement::transaction::Isolation;
@@ -88,37 +89,39 @@ impl By {
     /// Records a DDL statement in the audit log, with the objects that it has changed. Does nothing if there are none.
     /// `outer_command` identifies the statement in its transaction, and `command` is its tag, such as `DROP TABLE`.
     /// `before` is the catalog before the change.
-    pub async fn changed(
-        &self,
-        outer_command: &Command,
-        command: &str,
-        before: &Snapshot,
-    ) -> Result<()> {
-        let changes = outer_command
-            .transaction
-            .schema
-            .since(outer_command.transaction_ref.command);
-        let mut objects: Vec<String> = Vec::new();
-        for change in &changes {
-            let object = match command {
-                TRUNCATE => emptied(change),
-                // What they copy or delete is not listed.
-                "CREATE DATABASE" | "DROP DATABASE"
-                    if !matches!(change, Change::PutDatabase(_) | Change::DropDatabase(_)) =>
-                {
-                    None
-                }
-                _ => object(change, before),
-            };
-            objects.extend(object.filter(|object| !objects.contains(object)));
-        }
-        if objects.is_empty() {
-            // Nothing has changed, as with `DROP TABLE IF EXISTS a, b`.
-            Ok(())
-        } else {
-            self.add(outer_command, command, &objects.join(", "), None)
-                .await
-        }
+    pub fn changed<'a>(
+        &'a self,
+        outer_command: &'a Command,
+        command: &'a str,
+        before: &'a Snapshot,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let changes = outer_command
+                .transaction
+                .schema
+                .since(outer_command.transaction_ref.command);
+            let mut objects: Vec<String> = Vec::new();
+            for change in &changes {
+                let object = match command {
+                    TRUNCATE => emptied(change),
+                    // What they copy or delete is not listed.
+                    "CREATE DATABASE" | "DROP DATABASE"
+                        if !matches!(change, Change::PutDatabase(_) | Change::DropDatabase(_)) =>
+                    {
+                        None
+                    }
+                    _ => object(change, before),
+                };
+                objects.extend(object.filter(|object| !objects.contains(object)));
+            }
+            if objects.is_empty() {
+                // Nothing has changed, as with `DROP TABLE IF EXISTS a, b`.
+                Ok(())
+            } else {
+                self.add(outer_command, command, &objects.join(", "), None)
+                    .await
+            }
+        })
     }
 
     /// Writes a catalog row together with its audit log row, in a transaction of their own.
@@ -135,27 +138,29 @@ impl By {
 
     /// Writes rows to system tables and records the change in the audit log, all in one new transaction. Each row is paired
     /// with the id of its table. `command` and `object` tell the audit log what was done, and to what.
-    pub async fn autocommit_all(
-        &self,
-        command: &str,
-        object: &str,
+    pub fn autocommit_all<'a>(
+        &'a self,
+        command: &'a str,
+        object: &'a str,
         rows: Vec<(CollectionId, RowWrite)>,
-    ) -> Result<()> {
-        let transaction = Transaction::new(&self.context.worker, Isolation::ReadCommitted);
-        let outer_command = transaction.command(self.context.lock_timeouts);
-        let write = async {
-            for (collection, row) in rows {
-                write_system(&self.context, &outer_command, collection, vec![row]).await?;
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let transaction = Transaction::new(&self.context.worker, Isolation::ReadCommitted);
+            let outer_command = transaction.command(self.context.lock_timeouts);
+            let write = async {
+                for (collection, row) in rows {
+                    write_system(&self.context, &outer_command, collection, vec![row]).await?;
+                }
+                self.add(&outer_command, command, object, None).await
+            };
+            match write.await {
+                Ok(()) => transaction.commit(&self.context).await,
+                Err(failure) => {
+                    transaction.roll_back().await;
+                    Err(failure)
+                }
             }
-            self.add(&outer_command, command, object, None).await
-        };
-        match write.await {
-            Ok(()) => transaction.commit(&self.context).await,
-            Err(failure) => {
-                transaction.roll_back().await;
-                Err(failure)
-            }
-        }
+        })
     }
 }
 

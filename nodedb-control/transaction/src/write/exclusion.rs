@@ -188,17 +188,19 @@ pub async fn check_all(
 
 /// Looks for two rows of a table that violate the exclusion constraint of `index`. Returns the error for them, or `None` if
 /// there are none.
-pub async fn first_conflict(
-    context: &StatementContext,
-    table: &Collection,
-    index: &Index,
-) -> Result<Option<Failure>> {
-    let Some(exclusion) = &index.properties.exclusion else {
-        return Ok(None);
-    };
-    let index = &*index.declared();
-    let keys = conflict(context, table, (index, exclusion), None).await?;
-    Ok(keys.map(|keys| violation(table, (index, exclusion), &keys, true)))
+pub fn first_conflict<'a>(
+    context: &'a StatementContext,
+    table: &'a Collection,
+    index: &'a Index,
+) -> LocalBoxFuture<'a, Result<Option<Failure>>> {
+    Box::pin(async move {
+        let Some(exclusion) = &index.properties.exclusion else {
+            return Ok(None);
+        };
+        let index = &*index.declared();
+        let keys = conflict(context, table, (index, exclusion), None).await?;
+        Ok(keys.map(|keys| violation(table, (index, exclusion), &keys, true)))
+    })
 }
 
 async fn lock(

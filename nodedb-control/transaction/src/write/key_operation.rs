@@ -3,6 +3,7 @@
 
 use std::rc::Rc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::key_operation::{PlacedOperation, Run};
 use nodedb_bridge::request::Op;
 use nodedb_sql::statement::transaction::Isolation;
@@ -19,83 +20,89 @@ use nodedb_dispatch::route::Pace;
 
 /// Runs key operations, such as Redis commands, atomically and returns their results. Fails with 40001 (retry) if the
 /// schema has changed since `context` was made.
-pub async fn run(
-    context: &StatementContext,
-    on: &OperationTables,
-    operations: &[PlacedOperation],
-) -> Result<Vec<Box<[u8]>>> {
-    if operations.is_empty() {
-        return Ok(Vec::new());
-    }
-    if let Some(command) = &context.command {
-        return Box::pin(within(context.clone(), command.clone(), on, operations)).await;
-    }
-    let Some(core) = context.worker.dispatcher.single_core(operations) else {
-        return Box::pin(in_own_transaction(context, on, operations)).await;
-    };
-    for tries in 1.. {
-        match at_once(context, core, on, operations).await {
-            Err(failure) if failure.retry() && !context.stale() => {}
-            other => return other,
+pub fn run<'a>(
+    context: &'a StatementContext,
+    on: &'a OperationTables,
+    operations: &'a [PlacedOperation],
+) -> LocalBoxFuture<'a, Result<Vec<Box<[u8]>>>> {
+    Box::pin(async move {
+        if operations.is_empty() {
+            return Ok(Vec::new());
         }
-        Counters::add(&context.worker.node.counters.retries, 1);
-        if tries >= UNLOCKED_TRIES {
-            break;
+        if let Some(command) = &context.command {
+            return Box::pin(within(context.clone(), command.clone(), on, operations)).await;
         }
-        Box::pin(pause(context, tries)).await?;
-    }
-    Box::pin(in_own_transaction(context, on, operations)).await
+        let Some(core) = context.worker.dispatcher.single_core(operations) else {
+            return Box::pin(in_own_transaction(context, on, operations)).await;
+        };
+        for tries in 1.. {
+            match at_once(context, core, on, operations).await {
+                Err(failure) if failure.retry() && !context.stale() => {}
+                other => return other,
+            }
+            Counters::add(&context.worker.node.counters.retries, 1);
+            if tries >= UNLOCKED_TRIES {
+                break;
+            }
+            Box::pin(pause(context, tries)).await?;
+        }
+        Box::pin(in_own_transaction(context, on, operations)).await
+    })
 }
 
 /// Runs key operations, such as Redis commands, with a separate commit on each core, and returns one result per
 /// operation. If a core's commit fails, all of its operations fail, but those on other cores are unaffected.
-pub async fn run_apart(
-    context: &StatementContext,
-    on: &OperationTables,
-    operations: &[PlacedOperation],
-) -> Vec<Result<Box<[u8]>>> {
-    let dispatcher = &context.worker.dispatcher;
-    let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
-    let parts = parts.into_iter().map(|(_, part)| async move {
-        match run(context, on, &part).await {
-            Ok(answers) => answers.into_iter().map(Ok).collect(),
-            Err(failure) => vec![Err(failure); part.len()],
-        }
-    });
-    positions.gather(futures::future::join_all(parts).await)
+pub fn run_apart<'a>(
+    context: &'a StatementContext,
+    on: &'a OperationTables,
+    operations: &'a [PlacedOperation],
+) -> LocalBoxFuture<'a, Vec<Result<Box<[u8]>>>> {
+    Box::pin(async move {
+        let dispatcher = &context.worker.dispatcher;
+        let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
+        let parts = parts.into_iter().map(|(_, part)| async move {
+            match run(context, on, &part).await {
+                Ok(answers) => answers.into_iter().map(Ok).collect(),
+                Err(failure) => vec![Err(failure); part.len()],
+            }
+        });
+        positions.gather(futures::future::join_all(parts).await)
+    })
 }
 
 /// Runs read-only key operations, such as Redis `GET`. Outside of a transaction, they share one snapshot and take no
 /// locks.
-pub async fn look(
-    context: &StatementContext,
-    on: &OperationTables,
-    operations: &[PlacedOperation],
-) -> Result<Vec<Box<[u8]>>> {
-    if context.command.is_some() {
-        return run(context, on, operations).await;
-    }
-    let (statement, _guard) = context.snapshot();
-    let dispatcher = &context.worker.dispatcher;
-    let look = |operations| {
-        Op::Look(Run {
-            collections: on.collections.clone(),
-            operations,
-            is_lazy: on.is_lazy,
-            is_batch: false,
-        })
-    };
-    if let Some(core) = dispatcher.single_core(operations) {
-        let op = look(operations.to_vec());
-        let reader = dispatcher.send(core, &statement, op).await;
-        return context.deadline.guard(dispatcher.answers(reader)).await?;
-    }
-    let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
-    let all = parts.run(Pace::Parallel, async |core, part| {
-        let reader = dispatcher.send(core, &statement, look(part)).await;
-        dispatcher.answers(reader).await
-    });
-    Ok(positions.gather(context.deadline.guard(all).await??))
+pub fn look<'a>(
+    context: &'a StatementContext,
+    on: &'a OperationTables,
+    operations: &'a [PlacedOperation],
+) -> LocalBoxFuture<'a, Result<Vec<Box<[u8]>>>> {
+    Box::pin(async move {
+        if context.command.is_some() {
+            return run(context, on, operations).await;
+        }
+        let (statement, _guard) = context.snapshot();
+        let dispatcher = &context.worker.dispatcher;
+        let look = |operations| {
+            Op::Look(Run {
+                collections: on.collections.clone(),
+                operations,
+                is_lazy: on.is_lazy,
+                is_batch: false,
+            })
+        };
+        if let Some(core) = dispatcher.single_core(operations) {
+            let op = look(operations.to_vec());
+            let reader = dispatcher.send(core, &statement, op).await;
+            return context.deadline.guard(dispatcher.answers(reader)).await?;
+        }
+        let (parts, positions) = dispatcher.scatter_with_positions(operations.to_vec());
+        let all = parts.run(Pace::Parallel, async |core, part| {
+            let reader = dispatcher.send(core, &statement, look(part)).await;
+            dispatcher.answers(reader).await
+        });
+        Ok(positions.gather(context.deadline.guard(all).await??))
+    })
 }
 
 async fn at_once(

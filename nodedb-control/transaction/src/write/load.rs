@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::{LoadRow, LoadRows, OnConflict, RowAction, RowList, RowWrite};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
@@ -124,69 +125,71 @@ pub struct Load {
 impl Load {
     /// Begins a bulk load. Returns `None` if the table has constraints that cannot be checked while rows are still
     /// arriving. Fails with 40001 (retry) if the catalog has changed since `context` was made.
-    pub async fn begin(
-        context: &StatementContext,
-        table: &Arc<Collection>,
-    ) -> Result<Option<Load>> {
-        crate::transaction::admission::begin_write(context);
-        let mut context = context.clone();
-        let mut own_transaction = None;
-        let command = match &context.command {
-            Some(command) => command.clone(),
-            None => {
-                let transaction = Transaction::new(&context.worker, context.isolation);
-                own_transaction = Some(context.locks.owner.within(transaction.id));
-                transaction.command(context.lock_timeouts)
+    pub fn begin<'a>(
+        context: &'a StatementContext,
+        table: &'a Arc<Collection>,
+    ) -> LocalBoxFuture<'a, Result<Option<Load>>> {
+        Box::pin(async move {
+            crate::transaction::admission::begin_write(context);
+            let mut context = context.clone();
+            let mut own_transaction = None;
+            let command = match &context.command {
+                Some(command) => command.clone(),
+                None => {
+                    let transaction = Transaction::new(&context.worker, context.isolation);
+                    own_transaction = Some(context.locks.owner.within(transaction.id));
+                    transaction.command(context.lock_timeouts)
+                }
+            };
+            context.command = Some(command.clone());
+            table::enter_planned(&context, table.id).await?;
+            let catalog = command.transaction.catalog();
+            catalog.check_enforcing_indexes(table.id)?;
+            let Some(constraints) = NewRows::new(&context, &catalog, table) else {
+                return Ok(None);
+            };
+            let config = &context.worker.node.config;
+            let entries = constraints
+                .entries
+                .iter()
+                .map(|entries| entries.collection.id);
+            let target = |collection| Target {
+                collection,
+                shards: vec![RowList::default(); usize::from(config.shards)],
+            };
+            let mut parts = Vec::new();
+            let mut part_of_shard = vec![0; usize::from(config.shards)];
+            for (core, shards) in context
+                .worker
+                .dispatcher
+                .scatter((0..config.shards).map(ShardId))
+            {
+                for shard in &shards {
+                    part_of_shard[usize::from(shard.0)] = parts.len();
+                }
+                parts.push(CoreLoad {
+                    core,
+                    shards,
+                    bytes: 0,
+                    under_way: VecDeque::new(),
+                });
             }
-        };
-        context.command = Some(command.clone());
-        table::enter_planned(&context, table.id).await?;
-        let catalog = command.transaction.catalog();
-        catalog.check_enforcing_indexes(table.id)?;
-        let Some(constraints) = NewRows::new(&context, &catalog, table) else {
-            return Ok(None);
-        };
-        let config = &context.worker.node.config;
-        let entries = constraints
-            .entries
-            .iter()
-            .map(|entries| entries.collection.id);
-        let target = |collection| Target {
-            collection,
-            shards: vec![RowList::default(); usize::from(config.shards)],
-        };
-        let mut parts = Vec::new();
-        let mut part_of_shard = vec![0; usize::from(config.shards)];
-        for (core, shards) in context
-            .worker
-            .dispatcher
-            .scatter((0..config.shards).map(ShardId))
-        {
-            for shard in &shards {
-                part_of_shard[usize::from(shard.0)] = parts.len();
-            }
-            parts.push(CoreLoad {
-                core,
-                shards,
-                bytes: 0,
-                under_way: VecDeque::new(),
-            });
-        }
-        Ok(Some(Load {
-            statement: context.within_statement(),
-            command,
-            own_transaction,
-            relation: (&*table.name).into(),
-            table: table.clone(),
-            types: table.columns.iter().map(|c| c.data_type).collect(),
-            targets: [table.id].into_iter().chain(entries).map(target).collect(),
-            constraints,
-            parts,
-            part_of_shard,
-            rows: 0,
-            is_counted: true,
-            context,
-        }))
+            Ok(Some(Load {
+                statement: context.within_statement(),
+                command,
+                own_transaction,
+                relation: (&*table.name).into(),
+                table: table.clone(),
+                types: table.columns.iter().map(|c| c.data_type).collect(),
+                targets: [table.id].into_iter().chain(entries).map(target).collect(),
+                constraints,
+                parts,
+                part_of_shard,
+                rows: 0,
+                is_counted: true,
+                context,
+            }))
+        })
     }
 
     /// Buffers a row of the load. The caller must call [`Load::send_full`] regularly to drain the buffers.
@@ -246,22 +249,24 @@ impl Load {
     }
 
     /// Sends the load's full row buffers to their cores. Waits while a core has too many requests in flight.
-    pub async fn send_full(&mut self) -> Result<()> {
-        let request_bytes = self.context.worker.node.config.load_bytes_min / 2;
-        let mut is_sent = false;
-        for part in 0..self.parts.len() {
-            if self.parts[part].bytes > request_bytes {
-                self.send(part).await?;
-                is_sent = true;
+    pub fn send_full(&mut self) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let request_bytes = self.context.worker.node.config.load_bytes_min / 2;
+            let mut is_sent = false;
+            for part in 0..self.parts.len() {
+                if self.parts[part].bytes > request_bytes {
+                    self.send(part).await?;
+                    is_sent = true;
+                }
             }
-        }
-        if is_sent {
-            self.constraints
-                .check_references(&self.context, &self.command)
-                .await
-        } else {
-            Ok(())
-        }
+            if is_sent {
+                self.constraints
+                    .check_references(&self.context, &self.command)
+                    .await
+            } else {
+                Ok(())
+            }
+        })
     }
 
     async fn send(&mut self, part: usize) -> Result<()> {
@@ -318,11 +323,13 @@ impl Load {
     }
 
     /// Ends the load and returns the number of rows. Commits them, unless the load is part of the client's transaction.
-    pub async fn finish(mut self) -> Result<u64> {
-        match self.end().await {
-            Ok(()) => Ok(self.rows),
-            Err(failure) => Err(self.give_up(failure).await),
-        }
+    pub fn finish(mut self) -> LocalBoxFuture<'static, Result<u64>> {
+        Box::pin(async move {
+            match self.end().await {
+                Ok(()) => Ok(self.rows),
+                Err(failure) => Err(self.give_up(failure).await),
+            }
+        })
     }
 
     async fn end(&mut self) -> Result<()> {
@@ -350,10 +357,14 @@ impl Load {
     }
 
     /// Aborts a failed load, rolling back its own transaction if it has one. Returns `failure` unchanged.
-    pub async fn give_up(self, failure: Failure) -> Failure {
-        if self.own_transaction.is_some() {
-            self.command.transaction.roll_back().await;
-        }
-        failure
+    pub fn give_up(self, failure: Failure) -> LocalBoxFuture<'static, Failure> {
+        Box::pin(async move {
+            if self.own_transaction.is_some() {
+                self.command.transaction.roll_back().await;
+            }
+            // Its requests and locks end only after the rollback.
+            drop(self);
+            failure
+        })
     }
 }

@@ -13,7 +13,7 @@ mod autocommit;
 pub mod batch;
 mod check_queries;
 mod embedding;
-pub(crate) mod exclusion;
+pub mod exclusion;
 mod foreign_key;
 mod history;
 pub mod key_operation;
@@ -28,7 +28,7 @@ pub mod staged;
 pub mod sync;
 pub mod topic;
 mod tracked;
-pub(crate) mod trigger;
+pub mod trigger;
 pub mod unique;
 pub mod writable_cte;
 
@@ -37,6 +37,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::StreamExt;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
 use nodedb_bridge::request::{Op, Statement};
@@ -49,7 +50,7 @@ use nodedb_types::limits::{SCOPE_FREE_BYTES, STATEMENT_RETRIES_MAX, WAL_FRAME_BY
 use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState, threshold};
 
 use crate::execute::compute::{is_large, offload};
-use crate::execute::nested::Writer;
+use crate::execute::nested::{Replan, Writer};
 use crate::execute::read;
 use crate::node::Counters;
 use crate::node::activity::now_us;
@@ -57,10 +58,10 @@ use crate::transaction::counting::CountedWrite;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, admission, two_phase};
 
-pub(crate) use foreign_key::{compared, mixes_nulls, not_present};
+pub use foreign_key::{compared, mixes_nulls, not_present};
 pub use staged::write_system;
 pub use tracked::is_identical;
-pub(crate) use unique::{Entries, put as put_hidden};
+pub use unique::{Entries, put as put_hidden};
 
 /// Rows of one turn's write: they fit one frame of the log, with their before images beside them.
 const ONE_TURN_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2 - 4096;
@@ -87,80 +88,82 @@ pub struct Done {
 
 /// Runs a write statement. Inside a transaction, the changes stay uncommitted. Otherwise they are committed before this
 /// returns. `first` is the plan for the first attempt, and `again` builds a new plan for each retry after a conflict.
-pub async fn write(
-    context: &StatementContext,
+pub fn write<'a>(
+    context: &'a StatementContext,
     first: WritePlan,
-    again: impl AsyncFn() -> Result<WritePlan>,
-) -> Result<Done> {
-    admission::begin_write(context);
-    if let Some(command) = &context.command {
-        enter(context, &first).await?;
-        return Box::pin(staged::write(context, command, first, again)).await;
-    }
-    // Only a transaction can write several collections, time its lock waits and keep a read set.
-    let needs_pipeline = pipeline::is_needed(&first);
-    // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
-    let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
-    let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
-    // A transaction waits for locks, where this path would plan again and repeat the call.
-    let has_set = context.sequences.as_ref().is_some_and(|s| s.has_set());
-    let notifies = context
-        .sequences
-        .as_ref()
-        .is_some_and(|s| s.notifications.is_open());
-    // Only an open transaction counts the rows that it replaces.
-    let counts_old_rows = context.deadline.write_meter().is_some() && {
-        let only_inserts =
-            first.command == nodedb_planner::plan::Command::Insert && !first.takes_conflicts();
-        let quota = context.worker.dispatcher.quota();
-        !(is_one_row || only_inserts) || quota.is_inverted(first.collection.id)
-    };
-    if needs_pipeline
-        || counts_old_rows
-        || has_set
-        || notifies
-        || needs_locks
-        || context.lock_timeouts.lock_timeout_ns.is_some()
-        || context.lock_timeouts.preempts
-        || context.isolation == Isolation::Serializable
-    {
-        return Box::pin(staged::autocommit(context, first, again)).await;
-    }
-    let mut context = context.clone();
-    let shared = table::enter_planned(&context, first.collection.table_id()).await?;
-    context.shared = shared.map(|held| Rc::new(held) as _);
-    let takes_conflicts = first.takes_conflicts();
-    // With ON CONFLICT a key is there already only if it came since it was looked for, or if the
-    // statement itself changes another row's key to it.
-    let mut conflicts = 0;
-    let mut came_between = |failure: &Failure| {
-        let is_conflict = takes_conflicts && failure.code() == SqlState::UniqueViolation;
-        conflicts += u32::from(is_conflict);
-        is_conflict && conflicts <= CONFLICT_RETRIES_MAX
-    };
-    let mut plan = first;
-    let mut tries = 0;
-    loop {
-        context.deadline.check()?;
-        let counted = CountedWrite::of(&plan);
-        let failure = match attempt(&context, plan).await {
-            Err(failure) if failure.retry() && tries < STATEMENT_RETRIES_MAX => failure,
-            Err(failure) if came_between(&failure) => failure,
-            other => return other.inspect(|done| context.count_write(counted, done.affected)),
+    again: &'a dyn Replan,
+) -> LocalBoxFuture<'a, Result<Done>> {
+    Box::pin(async move {
+        admission::begin_write(context);
+        if let Some(command) = &context.command {
+            enter(context, &first).await?;
+            return staged::write(context, command, first, again).await;
+        }
+        // Only a transaction can write several collections, time its lock waits and keep a read set.
+        let needs_pipeline = pipeline::is_needed(&first);
+        // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
+        let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
+        let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
+        // A transaction waits for locks, where this path would plan again and repeat the call.
+        let has_set = context.sequences.as_ref().is_some_and(|s| s.has_set());
+        let notifies = context
+            .sequences
+            .as_ref()
+            .is_some_and(|s| s.notifications.is_open());
+        // Only an open transaction counts the rows that it replaces.
+        let counts_old_rows = context.deadline.write_meter().is_some() && {
+            let only_inserts =
+                first.command == nodedb_planner::plan::Command::Insert && !first.takes_conflicts();
+            let quota = context.worker.dispatcher.quota();
+            !(is_one_row || only_inserts) || quota.is_inverted(first.collection.id)
         };
-        // A changed schema is the session's to deal with: it binds the statement again.
-        if context.stale() || failure.needs_new_plan() {
-            return Err(failure);
+        if needs_pipeline
+            || counts_old_rows
+            || has_set
+            || notifies
+            || needs_locks
+            || context.lock_timeouts.lock_timeout_ns.is_some()
+            || context.lock_timeouts.preempts
+            || context.isolation == Isolation::Serializable
+        {
+            return staged::autocommit(context, first, again).await;
         }
-        tries += 1;
-        Counters::add(&context.worker.node.counters.retries, 1);
-        Box::pin(pause(&context, tries)).await?;
-        plan = Box::pin(again()).await?;
-        if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
-            context.shared = None;
-            return Box::pin(staged::autocommit(&context, plan, again)).await;
+        let mut context = context.clone();
+        let shared = table::enter_planned(&context, first.collection.table_id()).await?;
+        context.shared = shared.map(|held| Rc::new(held) as _);
+        let takes_conflicts = first.takes_conflicts();
+        // With ON CONFLICT a key is there already only if it came since it was looked for, or if the
+        // statement itself changes another row's key to it.
+        let mut conflicts = 0;
+        let mut came_between = |failure: &Failure| {
+            let is_conflict = takes_conflicts && failure.code() == SqlState::UniqueViolation;
+            conflicts += u32::from(is_conflict);
+            is_conflict && conflicts <= CONFLICT_RETRIES_MAX
+        };
+        let mut plan = first;
+        let mut tries = 0;
+        loop {
+            context.deadline.check()?;
+            let counted = CountedWrite::of(&plan);
+            let failure = match attempt(&context, plan).await {
+                Err(failure) if failure.retry() && tries < STATEMENT_RETRIES_MAX => failure,
+                Err(failure) if came_between(&failure) => failure,
+                other => return other.inspect(|done| context.count_write(counted, done.affected)),
+            };
+            // A changed schema is the session's to deal with: it binds the statement again.
+            if context.stale() || failure.needs_new_plan() {
+                return Err(failure);
+            }
+            tries += 1;
+            Counters::add(&context.worker.node.counters.retries, 1);
+            Box::pin(pause(&context, tries)).await?;
+            plan = again.plan().await?;
+            if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
+                context.shared = None;
+                return staged::autocommit(&context, plan, again).await;
+            }
         }
-    }
+    })
 }
 
 /// Takes the shared locks of the tables that a write in a transaction can change. If the catalog has changed, it fails so
@@ -183,7 +186,7 @@ impl Writer for WholeStatement {
         &mut self,
         context: &StatementContext,
         first: WritePlan,
-        again: impl AsyncFn() -> Result<WritePlan>,
+        again: &dyn Replan,
     ) -> Result<()> {
         write(context, first, again).await.map(drop)
     }

@@ -32,7 +32,7 @@ use super::tracked::{self, Written};
 use super::{
     Done, audit, embedding, exclusion, foreign_key, history, portion, staged, sync, trigger, unique,
 };
-use crate::execute::nested::Writer;
+use crate::execute::nested::{Replan, Writer};
 use crate::transaction::counting::CountedWrite;
 use crate::transaction::routine_calls::UncheckedRows;
 use crate::transaction::{Command, StatementContext};
@@ -527,7 +527,7 @@ impl Writer for Pipeline {
         &mut self,
         context: &StatementContext,
         first: WritePlan,
-        _again: impl AsyncFn() -> Result<WritePlan>,
+        _again: &dyn Replan,
     ) -> Result<()> {
         self.has_nested = true;
         let command = context.require_command()?;

@@ -9,6 +9,7 @@
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use futures::StreamExt;
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{Lock, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
@@ -29,17 +30,22 @@ const CHUNK: u64 = 1024;
 
 /// Runs `SELECT … FOR UPDATE` or one of its variants. The session's transaction keeps the row locks; outside of a
 /// transaction they end with the statement.
-pub async fn select(context: &StatementContext, plan: &LockPlan) -> Result<Done> {
-    if let Some(command) = &context.command {
-        return rows(context, command.clone(), plan).await;
-    }
-    let transaction = Transaction::new(&context.worker, Isolation::ReadCommitted);
-    let command = transaction.command(context.lock_timeouts);
-    let mut context = context.clone();
-    context.command = Some(command.clone());
-    let done = rows(&context, command, plan).await;
-    transaction.roll_back().await;
-    done
+pub fn select<'a>(
+    context: &'a StatementContext,
+    plan: &'a LockPlan,
+) -> LocalBoxFuture<'a, Result<Done>> {
+    Box::pin(async move {
+        if let Some(command) = &context.command {
+            return rows(context, command.clone(), plan).await;
+        }
+        let transaction = Transaction::new(&context.worker, Isolation::ReadCommitted);
+        let command = transaction.command(context.lock_timeouts);
+        let mut context = context.clone();
+        context.command = Some(command.clone());
+        let done = rows(&context, command, plan).await;
+        transaction.roll_back().await;
+        done
+    })
 }
 
 async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {

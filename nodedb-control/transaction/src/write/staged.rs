@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::plan::{
     Expected, OutputColumn, RowAction, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
@@ -18,6 +19,7 @@ use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};
 
 use super::{Done, Drained, Target, autocommit, check_size, drain, pause, pipeline, write_bytes};
 use crate::catalog::system::{DEAD_LETTERS, GROUP_POSITIONS, SCHEDULE_RUNS, SYNC};
+use crate::execute::nested::Replan;
 use crate::node::Counters;
 use crate::node::space::charge_bookkeeping;
 use crate::persist::sync;
@@ -40,49 +42,52 @@ pub(crate) fn is_unseen_duplicate(failure: &Failure) -> bool {
 
 /// Runs a write statement inside an open transaction, and retries it after a conflict where that is possible. `first`
 /// is the plan for the first attempt. `again` builds the plan for each retry.
-pub async fn write(
-    context: &StatementContext,
-    command: &Command,
+pub fn write<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
     first: WritePlan,
-    again: impl AsyncFn() -> Result<WritePlan>,
-) -> Result<Done> {
-    let (mut context, mut command, mut plan) = (context.clone(), command.clone(), first);
-    let mut tries = 0;
-    let arbiters = plan.takes_conflicts_of();
-    // A core that is asked to write by key decides on what is there then. What is staged for a unique key
-    // may meet one that has come since.
-    let mut conflicts =
-        if !arbiters.is_empty() && plan.is_tracked() && !command.transaction_ref.keeps_snapshot {
-            CONFLICT_TRIES
-        } else {
-            0
+    again: &'a dyn Replan,
+) -> LocalBoxFuture<'a, Result<Done>> {
+    Box::pin(async move {
+        let (mut context, mut command, mut plan) = (context.clone(), command.clone(), first);
+        let mut tries = 0;
+        let arbiters = plan.takes_conflicts_of();
+        // A core that is asked to write by key decides on what is there then. What is staged for a unique key
+        // may meet one that has come since.
+        let mut conflicts =
+            if !arbiters.is_empty() && plan.is_tracked() && !command.transaction_ref.keeps_snapshot
+            {
+                CONFLICT_TRIES
+            } else {
+                0
+            };
+        let mut came_between = |failure: &Failure| {
+            let is_conflict = failure.code() == SqlState::UniqueViolation && conflicts > 0;
+            conflicts -= u32::from(is_conflict);
+            is_conflict
         };
-    let mut came_between = |failure: &Failure| {
-        let is_conflict = failure.code() == SqlState::UniqueViolation && conflicts > 0;
-        conflicts -= u32::from(is_conflict);
-        is_conflict
-    };
-    loop {
-        context.deadline.check()?;
-        let undo_point = command.cursor();
-        let failure = match pipeline::run(&context, &command, plan).await {
-            Err(failure) if is_unseen_duplicate(&failure) => {
-                return Err(command.unseen_duplicate(failure, &arbiters));
-            }
-            Err(failure) if failure.retry() || came_between(&failure) => failure,
-            other => return other,
-        };
-        tries += 1;
-        Box::pin(try_again(
-            &mut context,
-            &mut command,
-            undo_point,
-            tries,
-            failure,
-        ))
-        .await?;
-        plan = Box::pin(again()).await?;
-    }
+        loop {
+            context.deadline.check()?;
+            let undo_point = command.cursor();
+            let failure = match pipeline::run(&context, &command, plan).await {
+                Err(failure) if is_unseen_duplicate(&failure) => {
+                    return Err(command.unseen_duplicate(failure, &arbiters));
+                }
+                Err(failure) if failure.retry() || came_between(&failure) => failure,
+                other => return other,
+            };
+            tries += 1;
+            Box::pin(try_again(
+                &mut context,
+                &mut command,
+                undo_point,
+                tries,
+                failure,
+            ))
+            .await?;
+            plan = again.plan().await?;
+        }
+    })
 }
 
 /// Undoes the writes of a failed attempt and begins a new command for the retry. `tries` is the number of attempts so far.
@@ -113,26 +118,28 @@ pub(crate) async fn try_again(
 
 /// Runs one write statement in a transaction of its own, and commits it. `first` is the plan for the first attempt.
 /// `again` builds a new plan for each retry after a conflict.
-pub async fn autocommit(
-    context: &StatementContext,
+pub fn autocommit<'a>(
+    context: &'a StatementContext,
     first: WritePlan,
-    again: impl AsyncFn() -> Result<WritePlan>,
-) -> Result<Done> {
-    let mut first = Some(first);
-    autocommit::run(
-        context,
-        context.isolation,
-        async |context, command, tries| {
-            let plan = match first.take() {
-                Some(plan) => plan,
-                None => Box::pin(again()).await?,
-            };
-            command.transaction.sorts_locks.set(tries > 0);
-            super::enter(context, &plan).await?;
-            write(context, command, plan, &again).await
-        },
-    )
-    .await
+    again: &'a dyn Replan,
+) -> LocalBoxFuture<'a, Result<Done>> {
+    Box::pin(async move {
+        let mut first = Some(first);
+        autocommit::run(
+            context,
+            context.isolation,
+            async |context, command, tries| {
+                let plan = match first.take() {
+                    Some(plan) => plan,
+                    None => again.plan().await?,
+                };
+                command.transaction.sorts_locks.set(tries > 0);
+                super::enter(context, &plan).await?;
+                write(context, command, plan, again).await
+            },
+        )
+        .await
+    })
 }
 
 /// Writes the rows of a plan without tracking their old and new values. Used when no later stage of the write pipeline
@@ -317,24 +324,26 @@ fn charge_recurring(
 
 /// Writes rows to a system table within the transaction, and returns the number of changed rows. At every isolation
 /// level it changes the newest version of a row, even one that the transaction's snapshot cannot see.
-pub async fn write_system(
-    context: &StatementContext,
-    command: &Command,
+pub fn write_system<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
     collection: CollectionId,
     mut rows: Vec<RowWrite>,
-) -> Result<u64> {
-    charge_recurring(context, collection, &rows)?;
-    if collection != SYNC {
-        return write_system_part(context, command, collection, rows).await;
-    }
-    for row in &mut rows {
-        sync::place(&context.worker, row)?;
-    }
-    let mut changed = 0;
-    for (_, rows) in context.worker.dispatcher.scatter(rows) {
-        changed += write_system_part(context, command, collection, rows).await?;
-    }
-    Ok(changed)
+) -> LocalBoxFuture<'a, Result<u64>> {
+    Box::pin(async move {
+        charge_recurring(context, collection, &rows)?;
+        if collection != SYNC {
+            return write_system_part(context, command, collection, rows).await;
+        }
+        for row in &mut rows {
+            sync::place(&context.worker, row)?;
+        }
+        let mut changed = 0;
+        for (_, rows) in context.worker.dispatcher.scatter(rows) {
+            changed += write_system_part(context, command, collection, rows).await?;
+        }
+        Ok(changed)
+    })
 }
 
 /// Writes rows of a system collection that belong to one core.

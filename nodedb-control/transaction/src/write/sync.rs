@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::{
     CommandNumber, Lock, LockRow, LockRows, LockWaiting, Locked, OnConflict, RowWrite,
@@ -81,31 +82,43 @@ pub(super) fn is_pulled(context: &StatementContext, table: &Collection) -> bool 
 }
 
 /// Writes rows to the system table `sys.sync`. No two of `rows` may have the same key.
-pub async fn put(context: &StatementContext, command: &Command, rows: Vec<RowWrite>) -> Result<()> {
-    for rows in into_requests(rows, write_bytes) {
-        if !rows.is_empty() {
-            write_system(context, command, SYNC, rows).await?;
+pub fn put<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
+    rows: Vec<RowWrite>,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        for rows in into_requests(rows, write_bytes) {
+            if !rows.is_empty() {
+                write_system(context, command, SYNC, rows).await?;
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Locks the row with these key bytes until the transaction ends. Returns whether the row exists.
-pub async fn lock(context: &StatementContext, table: &Collection, key: &[u8]) -> Result<bool> {
-    let config = &context.worker.node.config;
-    let shard = table.shard_of(key, config.key_seed, config.shards);
-    let rows = LockRows {
-        collection: table.id,
-        rows: vec![LockRow {
-            shard,
-            key: key.into(),
-            read: None,
-        }],
-        lock: Lock::NoKeyUpdate,
-        waiting: LockWaiting::Wait,
-    };
-    let locked = lock_rows(context, context.require_command()?, rows).await?;
-    Ok(matches!(locked[..], [Locked::Held | Locked::Rewritten]))
+pub fn lock<'a>(
+    context: &'a StatementContext,
+    table: &'a Collection,
+    key: &'a [u8],
+) -> LocalBoxFuture<'a, Result<bool>> {
+    Box::pin(async move {
+        let config = &context.worker.node.config;
+        let shard = table.shard_of(key, config.key_seed, config.shards);
+        let rows = LockRows {
+            collection: table.id,
+            rows: vec![LockRow {
+                shard,
+                key: key.into(),
+                read: None,
+            }],
+            lock: Lock::NoKeyUpdate,
+            waiting: LockWaiting::Wait,
+        };
+        let locked = lock_rows(context, context.require_command()?, rows).await?;
+        Ok(matches!(locked[..], [Locked::Held | Locked::Rewritten]))
+    })
 }
 
 /// What has happened to one key. All columns are tracked, so a column's position is that of its value.

@@ -10,6 +10,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
 use nodedb_types::row::{self, RowView};
@@ -53,17 +54,19 @@ fn advance(topic: &Collection, partition: u16, by: Partition) -> Result<RowWrite
 
 /// Appends the messages that the caller's transaction has queued to their topics. The caller must commit the transaction
 /// right afterwards.
-pub async fn append(context: &StatementContext) -> Result<()> {
-    let transaction = &context.require_command()?.transaction;
-    crate::transaction::admission::admit(context, transaction).await?;
-    pay_for_rows(context, transaction.deferred.messages.take_unpaid())?;
-    for (id, messages) in transaction.deferred.messages.take() {
-        // The transaction may have dropped the topic itself.
-        if let Some(topic) = transaction.catalog().collection_by_id(id) {
-            append_to(context, topic, messages).await?;
+pub fn append(context: &StatementContext) -> LocalBoxFuture<'_, Result<()>> {
+    Box::pin(async move {
+        let transaction = &context.require_command()?.transaction;
+        crate::transaction::admission::admit(context, transaction).await?;
+        pay_for_rows(context, transaction.deferred.messages.take_unpaid())?;
+        for (id, messages) in transaction.deferred.messages.take() {
+            // The transaction may have dropped the topic itself.
+            if let Some(topic) = transaction.catalog().collection_by_id(id) {
+                append_to(context, topic, messages).await?;
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 async fn append_to(
@@ -123,28 +126,30 @@ async fn append_to(
 
 /// Deletes messages from the beginning of a topic's partition, in the caller's transaction. `oldest` lists the messages
 /// to delete.
-pub async fn trim(
-    context: &StatementContext,
-    topic: &Collection,
+pub fn trim<'a>(
+    context: &'a StatementContext,
+    topic: &'a Collection,
     partition: u16,
-    oldest: &[Message],
-) -> Result<()> {
-    let (command, mut rows, mut by) =
-        (context.require_command()?, Vec::new(), Partition::default());
-    for message in oldest {
-        let (shard, key) = row_key(&context.worker, topic, partition, message.offset)?;
-        rows.push(store::deletion(shard, key));
-        by.first += 1;
-        by.bytes -= message.bytes() as i64;
-    }
-    put_hidden(context, command, topic.id, rows).await?;
-    // Last, so that publishers wait only for the commit.
-    write_system(
-        context,
-        command,
-        PARTITIONS,
-        vec![advance(topic, partition, by)?],
-    )
-    .await
-    .map(drop)
+    oldest: &'a [Message],
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let (command, mut rows, mut by) =
+            (context.require_command()?, Vec::new(), Partition::default());
+        for message in oldest {
+            let (shard, key) = row_key(&context.worker, topic, partition, message.offset)?;
+            rows.push(store::deletion(shard, key));
+            by.first += 1;
+            by.bytes -= message.bytes() as i64;
+        }
+        put_hidden(context, command, topic.id, rows).await?;
+        // Last, so that publishers wait only for the commit.
+        write_system(
+            context,
+            command,
+            PARTITIONS,
+            vec![advance(topic, partition, by)?],
+        )
+        .await
+        .map(drop)
+    })
 }

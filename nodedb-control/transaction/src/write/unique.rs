@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use arrow::array::{AsArray, RecordBatch};
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::{OnConflict, OutputColumn, RowAction, RowWrite, WriteBatch};
 use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{Change, Watched};
@@ -204,18 +205,23 @@ pub(super) fn entry_writes(
 
 /// Inserts the unique index entries that were postponed while the changes from a sync replica were applied. After this
 /// call, constraint checks are no longer postponed.
-pub async fn write_postponed(context: &StatementContext, command: &Command) -> Result<()> {
-    let catalog = command.transaction.catalog();
-    for ((table, id), new) in command.transaction.deferred.replay.finish() {
-        // A trigger may have dropped the index.
-        if let Some(table) = catalog.collection_by_id(table)
-            && let Some(index) = catalog.indexes_of(table.id).find(|index| index.id == id)
-            && let Some(entries) = Entries::of(table, index)
-        {
-            write_entries(context, command, (table, &entries), [new]).await?;
+pub fn write_postponed<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let catalog = command.transaction.catalog();
+        for ((table, id), new) in command.transaction.deferred.replay.finish() {
+            // A trigger may have dropped the index.
+            if let Some(table) = catalog.collection_by_id(table)
+                && let Some(index) = catalog.indexes_of(table.id).find(|index| index.id == id)
+                && let Some(entries) = Entries::of(table, index)
+            {
+                write_entries(context, command, (table, &entries), [new]).await?;
+            }
         }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 /// Writes lists of entries in turn. Fails with 23505 for a duplicate.
@@ -233,15 +239,17 @@ async fn write_entries(
 }
 
 /// Writes rows of a hidden collection by their keys.
-pub async fn put(
-    context: &StatementContext,
-    command: &Command,
+pub fn put<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
     collection: CollectionId,
     writes: Vec<RowWrite>,
-) -> Result<()> {
-    put_returning(context, command, collection, writes, None)
-        .await
-        .map(drop)
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        put_returning(context, command, collection, writes, None)
+            .await
+            .map(drop)
+    })
 }
 
 /// Writes rows of a hidden collection by their keys, and returns the `returning` columns of the written rows, in any order.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
 use futures::StreamExt;
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::account::Charge;
 use nodedb_expr::catalog::VirtualTable;
 use nodedb_planner::plan::trigger::Input;
@@ -47,19 +47,19 @@ pub trait Parts {
 
     /// Plans the sub-statement at position `at`, such as a write in a `WITH` clause. `written` holds the rows that the
     /// earlier sub-statements have returned.
-    fn plan(
-        &self,
+    fn plan<'a>(
+        &'a self,
         at: usize,
-        written: &[Arc<dyn VirtualTable>],
-    ) -> impl Future<Output = Result<Plan>>;
+        written: &'a [Arc<dyn VirtualTable>],
+    ) -> LocalBoxFuture<'a, Result<Plan>>;
 
     /// Plans the correlated subquery at position `at` for the outer row with the values `outer`.
-    fn plan_correlated(
-        &self,
+    fn plan_correlated<'a>(
+        &'a self,
         at: usize,
         outer: Vec<Value>,
-        written: &[Arc<dyn VirtualTable>],
-    ) -> impl Future<Output = Result<Plan>>;
+        written: &'a [Arc<dyn VirtualTable>],
+    ) -> LocalBoxFuture<'a, Result<Plan>>;
 
     /// Turns the rows that sub-statement number `at` has returned into a virtual table. Pass that table to
     /// [`Parts::plan`], so that later sub-statements can read it.
@@ -72,24 +72,29 @@ pub trait Parts {
 
 /// Runs a statement with a data-modifying `WITH` clause or row-locking subqueries, and returns the result of its last
 /// part. All parts run in the caller's transaction, or in one new transaction if there is none.
-pub async fn run(context: &StatementContext, parts: &impl Parts) -> Result<Done> {
-    if let Some(command) = &context.command {
-        return within(context, command, parts).await;
-    }
-    autocommit::run(
-        context,
-        context.isolation,
-        async |context, command, tries| {
-            if tries > 0 {
-                parts.again();
-            }
-            within(context, command, parts).await
-        },
-    )
-    .await
+pub fn run<'a>(
+    context: &'a StatementContext,
+    parts: &'a dyn Parts,
+) -> LocalBoxFuture<'a, Result<Done>> {
+    Box::pin(async move {
+        if let Some(command) = &context.command {
+            return within(context, command, parts).await;
+        }
+        autocommit::run(
+            context,
+            context.isolation,
+            async |context, command, tries| {
+                if tries > 0 {
+                    parts.again();
+                }
+                within(context, command, parts).await
+            },
+        )
+        .await
+    })
 }
 
-async fn within(context: &StatementContext, command: &Command, parts: &impl Parts) -> Result<Done> {
+async fn within(context: &StatementContext, command: &Command, parts: &dyn Parts) -> Result<Done> {
     for collection in parts.collections() {
         table::enter_planned(context, collection).await?;
     }
@@ -127,7 +132,7 @@ async fn within(context: &StatementContext, command: &Command, parts: &impl Part
 async fn attempt(
     context: &StatementContext,
     command: &Command,
-    parts: &impl Parts,
+    parts: &dyn Parts,
     arbiters: &mut Vec<String>,
 ) -> Result<Done> {
     let command = &command.clone().at_one_snapshot();
@@ -168,15 +173,15 @@ async fn attempt(
 }
 
 /// One run of a statement's parts.
-struct Attempt<'a, P> {
+struct Attempt<'a> {
     context: &'a StatementContext,
     command: &'a Command,
-    parts: &'a P,
+    parts: &'a dyn Parts,
     /// The rows of each part that has had its turn.
     written: RefCell<Vec<Arc<dyn VirtualTable>>>,
 }
 
-impl<P: Parts> Attempt<'_, P> {
+impl Attempt<'_> {
     async fn plan(&self, at: usize) -> Result<Plan> {
         let written = self.written.borrow().clone();
         self.parts.plan(at, &written).await

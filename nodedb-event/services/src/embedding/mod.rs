@@ -199,7 +199,7 @@ impl Target {
                 "a locking query was planned without locks",
             ));
         };
-        let done = Box::pin(write::row_locks::select(&context, &lock)).await?;
+        let done = write::row_locks::select(&context, &lock).await?;
         Ok(done.returning.iter().any(|batch| batch.num_rows() > 0))
     }
 
@@ -256,10 +256,8 @@ impl Target {
             };
             let write = async |mut context: StatementContext| {
                 let (outer, first) = (context.clone(), plan(&mut context)?);
-                Box::pin(write::write(&context, first, async || {
-                    plan(&mut outer.clone())
-                }))
-                .await
+                let again = async || plan(&mut outer.clone());
+                write::write(&context, first, &again).await
             };
             let deadline = session.deadline();
             session

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::account::MemoryAccount;
 use nodedb_bridge::live::{Changes, Inbox, QueryId};
 use nodedb_bridge::runtime::until;
@@ -81,50 +82,53 @@ impl<'a> LiveQueries<'a> {
 
     /// Starts a live query from a `LIVE SELECT` or a plain query. Returns the query's id and its initial result. That
     /// result is an update with one `enter` (row added) event per row, in result order.
-    pub async fn add(
+    pub fn add(
         &mut self,
         prepared: Rc<Prepared>,
         parameters: Arc<[Value]>,
-    ) -> Result<(QueryId, Update)> {
-        let session = &mut *self.session;
-        end_user::check_beyond_routines(session)?;
-        session.principal().check(&session.worker().node)?;
-        let _slot = budget::wait_for(session, budget::take_slot).await?;
-        let prepared = match &prepared.parsed.statement {
-            Statement::Live(query) => {
-                let text = without_keyword(&prepared.parsed.text);
-                let parsed = Parsed {
-                    offset: prepared.parsed.offset,
-                    memory: prepared.parsed.memory.clone(),
-                    ..Parsed::new(&text, Statement::Sql(query.clone()))
-                };
-                session.prepare_part(&Arc::new(parsed), &prepared).await?
-            }
-            _ => prepared,
-        };
-        self.last_id += 1;
-        let id = QueryId(self.last_id);
-        let mut query = LiveQuery::new(session, prepared, parameters, (id, &self.inbox)).await?;
-        let mut retries = 0;
-        let update = loop {
-            query.follow_catalog(session).await?;
-            match query.run(session).await {
-                Err(failure)
-                    if is_of_schema_change(&failure) && retries < STATEMENT_RETRIES_MAX =>
-                {
-                    retries += 1;
-                    session
-                        .worker()
-                        .runtime
-                        .sleep_until(query.pause_until_ns)
-                        .await;
+    ) -> LocalBoxFuture<'_, Result<(QueryId, Update)>> {
+        Box::pin(async move {
+            let session = &mut *self.session;
+            end_user::check_beyond_routines(session)?;
+            session.principal().check(&session.worker().node)?;
+            let _slot = budget::wait_for(session, budget::take_slot).await?;
+            let prepared = match &prepared.parsed.statement {
+                Statement::Live(query) => {
+                    let text = without_keyword(&prepared.parsed.text);
+                    let parsed = Parsed {
+                        offset: prepared.parsed.offset,
+                        memory: prepared.parsed.memory.clone(),
+                        ..Parsed::new(&text, Statement::Sql(query.clone()))
+                    };
+                    session.prepare_part(&Arc::new(parsed), &prepared).await?
                 }
-                Err(failure) => return Err(budget::refusal(session, failure).await),
-                Ok(update) => break update,
-            }
-        };
-        self.keep(id, query);
-        Ok((id, update))
+                _ => prepared,
+            };
+            self.last_id += 1;
+            let id = QueryId(self.last_id);
+            let mut query =
+                LiveQuery::new(session, prepared, parameters, (id, &self.inbox)).await?;
+            let mut retries = 0;
+            let update = loop {
+                query.follow_catalog(session).await?;
+                match query.run(session).await {
+                    Err(failure)
+                        if is_of_schema_change(&failure) && retries < STATEMENT_RETRIES_MAX =>
+                    {
+                        retries += 1;
+                        session
+                            .worker()
+                            .runtime
+                            .sleep_until(query.pause_until_ns)
+                            .await;
+                    }
+                    Err(failure) => return Err(budget::refusal(session, failure).await),
+                    Ok(update) => break update,
+                }
+            };
+            self.keep(id, query);
+            Ok((id, update))
+        })
     }
 
     pub fn remove(&mut self, id: QueryId) {
@@ -236,35 +240,37 @@ impl<'a> LiveQueries<'a> {
     }
 }
 
-async fn serve(
-    session: &mut Session,
-    query: &mut LiveQuery,
+fn serve<'a>(
+    session: &'a mut Session,
+    query: &'a mut LiveQuery,
     changes: Changes,
-) -> Result<Option<Update>> {
-    let _slot = budget::wait_for(session, budget::take_slot).await?;
-    let node = &session.worker().node;
-    node.stream_commits
-        .published(ANY_STREAM, node.clock.now())
-        .await;
-    query.follow_catalog(session).await?;
-    match changes {
-        Changes::Stale => query.is_stale = true,
-        Changes::Rows(rows) => {
-            let rows = rows.into_values().map(|(change, _)| change);
-            if let Some(update) = query.apply(session, rows.collect()).await? {
-                return Ok(Some(update));
+) -> LocalBoxFuture<'a, Result<Option<Update>>> {
+    Box::pin(async move {
+        let _slot = budget::wait_for(session, budget::take_slot).await?;
+        let node = &session.worker().node;
+        node.stream_commits
+            .published(ANY_STREAM, node.clock.now())
+            .await;
+        query.follow_catalog(session).await?;
+        match changes {
+            Changes::Stale => query.is_stale = true,
+            Changes::Rows(rows) => {
+                let rows = rows.into_values().map(|(change, _)| change);
+                if let Some(update) = query.apply(session, rows.collect()).await? {
+                    return Ok(Some(update));
+                }
             }
         }
-    }
-    let now_ns = session.worker().runtime.now_ns();
-    if query.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
-        return Ok(None);
-    }
-    query.is_stale = true;
-    match query.run(session).await {
-        Err(failure) if is_of_schema_change(&failure) => Ok(None),
-        update => update.map(Some),
-    }
+        let now_ns = session.worker().runtime.now_ns();
+        if query.due_ns().is_none_or(|due_ns| due_ns > now_ns) {
+            return Ok(None);
+        }
+        query.is_stale = true;
+        match query.run(session).await {
+            Err(failure) if is_of_schema_change(&failure) => Ok(None),
+            update => update.map(Some),
+        }
+    })
 }
 
 /// Whether a run has met a schema change that is under way. It is repeated after its pause.

@@ -5,7 +5,7 @@
 
 use std::rc::Rc;
 
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::{self, StatementSlot};
 use nodedb_transaction::shutdown;
@@ -33,37 +33,39 @@ pub struct Subscription {
 }
 
 impl Subscription {
-    pub async fn open(
+    pub fn open(
         session: Session,
         name: &str,
         since: Option<CommitTs>,
-    ) -> Result<Subscription> {
-        let session = Rc::new(session);
-        let opened = Found::all(&session, &session.worker().catalog.load(), name)?;
-        let has_snapshot =
-            since.is_none() && opened.iter().any(|own| own.stream.options.has_snapshot);
-        let snapshot = if has_snapshot {
-            budget::take_slot(&session)?.zip(Some(session.worker().runtime.now_ns()))
-        } else {
-            None
-        };
-        if snapshot.is_some() {
-            // A client that stops reading never gets to the check in `next`. This has it terminated.
-            let now_us = session.worker().node.clock.time().unix_us();
-            session.activity().note_transaction(Some(now_us), false);
-        }
-        let state = match &opened[..] {
-            [_] if !has_snapshot => State::Following(Box::new(
-                Follower::open(session.clone(), name, since).await?,
-            )),
-            _ => State::Reading(Changes::open(&session, name, since, None).await?),
-        };
-        Ok(Subscription {
-            session,
-            name: name.to_owned(),
-            opened,
-            state,
-            snapshot,
+    ) -> LocalBoxFuture<'_, Result<Subscription>> {
+        Box::pin(async move {
+            let session = Rc::new(session);
+            let opened = Found::all(&session, &session.worker().catalog.load(), name)?;
+            let has_snapshot =
+                since.is_none() && opened.iter().any(|own| own.stream.options.has_snapshot);
+            let snapshot = if has_snapshot {
+                budget::take_slot(&session)?.zip(Some(session.worker().runtime.now_ns()))
+            } else {
+                None
+            };
+            if snapshot.is_some() {
+                // A client that stops reading never gets to the check in `next`. This has it terminated.
+                let now_us = session.worker().node.clock.time().unix_us();
+                session.activity().note_transaction(Some(now_us), false);
+            }
+            let state = match &opened[..] {
+                [_] if !has_snapshot => State::Following(Box::new(
+                    Follower::open(session.clone(), name, since).await?,
+                )),
+                _ => State::Reading(Changes::open(&session, name, since, None).await?),
+            };
+            Ok(Subscription {
+                session,
+                name: name.to_owned(),
+                opened,
+                state,
+                snapshot,
+            })
         })
     }
 

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_control::session::Session;
 use nodedb_sql::build::Sql;
@@ -118,91 +119,93 @@ pub(super) struct Local {
 }
 
 impl Local {
-    pub async fn load(
+    pub fn load(
         worker: &Rc<Worker>,
         id: CollectionId,
         tables: Vec<Arc<Collection>>,
-    ) -> Result<Local> {
-        let mut session = Session::of_node(worker, Origin::default())?;
-        session.set("application_name", Some("subscription"), false)?;
-        session.set("lock_timeout", Some(&SYNC_LOCK_WAIT_MS.to_string()), false)?;
-        let (snapshot, mut records) = (worker.slot.acquire(), Vec::<(String, String)>::new());
-        let each = |entry: Entry| {
-            let record = std::str::from_utf8(&entry.data)
-                .ok()
-                .and_then(|text| text.split_once('\0'));
-            let (name, record) = record.ok_or_else(|| system::corrupt("sys.sync"))?;
-            records.push((name.to_owned(), record.to_owned()));
-            Ok(())
-        };
-        let prefix = Kind::Record.key(worker.database(), id, &[]);
-        sync::scan(
-            worker,
-            &worker.system_statement(snapshot.snapshot()),
-            (&prefix, Data::With),
-            each,
-        )
-        .await?;
-        let blocked = records.extract_if(.., |(name, _)| name == BLOCKED).last();
-        let blocked = blocked
-            .map(|(_, text)| serde_json::from_str(&text))
-            .transpose();
-        let blocked = blocked
-            .map_err(|_| system::corrupt("sys.sync"))?
-            .unwrap_or_default();
-        let layout = records.extract_if(.., |(name, _)| name == LAYOUT).last();
-        let filled = match &layout {
-            Some((_, stored)) => {
-                serde_json::from_str(stored).map_err(|_| system::corrupt("sys.sync"))?
+    ) -> LocalBoxFuture<'_, Result<Local>> {
+        Box::pin(async move {
+            let mut session = Session::of_node(worker, Origin::default())?;
+            session.set("application_name", Some("subscription"), false)?;
+            session.set("lock_timeout", Some(&SYNC_LOCK_WAIT_MS.to_string()), false)?;
+            let (snapshot, mut records) = (worker.slot.acquire(), Vec::<(String, String)>::new());
+            let each = |entry: Entry| {
+                let record = std::str::from_utf8(&entry.data)
+                    .ok()
+                    .and_then(|text| text.split_once('\0'));
+                let (name, record) = record.ok_or_else(|| system::corrupt("sys.sync"))?;
+                records.push((name.to_owned(), record.to_owned()));
+                Ok(())
+            };
+            let prefix = Kind::Record.key(worker.database(), id, &[]);
+            sync::scan(
+                worker,
+                &worker.system_statement(snapshot.snapshot()),
+                (&prefix, Data::With),
+                each,
+            )
+            .await?;
+            let blocked = records.extract_if(.., |(name, _)| name == BLOCKED).last();
+            let blocked = blocked
+                .map(|(_, text)| serde_json::from_str(&text))
+                .transpose();
+            let blocked = blocked
+                .map_err(|_| system::corrupt("sys.sync"))?
+                .unwrap_or_default();
+            let layout = records.extract_if(.., |(name, _)| name == LAYOUT).last();
+            let filled = match &layout {
+                Some((_, stored)) => {
+                    serde_json::from_str(stored).map_err(|_| system::corrupt("sys.sync"))?
+                }
+                None => layout_of(&tables),
+            };
+            let replica = if records.is_empty() {
+                Replica::new(&format!(
+                    "{:032x}",
+                    u128::from_le_bytes(nodedb_transaction::random::random()?)
+                ))
+            } else {
+                Replica::load(records)
+            };
+            let mut local = Local {
+                session,
+                id,
+                tables,
+                replica: replica.map_err(failure_of)?,
+                blocked,
+                problem: None,
+                filled,
+            };
+            for name in Vec::from_iter(local.replica.subscriptions().map(|own| own.table.clone())) {
+                if local.table(&name).is_none() {
+                    local.replica.unsubscribe(&name);
+                }
             }
-            None => layout_of(&tables),
-        };
-        let replica = if records.is_empty() {
-            Replica::new(&format!(
-                "{:032x}",
-                u128::from_le_bytes(nodedb_transaction::random::random()?)
-            ))
-        } else {
-            Replica::load(records)
-        };
-        let mut local = Local {
-            session,
-            id,
-            tables,
-            replica: replica.map_err(failure_of)?,
-            blocked,
-            problem: None,
-            filled,
-        };
-        for name in Vec::from_iter(local.replica.subscriptions().map(|own| own.table.clone())) {
-            if local.table(&name).is_none() {
-                local.replica.unsubscribe(&name);
+            for (table, own) in local
+                .tables
+                .iter()
+                .flat_map(|table| subscribed(table).map(move |own| (table, own)))
+            {
+                let columns = Some(
+                    shared_columns(table)
+                        .into_iter()
+                        .map(|at| table.columns[at].name.clone())
+                        .collect(),
+                );
+                let (table, condition) = (own.remote.clone(), own.condition.clone());
+                local.replica.subscribe(Subscription {
+                    table,
+                    condition,
+                    params: Vec::new(),
+                    columns,
+                });
             }
-        }
-        for (table, own) in local
-            .tables
-            .iter()
-            .flat_map(|table| subscribed(table).map(move |own| (table, own)))
-        {
-            let columns = Some(
-                shared_columns(table)
-                    .into_iter()
-                    .map(|at| table.columns[at].name.clone())
-                    .collect(),
-            );
-            let (table, condition) = (own.remote.clone(), own.condition.clone());
-            local.replica.subscribe(Subscription {
-                table,
-                condition,
-                params: Vec::new(),
-                columns,
-            });
-        }
-        local.change(|_| ()).await?;
-        if layout.is_none() {
-            local.store_layout().await?;
-        }
-        Ok(local)
+            local.change(|_| ()).await?;
+            if layout.is_none() {
+                local.store_layout().await?;
+            }
+            Ok(local)
+        })
     }
 
     async fn store_layout(&mut self) -> Result<()> {
@@ -214,21 +217,23 @@ impl Local {
 
     /// Rewrites the rows of each table that has a new local column. A pull misses such a column if it reuses an old name.
     /// Call this after a pull, so that the replica has the values of all columns.
-    pub async fn fill_new_columns(&mut self) -> Result<()> {
-        let layout = layout_of(&self.tables);
-        if layout == self.filled {
-            return Ok(());
-        }
-        let mut unfilled = Vec::new();
-        for table in &self.tables {
-            if !layout_of(std::slice::from_ref(table)).is_subset(&self.filled) {
-                unfilled.extend(subscribed(table).map(|own| own.remote.clone()));
+    pub fn fill_new_columns(&mut self) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            let layout = layout_of(&self.tables);
+            if layout == self.filled {
+                return Ok(());
             }
-        }
-        self.change_rows(|replica| replica.mark_all_changed(&unfilled))
-            .await?;
-        self.filled = layout;
-        self.store_layout().await
+            let mut unfilled = Vec::new();
+            for table in &self.tables {
+                if !layout_of(std::slice::from_ref(table)).is_subset(&self.filled) {
+                    unfilled.extend(subscribed(table).map(|own| own.remote.clone()));
+                }
+            }
+            self.change_rows(|replica| replica.mark_all_changed(&unfilled))
+                .await?;
+            self.filled = layout;
+            self.store_layout().await
+        })
     }
 
     fn table(&self, remote: &str) -> Option<Arc<Collection>> {
@@ -246,33 +251,35 @@ impl Local {
 
     /// Gives the sync replica the table definitions that the server sent in `tables`. Fails with 42804 if a local column
     /// has a different type than on the server, or is in the primary key on only one side.
-    pub async fn set_schemas(&mut self, tables: Vec<Difference>) -> Result<()> {
-        for Difference {
-            table: remote,
-            schema,
-            ..
-        } in tables
-        {
-            let Some(table) = self.table(&remote) else {
-                continue;
-            };
-            let differs = |theirs: &&Column| {
-                table.column(&theirs.name).is_some_and(|at| {
-                    table.columns[at].data_type.name() != theirs.data_type
-                        || table.is_key(at) != schema.key.contains(&theirs.name)
-                })
-            };
-            if let Some(Column { name, .. }) = schema.columns.iter().find(differs) {
-                let message = format!(
-                    "column \"{name}\" of table \"{}\" has another type or key than on the server",
-                    table.name
-                );
-                return Err(Failure::new(SqlState::DatatypeMismatch, message));
+    pub fn set_schemas(&mut self, tables: Vec<Difference>) -> LocalBoxFuture<'_, Result<()>> {
+        Box::pin(async move {
+            for Difference {
+                table: remote,
+                schema,
+                ..
+            } in tables
+            {
+                let Some(table) = self.table(&remote) else {
+                    continue;
+                };
+                let differs = |theirs: &&Column| {
+                    table.column(&theirs.name).is_some_and(|at| {
+                        table.columns[at].data_type.name() != theirs.data_type
+                            || table.is_key(at) != schema.key.contains(&theirs.name)
+                    })
+                };
+                if let Some(Column { name, .. }) = schema.columns.iter().find(differs) {
+                    let message = format!(
+                        "column \"{name}\" of table \"{}\" has another type or key than on the server",
+                        table.name
+                    );
+                    return Err(Failure::new(SqlState::DatatypeMismatch, message));
+                }
+                self.change(|replica| replica.set_schema(&remote, schema))
+                    .await?;
             }
-            self.change(|replica| replica.set_schema(&remote, schema))
-                .await?;
-        }
-        Ok(())
+            Ok(())
+        })
     }
 
     /// Whether the definitions of the synced tables that were loaded with this replica still match the catalog.

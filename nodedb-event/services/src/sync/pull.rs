@@ -6,7 +6,7 @@
 use std::pin::pin;
 
 use futures::FutureExt;
-use futures::future::select_all;
+use futures::future::{LocalBoxFuture, select_all};
 use nodedb_bridge::account::Charge;
 use nodedb_bridge::runtime::until;
 use nodedb_control::session::Session;
@@ -80,25 +80,30 @@ struct Round<'a> {
 
 /// Answers a sync replica's request for changed rows (a pull), and returns the reply as JSON. Makes `session`
 /// permanently read-only.
-pub async fn pull(session: &mut Session, request: &PullRequest) -> Result<String> {
-    request.check().map_err(failure_of)?;
-    session.confine();
-    let mut memory = Charge::new(session.account());
-    let reply = match Box::pin(poll(session, request, &mut memory)).await {
-        Ok(Some(reply)) => reply,
-        // A schema change has come between. The replica starts over, and logs in again.
-        Err(failure) if failure.code() != SqlState::SerializationFailure => {
-            return Err(failure);
-        }
-        _ => PullReply {
-            request: request.request,
-            ..PullReply::default()
-        },
-    };
-    aside(session, memory.bytes() > INLINE_BYTES_MAX, move || {
-        to_json(&reply)
+pub fn pull<'a>(
+    session: &'a mut Session,
+    request: &'a PullRequest,
+) -> LocalBoxFuture<'a, Result<String>> {
+    Box::pin(async move {
+        request.check().map_err(failure_of)?;
+        session.confine();
+        let mut memory = Charge::new(session.account());
+        let reply = match Box::pin(poll(session, request, &mut memory)).await {
+            Ok(Some(reply)) => reply,
+            // A schema change has come between. The replica starts over, and logs in again.
+            Err(failure) if failure.code() != SqlState::SerializationFailure => {
+                return Err(failure);
+            }
+            _ => PullReply {
+                request: request.request,
+                ..PullReply::default()
+            },
+        };
+        aside(session, memory.bytes() > INLINE_BYTES_MAX, move || {
+            to_json(&reply)
+        })
+        .await
     })
-    .await
 }
 
 async fn aside<T: Send + 'static>(

@@ -12,6 +12,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::OnConflict;
 use nodedb_control::session::authority::redacted;
 use nodedb_control::session::{Session, budget, transient};
@@ -85,36 +86,41 @@ pub(super) fn wakeup_of(session: &Session, replica: &str) -> CollectionId {
 
 /// Merges the changes that a sync replica has pushed. Rejected transactions are listed in the reply, and do not
 /// fail the call. Fails with 42501 if the replica belongs to another role. A failed call changes nothing.
-pub async fn push(session: &mut Session, request: &PushRequest) -> Result<PushReply> {
-    request.check().map_err(failure_of)?;
-    budget::shorten_lock_waits(session)?;
-    let mut tries = 1;
-    loop {
-        session.begin_block(Modes {
-            isolation: Some(Isolation::ReadCommitted),
-            ..Modes::default()
-        })?;
-        let failure = match Box::pin(merge_all(session, request)).await {
-            Err(failure) => failure,
-            Ok(account) if !account.has_merged => {
-                session.roll_back_block().await;
-                return Ok(account.ledger.reply(now_us(session.worker())));
-            }
-            Ok(account) => match session.commit_block().await {
-                Ok(()) => {
-                    let wakeups = &session.worker().node.sync.writes.wakeups;
-                    wakeups.wake(wakeup_of(session, &request.replica));
+pub fn push<'a>(
+    session: &'a mut Session,
+    request: &'a PushRequest,
+) -> LocalBoxFuture<'a, Result<PushReply>> {
+    Box::pin(async move {
+        request.check().map_err(failure_of)?;
+        budget::shorten_lock_waits(session)?;
+        let mut tries = 1;
+        loop {
+            session.begin_block(Modes {
+                isolation: Some(Isolation::ReadCommitted),
+                ..Modes::default()
+            })?;
+            let failure = match Box::pin(merge_all(session, request)).await {
+                Err(failure) => failure,
+                Ok(account) if !account.has_merged => {
+                    session.roll_back_block().await;
                     return Ok(account.ledger.reply(now_us(session.worker())));
                 }
-                Err(failure) => failure,
-            },
-        };
-        session.roll_back_block().await;
-        if tries == TRIES_MAX || !failure.code().code().starts_with("40") {
-            return Err(redacted(&session.catalog(), session.info(), failure));
+                Ok(account) => match session.commit_block().await {
+                    Ok(()) => {
+                        let wakeups = &session.worker().node.sync.writes.wakeups;
+                        wakeups.wake(wakeup_of(session, &request.replica));
+                        return Ok(account.ledger.reply(now_us(session.worker())));
+                    }
+                    Err(failure) => failure,
+                },
+            };
+            session.roll_back_block().await;
+            if tries == TRIES_MAX || !failure.code().code().starts_with("40") {
+                return Err(redacted(&session.catalog(), session.info(), failure));
+            }
+            tries += 1;
         }
-        tries += 1;
-    }
+    })
 }
 
 /// The name of a replica in the keys of its ledger and its held parts. Each subject has its own ids.

@@ -142,7 +142,9 @@ pub(crate) async fn run_publish(
     let run = async |session: &mut Session, _| {
         // Before the query, which may have effects.
         let mut publisher = publisher(session, &name, deadline).await?;
-        let mut rows = Box::pin(session.run_counted(&query, parameters, deadline.clone())).await?;
+        let mut rows = session
+            .run_counted(&query, parameters, deadline.clone())
+            .await?;
         // The routines of the query have run by now. Messages are queued in the order of their commands.
         publisher.command = publisher.command.again();
         let mut count = 0;

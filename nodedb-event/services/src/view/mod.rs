@@ -398,7 +398,7 @@ async fn write_view(
         transaction.check_filled(&context.schema_versions)?;
         // The runner repeats the whole batch.
         let again = async || Err(nodedb_transaction::transaction::changed_meanwhile());
-        Box::pin(write::write(&context, *plan, again)).await
+        write::write(&context, *plan, &again).await
     };
     let written = session.run_restricted(run_as.role(), &deadline, write);
     Box::pin(written).await.map(drop)

@@ -53,7 +53,7 @@ pub(in crate::pgwire) async fn execute(
             if rows_max > 0 && session.principal().is_restricted() {
                 let mut buffer = Box::pin(execution.buffer(session.account()));
                 if let Err(failure) = watched(socket, buffer.as_mut()).await? {
-                    return Err(Stop::Failed(Box::pin(refusal(session, failure)).await));
+                    return Err(Stop::Failed(refusal(session, failure).await));
                 }
             }
             (execution, None)

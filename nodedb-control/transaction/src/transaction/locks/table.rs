@@ -8,7 +8,7 @@ use std::any::Any;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::request::Statement;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_types::{CollectionId, DatabaseId, Failure, Result, SessionId, SqlState, TxnId};
@@ -217,23 +217,26 @@ pub(crate) async fn enter_planned(
 }
 
 /// Takes the exclusive lock of a table until the transaction ends.
-pub async fn take(
-    context: &StatementContext,
-    command: &Command,
+pub fn take<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
     collection: CollectionId,
-) -> Result<()> {
-    let collection = in_database(context, collection);
-    if !command.transaction.has_table_lock(collection, true) {
-        let entered = enter(
-            context.worker.node.clone(),
-            collection,
-            (command.transaction_ref.txn, context.session),
-            true,
-        );
-        let held = unless_deadlocked(context, command, with_lock_timeout(context, entered)).await?;
-        command
-            .transaction
-            .keep_table_lock(command.transaction_ref.command, held);
-    }
-    Ok(())
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        let collection = in_database(context, collection);
+        if !command.transaction.has_table_lock(collection, true) {
+            let entered = enter(
+                context.worker.node.clone(),
+                collection,
+                (command.transaction_ref.txn, context.session),
+                true,
+            );
+            let held =
+                unless_deadlocked(context, command, with_lock_timeout(context, entered)).await?;
+            command
+                .transaction
+                .keep_table_lock(command.transaction_ref.command, held);
+        }
+        Ok(())
+    })
 }

@@ -37,7 +37,7 @@ use nodedb_dispatch::route::{Pace, into_requests};
 
 pub(super) use early::{check_before_routines, check_unwritten};
 pub(super) use keys::Keys;
-pub(crate) use keys::compared;
+pub use keys::compared;
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;

@@ -17,6 +17,7 @@ pub(super) mod row_by_row;
 
 use std::sync::Arc;
 
+use futures::future::LocalBoxFuture;
 use nodedb_planner::plan::trigger::{PlannedTrigger, Triggers};
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::trigger::{Event, Timing, Trigger};
@@ -106,28 +107,30 @@ async fn call(context: &StatementContext, mut call: Invocation) -> Result<Option
 }
 
 /// Fires the statement-level triggers for one timing and event. They run as `role`; see [`Invocation::role`].
-pub async fn for_statement(
-    context: &StatementContext,
-    table: &Arc<Collection>,
-    triggers: &Triggers,
+pub fn for_statement<'a>(
+    context: &'a StatementContext,
+    table: &'a Arc<Collection>,
+    triggers: &'a Triggers,
     (timing, event): (Timing, Event),
-    transitions: &Transitions,
+    transitions: &'a Transitions,
     role: Option<RoleId>,
-) -> Result<()> {
-    for trigger in triggers.of(timing, false, event) {
-        if !context.fires(trigger, (None, None), role).await? {
-            continue;
+) -> LocalBoxFuture<'a, Result<()>> {
+    Box::pin(async move {
+        for trigger in triggers.of(timing, false, event) {
+            if !context.fires(trigger, (None, None), role).await? {
+                continue;
+            }
+            let mut invocation = invocation(table, trigger, role);
+            if let Some(data) = &mut invocation.trigger {
+                data.tables = transitions.named_by(&trigger.definition);
+            }
+            if call(context, invocation).await?.is_some() && timing == Timing::Before {
+                let message = "BEFORE STATEMENT trigger cannot return a value";
+                return Err(Failure::new(SqlState::TriggerProtocolViolated, message));
+            }
         }
-        let mut invocation = invocation(table, trigger, role);
-        if let Some(data) = &mut invocation.trigger {
-            data.tables = transitions.named_by(&trigger.definition);
-        }
-        if call(context, invocation).await?.is_some() && timing == Timing::Before {
-            let message = "BEFORE STATEMENT trigger cannot return a value";
-            return Err(Failure::new(SqlState::TriggerProtocolViolated, message));
-        }
-    }
-    Ok(())
+        Ok(())
+    })
 }
 
 fn event_of(change: &Change) -> Event {
