@@ -31,10 +31,8 @@ impl Shape {
     /// Describes a built-in column type for an import's check against rounding and truncation. `oid` and `modifier` are the
     /// column's `atttypid` and `atttypmod`. Returns `None` if `oid` is not a known built-in type.
     pub fn of_oid(oid: u32, modifier: i32) -> Option<Shape> {
-        Some(Shape::of_type(nodedb_query::sized(
-            DataType::from_oid(oid)?,
-            modifier,
-        )))
+        let of = DataType::from_oid(oid)?.with_modifier(modifier);
+        Some(Shape::of_type(of))
     }
 
     fn of_type(of: DataType) -> Shape {

@@ -10,12 +10,8 @@ use nodedb_expr::oid::{
 };
 use nodedb_expr::type_name::absent;
 use nodedb_expr::user_type::Body;
-use nodedb_types::datatype::table::string::VARCHAR;
-use nodedb_types::geo::Subtype;
-use nodedb_types::limits::CHARACTERS_MAX;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::quote::quoted;
-use nodedb_types::value::Element;
 use nodedb_types::{Collection, DataType, NamespaceId, RelationName};
 
 use super::layout::Layout;
@@ -109,40 +105,10 @@ pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
             let brackets = if i64::from(own.oid) == oid { "" } else { "[]" };
             quoted(own.name) + brackets
         }
-        (_, Some(data_type)) => sized(data_type, modifier).name(),
+        (_, Some(data_type)) => data_type.with_modifier(modifier).name(),
         (_, None) => UNKNOWN_TYPE.to_owned(),
     }
 }
 
 /// What `format_type` shows for an OID that no type has.
 pub(super) const UNKNOWN_TYPE: &str = "???";
-
-/// Applies a type modifier (a length or precision) to a type. The modifier is encoded as by `DataType::type_modifier`.
-pub fn sized(data_type: DataType, modifier: i32) -> DataType {
-    match data_type {
-        DataType::Numeric(_) if modifier > 4 => {
-            let packed = modifier - 4;
-            // The scale is a signed number of 11 bits.
-            let scale = ((packed & 0x7FF) ^ 0x400) - 0x400;
-            DataType::numeric((packed >> 16 & 0xFFFF).into(), scale.into()).unwrap_or(data_type)
-        }
-        VARCHAR if modifier > 4 => DataType::Text(Some((modifier as u32 - 4).min(CHARACTERS_MAX))),
-        DataType::Char(_) | DataType::BPCHAR if modifier > 4 => {
-            DataType::Char((modifier - 4) as u32)
-        }
-        DataType::Array(element) => {
-            let element = Element::of(sized(element.into(), modifier));
-            element.map_or(data_type, DataType::Array)
-        }
-        DataType::Geometry(_) if modifier >= 0 => {
-            DataType::Geometry(Subtype::from_modifier(modifier))
-        }
-        DataType::Geography(_) if modifier >= 0 => {
-            DataType::Geography(Subtype::from_modifier(modifier).map(Subtype::on_globe))
-        }
-        DataType::Interval if let Some(sized) = DataType::interval_with_modifier(modifier) => sized,
-        other if let Some(sized) = other.with_length(modifier as u32) => sized,
-        other if modifier >= 0 => other.with_precision(modifier as u8).unwrap_or(other),
-        other => other,
-    }
-}

@@ -65,7 +65,6 @@ use keys::Keys;
 use layout::Layout;
 
 pub use literal::ObjectLiteral;
-pub use lookup::sized;
 pub(crate) use lookup::{namespace_names, relation_oid};
 pub(crate) use monitoring::is_secret;
 pub(crate) use pg_class::SYSTEM_COLUMNS;

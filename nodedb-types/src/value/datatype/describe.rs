@@ -4,9 +4,11 @@
 use std::borrow::Cow;
 
 use super::table::bit::BIT;
+use super::table::string::VARCHAR;
 use super::table::{ArrayDefinition, TYPES};
 use super::{LogicalType, Registry, RowType};
 use crate::geo::Subtype;
+use crate::limits::CHARACTERS_MAX;
 
 use crate::value::{DataType, Element};
 
@@ -160,6 +162,36 @@ impl DataType {
             }
             DataType::Array(element) => DataType::from(*element).type_modifier(),
             _ => -1,
+        }
+    }
+
+    /// Applies a type modifier, such as a length or a precision. It is encoded as by [`DataType::type_modifier`].
+    pub fn with_modifier(self, modifier: i32) -> DataType {
+        let packed = modifier.saturating_sub(MODIFIER_OFFSET);
+        match self {
+            DataType::Numeric(_) if packed > 0 => {
+                // The scale is a signed number of 11 bits.
+                let scale = ((packed & 0x7FF) ^ 0x400) - 0x400;
+                DataType::numeric((packed >> 16 & 0xFFFF).into(), scale.into()).unwrap_or(self)
+            }
+            VARCHAR if packed > 0 => DataType::Text(Some((packed as u32).min(CHARACTERS_MAX))),
+            DataType::Char(_) | DataType::BPCHAR if packed > 0 => DataType::Char(packed as u32),
+            DataType::Array(element) => {
+                let element = Element::of(DataType::from(element).with_modifier(modifier));
+                element.map_or(self, DataType::Array)
+            }
+            DataType::Geometry(_) if modifier >= 0 => {
+                DataType::Geometry(Subtype::from_modifier(modifier))
+            }
+            DataType::Geography(_) if modifier >= 0 => {
+                DataType::Geography(Subtype::from_modifier(modifier).map(Subtype::on_globe))
+            }
+            DataType::Interval if let Some(sized) = DataType::interval_with_modifier(modifier) => {
+                sized
+            }
+            other if let Some(sized) = other.with_length(modifier as u32) => sized,
+            other if modifier >= 0 => other.with_precision(modifier as u8).unwrap_or(other),
+            other => other,
         }
     }
 
