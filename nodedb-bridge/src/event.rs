@@ -8,7 +8,7 @@ use std::sync::atomic::AtomicU64;
 
 use nodedb_types::{ActorId, CollectionId, CommitTs, CoreId, Lsn, ShardId, Surrogate};
 
-use crate::account::SharedCharge;
+use crate::budget::account::SharedCharge;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum EventOp {

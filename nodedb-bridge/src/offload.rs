@@ -24,12 +24,12 @@ use nodedb_types::limits::{
 };
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::account::{Charge, MemoryAccount};
+use crate::budget::account::{Charge, MemoryAccount};
+use crate::budget::heap_limit::{self, Entered, HeapLimit};
+use crate::budget::share::Claimant;
+use crate::budget::throttle::{QUANTUM_NS, Throttle};
 pub use crate::ffi::return_free_stack;
-use crate::heap_limit::{self, Entered, HeapLimit};
-use crate::share::Claimant;
 use crate::threads::{self, Threads, Ticket};
-use crate::throttle::{QUANTUM_NS, Throttle};
 use crate::{ffi, schedule};
 
 /// Memory is charged in steps of this size.

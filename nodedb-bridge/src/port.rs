@@ -19,7 +19,7 @@ use nodedb_types::{
     ActorId, Collection, CollectionId, CommitTs, DataType, Failure, Lsn, Result, ShardId, SqlState,
 };
 
-use crate::account::SharedCharge;
+use crate::budget::account::SharedCharge;
 use crate::event::EventBatch;
 use crate::expression::RowTest;
 use crate::offload::Delegate;

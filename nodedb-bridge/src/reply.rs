@@ -27,7 +27,7 @@ use futures::task::AtomicWaker;
 use nodedb_types::{CommitTs, Failure, TxnId};
 
 use self::memory::Meter;
-use crate::account::Loan;
+use crate::budget::account::Loan;
 use crate::flag::{Countdown, Queued, Waiting};
 use crate::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use crate::report::CoreReport;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use nodedb_types::{ActorId, CollectionId, CommitTs, SchemaVersion, SessionId};
 
-use crate::account::MemoryAccount;
+use crate::budget::account::MemoryAccount;
 use crate::key_operation::Run;
 use crate::op::IndexRank;
 use crate::plan::{

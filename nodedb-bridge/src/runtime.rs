@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use futures::future::{Either, LocalBoxFuture, select};
 
-use crate::account::MemoryPool;
-use crate::share::Claimant;
+use crate::budget::account::MemoryPool;
+use crate::budget::share::Claimant;
 
 /// Spawns tasks and provides timers. Each worker has its own, which is never shared between threads.
 pub trait Runtime {

@@ -1,6 +1,6 @@
 //! Low-priority threads whose places are divided into fair shares (B2).
 //!
-//! Each job runs on a thread of its own, and needs a *place* for that. Places are divided by [`crate::share`]. Besides its
+//! Each job runs on a thread of its own, and needs a *place* for that. Places are divided by [`crate::budget::share`]. Besides its
 //! share, a claimant that has no place gets one, and superusers get an eighth more than there is. A job without a place
 //! waits behind the earlier jobs of its own claimant only.
 //!
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use nodedb_types::limits::{STACK_BYTES, WAITING_JOBS_MAX};
 
-use crate::share::{Claimant, Holdings, lock};
+use crate::budget::share::{Claimant, Holdings, lock};
 use crate::{ffi, schedule};
 
 thread_local! {

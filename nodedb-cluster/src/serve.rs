@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
+use nodedb_bridge::budget::share::Claimant;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::link::closed_timestamp;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::plan::{RowAction, RowWrite, SchemaStep, WriteBatch};
 use nodedb_bridge::reply::{Frame, ReplyReader, open};

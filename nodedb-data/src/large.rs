@@ -12,7 +12,7 @@ use arrow::array::{
 use arrow::buffer::{Buffer, OffsetBuffer};
 use arrow::datatypes::DataType as Arrow;
 use bytes::Bytes;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::offload::Offload;
 use nodedb_types::arrow_map::BatchBuilder;

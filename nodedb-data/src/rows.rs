@@ -16,7 +16,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::expression::Bounds;
 use nodedb_bridge::plan::Direction;
 use nodedb_types::{Collection, CommitTs, Failure, IndexId, Result, ShardId, Surrogate};

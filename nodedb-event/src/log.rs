@@ -9,9 +9,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::port::{EventLog, LogPage, LogQuery, OpenEventLog};
 use nodedb_bridge::schedule::thread_cpu_ns;
-use nodedb_bridge::throttle::Throttle;
 use nodedb_types::limits::{STREAM_LOG_BYTES_PER_SECOND, STREAM_LOG_READERS_MAX};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::OwnedSemaphorePermit;

@@ -12,12 +12,12 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::channel::oneshot;
+use nodedb_bridge::budget::share::{self, Permit, Shares};
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::port::{
     FeedAnswer, FeedPage, FeedRequest, OpenEventLog, ReaderGone, StreamReader, StreamRequest,
     StreamRows, StreamSender, stream_rows,
 };
-use nodedb_bridge::share::{self, Permit, Shares};
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::EventEnds;
 use nodedb_types::limits::{

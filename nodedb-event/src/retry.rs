@@ -7,7 +7,7 @@
 
 use std::time::Duration;
 
-use nodedb_bridge::time_budget::TimeBudget;
+use nodedb_bridge::budget::time_budget::TimeBudget;
 use nodedb_types::limits::{
     CONSUMER_BACKOFF_MS_MAX, CONSUMER_BACKOFF_MS_MIN, CONSUMER_RETRYING_MS_MAX,
     CONSUMER_RETRYING_PERIOD_MS,

@@ -6,9 +6,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::port::{LogPage, LogQuery};
-use nodedb_bridge::share::Claimant;
 use nodedb_types::limits::STREAM_LOG_STALL_MS_MAX;
 use nodedb_types::{CommitTs, Result};
 use tokio::sync::{Notify, Semaphore};

@@ -1,6 +1,6 @@
 //! The budget of a role: ceilings on its use of the server, which the role cannot lift.
 //!
-//! This module has the limits as data. `nodedb_bridge::meter` counts the use.
+//! This module has the limits as data. `nodedb_bridge::budget::meter` counts the use.
 
 use std::collections::BTreeMap;
 

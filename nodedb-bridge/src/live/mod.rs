@@ -17,7 +17,7 @@ use std::task::Poll;
 use futures::task::AtomicWaker;
 use nodedb_types::{CollectionId, CommitTs, Result};
 
-use crate::account::{Charge, MemoryAccount};
+use crate::budget::account::{Charge, MemoryAccount};
 pub use term::{Clause, Dimension, Position, Region, Term};
 
 /// What a row in an inbox takes beside its key and its values, bytes.

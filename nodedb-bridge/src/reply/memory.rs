@@ -13,8 +13,8 @@ use nodedb_types::Result;
 use nodedb_types::limits::SCANS_PER_CORE_MAX;
 
 use super::Frame;
-use crate::account::{Loan, MemoryPool, pool_exhausted};
-use crate::share::Claimant;
+use crate::budget::account::{Loan, MemoryPool, pool_exhausted};
+use crate::budget::share::Claimant;
 
 /// Scans that a role may open even if the batches of other roles have used up the memory.
 const SCANS_ALWAYS_ALLOWED: usize = 16;

@@ -134,7 +134,7 @@ impl Writer {
             let result = attempt();
             let is_full = result.as_ref().is_err_and(|error| {
                 error.kind() == io::ErrorKind::StorageFull
-                    || nodedb_bridge::descriptors::are_exhausted(error)
+                    || nodedb_bridge::budget::descriptors::are_exhausted(error)
             });
             self.progress.is_disk_full.store(is_full, Ordering::Relaxed);
             if !is_full || self.progress.is_closed.load(Ordering::Relaxed) {

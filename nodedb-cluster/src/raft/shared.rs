@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
+use nodedb_bridge::budget::descriptors::Opening;
 use nodedb_bridge::clock::{Clock, TimeSource};
-use nodedb_bridge::descriptors::Opening;
 use nodedb_bridge::event::LowMark;
 use nodedb_bridge::replica::{NO_MAJORITY, Replica};
 use nodedb_types::Failure;

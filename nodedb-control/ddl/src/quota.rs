@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::share::{Claimant, allowance};
+use nodedb_bridge::budget::share::{Claimant, allowance};
 use nodedb_planner::plan::Cost;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, footprint};

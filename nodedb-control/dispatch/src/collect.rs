@@ -4,7 +4,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::report::CoreReport;

@@ -2,7 +2,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::share::{Claimant, Holdings};
+use nodedb_bridge::budget::share::{Claimant, Holdings};
 
 /// Tracks how many bytes of a shared resource each claimant (such as a role) holds.
 #[derive(Debug, Default)]

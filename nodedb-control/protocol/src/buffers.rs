@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use nodedb_bridge::share::{Claimant, Holdings};
+use nodedb_bridge::budget::share::{Claimant, Holdings};
 use nodedb_executor::ByteLedger;
 use nodedb_types::limits::{MESSAGE_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{Failure, Result, SqlState};

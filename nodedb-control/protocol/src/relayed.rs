@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use futures::future::{BoxFuture, LocalBoxFuture, select};
-use nodedb_bridge::descriptors::Opening;
+use nodedb_bridge::budget::descriptors::Opening;
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_transaction::node::{Node, Worker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};

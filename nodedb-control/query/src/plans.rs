@@ -13,7 +13,7 @@ use std::hash::BuildHasher;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::{ResultColumn, SessionInfo};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::ExplainOptions;

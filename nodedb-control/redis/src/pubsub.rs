@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_types::Result;
 use tokio::sync::Notify;
 

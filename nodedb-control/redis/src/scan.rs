@@ -6,7 +6,7 @@ use std::sync::{Mutex, PoisonError};
 use arrow::array::{Array, AsArray, RecordBatch, StringArray};
 use arrow::datatypes::Int64Type;
 use bytes::Bytes;
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_types::{Failure, Result, Value};
 
 use super::connection::Client;

@@ -1,4 +1,4 @@
-//! Holds a session to the budget of its login. [`nodedb_bridge::meter`] counts.
+//! Holds a session to the budget of its login. [`nodedb_bridge::budget::meter`] counts.
 //!
 //! Time and memory are part of every statement's deadline. [`Session::run`] takes a [`StatementSlot`], which also counts the rows.
 //! Listeners count their requests. The session of a background job is limited only through its deadlines.
@@ -8,9 +8,9 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::meter::{Allowance, Held};
+use nodedb_bridge::budget::meter::{Allowance, Held};
+use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::runtime::Runtime;
-use nodedb_bridge::throttle::Throttle;
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::statement::cursor::PreparedStatement;

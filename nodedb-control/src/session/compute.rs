@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::Plan;
 use nodedb_query::plans::{Client, Declared, Prepared};

@@ -21,7 +21,7 @@ use std::sync::Arc;
 use self::columns::{Columns, Input};
 use self::options::{Options, position};
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{LoadRow, OnConflict, RowAction, RowList, RowWrite, at_line};
 use nodedb_expr::catalog::{SessionInfo, Setting};
 use nodedb_planner::plan::{Command, WritePlan, WriteSource};

@@ -12,7 +12,7 @@ use arrow::array::{RecordBatch, UInt32Array};
 use arrow::compute::take_record_batch;
 use futures::StreamExt;
 use futures::stream::LocalBoxStream;
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::ResultColumn;

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::meter::Allowance;
+use nodedb_bridge::budget::meter::Allowance;
 use nodedb_ddl::{locks, statement};
 use nodedb_expr::catalog::SessionInfo;
 use nodedb_query::restricted;

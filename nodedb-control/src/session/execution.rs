@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use futures::channel::oneshot;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::trace::Span;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::size::encoded::{self, Expanding};

@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_query::Variables;
 use nodedb_query::plans::{Declared, Kind, Prepared};
 use nodedb_sql::parse::{Parsed, Statement};

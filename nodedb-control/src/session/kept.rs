@@ -11,10 +11,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool};
-use nodedb_bridge::heap_limit::HeapLimit;
+use nodedb_bridge::budget::account::{Charge, MemoryAccount, MemoryPool};
+use nodedb_bridge::budget::heap_limit::HeapLimit;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::offload::Delegate;
-use nodedb_bridge::share::Claimant;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_query::plans::Prepared;
 use nodedb_transaction::node::Node;

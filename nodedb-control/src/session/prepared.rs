@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_ddl::table::create::declared;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_query::plans::{Kind, Prepared};

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_ddl::table::partition::inherit::with_those_of_partitions;
 use nodedb_planner::plan::WritePlan;

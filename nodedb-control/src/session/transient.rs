@@ -3,7 +3,7 @@
 //! Work that no client waits for is given up when it fails: a replica discards its transaction, a consumer makes a dead
 //! letter. That must not happen for a cause that time or an operator removes.
 
-use nodedb_bridge::account;
+use nodedb_bridge::budget::account;
 use nodedb_ddl::quota;
 use nodedb_types::{Failure, SqlState};
 

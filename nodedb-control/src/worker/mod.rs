@@ -15,12 +15,12 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::MemoryPool;
+use nodedb_bridge::budget::account::MemoryPool;
+use nodedb_bridge::budget::fairness::Fairness;
+use nodedb_bridge::budget::payer::{self, Payer};
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::TimeSource;
-use nodedb_bridge::fairness::Fairness;
-use nodedb_bridge::payer::{self, Payer};
 use nodedb_bridge::runtime::Runtime;
-use nodedb_bridge::share::Claimant;
 use nodedb_transaction::node::polls::Polls;
 
 pub use pump::pump;
@@ -86,12 +86,12 @@ impl Runtime for TokioRuntime {
             if role.is_some_and(|role| fairness.holds(role, cx.waker())) {
                 return Poll::Pending;
             }
-            fairness.work_for(role);
+            work_for(&fairness, role);
             let from_ns = time.monotonic_ns();
             let polled = payer.pay_for(|| task.as_mut().poll(cx));
             let until_ns = time.monotonic_ns();
             polls.record(until_ns.saturating_sub(from_ns));
-            role = fairness.work_for(None);
+            role = work_for(&fairness, None);
             if let Some(role) = role
                 && let Some(pause_ns) = fairness.count(role, from_ns, until_ns)
             {
@@ -107,10 +107,13 @@ impl Runtime for TokioRuntime {
     }
 
     fn work_for(&self, claimant: Claimant) {
-        self.fairness.work_for(match claimant {
-            Claimant::Role(_) | Claimant::Subject(..) => Some(claimant),
-            Claimant::Superuser | Claimant::Address(_) => None,
-        });
+        work_for(
+            &self.fairness,
+            match claimant {
+                Claimant::Role(_) | Claimant::Subject(..) => Some(claimant),
+                Claimant::Superuser | Claimant::Address(_) => None,
+            },
+        );
     }
 
     fn charge_to(&self, pool: &Arc<MemoryPool>) {
@@ -137,4 +140,10 @@ impl Runtime for TokioRuntime {
     fn yield_now(&self) -> LocalBoxFuture<'static, ()> {
         Box::pin(tokio::task::yield_now())
     }
+}
+
+/// Sets the role of the running task, and returns the previous one.
+fn work_for(fairness: &Fairness, role: Option<Claimant>) -> Option<Claimant> {
+    nodedb_bridge::offload::attempt_for(role);
+    fairness.work_for(role)
 }

@@ -13,11 +13,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
 use futures::future::{Either, LocalBoxFuture, select};
+use nodedb_bridge::budget::payer::Payer;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::Snapshots;
 use nodedb_bridge::offload::Supervisor;
-use nodedb_bridge::payer::Payer;
 use nodedb_bridge::schedule;
-use nodedb_bridge::share::Claimant;
 use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_transaction::node::{Node, Worker, cancel, upcall};
 use nodedb_transaction::persist::{audit, sequence};

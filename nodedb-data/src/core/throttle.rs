@@ -8,7 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::throttle::{QUANTUM_NS, Throttle};
+use nodedb_bridge::budget::throttle::{QUANTUM_NS, Throttle};
 
 use super::state::State;
 use crate::offload::Host;

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::event::EventOp;
 use nodedb_bridge::plan::{
     CommandNumber, CommitDecision, Expected, Lock, Outcome, Prepare, StageRows, StagedRow,

@@ -24,7 +24,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use nodedb_bridge::account::{Charge, MemoryAccount, MemoryPool, SharedCharge};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount, MemoryPool, SharedCharge};
 use nodedb_bridge::event::{EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::port::{EventLog, EventPosition, LogPage, LogQuery};
 use nodedb_types::limits::{

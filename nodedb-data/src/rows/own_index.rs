@@ -13,7 +13,7 @@ use std::ops::Bound;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::Direction;
 use nodedb_types::CommitTs;
 

@@ -3,7 +3,7 @@
 //! A stored set has the rows that match at the statement's snapshot, so it stays right while rows change. Which of them
 //! are in U is looked up again for each query.
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_types::CommitTs;
 
 use super::context::Context;

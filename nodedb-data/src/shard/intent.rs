@@ -28,8 +28,8 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::plan::Lock;
-use nodedb_bridge::throttle::Throttle;
 use nodedb_types::{CommitTs, Surrogate, TxnId};
 use smallvec::{SmallVec, smallvec};
 

@@ -14,7 +14,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::plan::{CommandNumber, TransactionRef};
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};

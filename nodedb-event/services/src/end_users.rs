@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use nodedb_bridge::meter::Scope;
+use nodedb_bridge::budget::meter::Scope;
 use nodedb_control::session::utility::text;
 use nodedb_expr::name::qualified;
 use nodedb_expr::routine::Declared;

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::cron::Schedule;
 use nodedb_bridge::cron::timing::Timing;
 use nodedb_bridge::request::Statement;

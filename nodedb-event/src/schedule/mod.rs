@@ -16,8 +16,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use nodedb_bridge::budget::share::{Permit, Shares};
 use nodedb_bridge::cron::{Run, Schedule};
-use nodedb_bridge::share::{Permit, Shares};
 use nodedb_types::limits::{SCHEDULE_RUNS_MAX, SCHEDULE_RUNS_OF_OWNER_MAX};
 use nodedb_types::{CollectionId, Result, RoleId, SqlState};
 use tokio::sync::Semaphore;

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::cron::{Run, Schedule};
 use nodedb_bridge::runtime::Runtime;
-use nodedb_bridge::share::Claimant;
 use nodedb_types::{Result, RoleId};
 
 /// The interface through which schedules use one database. It provides their definitions and run history, and runs a

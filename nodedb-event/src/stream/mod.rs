@@ -21,7 +21,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::event::EventBatch;
 use nodedb_bridge::port::{
     EventPosition, LogQuery, ReaderGone, StreamEvent, StreamRequest, StreamSender, TableVersion,

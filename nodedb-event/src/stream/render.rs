@@ -2,12 +2,12 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::account::{Charge, SharedCharge};
+use nodedb_bridge::budget::account::{Charge, SharedCharge};
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::event::{EventBatch, EventOp, WriteEvent};
 use nodedb_bridge::expression::RowTest;
 use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::port::{StreamEvent, TableVersion};
-use nodedb_bridge::share::Claimant;
 use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, DataType, Failure, Result, SqlState, Value, budget, json, key};
 

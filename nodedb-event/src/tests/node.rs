@@ -287,7 +287,7 @@ pub fn request(since: Option<u64>, follow: bool) -> StreamRequest {
         follow,
         delegate: nodedb_bridge::offload::Delegate {
             threads: None,
-            account: Arc::new(nodedb_bridge::account::MemoryAccount::new(1 << 30)),
+            account: Arc::new(nodedb_bridge::budget::account::MemoryAccount::new(1 << 30)),
         },
     }
 }

@@ -12,7 +12,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use nodedb_bridge::descriptors::Opening;
+use nodedb_bridge::budget::descriptors::Opening;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };

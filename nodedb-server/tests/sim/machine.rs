@@ -209,7 +209,7 @@ impl Machine {
             over,
             broken: None,
             log_config: EventLogConfig {
-                memory: nodedb_bridge::account::MemoryPool::new(64 << 20),
+                memory: nodedb_bridge::budget::account::MemoryPool::new(64 << 20),
                 data_dir: PathBuf::from("/"),
                 database: 0,
                 epoch: self.starts,

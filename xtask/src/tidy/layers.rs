@@ -16,9 +16,8 @@ use super::tree::{File, Tree, is_test_file};
 const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-bridge",
-        "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside share space \
-         throttle time_budget write_meter upcall heap_limit account payer runtime meter descriptors op threads trace wake \
-         event live offload fairness plan port reply request wiring",
+        "clock cron examined expression ffi flag key_operation latency outbound reloadable report schedule set_aside space \
+         upcall budget runtime op threads trace wake event live offload plan port reply request wiring",
     ),
     (
         "nodedb-cli",

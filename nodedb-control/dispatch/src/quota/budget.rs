@@ -11,8 +11,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use nodedb_bridge::budget::write_meter::WriteMeter;
 use nodedb_bridge::plan::CommandNumber;
-use nodedb_bridge::write_meter::WriteMeter;
 use nodedb_types::limits::{INVERTED_WRITE_FACTOR, ROW_BYTES_MAX};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, TxnId};

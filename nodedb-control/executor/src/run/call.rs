@@ -8,7 +8,7 @@ use datafusion_common::Result;
 use datafusion_execution::TaskContext;
 use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, StreamExt, TryStreamExt};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_expr::batch::batch_of;
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::{Expr, call};

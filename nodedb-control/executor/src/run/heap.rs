@@ -10,8 +10,8 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use arrow::array::{ArrayData, RecordBatch};
-use nodedb_bridge::account::MemoryAccount;
-use nodedb_bridge::heap_limit;
+use nodedb_bridge::budget::account::MemoryAccount;
+use nodedb_bridge::budget::heap_limit;
 use nodedb_types::Result;
 use nodedb_types::heap::{self, Counter, Counting};
 

@@ -15,7 +15,7 @@ use std::task::{Poll, ready};
 
 use arrow::array::ArrayRef;
 use futures::{StreamExt, stream};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::op::ordered::{List, Op};
 use nodedb_bridge::plan::{SetExpr, SetQuery, Source};
 use nodedb_expr::array::is_array;

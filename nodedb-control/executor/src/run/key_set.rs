@@ -11,7 +11,7 @@ use arrow::array::types::{Int16Type, Int32Type, Int64Type};
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::DataType as Arrow;
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
 use nodedb_bridge::plan::SortedKeys;
 use nodedb_expr::coercion::is_integer;

@@ -12,7 +12,7 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use futures::StreamExt;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::Expr;

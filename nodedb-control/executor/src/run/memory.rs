@@ -12,7 +12,7 @@ use datafusion_common::{DataFusionError, Result};
 use datafusion_execution::memory_pool::{
     MemoryConsumer, MemoryLimit, MemoryPool, MemoryReservation,
 };
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 
 use super::error::wrap;
 use super::{heap, stop};

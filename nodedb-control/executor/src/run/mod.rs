@@ -69,7 +69,7 @@ use std::sync::{Arc, Mutex, OnceLock};
 use arrow::array::RecordBatch;
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::statistics::ScanStatistics;

@@ -11,7 +11,7 @@ use std::fmt::{self, Write};
 use std::sync::Arc;
 
 use futures::StreamExt;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::batch::{rows_only, single};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;

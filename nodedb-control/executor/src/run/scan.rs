@@ -9,7 +9,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, Int64Array, RecordBatch};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{Get, Order, Output, ScanReport, SetQuery};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::{ColumnId, Expr, eval};

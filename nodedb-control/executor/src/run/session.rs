@@ -10,7 +10,7 @@ use datafusion_execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion_execution::runtime_env::RuntimeEnvBuilder;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_expr::batch::{batch_of, result_schema, rows_only};
 use nodedb_expr::expr::{ColumnId, Expr, call, eval};
 use nodedb_expr::rel::Rel;

@@ -177,7 +177,7 @@ mod tests {
     use arrow::array::{ArrayRef, Int64Array};
     use arrow::datatypes::{DataType, Field, Schema};
     use futures::TryStreamExt;
-    use nodedb_bridge::account::MemoryAccount;
+    use nodedb_bridge::budget::account::MemoryAccount;
     use nodedb_types::SqlState;
 
     use crate::run::session::task;

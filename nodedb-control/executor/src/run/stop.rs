@@ -8,7 +8,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 pub(super) use nodedb_bridge::offload::Stop;
 use nodedb_bridge::offload::{Pacer, Supervisor};
 use nodedb_types::Result;

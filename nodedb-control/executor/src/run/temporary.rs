@@ -24,8 +24,8 @@ use datafusion_execution::TaskContext;
 use datafusion_execution::spill_file::{SpillFile, SpillWriter, TempFileFactory};
 use futures::stream::BoxStream;
 use futures::{StreamExt, stream};
-use nodedb_bridge::descriptors;
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::descriptors;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, SqlState};
 

@@ -13,7 +13,7 @@
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr};

@@ -15,7 +15,7 @@ use arrow::datatypes::{Field, Fields, Schema};
 use arrow::row::{RowConverter, SortField};
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::limits::SCOPE_FREE_BYTES;
 use nodedb_types::{Result, Value, budget};

@@ -29,7 +29,7 @@ use crate::login;
 use crate::relay::{self, Upstream};
 use crate::shared::Listening;
 use crate::stream::Stream;
-use nodedb_bridge::descriptors::Eviction;
+use nodedb_bridge::budget::descriptors::Eviction;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::limits::HTTP_HEAD_BYTES_MAX;

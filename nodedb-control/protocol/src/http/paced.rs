@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::task::Poll;
 use std::time::Duration;
 
-use nodedb_bridge::throttle::Throttle;
+use nodedb_bridge::budget::throttle::Throttle;
 
 /// Runs `read`, but does not poll it while `throttle` asks for a pause. It is as cancel-safe as `read`.
 pub(super) async fn paced<T>(throttle: Option<&Throttle>, read: impl Future<Output = T>) -> T {

@@ -14,7 +14,7 @@ use axum::Extension;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use nodedb_bridge::share::allowance;
+use nodedb_bridge::budget::share::allowance;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;

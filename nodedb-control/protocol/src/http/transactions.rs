@@ -29,7 +29,7 @@ use super::body::Body;
 use super::received::Received;
 use super::request::Query;
 use super::{Server, failed, hex};
-use nodedb_bridge::share::{Permit, Shares};
+use nodedb_bridge::budget::share::{Permit, Shares};
 use nodedb_bridge::trace::SpanContext;
 use nodedb_control::session::Session;
 use nodedb_sql::statement::transaction::Modes;
@@ -110,7 +110,9 @@ impl Transactions {
                 SqlState::TooManyConnections,
                 "too many open HTTP transactions",
             )
-            .with_detail(nodedb_bridge::share::exceeded(HTTP_TRANSACTIONS_MAX))
+            .with_detail(nodedb_bridge::budget::share::exceeded(
+                HTTP_TRANSACTIONS_MAX,
+            ))
         })?;
         self.lock().insert(token, (principal.id(), jobs));
         let all = self.clone();

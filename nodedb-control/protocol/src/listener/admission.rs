@@ -15,8 +15,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use nodedb_bridge::descriptors::{self, Eviction, Opening, Openings};
-use nodedb_bridge::share::{Claimant, Permit, Shares};
+use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
+use nodedb_bridge::budget::share::{Claimant, Permit, Shares};
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::registry::too_many_clients;

@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::offload::Offload;
-use nodedb_bridge::share::Claimant;
 use nodedb_control::session::Session;
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::without_secrets;

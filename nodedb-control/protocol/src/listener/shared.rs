@@ -3,9 +3,9 @@
 use std::any::Any;
 use std::sync::{Arc, OnceLock};
 
-use nodedb_bridge::descriptors::Eviction;
+use nodedb_bridge::budget::descriptors::Eviction;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::reloadable::Reloadable;
-use nodedb_bridge::share::Claimant;
 use nodedb_transaction::node::Node;
 use nodedb_types::role::Role;
 use tokio::sync::mpsc;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;

@@ -318,7 +318,7 @@ impl Shared {
 }
 
 async fn connect(address: &SocketAddr) -> std::io::Result<TcpStream> {
-    let socket = nodedb_bridge::descriptors::check(TcpStream::connect(address).await?)?;
+    let socket = nodedb_bridge::budget::descriptors::check(TcpStream::connect(address).await?)?;
     socket.set_nodelay(true).map(|()| socket)
 }
 

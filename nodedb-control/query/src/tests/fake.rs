@@ -13,7 +13,7 @@ use arrow::buffer::NullBuffer;
 use arrow::datatypes::{DataType as Arrow, Field, Schema, i256};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt, stream};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::plan::{

@@ -517,7 +517,9 @@ fn a_join_runs_on_the_executors_threads() {
         let context = nodedb_executor::RunContext {
             routines: None,
             scans: std::sync::Arc::new(db.clone()),
-            account: std::sync::Arc::new(nodedb_bridge::account::MemoryAccount::new(1 << 26)),
+            account: std::sync::Arc::new(nodedb_bridge::budget::account::MemoryAccount::new(
+                1 << 26,
+            )),
             explain: None,
             foreign_keys_hold: true,
         };

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use mlua::Lua;
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::offload::Stop;
 use nodedb_bridge::schedule::thread_cpu_ns;
 use nodedb_types::{Failure, Result, SqlState};

@@ -5,8 +5,8 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::offload::Stop;
-use nodedb_bridge::share::Claimant;
 use nodedb_bridge::threads::{Config, Place, Threads, Ticket};
 use nodedb_transaction::node::cancel::Cancel;
 use nodedb_types::access::Authority;

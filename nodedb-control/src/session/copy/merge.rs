@@ -13,7 +13,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::expression::{Rewrite, RowRewrite};
 use nodedb_bridge::plan::{OnConflict, RowAction, RowWrite};
 use nodedb_query::NewRow;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_sql::plpgsql::{Direction, Rows, Slot, Target};
 use nodedb_sql::statement::cursor::Direction::{Absolute, Backward, Forward, Relative};
 use nodedb_transaction::node::cancel::Deadline;

@@ -6,7 +6,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::expr::simple::{assigned, value_bytes};
 use nodedb_query::VariableUse;
 use nodedb_sql::plpgsql::Slot;

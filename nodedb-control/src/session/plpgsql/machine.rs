@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_sql::plpgsql::{Action, Handlers, Iteration, Operand, Slot, SqlId, Target};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_types::value::Array;

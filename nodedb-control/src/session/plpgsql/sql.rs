@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::simple::{Inputs, assigned};
 use nodedb_query::plans::{Kind, Prepared};

@@ -1,6 +1,6 @@
 //! Computes a user-defined aggregate from the array of its arguments. See [`nodedb_expr::expr::folding`].
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::folding::{Code, Folding, Step};
 use nodedb_expr::expr::simple::{Inputs, value_bytes};

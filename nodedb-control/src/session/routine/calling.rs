@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use futures::StreamExt;
 use futures::future::{Either, LocalBoxFuture, select};
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::function::caught::redact;
 use nodedb_expr::routine::{CallOrigin, ProcedureCall};

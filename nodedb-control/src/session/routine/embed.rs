@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_transaction::catalog::model::Model;
 use nodedb_transaction::node::model::Embedder;
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};

@@ -26,7 +26,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{CallOrigin, Declared, Internal, Language, Routine};
 use nodedb_query::settings::Settings;

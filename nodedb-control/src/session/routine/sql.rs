@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::routine::Callee;
 use nodedb_planner::plan::Projection;

@@ -6,7 +6,7 @@
 use std::cell::{OnceCell, RefCell};
 use std::sync::Arc;
 
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::plan::{CommandNumber, SchemaStep};
 use nodedb_types::DatabaseId;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{SetExpr, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};

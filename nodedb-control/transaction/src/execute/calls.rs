@@ -10,7 +10,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch};
 use futures::FutureExt;
 use futures::future::{BoxFuture, ready};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::offload::Offload;
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::expr::{Expr, eval};

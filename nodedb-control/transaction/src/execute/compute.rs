@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_planner::plan::trigger::PlannedTrigger;
 use nodedb_planner::plan::{Cost, Projection};
 use nodedb_types::limits::{SCOPE_FREE_BYTES, TURN_TARGET_US};

@@ -13,7 +13,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::interleave_record_batch;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{Output, OutputColumn, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_expr::catalog::ResultColumn;

@@ -4,9 +4,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::plan::{Get, OutputColumn};
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_bridge::share::Claimant;
 use nodedb_expr::name::denied;
 use nodedb_query::restricted::closed;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};

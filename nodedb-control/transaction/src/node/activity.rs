@@ -6,9 +6,9 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nodedb_bridge::budget::meter::Allowance;
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::latency::Latencies;
-use nodedb_bridge::meter::Allowance;
 use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;

@@ -13,12 +13,12 @@ use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
 use futures::task::AtomicWaker;
-use nodedb_bridge::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::budget::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::budget::share::Claimant;
+use nodedb_bridge::budget::write_meter::WriteMeter;
 use nodedb_bridge::examined::Examined;
 use nodedb_bridge::runtime::Runtime;
-use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Parent;
-use nodedb_bridge::write_meter::WriteMeter;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::Node;

@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use nodedb_bridge::account::MemoryPool;
+use nodedb_bridge::budget::account::MemoryPool;
+use nodedb_bridge::budget::share::Shares;
 use nodedb_bridge::live::LiveRouter;
 use nodedb_bridge::plan::SchemaStep;
-use nodedb_bridge::share::Shares;
 use nodedb_types::CollectionId;
 use nodedb_types::limits::LIVE_INBOX_SHARE_OF_NODE;
 

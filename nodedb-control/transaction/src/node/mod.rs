@@ -35,14 +35,14 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use nodedb_bridge::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::budget::account::{MemoryAccount, MemoryPool};
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::{Clock, SnapshotSlot};
 use nodedb_bridge::offload::Offload;
 use nodedb_bridge::plan::TransactionRef;
 use nodedb_bridge::port::{Backups, StreamReader};
 use nodedb_bridge::request::Statement;
 use nodedb_bridge::runtime::Runtime;
-use nodedb_bridge::share::Claimant;
 use nodedb_bridge::trace::Tracer;
 use nodedb_expr::catalog::environment::{Environment, RandomCounter, RowIds};
 use nodedb_expr::catalog::{Connection, Files, SessionInfo, Sessions, Signal};

@@ -5,10 +5,10 @@
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::outbound::{Client, Request, undelivered};
 use nodedb_bridge::runtime;
-use nodedb_bridge::share::Claimant;
 use nodedb_types::limits::{EMBEDDING_TEXT_BYTES_MAX, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
 use nodedb_types::{Failure, Result, SqlState, budget, vector};
 use serde::Deserialize;

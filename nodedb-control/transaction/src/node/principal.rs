@@ -5,8 +5,8 @@
 
 use std::sync::Arc;
 
-use nodedb_bridge::meter::Allowance;
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::meter::Allowance;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_types::access_token::Restriction;
 use nodedb_types::role::{Right, Role, Subject};
 use nodedb_types::{DatabaseId, Failure, Result, RoleId, SqlState};

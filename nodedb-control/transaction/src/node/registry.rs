@@ -4,7 +4,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
-use nodedb_bridge::share::{self, Claimant, Permit, Shares};
+use nodedb_bridge::budget::share::{self, Claimant, Permit, Shares};
 use nodedb_expr::catalog::Signal;
 use nodedb_expr::statistics::NodeStatistics;
 use nodedb_types::limits::CONNECTIONS_MAX;
@@ -26,7 +26,7 @@ pub struct Registry {
     open: Mutex<HashMap<u64, Entry>>,
     shares: Shares,
     /// What roles and subjects have used of their budgets.
-    pub meters: nodedb_bridge::meter::Meters,
+    pub meters: nodedb_bridge::budget::meter::Meters,
     pub blocking: super::locks::blocking::Blocking,
     pub notifications: Queue,
     pub consumers: Consumers,

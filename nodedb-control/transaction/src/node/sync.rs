@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::share::{Claimant, Holdings};
+use nodedb_bridge::budget::share::{Claimant, Holdings};
 use nodedb_sync::digest::Sent;
 use nodedb_types::access::Authority;
 use nodedb_types::limits::{SYNC_KEYS_MAX, SYNC_LOG_BYTES_MAX, SYNC_REFRESH_MS};

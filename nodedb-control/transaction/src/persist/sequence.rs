@@ -5,8 +5,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::runtime;
-use nodedb_bridge::share::Claimant;
 use nodedb_types::sequence::Position;
 use nodedb_types::{CollectionId, DatabaseId, Result, Value};
 

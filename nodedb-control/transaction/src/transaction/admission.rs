@@ -4,7 +4,7 @@
 //! clients, and it cannot pause once it has begun. Instead it waits beforehand for a [`CommitPermit`], which it keeps until
 //! all cores have applied and indexed its rows.
 
-use nodedb_bridge::meter::CommitPermit;
+use nodedb_bridge::budget::meter::CommitPermit;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Result, TxnId};
 

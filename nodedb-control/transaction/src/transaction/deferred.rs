@@ -11,8 +11,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::{Charge, MemoryAccount};
-use nodedb_bridge::meter::Payment;
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::meter::Payment;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::{

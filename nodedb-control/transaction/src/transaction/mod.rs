@@ -34,7 +34,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{
     CommandNumber, Finish, Outcome, SchemaStep, TransactionRef, Undo, Validate,

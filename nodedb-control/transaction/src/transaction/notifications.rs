@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_types::DatabaseId;
 use nodedb_types::limits::{

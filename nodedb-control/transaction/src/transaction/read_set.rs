@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::sync::Arc;
 
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::{KeyList, SetExpr, SetQuery, Source};
 use nodedb_types::{CollectionId, IndexId, ShardId, threshold};
 

@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::meter::CommitPermit;
+use nodedb_bridge::budget::meter::CommitPermit;
 use nodedb_bridge::plan::{
     CommitDecision, Expected, Finish, Outcome, Prepare, StageRows, StagedRow, TransactionRef,
     Validate,

@@ -38,7 +38,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{

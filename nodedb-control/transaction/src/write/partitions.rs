@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use arrow::compute::interleave_record_batch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::expr::call;
 use nodedb_planner::plan::partition::{PartitionedWrite, Router, Separated};

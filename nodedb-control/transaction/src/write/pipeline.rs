@@ -20,7 +20,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::CommandNumber;
 use nodedb_planner::plan::trigger::Triggers;
 use nodedb_planner::plan::{self, Change, Returning, Watched, WritePlan, WriteSource};

@@ -10,7 +10,7 @@ use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{Lock, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{GetPlan, LockPlan, LockTarget};

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use arrow::array::{AsArray, RecordBatch, UInt32Array};
 use arrow::compute::{concat_batches, take_record_batch};
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::plan::{
     Expected, OutputColumn, RowAction, RowWrite, StageRows, StagedRow, TransactionRef, WriteBatch,
 };
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_bridge::share::Claimant;
 use nodedb_planner::plan::{self, WritePlan, WriteSource};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CollectionId, Failure, Result, ShardId, SqlState, threshold};

@@ -15,7 +15,7 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
 use futures::StreamExt;
 use futures::future::{Either, LocalBoxFuture, select};
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::VirtualTable;
 use nodedb_planner::plan::trigger::Input;
 use nodedb_planner::plan::{Plan, merged_twice};

@@ -13,7 +13,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::key_operation::{
     KeyRow, KeyRows, ListedRow, PlacedOperation, Run, Stop, needs_transaction,
 };

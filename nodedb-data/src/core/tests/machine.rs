@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::clock::{Clock, SnapshotSlot, Snapshots, TimeSource};
 use nodedb_bridge::op::{IndexOp, ordered};
 use nodedb_bridge::plan::{

@@ -56,7 +56,7 @@ fn transaction(node: &mut Node, rows: &[(i64, Option<Vec<u8>>)]) {
 fn reader(machine: &Machine, node: &Node) -> LogReader {
     let config = &node.cores[0].state.config;
     let config = EventLogConfig {
-        memory: nodedb_bridge::account::MemoryPool::new(64 << 20),
+        memory: nodedb_bridge::budget::account::MemoryPool::new(64 << 20),
         data_dir: config.data_dir.clone(),
         database: config.database,
         epoch: config.epoch,

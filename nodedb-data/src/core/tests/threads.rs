@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Sender, channel};
 use std::time::Instant;
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::clock::{Clock, Snapshots, TimeSource};
 use nodedb_bridge::plan::{Get, OutputColumn, RowAction, RowWrite, SchemaStep, WriteBatch};
 use nodedb_bridge::reply::{Frame, ReplyReader, open};

@@ -14,7 +14,7 @@ use std::task::{Context as TaskContext, Poll, Waker};
 
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::plan::{
     Direction, Order, Output, OutputColumn, ScanReport, SetExpr, SetQuery, Source,

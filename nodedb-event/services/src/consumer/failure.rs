@@ -3,7 +3,7 @@
 //! A transient failure is retried without a limit. So no failure that one event can cause again and again may count as
 //! transient, or the writer of that event could stop the consumer (B2).
 
-use nodedb_bridge::account::MemoryPool;
+use nodedb_bridge::budget::account::MemoryPool;
 use nodedb_control::session::{Session, transient};
 use nodedb_types::limits::CONSUMER_LOCK_WAIT_MS;
 use nodedb_types::{Failure, SqlState};

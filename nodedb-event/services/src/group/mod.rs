@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use futures::FutureExt;
 use futures::future::{Either, LocalBoxFuture, select};
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_control::session::Session;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;

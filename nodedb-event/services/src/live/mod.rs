@@ -19,7 +19,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::live::{Changes, Inbox, QueryId};
 use nodedb_bridge::runtime::until;
 use nodedb_control::session::{Session, authority};

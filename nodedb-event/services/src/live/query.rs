@@ -11,9 +11,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::budget::meter::Held;
 use nodedb_bridge::live::{Inbox, QueryId, RowChange, Term, Watch};
-use nodedb_bridge::meter::Held;
 use nodedb_control::session::Session;
 use nodedb_control::session::budget;
 use nodedb_control::session::execution::{Execution, Tag};

@@ -2,8 +2,8 @@
 
 use std::rc::Rc;
 
+use nodedb_bridge::budget::share::{self, Claimant, Permit};
 use nodedb_bridge::live::{Watch, WatchId};
-use nodedb_bridge::share::{self, Claimant, Permit};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::persist::cores::everywhere;
 use nodedb_types::limits::LIVE_QUERIES_MAX;

@@ -4,10 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::share::{Claimant, Shares};
 use nodedb_bridge::cron::timing::Timing;
 use nodedb_bridge::cron::{Run, Schedule};
 use nodedb_bridge::runtime::Runtime;
-use nodedb_bridge::share::{Claimant, Shares};
 use nodedb_control::session::Session;
 use nodedb_control::session::compute::only_one;
 use nodedb_ddl::locks::check_not_dropped;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_control::session::utility::text;
 use nodedb_query::restricted::is_table_open;
 use nodedb_sql::name::ident;

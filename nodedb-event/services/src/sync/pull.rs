@@ -7,7 +7,7 @@ use std::pin::pin;
 
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, select_all};
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::runtime::until;
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::limit;

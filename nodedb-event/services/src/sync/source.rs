@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_control::session::Session;
 use nodedb_planner::plan::Cost;
 use nodedb_query::plans::{Kind, Prepared};

@@ -4,7 +4,7 @@ pub mod retention;
 
 use std::sync::Arc;
 
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_query::plans::Prepared;

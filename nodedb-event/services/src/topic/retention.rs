@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_control::session::Session;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
 use nodedb_transaction::background::{BackgroundJob, JobContext};

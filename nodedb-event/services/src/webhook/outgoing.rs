@@ -5,8 +5,8 @@
 use std::collections::VecDeque;
 use std::rc::Rc;
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::port::FeedRequest;
-use nodedb_bridge::share::Claimant;
 use nodedb_transaction::catalog::consumer::{Definition, Position};
 use nodedb_transaction::catalog::group;
 use nodedb_transaction::execute::topic;

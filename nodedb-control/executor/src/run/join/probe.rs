@@ -10,7 +10,7 @@ use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOption
 use arrow::datatypes::{Field, Schema};
 use datafusion_common::Result;
 use datafusion_execution::memory_pool::MemoryReservation;
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_expr::expr::eval;
 use nodedb_types::{Failure, SqlState};
 

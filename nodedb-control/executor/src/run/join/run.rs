@@ -15,7 +15,7 @@ use std::sync::Arc;
 use datafusion_common::{DataFusionError, Result};
 use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 
 use super::block::Block;
 use super::emitter::Emitter;

@@ -7,7 +7,7 @@ use datafusion_common::Result;
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_plan::execution_plan::reset_plan_states;
 use futures::StreamExt;
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_expr::batch::{rows_only, single};
 use nodedb_expr::expr::{ColumnId, Expr, eval};
 use nodedb_expr::rel::walk::Walk;

@@ -28,7 +28,7 @@ use arrow::error::ArrowError;
 use datafusion_common::DataFusionError;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, LocalBoxStream, StreamExt};
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_bridge::plan::SetQuery;
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_expr::batch::{arrow_failure, batch_of, result_schema};

@@ -9,7 +9,7 @@ use arrow::array::types::Float64Type;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, UInt32Array};
 use datafusion_common::Result;
 use futures::TryStreamExt;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_types::{Failure, SqlState};
 
 use super::key_map::KeyMap;

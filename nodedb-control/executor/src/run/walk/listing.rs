@@ -8,7 +8,7 @@ use std::collections::btree_map::{BTreeMap, Entry};
 use std::ops::Range;
 
 use datafusion_common::Result;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::rel::walk::{PathMode, Selector};
 
 use super::output::{Shown, Step};

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use datafusion_physical_plan::execution_plan::reset_plan_states;
 use futures::{StreamExt, TryStreamExt};
-use nodedb_bridge::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 
 use crate::run::emitter::{Emitter, stream_of};
 use crate::run::error::wrap;

@@ -24,7 +24,7 @@ mod search;
 use arrow::array::{ArrayRef, RecordBatch};
 use datafusion_common::Result;
 use futures::{Stream, TryStreamExt};
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::rel::walk::{PathMode, Selector};
 
 use super::emitter::Emitter;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arrow::datatypes::SchemaRef;
 use datafusion_common::Result;
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::walk::{Direction, PathMode, Selector, Walk, WalkInput};
 use nodedb_planner::relational::{Columns, Wanted};

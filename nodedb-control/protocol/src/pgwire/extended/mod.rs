@@ -13,7 +13,7 @@ use std::pin::pin;
 use std::rc::Rc;
 
 use bytes::BytesMut;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::Tag;
 use nodedb_control::session::kept::{Evicted, KeptStatement};

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::kept::Paused;

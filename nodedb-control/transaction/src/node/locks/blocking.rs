@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
 
-use nodedb_bridge::time_budget::TimeBudget;
+use nodedb_bridge::budget::time_budget::TimeBudget;
 use nodedb_types::limits::{BLOCKING_MS_MAX, BLOCKING_PERIOD_MS};
 
 use crate::node::principal::PrincipalId;

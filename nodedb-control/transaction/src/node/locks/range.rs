@@ -8,7 +8,7 @@ use std::ops::{Bound, Range};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use futures::channel::oneshot;
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::LockWait;
 use nodedb_types::{Result, TxnId};
 
@@ -143,7 +143,7 @@ impl Drop for Held {
 
 #[cfg(test)]
 mod tests {
-    use nodedb_bridge::account::MemoryAccount;
+    use nodedb_bridge::budget::account::MemoryAccount;
 
     use super::*;
 

@@ -12,7 +12,7 @@ use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::space::{Size, SpaceReport};
 use nodedb_expr::catalog::{Counted, Fields};
 use nodedb_types::access::{Authority, ObjectKind, Privilege};

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::share::Claimant;
 
 /// The debt for starting a run.
 const START_NS: u64 = 10_000_000_000;

@@ -6,7 +6,7 @@
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::share::Claimant;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_expr::catalog::{AdvisoryKey, AdvisoryLock, AdvisoryLocks};
 use nodedb_types::limits::ADVISORY_LOCKS_PER_SESSION_MAX;
 use nodedb_types::{DatabaseId, Failure, Result, SessionId, SqlState};

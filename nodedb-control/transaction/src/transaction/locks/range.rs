@@ -1,6 +1,6 @@
 //! Locks on ranges of keys, as statements take them. A transaction holds them until it ends, or rolls the statement back.
 
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_types::Result;
 
 use super::table::with_lock_timeout;

@@ -11,7 +11,7 @@ use std::collections::HashSet;
 use arrow::array::RecordBatch;
 use arrow::compute::concat_batches;
 use futures::{StreamExt, TryFutureExt};
-use nodedb_bridge::account::Charge;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{
     CommandNumber, Lock, LockRows, LockWaiting, Locked, OnConflict, RowAction, RowWrite,
     changed_by_routine, changed_twice,

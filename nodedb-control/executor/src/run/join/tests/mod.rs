@@ -11,7 +11,7 @@ use datafusion_execution::TaskContext;
 use datafusion_physical_plan::ExecutionPlan;
 use futures::executor::block_on;
 use futures::{StreamExt, stream};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_expr::batch::{array_of, batch_of};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_types::arrow_map::{arrow_type, value_at};

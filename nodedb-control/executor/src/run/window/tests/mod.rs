@@ -10,7 +10,7 @@ use arrow::array::RecordBatch;
 use datafusion_execution::TaskContext;
 use datafusion_execution::runtime_env::RuntimeEnvBuilder;
 use futures::{StreamExt, stream};
-use nodedb_bridge::account::MemoryAccount;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_expr::batch::{array_of, batch_of};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{

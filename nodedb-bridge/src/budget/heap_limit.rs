@@ -14,7 +14,7 @@ use nodedb_types::heap::{self, Counter, Counting};
 use nodedb_types::limits::PLAN_CACHE_BYTES;
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::share::lock;
+use super::share::lock;
 
 /// A subject may hold this multiple of its budget, because tables double and values are copied before they are charged.
 const BUDGET_FACTOR: usize = 3;

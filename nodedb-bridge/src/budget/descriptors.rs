@@ -19,8 +19,8 @@ use std::sync::{Arc, Mutex};
 use futures::channel::oneshot;
 use nodedb_types::limits::DESCRIPTOR_RESERVE_MAX;
 
+use super::share::{Claimant, lock};
 use crate::ffi;
-use crate::share::{Claimant, lock};
 
 fn reserve_of(limit: usize) -> usize {
     (limit / 4).min(DESCRIPTOR_RESERVE_MAX)

@@ -5,10 +5,10 @@
 use std::cell::RefCell;
 use std::sync::{Arc, Weak};
 
-use crate::account::MemoryPool;
-use crate::heap_limit::{Entered, HeapLimit};
+use super::account::MemoryPool;
+use super::heap_limit::{Entered, HeapLimit};
+use super::throttle::Throttle;
 use crate::schedule::thread_cpu_ns;
-use crate::throttle::Throttle;
 
 thread_local! {
     static RUNNING: RefCell<Running> = RefCell::default();

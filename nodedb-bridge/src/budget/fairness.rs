@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::task::Waker;
 
-use crate::share::Claimant;
+use super::share::Claimant;
 
 /// Shorter polls are not counted, nanoseconds. The steps of ordinary statements are shorter.
 const LONG_POLL_NS: u64 = 250_000;
@@ -39,7 +39,6 @@ pub struct Fairness {
 impl Fairness {
     /// Sets the role of the running task, and returns the previous one.
     pub fn work_for(&self, role: Option<Claimant>) -> Option<Claimant> {
-        crate::offload::attempt_for(role);
         self.role.replace(role)
     }
 

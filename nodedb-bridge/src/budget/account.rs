@@ -14,11 +14,11 @@ use std::thread::Thread;
 
 use nodedb_types::{Failure, Result, SqlState};
 
+use super::heap_limit::HeapLimit;
+use super::share::{Claimant, allowance, lock};
+use super::throttle::Throttle;
+use super::write_meter::WriteMeter;
 use crate::examined::Examined;
-use crate::heap_limit::HeapLimit;
-use crate::share::{Claimant, allowance, lock};
-use crate::throttle::Throttle;
-use crate::write_meter::WriteMeter;
 
 /// Bytes that every statement may hold without asking the pool.
 const FREE_BYTES: usize = 256 << 10;

@@ -13,12 +13,12 @@ use nodedb_types::role::{Role, Subject};
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, Result, RoleId};
 
-use crate::account::MemoryPool;
+use super::account::MemoryPool;
+use super::heap_limit::{self, HeapLimit};
+use super::share::{Claimant, lock};
+use super::throttle::{Rate, Throttle};
+use super::write_meter::{DAY_NS, DailyBytes, WriteMeter, Written};
 use crate::clock::TimeSource;
-use crate::heap_limit::{self, HeapLimit};
-use crate::share::{Claimant, lock};
-use crate::throttle::{Rate, Throttle};
-use crate::write_meter::{DAY_NS, DailyBytes, WriteMeter, Written};
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// A meter that was unused for so long is discarded (B1), as soon as all of its daily rates are available again.

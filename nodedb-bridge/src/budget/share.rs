@@ -11,7 +11,7 @@
 //! ("Dynamic queue length thresholds for shared-memory packet switches", 1998).
 //!
 //! [`Shares`] counts things that are refused at the limit. [`crate::threads`] applies the rule to work that waits, and
-//! [`crate::account`] to memory.
+//! [`super::account`] to memory.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn the_memory_of_an_end_user_counts_for_its_role() {
-        let pool = crate::account::MemoryPool::new(1600);
+        let pool = crate::budget::account::MemoryPool::new(1600);
         let _loan = pool.share_of(Claimant::Subject(RoleId(1), 0)).lend(100);
         assert_eq!(pool.share_of(Claimant::Role(RoleId(1))).used(), 100);
     }
