@@ -1,8 +1,8 @@
 //! Counts what roles and subjects use of their budgets (B2).
 //!
 //! Each subject has a meter, and so has each role as a whole. An [`Allowance`] pairs these two with the limits of one login.
-//! The subject's meter is asked first, so a subject that is refused takes nothing from the others. Rates are counted by the
-//! generic cell rate algorithm (ITU-T I.371), with a burst of one period.
+//! The subject's meter is asked first, so a subject that is refused takes nothing from the others. A rate allows a burst of
+//! one period.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,8 +15,9 @@ use nodedb_types::{Failure, Result, RoleId};
 
 use super::account::MemoryPool;
 use super::heap_limit::{self, HeapLimit};
+use super::rate::Rate;
 use super::share::{Claimant, lock};
-use super::throttle::{Rate, Throttle};
+use super::throttle::{CpuLimit, Throttle};
 use super::write_meter::{DAY_NS, DailyBytes, WriteMeter, Written};
 use crate::clock::TimeSource;
 
@@ -29,19 +30,17 @@ const REFUSAL_PAUSE_NS_MAX: u64 = 2 * SECOND_NS;
 /// A subject whose CPU time is used up for longer than this gets no further requests.
 const CPU_BACKLOG_NS_MAX: u64 = 10 * SECOND_NS;
 
-/// Returns the time in which the whole amount of a rate becomes available again.
-fn period_ns(limit: Limit) -> u64 {
-    match limit {
+/// Returns the rate of a limit whose value is `most`.
+fn rate(limit: Limit, most: u64) -> Rate {
+    let period_ns = match limit {
         Limit::RequestsPerSecond => SECOND_NS,
-        Limit::SystemBytesPerDay => DAY_NS,
+        Limit::SystemBytesPerDay | Limit::WrittenBytesPerDay => DAY_NS,
         _ => MINUTE_NS,
+    };
+    Rate {
+        units: most,
+        period_ns,
     }
-}
-
-/// Returns the time in which `units` become available again, at a rate of `most` for each period.
-fn cost_ns(limit: Limit, units: u64, most: u64) -> u64 {
-    let ns = u128::from(period_ns(limit)) * u128::from(units) / u128::from(most);
-    u64::try_from(ns).unwrap_or(u64::MAX)
 }
 
 /// Whose use a meter counts, within one role.
@@ -60,7 +59,7 @@ pub struct Use {
     counts: BTreeMap<Limit, u64>,
     memory: Weak<MemoryPool>,
     heaps: heap_limit::Sessions,
-    /// See [`Rate::reserved_ns`].
+    /// See [`CpuLimit::reserved_ns`].
     cpu_reserved_ns: Arc<AtomicU64>,
     written: Arc<Written>,
     /// Whether a [`CommitPermit`] of the subject exists.
@@ -189,7 +188,7 @@ impl Drop for Payment {
         let (limit, units) = (self.limit, self.units);
         // A refund is never refused.
         let _ = self.allowance.advance(limit, |full_ns, most| {
-            Some(full_ns.saturating_sub(cost_ns(limit, units, most)))
+            Some(rate(limit, most).refund(full_ns, units))
         });
     }
 }
@@ -215,11 +214,11 @@ impl Drop for CommitPermit {
             let mut own = lock(meter);
             (own.is_committing, own.used_ns) = (false, now_ns);
             if let Some(ms_per_second) = most {
-                let cost_ns = (used_ns.saturating_mul(1000) / ms_per_second).min(MINUTE_NS);
-                let full_ns = own.held(limit).max(self.from_ns) + cost_ns;
+                let rate = Rate::of_time(ms_per_second);
+                // A commit costs a minute at most, and the role pays for no more than the subject does.
+                used_ns = used_ns.min(rate.units_in(MINUTE_NS));
+                let full_ns = rate.overdraw(own.held(limit), used_ns, self.from_ns);
                 own.counts.insert(limit, full_ns.min(now_ns + MINUTE_NS));
-                // The role pays for no more than the subject does.
-                used_ns = cost_ns.saturating_mul(ms_per_second) / 1000;
             }
         }
     }
@@ -322,9 +321,8 @@ impl Allowance {
     pub fn leaves_half(&self, limit: Limit, units: u64, now_ns: u64) -> bool {
         let mut meters = self.meters.iter().zip(self.values(limit));
         meters.all(|(meter, most)| {
-            let used_ns = lock(meter).held(limit).saturating_sub(now_ns);
-            most.is_none_or(|most| {
-                used_ns.saturating_add(cost_ns(limit, units, most)) <= period_ns(limit) / 2
+            most.map(|most| rate(limit, most)).is_none_or(|rate| {
+                rate.overdraw(lock(meter).held(limit), units, now_ns) - now_ns <= rate.period_ns / 2
             })
         })
     }
@@ -335,8 +333,7 @@ impl Allowance {
             self.check_cpu_backlog(now_ns)?;
         }
         self.advance(limit, |full_ns, most| {
-            let next_ns = full_ns.max(now_ns).checked_add(cost_ns(limit, units, most));
-            next_ns.filter(|ns| *ns <= now_ns + period_ns(limit))
+            rate(limit, most).take(full_ns, units, now_ns)
         })?;
         for meter in &self.meters {
             let mut own = lock(meter);
@@ -362,8 +359,8 @@ impl Allowance {
     pub fn throttle(&self, time: &Arc<dyn TimeSource>) -> Option<Throttle> {
         let limits = self.meters.iter().zip(self.values(Limit::CpuPerSecond));
         let rates = Vec::from_iter(limits.filter_map(|(meter, most)| {
-            Some(Rate {
-                ms_per_second: most?,
+            Some(CpuLimit {
+                rate: Rate::of_time(most?),
                 reserved_ns: lock(meter).cpu_reserved_ns.clone(),
             })
         }));
@@ -380,7 +377,7 @@ impl Allowance {
             .zip(self.values(Limit::WrittenBytesPerDay));
         let limits = Vec::from_iter(limits.filter_map(|(meter, most)| {
             Some(DailyBytes {
-                most: most?,
+                rate: rate(Limit::WrittenBytesPerDay, most?),
                 written: lock(meter).written.clone(),
             })
         }));

@@ -1,8 +1,8 @@
 //! Limits the CPU time of a subject or a role, by making its long computations pause (B2).
 //!
 //! A low priority does not protect the other clients, because their queries have the same one. So every thread
-//! charges the time that it uses to a [`Throttle`]. Each charge reserves the next free interval (the generic cell rate
-//! algorithm, ITU-T I.371), so the computations of one subject run in turn.
+//! charges the time that it uses to a [`Throttle`]. Each charge reserves the next free interval, so the computations of
+//! one subject run in turn.
 //!
 //! Queries pause for as long as the throttle says. Work that others may wait for, such as a commit, does not pause. It
 //! leaves a backlog, which delays the next statements of its login.
@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use super::rate::Rate;
 use crate::clock::TimeSource;
 
 /// The CPU time that a computation uses between two charges, in nanoseconds.
@@ -24,26 +25,26 @@ const SHARED_BACKLOG_NS_MAX: u64 = 1_000_000_000;
 
 /// One limit on CPU time.
 #[derive(Clone, Debug)]
-pub struct Rate {
-    /// The milliseconds of CPU time for each second. It is not 0.
-    pub ms_per_second: u64,
+pub(crate) struct CpuLimit {
+    /// In nanoseconds of CPU time.
+    pub rate: Rate,
     /// The time of the monotonic clock until which the rate is used up. All sessions under the limit share it.
     pub reserved_ns: Arc<AtomicU64>,
 }
 
-impl Rate {
+impl CpuLimit {
     /// Returns the CPU time that fits into the shared part of the backlog, in nanoseconds.
     fn shared_room_ns(&self, now_ns: u64) -> u64 {
         let from_ns = self.reserved_ns.load(Ordering::Relaxed).max(now_ns);
         let room_ns = (now_ns + SHARED_BACKLOG_NS_MAX).saturating_sub(from_ns);
-        room_ns.saturating_mul(self.ms_per_second) / 1000
+        self.rate.units_in(room_ns)
     }
 
     /// Returns the nanoseconds for which a computation must pause that has used `cpu_ns`.
     fn charge(&self, cpu_ns: u64, now_ns: u64) -> u64 {
-        let cost_ns = cpu_ns.saturating_mul(1000) / self.ms_per_second;
-        let backlog =
-            |reserved_ns: u64| (reserved_ns.saturating_sub(now_ns) + cost_ns).min(BACKLOG_NS_MAX);
+        let backlog = |reserved_ns| {
+            (self.rate.overdraw(reserved_ns, cpu_ns, now_ns) - now_ns).min(BACKLOG_NS_MAX)
+        };
         let next = |reserved_ns| Some(now_ns + backlog(reserved_ns));
         let (Ok(before_ns) | Err(before_ns)) =
             self.reserved_ns
@@ -56,7 +57,7 @@ impl Rate {
 #[derive(Clone)]
 pub struct Throttle {
     /// The limits that apply. That of the subject comes before the total of its role.
-    pub rates: Vec<Rate>,
+    pub(crate) rates: Vec<CpuLimit>,
     pub time: Arc<dyn TimeSource>,
 }
 
@@ -82,7 +83,7 @@ impl Throttle {
 }
 
 /// Returns the longest pause that one of `rates` asks for, in nanoseconds.
-fn charge_all(rates: &[Rate], mut cpu_ns: u64, now_ns: u64) -> u64 {
+fn charge_all(rates: &[CpuLimit], mut cpu_ns: u64, now_ns: u64) -> u64 {
     let mut pause_ns = 0;
     for rate in rates {
         let shared_ns = cpu_ns.min(rate.shared_room_ns(now_ns));
@@ -98,8 +99,8 @@ mod tests {
 
     /// The milliseconds of CPU time that busy threads get in ten seconds.
     fn granted_ms(ms_per_second: u64, threads: usize) -> u64 {
-        let rate = Rate {
-            ms_per_second,
+        let rate = CpuLimit {
+            rate: Rate::of_time(ms_per_second),
             reserved_ns: Arc::default(),
         };
         let (mut clocks, mut used_ns) = (vec![0; threads], 0);
@@ -113,8 +114,8 @@ mod tests {
     #[test]
     fn a_long_step_delays_its_subject_and_not_the_role() {
         const SECOND_NS: u64 = 1_000_000_000;
-        let rates = [10, 500].map(|ms_per_second| Rate {
-            ms_per_second,
+        let rates = [10, 500].map(|ms_per_second| CpuLimit {
+            rate: Rate::of_time(ms_per_second),
             reserved_ns: Arc::default(),
         });
         let pause_ns = charge_all(&rates, SECOND_NS / 5, 0);

@@ -1,10 +1,11 @@
 //! A token bucket of time. It bounds the share of its time that background work loses to one cause.
 
+use super::rate::Rate;
+
 /// An amount of time that refills at a constant rate. It begins full.
 #[derive(Clone, Copy, Debug)]
 pub struct TimeBudget {
-    amount_ms: u64,
-    period_ms: u64,
+    rate: Rate,
     /// When all of the amount is available again, in nanoseconds of the monotonic clock.
     full_ns: u64,
 }
@@ -13,21 +14,19 @@ impl TimeBudget {
     /// Creates a budget of `amount_ms`, which takes `period_ms` to refill.
     pub fn new(amount_ms: u64, period_ms: u64) -> TimeBudget {
         TimeBudget {
-            amount_ms,
-            period_ms,
+            rate: Rate {
+                units: amount_ms * 1_000_000,
+                period_ns: period_ms * 1_000_000,
+            },
             full_ns: 0,
         }
     }
 
     /// Takes `ns` from the budget. Returns false, and takes nothing, if less is left.
     pub fn spend(&mut self, ns: u64, now_ns: u64) -> bool {
-        let refill_ns = ns.saturating_mul(self.period_ms) / self.amount_ms;
-        let full_ns = self.full_ns.max(now_ns).saturating_add(refill_ns);
-        let fits = full_ns - now_ns <= self.period_ms * 1_000_000;
-        if fits {
-            self.full_ns = full_ns;
-        }
-        fits
+        let next_ns = self.rate.take(self.full_ns, ns, now_ns);
+        self.full_ns = next_ns.unwrap_or(self.full_ns);
+        next_ns.is_some()
     }
 
     pub fn is_full(&self, now_ns: u64) -> bool {

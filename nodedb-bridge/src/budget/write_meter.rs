@@ -1,7 +1,7 @@
 //! Limits the bytes of rows that a subject or a role writes in a day, and in one transaction (B2).
 //!
-//! Cores compute some rows themselves and count them here, so this module takes no lock (P2). The rate is counted by the
-//! generic cell rate algorithm (ITU-T I.371), with a burst of one day.
+//! Cores compute some rows themselves and count them here, so this module takes no lock (P2). The rate allows a burst
+//! of one day.
 //!
 //! A large transaction that is refused halfway gets no refund. If its client repeated it at once, it would use up each
 //! refill and never fit. So the next large transaction is refused at its start until there is enough for the refused one.
@@ -13,6 +13,7 @@ use nodedb_types::Result;
 use nodedb_types::limits::{INVERTED_WRITE_FACTOR, ROW_BYTES_MAX};
 use nodedb_types::role_budget::Limit;
 
+use super::rate::Rate;
 use crate::clock::TimeSource;
 
 /// The time in which the whole amount of a daily limit becomes available again, in nanoseconds.
@@ -37,23 +38,12 @@ pub(crate) struct Written {
 /// One limit on written bytes.
 #[derive(Debug)]
 pub(crate) struct DailyBytes {
-    /// The bytes for each day. It is not 0.
-    pub most: u64,
+    /// The bytes for each day.
+    pub rate: Rate,
     pub written: Arc<Written>,
 }
 
 impl DailyBytes {
-    fn cost_ns(&self, bytes: u64) -> u64 {
-        let ns = u128::from(DAY_NS) * u128::from(bytes) / u128::from(self.most);
-        u64::try_from(ns).unwrap_or(u64::MAX)
-    }
-
-    /// Returns [`Written::full_ns`] after `bytes` more, or `None` if they are not available.
-    fn after(&self, full_ns: u64, bytes: u64, now_ns: u64) -> Option<u64> {
-        let next_ns = full_ns.max(now_ns).checked_add(self.cost_ns(bytes));
-        next_ns.filter(|ns| *ns <= now_ns + DAY_NS)
-    }
-
     fn take(&self, bytes: u64, earlier_bytes: u64, now_ns: u64) -> bool {
         let Written {
             full_ns,
@@ -62,22 +52,25 @@ impl DailyBytes {
         let total_bytes = earlier_bytes + bytes;
         if total_bytes >= ROW_BYTES_MAX as u64 {
             let missing_bytes = needed_bytes.load(Relaxed).saturating_sub(earlier_bytes);
-            if (self.after(full_ns.load(Relaxed), missing_bytes, now_ns)).is_none() {
+            if (self.rate.take(full_ns.load(Relaxed), missing_bytes, now_ns)).is_none() {
                 return false;
             }
             needed_bytes.store(0, Relaxed);
         }
-        let next = |full_ns| self.after(full_ns, bytes, now_ns);
+        let next = |full_ns| self.rate.take(full_ns, bytes, now_ns);
         let is_taken = full_ns.fetch_update(Relaxed, Relaxed, next).is_ok();
         if !is_taken && earlier_bytes >= ROW_BYTES_MAX as u64 {
             // The rest of the transaction is unknown. With a margin, few attempts find its size.
-            needed_bytes.store((total_bytes + total_bytes / 2).min(self.most), Relaxed);
+            needed_bytes.store(
+                (total_bytes + total_bytes / 2).min(self.rate.units),
+                Relaxed,
+            );
         }
         is_taken
     }
 
     fn refund(&self, bytes: u64) {
-        let earlier = |full_ns: u64| Some(full_ns.saturating_sub(self.cost_ns(bytes)));
+        let earlier = |full_ns: u64| Some(self.rate.refund(full_ns, bytes));
         // The function never refuses.
         let _ = self.written.full_ns.fetch_update(Relaxed, Relaxed, earlier);
     }
@@ -111,7 +104,7 @@ impl WriteMeter {
             return Ok(());
         };
         self.limits[..at].iter().for_each(|own| own.refund(bytes));
-        Err(Limit::WrittenBytesPerDay.exceeded(self.limits[at].most))
+        Err(Limit::WrittenBytesPerDay.exceeded(self.limits[at].rate.units))
     }
 
     /// Counts an old row of `bytes` that a core must keep for a snapshot although it is short of room. Otherwise a subject
@@ -172,13 +165,16 @@ mod tests {
     fn a_repeated_large_transaction_fits_in_the_end() {
         const ROW_BYTES: u64 = 600_000;
         let limit = DailyBytes {
-            most: 1 << 30,
+            rate: Rate {
+                units: 1 << 30,
+                period_ns: DAY_NS,
+            },
             written: Arc::default(),
         };
-        assert!(limit.take(limit.most, 0, 0));
+        assert!(limit.take(limit.rate.units, 0, 0));
         let fits = |now_ns| (0..20).all(|row| limit.take(ROW_BYTES, row * ROW_BYTES, now_ns));
         let mut attempts_ns = (0..DAY_NS).step_by(10_000_000_000);
         let accepted_ns = attempts_ns.find(|now_ns| fits(*now_ns)).expect("it fits");
-        assert!(accepted_ns < 4 * limit.cost_ns(20 * ROW_BYTES));
+        assert!(accepted_ns < 4 * limit.rate.cost_ns(20 * ROW_BYTES));
     }
 }
