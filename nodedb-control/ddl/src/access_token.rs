@@ -76,7 +76,7 @@ pub fn create<'a>(
             end_user::check_restrictable(&role)?;
         }
         let created = now_us(&ddl.worker().node.clock);
-        let valid_until = expiry(created, valid_for, &ddl.context.info.style.zone)?;
+        let valid_until = expiry(created, valid_for, &ddl.context.info.inputs.style.zone)?;
         let text = access_token::new_text(role.id, random()?);
         role.tokens.push(AccessToken {
             name,

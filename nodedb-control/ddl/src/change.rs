@@ -160,7 +160,7 @@ impl DdlContext {
             self.command
                 .transaction
                 .catalog()
-                .along(&info.path, info.role),
+                .along(&info.inputs.path, info.role),
         )
     }
 

@@ -100,7 +100,7 @@ impl DdlContext {
     /// Fails with 42501 if a relation exists and belongs to another role. An index belongs to the owner of its table.
     pub(super) fn owns_relation(&self, name: &RelationName) -> Result<()> {
         // Temporary tables go with the session, whatever its role is by then.
-        if Some(name.schema()) == self.context.info.path.temporary.as_deref() {
+        if Some(name.schema()) == self.context.info.inputs.path.temporary.as_deref() {
             return Ok(());
         }
         let catalog = self.catalog();

@@ -106,7 +106,7 @@ async fn apply(ddl: &DdlContext, role: &mut Role, options: Options) -> Result<Ve
         role.connections_max = most;
     }
     if let Some(until) = options.valid_until {
-        let zone = &ddl.context.info.style.zone;
+        let zone = &ddl.context.info.inputs.style.zone;
         role.valid_until = if until.trim().eq_ignore_ascii_case("infinity") {
             None
         } else {

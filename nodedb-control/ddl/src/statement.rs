@@ -145,7 +145,7 @@ async fn create_schema(
         super::owner::give_object(ddl, grant::Object::Schema(schema.clone()), role, stop).await?;
     }
     let within = &ddl.with_info(|info| {
-        Arc::make_mut(&mut info.path)
+        Arc::make_mut(&mut info.inputs.path)
             .schemas
             .insert(0, schema.as_str().into());
         info.role = role.map_or(info.role, |role| role.id);

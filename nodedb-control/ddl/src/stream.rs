@@ -160,7 +160,10 @@ fn shape(
     }
     if let Some(condition) = &written.filter {
         let (statement_context, node) = (&by.context, &by.context.worker.node);
-        let seen = now.along(&statement_context.info.path, statement_context.info.role);
+        let seen = now.along(
+            &statement_context.info.inputs.path,
+            statement_context.info.role,
+        );
         let condition = seen.with_collation_schemas(sqlparser::ast::Expr::clone(condition))?;
         let text = type_use::qualified(&seen, &stored_expression(&condition)?);
         // `ALTER DOMAIN` could make the filter fail for events that are logged already.

@@ -8,6 +8,7 @@
 mod cache;
 pub mod environment;
 pub mod lookup;
+mod plan_inputs;
 pub mod pruning;
 
 use std::borrow::Cow;
@@ -17,11 +18,9 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_types::access::{Access, Authority};
 use nodedb_types::database::Database;
-use nodedb_types::name::SearchPath;
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Stream, View};
 use nodedb_types::sequence::{Position, Sequence};
-use nodedb_types::text::Style;
 
 use nodedb_types::datatype::{Field, RowType};
 use nodedb_types::{Collection, CollectionId, DataType, Index, RelationName, Result, RoleId};
@@ -35,6 +34,7 @@ use crate::user_type::{Declared, UserType};
 pub use cache::CatalogCache;
 pub use nodedb_types::datatype::Registry;
 pub use nodedb_types::name::similar;
+pub use plan_inputs::PlanInputs;
 
 /// A snapshot of the catalog.
 pub trait Catalog: Send + Sync {
@@ -608,22 +608,11 @@ pub struct SessionInfo {
     /// The number that identifies the session, in place of PostgreSQL's backend process id. A client sends it to cancel the
     /// session's statement.
     pub process_id: i32,
-    /// The session's settings for converting values to and from text, such as its time zone.
-    pub style: Style,
+    pub inputs: PlanInputs,
     pub text: crate::text_search::TextSettings,
-    /// The search path, in which names without a schema are looked up.
-    pub path: Arc<SearchPath>,
-    /// The setting `row_security`. If it is true, row policies filter rows. If it is false, a statement that is subject to
-    /// a row policy fails instead.
-    pub row_security: bool,
     /// The setting `stored_definitions`: whether the catalog shows definitions as they are stored, instead of in
     /// PostgreSQL's form.
     pub shows_stored_definitions: bool,
-    /// Whether `session_replication_role` is `replica`. Foreign keys and ordinary triggers are off then.
-    pub is_replica: bool,
-    /// The setting `system_time`: the timestamp or commit number as of which the session reads system-versioned tables.
-    /// `None` if it is not set.
-    pub system_time: Option<Arc<str>>,
     /// The name of the original role, if this nested statement runs as a different role than the statement that caused it.
     /// `user` then holds the role that it runs as.
     pub acts_for: Option<String>,
@@ -645,13 +634,9 @@ impl SessionInfo {
             database: String::new(),
             server_version: String::new(),
             process_id: 0,
-            style: Style::default(),
+            inputs: PlanInputs::default(),
             text: Default::default(),
-            path: Arc::default(),
-            row_security: true,
             shows_stored_definitions: false,
-            is_replica: false,
-            system_time: None,
             acts_for: None,
             trusted_owners: None,
             schema_change_us: None,
@@ -669,27 +654,12 @@ pub struct EndUser {
     pub uid: Option<Arc<str>>,
     /// The subject, if the server has verified it.
     pub subject: Option<nodedb_types::role::Subject>,
-    /// Whether the allow lists of functions and relations apply. They do in a restricted session, except in code that runs
-    /// as another role. Bound statements depend on this field, but not on the claims.
-    pub is_restricted: bool,
-    /// Whether a routine is running that a trigger, a check or a policy has called in a restricted session. Its statements
-    /// fail if a row policy does, because missing rows could make the routine allow too much. It is also set while a
-    /// restricted session runs a routine as another role. Bound statements depend on this field.
-    pub is_in_definition: bool,
-    /// In a restricted session, the time zone and the formats that the database and the role give it. Stored definitions
-    /// compute with these, whatever the client has set.
-    pub default_style: Option<Style>,
     /// The options of text search for definitions that the client must not influence. In a restricted session they are
     /// those of the database and the role, and otherwise the built-in ones.
     pub default_text: crate::text_search::TextSettings,
 }
 
 impl EndUser {
-    /// Whether a restricted session runs a routine as another role, which can read what the client cannot.
-    pub fn is_in_trusted_routine(&self) -> bool {
-        self.is_in_definition && !self.is_restricted
-    }
-
     /// Returns the name under which the audit log and histories record a change by `role`: `role:subject`, or just the role.
     pub fn author(&self, role: &str) -> String {
         match &self.subject {

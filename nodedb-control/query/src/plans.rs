@@ -14,14 +14,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::budget::account::Charge;
-use nodedb_expr::catalog::{ResultColumn, SessionInfo};
+use nodedb_expr::catalog::{PlanInputs, ResultColumn, SessionInfo};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::ExplainOptions;
 use nodedb_types::limits::{
     PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
 };
-use nodedb_types::name::SearchPath;
-use nodedb_types::text::Style;
 use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState, Value, budget};
 
 use crate::{Bound, VariableUse, Variables};
@@ -76,15 +74,8 @@ pub struct Prepared {
     pub settings_version: u64,
     /// The role with whose privileges the statement was bound.
     pub role: RoleId,
-    pub style: Style,
-    pub path: Arc<SearchPath>,
-    pub row_security: bool,
-    pub is_replica: bool,
-    /// Whether it was bound under the allow lists of a restricted session.
-    pub is_restricted: bool,
-    /// See [`nodedb_expr::catalog::EndUser::is_in_definition`].
-    pub is_in_definition: bool,
-    pub system_time: Option<Arc<str>>,
+    /// What the session was like when the statement was bound.
+    pub inputs: PlanInputs,
     /// The memory reservation for the bound statement. `None` if the statement is small.
     pub memory: Option<Charge>,
     /// The statement's query id in `pg_stat_statements`. It is set when the statement is first measured.
@@ -199,10 +190,9 @@ impl Prepared {
             .variables
             .as_ref()
             .map_or(0, |v| size_of_val(&v.all.list[..]));
-        let settings = self.path.bytes() + self.system_time.as_deref().map_or(0, str::len);
         bound.max(measured)
             + variables
-            + settings
+            + self.inputs.bytes()
             + self.hints.len() * size_of::<Option<DataType>>()
     }
 
@@ -258,13 +248,7 @@ struct Key {
     hints: Vec<Option<DataType>>,
     variables: Option<Arc<Variables>>,
     user: Arc<str>,
-    style: Style,
-    path: Arc<SearchPath>,
-    row_security: bool,
-    is_replica: bool,
-    is_restricted: bool,
-    is_in_definition: bool,
-    system_time: Option<Arc<str>>,
+    inputs: PlanInputs,
     /// Whether `text` is the key of a [`shared`] statement.
     is_shared: bool,
 }
@@ -283,13 +267,7 @@ impl Key {
             hints: declared.hints.to_vec(),
             variables: declared.variables.cloned(),
             user: user.clone(),
-            style: session.style.clone(),
-            path: session.path.clone(),
-            row_security: session.row_security,
-            is_replica: session.is_replica,
-            is_restricted: session.end_user.is_restricted,
-            is_in_definition: session.end_user.is_in_definition,
-            system_time: session.system_time.clone(),
+            inputs: session.inputs.clone(),
             is_shared: false,
         }
     }
@@ -391,13 +369,7 @@ impl PlanCache {
             hints: prepared.hints.clone(),
             variables: prepared.declared().variables.cloned(),
             user,
-            style: prepared.style.clone(),
-            path: prepared.path.clone(),
-            row_security: prepared.row_security,
-            is_replica: prepared.is_replica,
-            is_restricted: prepared.is_restricted,
-            is_in_definition: prepared.is_in_definition,
-            system_time: prepared.system_time.clone(),
+            inputs: prepared.inputs.clone(),
             is_shared: false,
         };
         if self.entries.borrow_mut().admit(&key) {
@@ -464,13 +436,7 @@ mod tests {
             catalog_version: 1,
             settings_version: 0,
             role: RoleId::OWNER,
-            style: Style::default(),
-            path: Arc::default(),
-            row_security: true,
-            is_replica: false,
-            is_restricted: false,
-            is_in_definition: false,
-            system_time: None,
+            inputs: PlanInputs::default(),
             memory: None,
             query_id: Default::default(),
         };

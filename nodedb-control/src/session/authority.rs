@@ -53,7 +53,7 @@ pub fn redacted(catalog: &Snapshot, session: &SessionInfo, failure: Failure) -> 
     };
     // A row of a partition may have been written through a table above it.
     let mut tables = std::iter::successors(catalog.collection(table), |own| catalog.parent(own));
-    if session.end_user.is_restricted || tables.any(hides) {
+    if session.inputs.is_restricted || tables.any(hides) {
         failure.without_detail()
     } else {
         failure
@@ -124,7 +124,7 @@ impl Session {
     pub fn who(&self) -> Arc<Authority> {
         let mut who = self.catalog().authority(self.info.role);
         who.unrestricted_tables = self.unrestricted_tables();
-        who.is_restricted = self.info.end_user.is_restricted;
+        who.is_restricted = self.info.inputs.is_restricted;
         Arc::new(who)
     }
 
@@ -156,7 +156,7 @@ impl Session {
     pub fn read_by_rules(&self, tables: &[&Collection]) -> Vec<nodedb_types::CollectionId> {
         let who = self.who();
         let is_guarded = |own: &&Collection| own.policies.hold_for(&own.access, &who);
-        if !self.info.end_user.is_restricted && !tables.iter().any(is_guarded) {
+        if !self.info.inputs.is_restricted && !tables.iter().any(is_guarded) {
             return Vec::new();
         }
         let context = BindContext {
@@ -279,33 +279,33 @@ impl Session {
         self.take_role();
         super::end_user::refresh(self);
         let row_security = self.settings.has_row_security();
-        if self.info.row_security != row_security {
-            Arc::make_mut(&mut self.info).row_security = row_security;
+        if self.info.inputs.row_security != row_security {
+            Arc::make_mut(&mut self.info).inputs.row_security = row_security;
         }
         let shows_stored = self.settings.shows_stored_definitions();
         if self.info.shows_stored_definitions != shows_stored {
             Arc::make_mut(&mut self.info).shows_stored_definitions = shows_stored;
         }
         let is_replica = self.settings.is_replica();
-        if self.info.is_replica != is_replica {
-            Arc::make_mut(&mut self.info).is_replica = is_replica;
+        if self.info.inputs.is_replica != is_replica {
+            Arc::make_mut(&mut self.info).inputs.is_replica = is_replica;
         }
         let trusted = self.settings.trusted_owners();
         if self.info.trusted_owners != trusted {
             Arc::make_mut(&mut self.info).trusted_owners = trusted;
         }
         let moment = self.settings.system_time();
-        if self.info.system_time.as_deref() != moment {
-            Arc::make_mut(&mut self.info).system_time = moment.map(Arc::from);
+        if self.info.inputs.system_time.as_deref() != moment {
+            Arc::make_mut(&mut self.info).inputs.system_time = moment.map(Arc::from);
         }
-        if self.info.style != *self.settings.style() {
-            Arc::make_mut(&mut self.info).style = self.settings.style().clone();
+        if self.info.inputs.style != *self.settings.style() {
+            Arc::make_mut(&mut self.info).inputs.style = self.settings.style().clone();
         }
         if self.info.text != *self.settings.text() {
             Arc::make_mut(&mut self.info).text = self.settings.text().clone();
         }
-        if self.info.path.schemas != self.settings.path(&self.role).schemas {
-            self.look_up_in(self.info.path.temporary.clone());
+        if self.info.inputs.path.schemas != self.settings.path(&self.role).schemas {
+            self.look_up_in(self.info.inputs.path.temporary.clone());
         }
         let application = self.settings.get("application_name").unwrap_or_default();
         let subject = self.principal().subject().map(|own| &*own.name);

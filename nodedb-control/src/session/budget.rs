@@ -143,8 +143,7 @@ pub fn shorten_lock_waits(session: &mut Session) -> Result<()> {
     let own_ns = session.settings.lock_timeouts().lock_timeout_ns;
     match most_ms.map(|ms| ms.div_ceil(2).min(i32::MAX as u64)) {
         Some(ms)
-            if session.info.end_user.is_restricted
-                && own_ns.is_none_or(|ns| ns / 1_000_000 > ms) =>
+            if session.info.inputs.is_restricted && own_ns.is_none_or(|ns| ns / 1_000_000 > ms) =>
         {
             session.set_setting("lock_timeout", &ms.to_string())
         }

@@ -59,7 +59,7 @@ impl Session {
     /// In a confined (permanently read-only) session, replaces `sessions` with a restricted wrapper. SQL functions can then
     /// inspect other sessions, but not act on them.
     pub(super) fn confine_sessions(&self, sessions: &mut Arc<dyn Sessions>) {
-        if self.login.is_confined || self.info.end_user.is_restricted {
+        if self.login.is_confined || self.info.inputs.is_restricted {
             *sessions = Arc::new(Watched(self.worker.node.clone()));
         }
     }

@@ -331,7 +331,7 @@ impl Session {
             maker: bound.row_maker(environment, is_held)?,
             columns: Columns {
                 header: options.header,
-                style: self.info.style.clone(),
+                style: self.info.inputs.style.clone(),
                 now_us: self.now_us(),
                 read_binary,
                 collection,

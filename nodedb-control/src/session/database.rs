@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::budget::meter::Allowance;
 use nodedb_ddl::{locks, statement};
-use nodedb_expr::catalog::SessionInfo;
+use nodedb_expr::catalog::{PlanInputs, SessionInfo};
 use nodedb_query::restricted;
 use nodedb_query::settings::{FollowerReads, Settings, check_may_set};
 use nodedb_sql::name::fold;
@@ -98,9 +98,9 @@ impl Session {
         let allowance = principal.allowance(&worker.node);
         let mut session = Session::start(worker, origin, principal, allowance, settings, secret)?;
         if let Some(defaults) = defaults.transpose()? {
-            let own = &mut Arc::make_mut(&mut session.info).end_user;
-            own.default_style = Some(defaults.style().clone());
-            own.default_text = defaults.text().clone();
+            let own = Arc::make_mut(&mut session.info);
+            own.inputs.default_style = Some(defaults.style().clone());
+            own.end_user.default_text = defaults.text().clone();
             session.login.defaults = Some(Box::new(defaults));
         }
         if terms.is_some_and(|own| own.restriction.is_read_only) {
@@ -179,9 +179,12 @@ impl Session {
             database: worker.catalog.load().database().name.to_string(),
             server_version: nodedb_query::settings::SERVER_VERSION.to_owned(),
             process_id: registered.id.0 as i32,
-            style: settings.style().clone(),
+            inputs: PlanInputs {
+                style: settings.style().clone(),
+                path: Arc::new(settings.path(&role.name)),
+                ..PlanInputs::default()
+            },
             text: settings.text().clone(),
-            path: Arc::new(settings.path(&role.name)),
             ..SessionInfo::new(role.id)
         };
         let locks = SessionLocks::new(node.clone(), worker.database(), registered.id, claimant);

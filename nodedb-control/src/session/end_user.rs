@@ -44,8 +44,8 @@ pub(super) fn refresh(session: &mut Session) {
                     .map(Arc::from)
             });
     }
-    if session.info.end_user.is_restricted != is_restricted {
-        Arc::make_mut(&mut session.info).end_user.is_restricted = is_restricted;
+    if session.info.inputs.is_restricted != is_restricted {
+        Arc::make_mut(&mut session.info).inputs.is_restricted = is_restricted;
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) fn check_statement(session: &Session, parsed: &Parsed) -> Result<()> 
     if !session.principal().is_restricted() {
         return Ok(());
     }
-    restricted::check_statement(parsed, !session.info.end_user.is_restricted)?;
+    restricted::check_statement(parsed, !session.info.inputs.is_restricted)?;
     match parsed.statement {
         Statement::Sql(_) | Statement::Transaction(_) | Statement::Setting(_) => Ok(()),
         _ => check_beyond_routines(session),
@@ -64,7 +64,7 @@ pub(super) fn check_statement(session: &Session, parsed: &Parsed) -> Result<()> 
 
 /// Whether a restricted session runs code of another role, which can read what the client cannot.
 pub(super) fn is_in_trusted_code(session: &Session) -> bool {
-    session.principal().is_restricted() && !session.info.end_user.is_restricted
+    session.principal().is_restricted() && !session.info.inputs.is_restricted
 }
 
 /// The routines to which the session's token limits it. `None` if there is no such limit, or inside a routine.

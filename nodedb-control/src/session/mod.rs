@@ -152,7 +152,7 @@ impl Session {
     /// Looks names up where the settings say, and before that among these temporary tables.
     fn look_up_in(&mut self, temporary: Option<Arc<str>>) {
         let path = self.settings.path(&self.role).with_temporary(temporary);
-        Arc::make_mut(&mut self.info).path = Arc::new(path);
+        Arc::make_mut(&mut self.info).inputs.path = Arc::new(path);
     }
 
     /// Returns the worker on whose thread the session runs. Catalog lookups through it refer to the session's database.
@@ -166,7 +166,7 @@ impl Session {
     }
 
     pub fn style(&self) -> &Style {
-        &self.info.style
+        &self.info.inputs.style
     }
 
     /// Returns the time at which the open transaction began, or else the current time, in microseconds since 1970.
@@ -284,13 +284,7 @@ impl Session {
             catalog_version,
             settings_version: self.settings_version(),
             role: self.info.role,
-            style: self.info.style.clone(),
-            path: self.info.path.clone(),
-            row_security: self.info.row_security,
-            is_replica: self.info.is_replica,
-            is_restricted: self.info.end_user.is_restricted,
-            is_in_definition: self.info.end_user.is_in_definition,
-            system_time: self.info.system_time.clone(),
+            inputs: self.info.inputs.clone(),
             memory,
             query_id: Default::default(),
         };
@@ -590,13 +584,7 @@ impl Session {
         };
         prepared.catalog_version == self.catalog_version()
             && prepared.role == self.info.role
-            && prepared.style == self.info.style
-            && prepared.path == self.info.path
-            && prepared.row_security == self.info.row_security
-            && prepared.is_replica == self.info.is_replica
-            && prepared.is_restricted == self.info.end_user.is_restricted
-            && prepared.is_in_definition == self.info.end_user.is_in_definition
-            && prepared.system_time == self.info.system_time
+            && prepared.inputs == self.info.inputs
             && (!shows_settings || prepared.settings_version == self.settings_version())
     }
 
@@ -732,7 +720,7 @@ impl Session {
             Some(transaction) => transaction.catalog(),
             None => self.worker.catalog.load(),
         };
-        Arc::new(catalog.along(&self.info.path, self.info.role))
+        Arc::new(catalog.along(&self.info.inputs.path, self.info.role))
     }
 
     /// A version number that changes whenever [`Session::catalog`] changes.

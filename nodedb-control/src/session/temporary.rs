@@ -76,7 +76,7 @@ pub(super) fn with_temporary_name(
 
 pub(super) fn begin_temporary(session: &mut Session) -> Result<()> {
     isolated::check_not_isolated(session, "a temporary object")?;
-    if session.info.path.temporary.is_none() {
+    if session.info.inputs.path.temporary.is_none() {
         session.look_up_in(Some(temporary_schema(session.registered.id.0)));
     }
     Ok(())
@@ -102,7 +102,7 @@ pub(super) fn watches_commits(session: &Session) -> bool {
 /// Runs the `ON COMMIT` actions of temporary tables, in the transaction that is about to commit.
 pub(super) async fn before_commit(session: &mut Session, deadline: &Deadline) -> Result<()> {
     let catalog = session.catalog();
-    let own = session.info.path.temporary.as_deref();
+    let own = session.info.inputs.path.temporary.as_deref();
     let with = |what: AtCommit| -> Vec<RelationName> {
         let all = catalog.all_collections();
         let all = all.filter(|c| c.at_commit == what && Some(c.name.schema()) == own);
@@ -142,7 +142,7 @@ pub(super) async fn before_commit(session: &mut Session, deadline: &Deadline) ->
 
 /// Returns a future that drops all temporary objects of the session. `None` if the session never created any.
 pub(super) fn clear_temporary(session: &mut Session) -> Option<impl Future<Output = ()> + use<>> {
-    let schema = session.info.path.temporary.clone()?;
+    let schema = session.info.inputs.path.temporary.clone()?;
     session.at_commit = false;
     let deadline = Deadline {
         cancel: Arc::new(Cancel::default()),

@@ -246,7 +246,7 @@ impl Session {
         } else {
             self.settings.is_read_only()
         };
-        if self.info.system_time.is_some() {
+        if self.info.inputs.system_time.is_some() {
             let message = format!("cannot execute {what} while system_time is set");
             return Err(
                 Failure::new(SqlState::ReadOnly, message).with_hint("Use RESET system_time.")

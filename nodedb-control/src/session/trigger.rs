@@ -83,7 +83,7 @@ impl Session {
         let (catalog, mut all) = (self.catalog(), Vec::new());
         for table in locked.iter().filter_map(|id| catalog.collection_by_id(*id)) {
             let mut own = table.triggers.iter();
-            if !own.any(|trigger| trigger.fires_in(self.info.is_replica, Event::Truncate)) {
+            if !own.any(|trigger| trigger.fires_in(self.info.inputs.is_replica, Event::Truncate)) {
                 continue;
             }
             let mut above = std::iter::successors(Some(table), |own| catalog.parent(own));

@@ -506,7 +506,7 @@ impl Session {
 
     fn show_collections(&self) -> Result<Execution> {
         let catalog = self.catalog();
-        let own = self.info.path.temporary.as_deref();
+        let own = self.info.inputs.path.temporary.as_deref();
         let values = catalog
             .all_collections()
             .filter(|c| !c.name.is_temporary() || Some(c.name.schema()) == own)

@@ -131,10 +131,10 @@ impl Uses {
         is_followed: fn(&Routine) -> bool,
     ) -> Vec<&'a Routine> {
         let info = &ddl.context.info;
-        let seen = ddl.catalog().along(&info.path, info.role);
+        let seen = ddl.catalog().along(&info.inputs.path, info.role);
         let is_in_reach = |name: &RelationName| {
             if name.is_temporary() {
-                info.path.temporary.as_deref() == Some(name.schema())
+                info.inputs.path.temporary.as_deref() == Some(name.schema())
             } else {
                 seen.check_uses(Some(name.schema())).is_ok()
             }

@@ -180,7 +180,7 @@ fn affected(before: &Snapshot, now: &Snapshot, names: &[Name]) -> Vec<Arc<Routin
 /// Whether a body has failed because it needs an object that a later statement may create. That is not so if the session's
 /// search path merely does not find one of `names`.
 fn lacks_object(ddl: &DdlContext, failure: &Failure, names: &[Name]) -> bool {
-    let schemas = &ddl.context.info.path.schemas;
+    let schemas = &ddl.context.info.inputs.path.schemas;
     let is_out_of_sight = |own: &Name| {
         let mut words = failure.message().split([' ', '(', '"']);
         words.any(|word| word == &*own.name)

@@ -112,17 +112,15 @@ fn check_body(
     routine: &Arc<Routine>,
     path: Option<Arc<SearchPath>>,
 ) -> Result<()> {
-    let own = || (routine.form != Form::Quoted).then(|| ddl.context.info.path.clone());
+    let own = || (routine.form != Form::Quoted).then(|| ddl.context.info.inputs.path.clone());
     let Some(path) = path
         .or_else(own)
         .filter(|_| routine.kind != RoutineKind::Aggregate)
     else {
         return Ok(());
     };
-    let session = SessionInfo {
-        path,
-        ..SessionInfo::clone(&ddl.context.info)
-    };
+    let mut session = SessionInfo::clone(&ddl.context.info);
+    session.inputs.path = path;
     let check = |context: &BindContext<'_>| {
         let context = BindContext {
             catalog: context.catalog.clone(),

@@ -81,7 +81,7 @@ fn define(ddl: &DdlContext, name: RelationName, new: &CreateSchedule) -> Result<
         return Err(Failure::new(SqlState::InvalidParameterValue, message));
     }
     // Only the schemas that exist: another role could create a missing one, and so choose the tables and functions.
-    let (catalog, schemas) = (ddl.catalog(), ddl.context.info.path.schemas.iter());
+    let (catalog, schemas) = (ddl.catalog(), ddl.context.info.inputs.path.schemas.iter());
     let schemas = schemas.filter(|schema| catalog.has_namespace(schema));
     let path: Vec<_> = schemas
         .map(|schema| nodedb_sql::name::ident(schema).to_string())

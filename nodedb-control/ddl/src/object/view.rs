@@ -189,7 +189,7 @@ async fn rename_column(
     names[at].clone_from(&to);
     let (query, stored) = (
         nodedb_sql::parse::query(&view.query)?,
-        ddl.with_info(|info| info.path = Arc::default()),
+        ddl.with_info(|info| info.inputs.path = Arc::default()),
     );
     let new = stored.bind_as(Authority::of_node(), |context| {
         nodedb_query::view_of(view.name.clone(), &query, &names, context)

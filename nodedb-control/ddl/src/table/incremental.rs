@@ -170,10 +170,8 @@ fn bind(
     view: &Collection,
     zone_seconds: i32,
 ) -> Result<Incremental> {
-    let session = SessionInfo {
-        style: text::Style::in_zone(TimeZone::of_offset(zone_seconds)),
-        ..SessionInfo::new(view.access.owner)
-    };
+    let mut session = SessionInfo::new(view.access.owner);
+    session.inputs.style = text::Style::in_zone(TimeZone::of_offset(zone_seconds));
     let context = BindContext {
         catalog: Arc::new(SessionCatalog {
             snapshot: catalog.clone(),

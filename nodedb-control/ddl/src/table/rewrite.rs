@@ -303,7 +303,7 @@ pub(super) async fn copy(
     let mut context = ddl.reader();
     if new.consumer().is_some() {
         // Later changes of an incremental view are computed in the default formats.
-        Arc::make_mut(&mut context.info).style.formats = Formats::default();
+        Arc::make_mut(&mut context.info).inputs.style.formats = Formats::default();
     }
     if let Some(routines) = &context.routines {
         routines.restrict_to(run_as.role());

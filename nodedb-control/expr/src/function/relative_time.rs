@@ -88,7 +88,12 @@ fn absolute_now(values: &[Value], environment: &Environment) -> Result<Value> {
     let [Value::Text(text)] = values else {
         return Ok(Value::Null);
     };
-    absolute(text, environment.now_us, &environment.session.style.zone).map(Value::Text)
+    absolute(
+        text,
+        environment.now_us,
+        &environment.session.inputs.style.zone,
+    )
+    .map(Value::Text)
 }
 
 pub(super) static FUNCTIONS: &[Function] = &[stable(

@@ -201,7 +201,12 @@ fn now(_: &[Value], environment: &Environment) -> Result<Value> {
 }
 
 fn local_now(environment: &Environment) -> Result<i64> {
-    environment.session.style.zone.local(environment.now_us)
+    environment
+        .session
+        .inputs
+        .style
+        .zone
+        .local(environment.now_us)
 }
 
 pub(super) static FUNCTIONS: &[Function] = &[
@@ -247,7 +252,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "current_time",
         &[],
         timetz::TIMETZ,
-        |_, e| timetz::of_moment(e.now_us, &e.session.style.zone),
+        |_, e| timetz::of_moment(e.now_us, &e.session.inputs.style.zone),
         BEGUN,
     ),
     row("+", &[TIME, INTERVAL], time::TIME, later, "later"),

@@ -172,7 +172,7 @@ pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
     };
     let (created, path) = (
         binder.context.catalog.collations(),
-        &binder.context.session.path,
+        &binder.context.session.inputs.path,
     );
     let name = name.map(|name| nodedb_expr::collation::shown(parts(&name).1, &created, path));
     Ok(Expr::Constant(name.into(), DataType::Text(None)))

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::relative_time::is_relative;
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
@@ -226,13 +225,8 @@ pub(super) fn check_generated(
         return Ok(());
     }
     let bind = |offset| {
-        let session = SessionInfo {
-            style: Style {
-                zone: TimeZone::of_offset(offset),
-                formats: context.session.style.formats,
-            },
-            ..context.session.clone()
-        };
+        let mut session = context.session.clone();
+        session.inputs.style.zone = TimeZone::of_offset(offset);
         let context = BindContext {
             catalog: context.catalog.clone(),
             session: &session,

@@ -42,7 +42,7 @@ static NO_LOOKUP: Function = Function::new(
 /// Whether the allow lists apply to the text that is being bound.
 pub(super) fn is_restricted(binder: &Binder<'_>) -> bool {
     let source = &binder.source;
-    binder.context.session.end_user.is_restricted
+    binder.context.session.inputs.is_restricted
         && source.guarding.is_empty()
         && !source.is_of_table
         && source
@@ -55,7 +55,7 @@ pub(super) fn is_restricted(binder: &Binder<'_>) -> bool {
 /// holds for every view with its owner's rights, because an error could show such a row.
 pub(super) fn is_barrier(binder: &Binder<'_>, view: &View) -> bool {
     view.options.is_barrier()
-        || binder.context.session.end_user.is_restricted && !view.options.is_invoker()
+        || binder.context.session.inputs.is_restricted && !view.options.is_invoker()
 }
 
 /// Whether the text that is being bound belongs to something that an owner has written, at any depth.
@@ -67,8 +67,8 @@ pub(super) fn is_in_definition(binder: &Binder<'_>) -> bool {
 /// Whether the conditions that hide rows from the text that is being bound must not fail. Inside a definition they may,
 /// because missing rows could make it allow too much. The outermost policy or view is rewritten as a whole.
 fn fails_closed(binder: &Binder<'_>) -> bool {
-    let end_user = &binder.context.session.end_user;
-    end_user.is_restricted && !end_user.is_in_definition && !is_in_definition(binder)
+    let inputs = &binder.context.session.inputs;
+    inputs.is_restricted && !inputs.is_in_definition && !is_in_definition(binder)
 }
 
 /// Returns a condition that hides rows as the session must test it. In a restricted session it rejects a row instead of
@@ -84,9 +84,9 @@ pub(super) fn hiding_condition(binder: &mut Binder<'_>, condition: Expr) -> Expr
 /// Whether the text that is being bound can read rows of `table` that the client of a restricted session must not know.
 /// That is so in code with its owner's rights, unless the table is open and has no row policies.
 pub(super) fn reads_hidden_rows(binder: &Binder<'_>, table: &Collection) -> bool {
-    let (end_user, view) = (&binder.context.session.end_user, &binder.source.view);
-    let is_trusted = end_user.is_in_trusted_routine()
-        || end_user.is_restricted && view.iter().any(|own| !own.options.is_invoker());
+    let (inputs, view) = (&binder.context.session.inputs, &binder.source.view);
+    let is_trusted = inputs.is_in_trusted_routine()
+        || inputs.is_restricted && view.iter().any(|own| !own.options.is_invoker());
     is_trusted && (table.policies.is_enabled || !table.access.opened.contains(&Part::Whole))
 }
 
@@ -151,7 +151,7 @@ pub(super) fn behind_barrier(binder: &mut Binder<'_>, mut query: Rel) -> Rel {
 
 /// Returns what makes the calls in the text that is being bound.
 pub(super) fn call_origin(binder: &Binder<'_>) -> CallOrigin {
-    if binder.context.session.end_user.is_restricted && is_in_definition(binder) {
+    if binder.context.session.inputs.is_restricted && is_in_definition(binder) {
         CallOrigin::Definition
     } else {
         CallOrigin::Statement
@@ -339,13 +339,13 @@ pub(super) fn setting(binder: &Binder<'_>, name: &Expr) -> Result<Option<Expr>> 
         _ => return Ok(None),
     };
     // Older versions of PostgREST had a setting for each claim. Functions for both try it first, and then all claims.
-    if binder.context.session.end_user.is_restricted && name.starts_with("request.jwt.claim.") {
+    if binder.context.session.inputs.is_restricted && name.starts_with("request.jwt.claim.") {
         return Ok(Some(Expr::Constant(Value::Null, DataType::Text(None))));
     }
     if is_restricted(binder) {
         restricted::check_show(name)?;
     }
-    let is_fixed = binder.context.session.end_user.is_restricted
+    let is_fixed = binder.context.session.inputs.is_restricted
         && name.eq_ignore_ascii_case(restricted::CLAIMS);
     Ok(is_fixed.then(|| record::call(&auth::CLAIMS, Vec::new(), DataType::Text(None))))
 }

@@ -78,7 +78,7 @@ pub(super) fn read_literal(
     position: u32,
     of: DataType,
 ) -> Option<Value> {
-    let style = &binder.context.session.style;
+    let style = &binder.context.session.inputs.style;
     let fixing = binder.definition.fixing_mut()?;
     let may_vary = is_temporal(of) || of.has_time_zone() || innermost(of) == DataType::Interval;
     if !may_vary {
@@ -116,10 +116,13 @@ pub(super) fn read_relative(
     if !is_relative(text, of) {
         return Ok(None);
     }
-    let (value, mut fixed) = (parse_at(text, &of, &session.style, now_us)?, String::new());
+    let (value, mut fixed) = (
+        parse_at(text, &of, &session.inputs.style, now_us)?,
+        String::new(),
+    );
     format_in(
         &value,
-        &Style::in_zone(session.style.zone.clone()),
+        &Style::in_zone(session.inputs.style.zone.clone()),
         &mut fixed,
     );
     if resolver.replace_literal(text, position, string(&fixed)) {

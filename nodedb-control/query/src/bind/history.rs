@@ -196,7 +196,7 @@ pub(super) fn implied_versions(
         return Ok(None);
     }
     let session = binder.context.session;
-    let of_session = session.system_time.as_ref();
+    let of_session = session.inputs.system_time.as_ref();
     let of_session = of_session
         .filter(|_| binder.statement.effects.is_statement && table.properties.versioning.is_some());
     let Inherited {

@@ -54,7 +54,7 @@ pub(crate) fn value_of(literal: Literal<'_>) -> Option<(Value, Option<DataType>)
 
 /// Whether a function treats literal arguments like any other values. `round` and `nextval` are among those that do not.
 pub(crate) fn takes_values(name: &str, context: &BindContext<'_>) -> bool {
-    let mut schemas = context.session.path.schemas.iter();
+    let mut schemas = context.session.inputs.path.schemas.iter();
     let is_routine = schemas.any(|schema| {
         !context
             .catalog

@@ -17,7 +17,6 @@ pub(super) mod guard;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use nodedb_expr::catalog::SessionInfo;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::mask::MASK;
 use nodedb_expr::rel::{ColumnId, Rel, Scan};
@@ -139,7 +138,7 @@ pub(super) fn hide(
         if !is_hidden_from_view && !readers.iter().map(Arc::as_ref).any(hides) {
             continue;
         }
-        if !binder.context.session.row_security {
+        if !binder.context.session.inputs.row_security {
             return Err(table.masked(at, "A dump, or any statement while row_security is off,"));
         }
         let is_for_reader = !is_in_policy && !is_hidden_from_view;
@@ -291,13 +290,11 @@ pub(super) fn with_plain_columns(e: Expr, scan: &Scan) -> Expr {
 /// The reader must not choose what a mask computes. With many time zones, for example, it could find the hour that
 /// `date_trunc` hides. So the mask gets its own binder, with the default settings.
 fn bind_mask(binder: &mut Binder<'_>, scan: &Scan, at: usize) -> Result<Expr> {
-    let mut session = SessionInfo {
-        style: Default::default(),
-        text: Default::default(),
-        path: Arc::default(),
-        ..binder.context.session.clone()
-    };
-    session.end_user.default_style = None;
+    let mut session = binder.context.session.clone();
+    session.text = Default::default();
+    session.inputs.style = Default::default();
+    session.inputs.default_style = None;
+    session.inputs.path = Arc::default();
     let context = BindContext {
         catalog: binder.context.catalog.clone(),
         session: &session,

@@ -382,7 +382,7 @@ impl<'a> Binder<'a> {
             context,
             statement: Statement::default(),
             levels: Levels::default(),
-            source: Source::new(context.session.path.clone()),
+            source: Source::new(context.session.inputs.path.clone()),
             definition: OptionalDefinition::default(),
             depth: 0,
             line_starts: OnceCell::new(),

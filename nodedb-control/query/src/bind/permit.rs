@@ -270,7 +270,7 @@ impl Binder<'_> {
         let is_shown = |id: &ColumnId| columns.iter().position(|own| own == id).is_some_and(may);
         own_scans(rel, &mut |scan| {
             // The order of an index would tell about its hidden columns.
-            scan.hints.is_oblivious |= self.context.session.end_user.is_restricted;
+            scan.hints.is_oblivious |= self.context.session.inputs.is_restricted;
             scan.hints.is_key_hidden |= if scan.collection.has_key() {
                 !scan.row_key().iter().all(|(id, _)| is_shown(id))
             } else {

@@ -136,7 +136,7 @@ fn policies(
     command: PolicyCommand,
     condition: &dyn Fn(&Policy) -> Option<Condition>,
 ) -> Result<Vec<RowCheck>> {
-    if !binder.context.session.row_security {
+    if !binder.context.session.inputs.row_security {
         let name = &collection.name;
         let message =
             format!("query would be affected by row-level security policy for table \"{name}\"");

@@ -32,7 +32,7 @@ pub(super) fn hints(binder: &Binder<'_>, table: &Collection) -> ScanHints {
     };
     ScanHints {
         statistics,
-        is_oblivious: binder.context.session.end_user.is_restricted && may_hide(),
+        is_oblivious: binder.context.session.inputs.is_restricted && may_hide(),
         ..ScanHints::default()
     }
 }

@@ -23,15 +23,15 @@ const TEXT: DataType = DataType::Text(None);
 pub(super) fn ignores_client(binder: &Binder<'_>) -> bool {
     let (source, routines) = (&binder.source, &binder.statement.routines);
     let is_defined = source.is_stored && !routines.is_of_statement || routines.is_inlining();
-    source.ignores_client || is_defined && binder.context.session.end_user.is_restricted
+    source.ignores_client || is_defined && binder.context.session.inputs.is_restricted
 }
 
 /// The style in which the text being bound computes.
 pub(super) fn of_source<'a>(binder: &Binder<'a>) -> &'a Style {
     let session = binder.context.session;
-    match &session.end_user.default_style {
+    match &session.inputs.default_style {
         Some(style) if ignores_client(binder) => style,
-        _ => &session.style,
+        _ => &session.inputs.style,
     }
 }
 
@@ -95,7 +95,7 @@ pub(super) fn read_literal(
             parse_in(text, &of, &current(binder))
         };
     }
-    let style = &binder.context.session.style;
+    let style = &binder.context.session.inputs.style;
     let has_zone = of.has_time_zone() || of == TIMETZ;
     if !has_zone && !style.formats.change_input(of) {
         return parse_in(text, &of, style);

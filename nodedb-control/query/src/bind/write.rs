@@ -320,7 +320,7 @@ impl Binder<'_> {
             .map(|own| own.source)
             .collect();
         // A restricted session pays for each row that begins to wait for a vector. These columns decide that.
-        let is_charged = self.context.session.end_user.is_restricted && !embedded.is_empty();
+        let is_charged = self.context.session.inputs.is_restricted && !embedded.is_empty();
         if is_charged {
             embedded.extend(
                 collection

@@ -117,7 +117,7 @@ pub(super) fn cast_in_zone(
 /// Replaces a call such as `current_date`, which reads the client's time zone when it runs, if the text being bound has
 /// another zone.
 fn local_now(binder: &mut Binder<'_>, name: &str) -> Result<Option<Expr>> {
-    let differs = style::of_source(binder).zone != binder.context.session.style.zone;
+    let differs = style::of_source(binder).zone != binder.context.session.inputs.style.zone;
     // The binder of a mask does not know the client's zone.
     if !differs && !binder.source.ignores_client {
         return Ok(None);

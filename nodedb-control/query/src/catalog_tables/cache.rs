@@ -68,8 +68,8 @@ impl Computed {
         let reader = Reader {
             who: snapshot.catalog.who(),
             role: snapshot.session.role,
-            path: snapshot.session.path.clone(),
-            style: snapshot.session.style.clone(),
+            path: snapshot.session.inputs.path.clone(),
+            style: snapshot.session.inputs.style.clone(),
             shows_stored_definitions: snapshot.session.shows_stored_definitions,
         };
         let mut all = cache.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -88,7 +88,7 @@ impl Snapshot {
     /// Returns a copy of this snapshot that uses `path` as the session's search path.
     pub(crate) fn along(&self, path: &Arc<SearchPath>) -> Snapshot {
         let mut copy = self.clone();
-        copy.session.path = path.clone();
+        copy.session.inputs.path = path.clone();
         copy
     }
 

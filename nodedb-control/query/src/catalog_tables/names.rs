@@ -77,7 +77,7 @@ impl Names {
         suffix: &str,
     ) {
         let (short, long) = (quoted(name) + suffix, qualified(name) + suffix);
-        let is_own = snapshot.session.path.temporary.as_deref() == Some(name.schema());
+        let is_own = snapshot.session.inputs.path.temporary.as_deref() == Some(name.schema());
         let others = [long.clone()]
             .into_iter()
             .chain(is_own.then(|| format!("{OWN_TEMPORARY}.{short}")));
@@ -121,8 +121,9 @@ impl Names {
                 let created = catalog.collations();
                 for stored in super::pg_other::collation_names(snapshot) {
                     let name = collation::full_name(&stored);
-                    let is_visible = collation::shown(&stored, &created, &snapshot.session.path)
-                        == quoted(&name);
+                    let is_visible =
+                        collation::shown(&stored, &created, &snapshot.session.inputs.path)
+                            == quoted(&name);
                     names.add_named(snapshot, collation::oid(&stored), &name, is_visible, "");
                 }
             }
@@ -223,7 +224,7 @@ fn with_visibility(
 ) -> Vec<(i64, RelationName, bool)> {
     let known: HashSet<&RelationName> = all.iter().map(|(_, name)| name).collect();
     let is_visible = |name: &RelationName| {
-        let (path, exists) = (&snapshot.session.path, |name: &RelationName| {
+        let (path, exists) = (&snapshot.session.inputs.path, |name: &RelationName| {
             known.contains(name)
         });
         let meant = match registry {
@@ -262,7 +263,7 @@ impl Lookup {
         if let Some(oid) = registry.built_in_oid(text) {
             return Ok(Some(oid));
         }
-        if !self.snapshot.session.path.is_of_definitions() {
+        if !self.snapshot.session.inputs.path.is_of_definitions() {
             let name = text.split(['(', '[']).next().unwrap_or(text);
             check_database(name, self.snapshot.database())?;
         }
@@ -434,7 +435,7 @@ impl NameLookup for Lookup {
     }
 
     fn temporary_schema(&self) -> i64 {
-        let own = self.snapshot.session.path.temporary.as_deref();
+        let own = self.snapshot.session.inputs.path.temporary.as_deref();
         namespace_names(&self.snapshot.catalog)
             .into_iter()
             .find(|(_, name)| Some(&**name) == own)

@@ -164,7 +164,7 @@ pub(super) fn bound_definition(snapshot: &Snapshot, table: &Collection) -> Optio
     let limits = |all: &[Limit<String>]| all.iter().map(limit_text).collect::<Vec<_>>().join(", ");
     let parent = snapshot.catalog.parent(table)?;
     Some(
-        match literals(&parent, table.bound()?, &snapshot.session.style)? {
+        match literals(&parent, table.bound()?, &snapshot.session.inputs.style)? {
             Bound::Default => "DEFAULT".to_owned(),
             Bound::List(all) => {
                 let all: Vec<&str> = all

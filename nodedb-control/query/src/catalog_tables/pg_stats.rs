@@ -58,7 +58,7 @@ fn row_of(snapshot: &Snapshot, table: &Collection, column: &Column, own: &Column
         let mut shown = String::new();
         text::format_in(
             &value.clone().padded(&column.data_type),
-            &snapshot.session.style,
+            &snapshot.session.inputs.style,
             &mut shown,
         );
         shown

@@ -94,7 +94,7 @@ fn columns(
             .allows(ObjectKind::Table, &who)
             .has(Privilege::Select)
             && (!name.is_temporary()
-                || snapshot.session.path.temporary.as_deref() == Some(name.schema()))
+                || snapshot.session.inputs.path.temporary.as_deref() == Some(name.schema()))
     };
     for table in catalog
         .collections()

@@ -124,7 +124,7 @@ impl Lookup {
 
     pub(super) fn uses(&self, schema: &str) -> bool {
         let who = self.snapshot.catalog.who();
-        let own = self.snapshot.session.path.temporary.as_deref();
+        let own = self.snapshot.session.inputs.path.temporary.as_deref();
         let access = self.snapshot.schema_access(schema);
         own == Some(schema)
             || access
@@ -199,7 +199,7 @@ impl AccessLookup for Lookup {
         let exists = |name: &RelationName| {
             known.oids.contains_key(name) && (schema.is_some() || self.uses(name.schema()))
         };
-        let found = super::find_relation(&session.path, schema.as_deref(), &name, exists);
+        let found = super::find_relation(&session.inputs.path, schema.as_deref(), &name, exists);
         if let Some(found) = known.oids.get(&found) {
             return Ok(known.by_oid.get(found).cloned());
         }

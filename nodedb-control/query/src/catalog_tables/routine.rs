@@ -75,11 +75,12 @@ impl RoutineName {
             };
             RoutineName {
                 is_visible: session
+                    .inputs
                     .path
                     .schemas
                     .iter()
                     .any(|schema| **schema == *routine.name.schema())
-                    && session.path.find(None, &routine.name, has_same) == routine.name,
+                    && session.inputs.path.find(None, &routine.name, has_same) == routine.name,
                 is_unique: catalog.routines_named(&routine.name).len() == 1,
                 routine,
             }

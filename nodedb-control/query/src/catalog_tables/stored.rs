@@ -181,6 +181,7 @@ impl Snapshot {
 
     pub(super) fn sees_public(&self) -> bool {
         self.session
+            .inputs
             .path
             .schemas
             .iter()
@@ -284,7 +285,7 @@ impl Snapshot {
         Edits::default().text_with(&tree, &mut |part| {
             let (location, literal) = ObjectLiteral::of(part)?;
             if literal.registry != Registry::Relation {
-                let shown = literal.respelled(self, &Arc::default(), &self.session.path);
+                let shown = literal.respelled(self, &Arc::default(), &self.session.inputs.path);
                 edits.operands.insert(location, shown?);
             }
             None
@@ -372,7 +373,7 @@ impl Snapshot {
     /// relation.
     pub(super) fn shown_name(&self, name: &RelationName) -> String {
         let exists = |other: &RelationName| self.catalog.has_relation(other);
-        let meant = super::find_relation(&self.session.path, None, name, exists);
+        let meant = super::find_relation(&self.session.inputs.path, None, name, exists);
         if meant == *name {
             quoted(name)
         } else {
@@ -384,7 +385,7 @@ impl Snapshot {
     pub(super) fn name_in_definition(&self, name: &RelationName, is_pretty: bool) -> String {
         if is_pretty {
             self.shown_name(name)
-        } else if self.session.path.temporary.as_deref() == Some(name.schema()) {
+        } else if self.session.inputs.path.temporary.as_deref() == Some(name.schema()) {
             format!("{OWN_TEMPORARY}.{}", quoted(name))
         } else {
             qualified(name)
@@ -392,7 +393,7 @@ impl Snapshot {
     }
 
     pub(super) fn is_in_path(&self, name: &RelationName) -> bool {
-        let path = &self.session.path;
+        let path = &self.session.inputs.path;
         path.schemas
             .iter()
             .chain(&path.temporary)

@@ -240,7 +240,8 @@ impl Snapshot {
             let all = self.catalog.routines_named(other);
             !other.is_temporary() && all.iter().any(|own| own.inputs().next().is_none())
         };
-        if name.schema() == PG_CATALOG || self.session.path.find(None, name, exists) == *name {
+        if name.schema() == PG_CATALOG || self.session.inputs.path.find(None, name, exists) == *name
+        {
             quoted(name)
         } else {
             qualified(name)

@@ -141,7 +141,9 @@ impl PlanCache {
         };
         let instance = Instance {
             text: scanned.text.into(),
-            values: bound.parameters_from(split.values, &shared.style)?.into(),
+            values: bound
+                .parameters_from(split.values, &shared.inputs.style)?
+                .into(),
         };
         Some(Rc::new(Prepared {
             instance: Some(instance),
@@ -309,9 +311,7 @@ impl Prepared {
             instance: None,
             memory: None,
             columns: self.columns.clone(),
-            style: self.style.clone(),
-            path: self.path.clone(),
-            system_time: self.system_time.clone(),
+            inputs: self.inputs.clone(),
             query_id: self.query_id.clone(),
             ..*self
         }

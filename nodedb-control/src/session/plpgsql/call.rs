@@ -117,7 +117,7 @@ fn compiled(
                 == (catalog_version, info.role, callee.returns)
             && entry.parameters == callee.parameters
             && entry.collation == callee.collation
-            && entry.path == info.path
+            && entry.path == info.inputs.path
             && entry.code.tables.iter().map(|table| &table.0).eq(tables())
     };
     if let Some(entry) = cache
@@ -150,7 +150,7 @@ fn compiled(
         collation: callee.collation.clone(),
         catalog_version,
         role: info.role,
-        path: info.path.clone(),
+        path: info.inputs.path.clone(),
     });
     Ok(code)
 }
@@ -190,7 +190,7 @@ fn compile(
 
 /// A routine as a context names it: without its schema if that is on the search path.
 fn shown_signature(session: &Session, routine: &Routine) -> String {
-    let mut schemas = session.info.path.schemas.iter();
+    let mut schemas = session.info.inputs.path.schemas.iter();
     if schemas.any(|schema| **schema == *routine.name.schema()) {
         routine.key().to_string()
     } else {

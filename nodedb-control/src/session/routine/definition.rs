@@ -39,7 +39,7 @@ pub(in crate::session) async fn change_routine(
     }
     let path = settings.path(&session.role);
     let path = checks_body.then(|| {
-        path.with_temporary(session.info.path.temporary.clone())
+        path.with_temporary(session.info.inputs.path.temporary.clone())
             .into()
     });
     let task =

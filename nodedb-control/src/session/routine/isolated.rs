@@ -57,7 +57,7 @@ impl<'s> Isolated<'s> {
             let message = "the role as which a trigger has to run was dropped";
             Failure::new(SqlState::UndefinedObject, message)
         })?;
-        let temporary = session.info.path.temporary.clone();
+        let temporary = session.info.inputs.path.temporary.clone();
         scope.around = Some(Box::new(Around {
             definer: session.definer.replace((role.id, role.name.clone())),
             settings: session.settings.clone(),

@@ -232,7 +232,7 @@ impl<'s> Scope<'s> {
             let owner = session.catalog().role_by_id(routine.access.owner);
             let owner = owner.ok_or_else(|| Failure::internal("a routine without its owner"))?;
             scope.definer = Some(session.definer.replace((owner.id, owner.name.clone())));
-            if session.info.end_user.is_restricted {
+            if session.info.inputs.is_restricted {
                 let local = session.replace_local(Vec::new());
                 scope.restricted = Some(Box::new((session.settings.clone(), local)));
             }
@@ -266,13 +266,13 @@ impl<'s> Scope<'s> {
     }
 
     fn note_origin(&mut self, origin: CallOrigin) {
-        let own = &self.session.info.end_user;
+        let own = &self.session.info.inputs;
         let is_definition = origin != CallOrigin::Statement && own.is_restricted
             || super::end_user::is_in_trusted_code(self.session);
         if is_definition && !own.is_in_definition {
             self.enters_definition = true;
             Arc::make_mut(&mut self.session.info)
-                .end_user
+                .inputs
                 .is_in_definition = true;
         }
     }
@@ -289,7 +289,7 @@ impl Drop for Scope<'_> {
         }
         if self.enters_definition {
             Arc::make_mut(&mut self.session.info)
-                .end_user
+                .inputs
                 .is_in_definition = false;
         }
         if !self.has_changes() {
@@ -318,7 +318,7 @@ impl Drop for Scope<'_> {
             session.replace_local(local);
         }
         session.settings_changed();
-        if session.info.end_user.is_restricted {
+        if session.info.inputs.is_restricted {
             session.named.end_trusted_code(self.gives_cursors);
         }
     }

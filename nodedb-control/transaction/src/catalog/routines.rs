@@ -175,11 +175,10 @@ impl SessionTables for NoSessions {
 }
 
 fn session_of_node(catalog: &Snapshot) -> SessionInfo {
-    SessionInfo {
-        database: catalog.database().name.to_string(),
-        style: nodedb_types::text::Style::in_zone(TimeZone::of_offset(0)),
-        ..SessionInfo::new(RoleId::OWNER)
-    }
+    let mut session = SessionInfo::new(RoleId::OWNER);
+    session.database = catalog.database().name.to_string();
+    session.inputs.style = nodedb_types::text::Style::in_zone(TimeZone::of_offset(0));
+    session
 }
 
 /// A context with the node's own authority. It only resolves names and binds; nothing that is bound in it runs (S2).

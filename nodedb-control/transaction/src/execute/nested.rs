@@ -229,13 +229,7 @@ impl RunAs {
                 catalog_version: catalog.version(),
                 settings_version: 0,
                 role: self.role,
-                style: info.style.clone(),
-                path: info.path.clone(),
-                row_security: info.row_security,
-                is_replica: info.is_replica,
-                is_restricted: info.end_user.is_restricted,
-                is_in_definition: info.end_user.is_in_definition,
-                system_time: info.system_time.clone(),
+                inputs: info.inputs.clone(),
                 memory: None,
                 query_id: Default::default(),
             };
@@ -388,16 +382,16 @@ impl RunAs {
     /// which would choose what the bodies of inlined functions call (S3).
     fn session_info(&self, catalog: &Snapshot, context: &StatementContext) -> Arc<SessionInfo> {
         let mut info = context.info.clone();
-        if info.system_time.is_some() {
+        if info.inputs.system_time.is_some() {
             // Constraints that are deferred until after the SET are about the present.
-            Arc::make_mut(&mut info).system_time = None;
+            Arc::make_mut(&mut info).inputs.system_time = None;
         }
         if let Some(role) = catalog.role_by_id(self.role).filter(|r| r.id != info.role) {
             let info = Arc::make_mut(&mut info);
             let before = std::mem::replace(&mut info.user, role.name.to_string());
             info.role = role.id;
-            if std::mem::take(&mut info.end_user.is_restricted) {
-                info.style = info.end_user.default_style.clone().unwrap_or_default();
+            if std::mem::take(&mut info.inputs.is_restricted) {
+                info.inputs.style = info.inputs.default_style.clone().unwrap_or_default();
                 info.text = info.end_user.default_text.clone();
             }
             info.acts_for.get_or_insert(before);
@@ -408,7 +402,7 @@ impl RunAs {
                 OWN_TEMPORARY,
             ];
             let path = SearchPath::of(schemas.map(Arc::from).to_vec());
-            info.path = Arc::new(path.with_temporary(info.path.temporary.clone()));
+            info.inputs.path = Arc::new(path.with_temporary(info.inputs.path.temporary.clone()));
         }
         if let Some(table) = self.tables.first().filter(|name| name.is_temporary()) {
             reach_temporary(Arc::make_mut(&mut info), table);
@@ -420,8 +414,8 @@ impl RunAs {
 /// Lets an internal statement name `table` even if it is a temporary table of another session. A change of a type or a
 /// function must test or rewrite such tables too.
 pub fn reach_temporary(info: &mut SessionInfo, table: &RelationName) {
-    if table.is_temporary() && info.path.temporary.as_deref() != Some(table.schema()) {
-        Arc::make_mut(&mut info.path).temporary = Some(table.schema().into());
+    if table.is_temporary() && info.inputs.path.temporary.as_deref() != Some(table.schema()) {
+        Arc::make_mut(&mut info.inputs.path).temporary = Some(table.schema().into());
     }
 }
 

@@ -123,7 +123,7 @@ pub async fn ask_keys(
         match get
             .filter
             .as_ref()
-            .filter(|_| context.info.end_user.is_restricted)
+            .filter(|_| context.info.inputs.is_restricted)
         {
             // The filter has the row policies. Without it, a conflict would show that a hidden row has the key (S1).
             Some(filter) => {

@@ -261,7 +261,7 @@ impl Pipeline {
                 || (command.transaction.catalog().indexes_of(table.id))
                     .any(|index| index.properties.exclusion.is_some())
         };
-        if context.info.end_user.is_restricted && is_checked_later() {
+        if context.info.inputs.is_restricted && is_checked_later() {
             self.unchecked = Some(routines.check_later(command, table));
         }
     }

@@ -162,7 +162,7 @@ pub(super) fn entry_writes(
 ) -> Result<[Vec<RowWrite>; 3]> {
     let index = &entries.index;
     let (mut due, mut old, mut new) = (Vec::new(), Vec::new(), Vec::new());
-    let is_restricted = context.info.end_user.is_restricted;
+    let is_restricted = context.info.inputs.is_restricted;
     let entry = |row: &Option<Watched>| match row {
         Some(row) => entries.entry(row.of(watched, &entries.columns), &row.key),
         None => Ok(None),

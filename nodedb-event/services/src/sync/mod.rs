@@ -98,7 +98,7 @@ fn synced_table(session: &Session, name: &str) -> Result<Arc<Collection>> {
     let catalog = session.catalog();
     let table = catalog.require(&catalog.relation_in(name)?)?;
     end_user::check_beyond_routines(session)?;
-    if session.info().end_user.is_restricted && !restricted::is_table_open(table, &session.who()) {
+    if session.info().inputs.is_restricted && !restricted::is_table_open(table, &session.who()) {
         return Err(restricted::closed("table", &table.name));
     }
     if table.properties.synced.is_none() {

@@ -490,7 +490,7 @@ async fn check_before(session: &mut Session, table: &str, known: &mut KnownRules
     };
     let transaction = next_command(session).require_command()?.transaction.clone();
     let is_relaxed = &transaction.deferred.replay.is_relaxed;
-    let is_strict = session.info().end_user.is_restricted && rules.has_trigger;
+    let is_strict = session.info().inputs.is_restricted && rules.has_trigger;
     if is_strict && is_relaxed.get()
         || transaction
             .deferred
@@ -539,7 +539,7 @@ fn is_due_to_others(session: &Session, part: &Part<'_>, failure: &Failure) -> bo
         return false;
     };
     let is_much = |most| replay.system_bytes.get() > most / 2;
-    session.info().end_user.is_restricted
+    session.info().inputs.is_restricted
         && replay.has_cascaded.get()
         && (Limit::StatementTimeout.has_caused(failure) && !replay.has_waited.get()
             || Limit::SystemBytesPerDay.has_caused(failure)

@@ -253,7 +253,7 @@ impl IncrementalView {
             _ => State::OUTDATED,
         };
         let target = Target {
-            catalog: &catalog.along(&session.info().path, session.info().role),
+            catalog: &catalog.along(&session.info().inputs.path, session.info().role),
             view: &view,
             analysis: &analysis,
             frozen_before_us: analysis.frozen_before_us(worker, state)?,

@@ -69,7 +69,7 @@ pub(super) async fn renumber(
             }
         }
         let owner = rewrite::owner_of(ddl, &table)
-            .with_info(|info| info.style.formats = Formats::default());
+            .with_info(|info| info.inputs.style.formats = Formats::default());
         rewrite::replace(&owner, &Arc::new(old), changed, Some(&values), stop).await?;
     }
     Ok(())

@@ -105,7 +105,7 @@ pub(in crate::bind) fn write_checks(
     target: &Scan,
     keeps_values: bool,
 ) -> Vec<(String, Expr)> {
-    if !binder.context.session.end_user.is_restricted {
+    if !binder.context.session.inputs.is_restricted {
         return Vec::new();
     }
     let reads_target = |view: &Arc<Collection>| {

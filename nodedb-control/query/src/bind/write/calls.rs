@@ -39,8 +39,8 @@ impl WriteTemplate {
             .triggers
             .as_deref()
             .is_some_and(Triggers::is_row_by_row);
-        let end_user = &context.session.end_user;
-        let is_guarded = end_user.is_restricted || end_user.is_in_trusted_routine();
+        let inputs = &context.session.inputs;
+        let is_guarded = inputs.is_restricted || inputs.is_in_trusted_routine();
         if !is_guarded || !is_early || self.command == Command::Delete {
             return Ok(());
         }
@@ -78,7 +78,7 @@ impl WriteTemplate {
         let is_upsert = conflict.is_some_and(|own| matches!(own.action, Action::Update { .. }));
         let is_paced = is_paced || sees(self.called_by_input(binder));
         // Policies and references must refuse a row before a constraint tells what was looked up for it (S1).
-        let is_guarded = binder.context.session.end_user.is_restricted
+        let is_guarded = binder.context.session.inputs.is_restricted
             && (self.check_queries.is_some() || !self.collection.references.is_empty());
         let checks = self.checks.iter().map(|(_, e)| e);
         let rules = checks.chain(self.generated.iter().map(|(_, e)| e));

@@ -95,7 +95,7 @@ impl Conditions {
 /// Returns the rows of an `INSERT` that check options apply to. A row that an end user may not write must not meet the keys
 /// and the locks of hidden rows (S1).
 pub(super) fn inserted_rows(binder: &crate::bind::Binder<'_>) -> Checked {
-    if binder.context.session.end_user.is_restricted {
+    if binder.context.session.inputs.is_restricted {
         Checked::Proposed
     } else {
         Checked::Inserted

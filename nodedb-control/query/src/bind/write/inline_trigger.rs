@@ -150,8 +150,8 @@ pub(super) fn as_assignments(
         .peekable();
     triggers.peek()?;
     // The interpreter replaces the style that the client of a restricted session has set.
-    let default = context.session.end_user.default_style.as_ref();
-    if default.is_some_and(|style| *style != context.session.style) {
+    let default = context.session.inputs.default_style.as_ref();
+    if default.is_some_and(|style| *style != context.session.inputs.style) {
         return None;
     }
     let mut row = Row {
@@ -164,7 +164,7 @@ pub(super) fn as_assignments(
     for trigger in triggers {
         // A binder of its own, because a failure here is none of the statement.
         let mut inner = Binder::new(binder.context, &[]);
-        inner.source.ignores_client = context.session.end_user.is_restricted;
+        inner.source.ignores_client = context.session.inputs.is_restricted;
         inline_trigger(&mut inner, table, trigger, &mut row)?;
         if inner.statement.reads_catalog || !inner.statement.parameters.types.is_empty() {
             return None;

@@ -313,7 +313,7 @@ impl WriteTemplate {
         let position = |id: ColumnId| self.columns.iter().position(|c| *c == id);
         let of = self.collection.clone();
         let checks = Checks::new(of, generated, conditions, policies, &position)?;
-        Ok(if given.environment.session.end_user.is_restricted {
+        Ok(if given.environment.session.inputs.is_restricted {
             checks.restricted()
         } else {
             checks

@@ -100,7 +100,7 @@ impl Binder<'_> {
         }
         let read = self.returned_columns(&list, scan, &joined, command)?;
         // Routines see a row only after its policies, checks and keys have passed. So must all that could quote it.
-        let waits = command != Command::Delete && self.context.session.end_user.is_restricted;
+        let waits = command != Command::Delete && self.context.session.inputs.is_restricted;
         let is_call = |e: &Expr| e.calls_routine() || waits && !e.is_leakproof();
         let has_calls = list.iter().any(|(_, e)| is_call(e));
         self.statement.calls.routines |= has_calls || waits && self.may_add_hidden_values(scan);

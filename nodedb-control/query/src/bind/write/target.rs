@@ -389,17 +389,26 @@ impl Binder<'_> {
             let mut target = match command {
                 _ if self.definition.ignores_triggers() => self.view_target(&view, command)?,
                 Command::Insert
-                    if view.has_instead_of_in(self.context.session.is_replica, Event::Insert) =>
+                    if view.has_instead_of_in(
+                        self.context.session.inputs.is_replica,
+                        Event::Insert,
+                    ) =>
                 {
                     self.instead_target(&view, false)?
                 }
                 Command::Update
-                    if view.has_instead_of_in(self.context.session.is_replica, Event::Update) =>
+                    if view.has_instead_of_in(
+                        self.context.session.inputs.is_replica,
+                        Event::Update,
+                    ) =>
                 {
                     self.instead_target(&view, true)?
                 }
                 Command::Delete
-                    if view.has_instead_of_in(self.context.session.is_replica, Event::Delete) =>
+                    if view.has_instead_of_in(
+                        self.context.session.inputs.is_replica,
+                        Event::Delete,
+                    ) =>
                 {
                     self.instead_target(&view, true)?
                 }

@@ -151,7 +151,8 @@ pub(super) fn is_fired(
 ) -> bool {
     let is_named =
         trigger.columns.is_empty() || trigger.columns.iter().any(|at| assigned.contains(at));
-    trigger.fires_in(context.session.is_replica, event) && (event != Event::Update || is_named)
+    trigger.fires_in(context.session.inputs.is_replica, event)
+        && (event != Event::Update || is_named)
 }
 
 /// Binds the triggers that a write can fire for `events`. `assigned` lists the columns that it updates, including

@@ -84,7 +84,7 @@ impl Snapshot {
     }
 
     fn searches(&self, schema: &str) -> bool {
-        let mut path = self.session.path.schemas.iter();
+        let mut path = self.session.inputs.path.schemas.iter();
         schema == PG_CATALOG || path.any(|own| **own == *schema)
     }
 }
@@ -144,7 +144,14 @@ impl Analyzer<'_> {
 
     /// Whether the session's search path finds the overload `chosen` for arguments that already have its types.
     fn is_found(&self, name: &str, chosen: &Candidate, given: &Given<'_>) -> Option<bool> {
-        let path = self.snapshot.session.path.schemas.iter().map(|own| &**own);
+        let path = self
+            .snapshot
+            .session
+            .inputs
+            .path
+            .schemas
+            .iter()
+            .map(|own| &**own);
         let is_implied = path.clone().all(|schema| schema != PG_CATALOG);
         if is_implied && chosen.schema == PG_CATALOG {
             return Some(true);

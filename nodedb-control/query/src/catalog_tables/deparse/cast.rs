@@ -121,7 +121,7 @@ impl Analyzer<'_> {
 
     fn formatted(&self, value: &Value) -> String {
         let mut text = String::new();
-        format_in(value, &self.snapshot.session.style, &mut text);
+        format_in(value, &self.snapshot.session.inputs.style, &mut text);
         text
     }
 

@@ -60,7 +60,7 @@ impl Analyzer<'_> {
                 let (schema, own) = schema_and_name(collation)?;
                 let (created, path) = (
                     self.snapshot.catalog.collations(),
-                    &self.snapshot.session.path,
+                    &self.snapshot.session.inputs.path,
                 );
                 let collation = shown(&stored_name(schema.as_deref(), &own), &created, path);
                 let operand = self.expr(expr)?;

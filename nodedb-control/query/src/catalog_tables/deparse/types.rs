@@ -272,7 +272,7 @@ impl Snapshot {
                 || catalog.collection(other).is_some()
                 || catalog.view(other).is_some()
         };
-        let is_found = self.session.path.find(None, name, exists) == *name;
+        let is_found = self.session.inputs.path.find(None, name, exists) == *name;
         if is_found && !is_built_in(name) || name.schema() == PG_CATALOG {
             quoted(name)
         } else {

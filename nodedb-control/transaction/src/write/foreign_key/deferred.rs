@@ -100,7 +100,7 @@ impl DeferredCheck for Queued {
                 let is_relaxed = is_pushed && reference.timing == ReferenceTiming::Always;
                 match self.removed_from {
                     // A trigger may have acted on a row that the push has deleted again (S1).
-                    None if is_relaxed && context.info.end_user.is_restricted => {
+                    None if is_relaxed && context.info.inputs.is_restricted => {
                         present(context, command, of, reference, keys).await?;
                     }
                     // Most new references hold, and the search for their rows may have to read the whole table.

@@ -18,7 +18,7 @@ pub(in crate::write) async fn check_before_routines(
     (table, watched): (&Arc<Collection>, &[usize]),
     changes: &[Change],
 ) -> Result<()> {
-    if !context.info.end_user.is_restricted || are_ignored(context, table) {
+    if !context.info.inputs.is_restricted || are_ignored(context, table) {
         return Ok(());
     }
     let deferred = &command.transaction.deferred;

@@ -67,7 +67,7 @@ pub(super) enum Check {
 /// Whether foreign keys are switched off for the writes of a statement to `table`, by `session_replication_role` or by
 /// `DISABLE TRIGGER ALL`.
 pub(super) fn are_ignored(context: &StatementContext, table: &Collection) -> bool {
-    context.info.is_replica || table.properties.ignores_foreign_keys
+    context.info.inputs.is_replica || table.properties.ignores_foreign_keys
 }
 
 /// Fails with 0A000 if a property graph relies on the foreign keys of `table`, which a write is about to ignore.
@@ -97,7 +97,7 @@ async fn refuse_graph(
 /// Whether `RESTRICT` is checked only at the end of a relaxed replay. In a restricted session it is not, because an end
 /// user could then replace a protected row by another with its key.
 fn postpones_restrict(context: &StatementContext, command: &Command) -> bool {
-    command.transaction.deferred.replay.is_relaxed.get() && !context.info.end_user.is_restricted
+    command.transaction.deferred.replay.is_relaxed.get() && !context.info.inputs.is_restricted
 }
 
 /// Adds a check to `checks` for each foreign key for which the changed rows have new values.

@@ -400,7 +400,7 @@ impl Writer<'_> {
 
     /// Whether the session is restricted, and a trigger or a rule can look up values that it could not read otherwise.
     fn looks_up(&self) -> bool {
-        self.context.info.end_user.is_restricted && {
+        self.context.info.inputs.is_restricted && {
             let catalog = self.command.transaction.catalog();
             let routine = |id| catalog.routine_by_id(id).cloned();
             self.sink.sink.checks.calls_routines()
@@ -605,7 +605,7 @@ impl Writer<'_> {
         }
         let (sink, key) = (self.sink.clone(), old.key);
         let (old, new) = (row.old.unwrap_or_default(), row.new.unwrap_or_default());
-        let refused = context.info.end_user.is_restricted.then(|| new.clone());
+        let refused = context.info.inputs.is_restricted.then(|| new.clone());
         let write = if sink.sink.checks.calls_routines() {
             let routines = context.rules_of(&target.collection);
             let upserted = Box::pin(sink.upserted_calling(&key, &old, new, &routines));
