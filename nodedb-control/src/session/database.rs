@@ -215,6 +215,7 @@ impl Session {
             registered,
             timeout_ns: None,
             block: transaction::Block::default(),
+            commits: Default::default(),
             sequences: Arc::default(),
             locks,
             named: cursor::Named::default(),

@@ -78,8 +78,8 @@ pub struct Execution {
     padding: Option<Charge>,
     /// Whether `char(n)` values get their trailing blanks.
     is_padded: bool,
-    /// Whether the statement's writes have committed already.
-    is_committed: bool,
+    /// Whether the statement's writes have committed already. `Session::run` copies it from the session's `CommitCounter`.
+    pub(super) is_committed: bool,
     /// The row types of the statement, whose plan may be evicted before its last row.
     types: Vec<Pin>,
     measured: Measured,
@@ -200,19 +200,12 @@ impl Execution {
 
     /// Takes over what the rows need of the statement that has just run.
     #[must_use]
-    pub(super) fn of(mut self, statement: &Prepared, is_in_transaction: bool) -> Execution {
+    pub(super) fn of(mut self, statement: &Prepared) -> Execution {
         if let Kind::Bound(bound) = &statement.kind
             && self.columns.is_some()
         {
             self.types.clone_from(&bound.types);
         }
-        self.committed(!is_in_transaction && statement.writes())
-    }
-
-    /// Records that the statement's transaction has ended, and whether it may have written.
-    #[must_use]
-    pub(super) fn committed(mut self, has_written: bool) -> Execution {
-        self.is_committed |= has_written;
         self
     }
 
@@ -287,7 +280,8 @@ impl Execution {
     /// Counts the statement against a budget until its last row. Fails with 53N01 if it has computed too many rows already.
     pub(super) fn with_slot(mut self, slot: Option<StatementSlot>) -> Result<Execution> {
         if let Some(slot) = slot.filter(|_| self.has_batches()) {
-            slot.check_rows(self.measured.ready_rows)?;
+            slot.check_rows(self.measured.ready_rows)
+                .map_err(|cause| self.undelivered(cause))?;
             self.measured.slot = Some(slot);
             if let (Rows::Stream(rows), Some(deadline)) = (&mut self.rows, &self.deadline) {
                 let unlimited = std::mem::replace(rows, futures::stream::empty().boxed_local());

@@ -94,7 +94,9 @@ use nodedb_transaction::node::{Counters, Worker, monitor};
 use nodedb_transaction::persist::{audit, follower};
 use nodedb_transaction::transaction::locks::advisory::SessionLocks;
 use nodedb_transaction::transaction::sequence_calls::{Calls, Remembered};
-use nodedb_transaction::transaction::{Command, SchemaVersions, ShownSettings, StatementContext};
+use nodedb_transaction::transaction::{
+    Command, CommitCounter, Nesting, SchemaVersions, ShownSettings, StatementContext,
+};
 use nodedb_transaction::write::{self, word};
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::text::Style;
@@ -125,6 +127,7 @@ pub struct Session {
     /// Overrides `statement_timeout` for one statement, in nanoseconds.
     timeout_ns: Option<u64>,
     block: transaction::Block,
+    commits: CommitCounter,
     sequences: Arc<Remembered>,
     locks: Arc<SessionLocks>,
     named: cursor::Named,
@@ -351,6 +354,11 @@ impl Session {
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
     ) -> Result<Execution> {
+        let commits = self.commits.count();
+        let answer = |session: &Session, mut execution: Execution| {
+            execution.is_committed = session.commits.count() > commits;
+            execution
+        };
         if temporary::watches_commits(self)
             && matches!(prepared.kind, Kind::Bound(_))
             && prepared.writes()
@@ -359,9 +367,8 @@ impl Session {
             self.begin_implicit();
             let run = self.run_checked(prepared, parameters).await;
             let execution = run.inspect_err(|_| self.fail())?;
-            let has_written = self.transaction().is_some_and(|own| own.has_row_locks());
             self.end_implicit().await?;
-            return Ok(execution.committed(has_written || prepared.writes()));
+            return Ok(answer(self, execution));
         }
         let counters = &self.worker.node.counters;
         Counters::add(&counters.statements, 1);
@@ -402,7 +409,7 @@ impl Session {
             Err(failure) => Err(failure),
         };
         self.forget_preparing();
-        match run.and_then(|execution| execution.with_slot(slot)) {
+        match run.and_then(|execution| answer(self, execution).with_slot(slot)) {
             Ok(mut execution) => {
                 self.queue_notices(&mut execution);
                 if !self.is_in_transaction() {
@@ -545,7 +552,7 @@ impl Session {
                             calls.give_back();
                         }
                     }
-                    other => return Ok(other?.of(&prepared, self.is_in_transaction())),
+                    other => return Ok(other?.of(&prepared)),
                 }
             }
             Err(Failure::internal("a statement was tried without end"))
@@ -795,8 +802,11 @@ impl Session {
             sequences: None,
             routines: None,
             locks: self.locks.clone(),
-            depth: 0,
-            trigger_depth: self.inner.trigger_depth(),
+            commits: self.commits.clone(),
+            nesting: Nesting {
+                statements: 0,
+                triggers: self.inner.trigger_depth(),
+            },
         }
     }
 }

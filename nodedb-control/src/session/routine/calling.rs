@@ -38,10 +38,8 @@ pub(in crate::session) async fn run_calling(
     parameters: &Arc<[Value]>,
     deadline: &Deadline,
 ) -> Result<Execution> {
-    let mut has_written = bound.procedure().is_some();
     let run = async |session: &mut Session, may_commit| {
         let done = run_to_end(session, bound, parameters, deadline).await?;
-        has_written |= session.transaction().is_some_and(|own| own.has_row_locks());
         if let Some(procedure) = bound.procedure() {
             let call = call_procedure(
                 session,
@@ -62,8 +60,7 @@ pub(in crate::session) async fn run_calling(
             command => session.written(command, columns, done),
         })
     };
-    let execution = session.in_transaction(deadline, run).await?;
-    Ok(execution.committed(has_written && !session.is_in_transaction()))
+    session.in_transaction(deadline, run).await
 }
 
 /// Runs a statement in the open transaction. It runs again after it has waited for an advisory lock.

@@ -79,7 +79,7 @@ fn may_lack_entries(context: &StatementContext, table: &Collection) -> bool {
     let is_locked = |is_exclusive| transaction.has_table_lock(table.id, is_exclusive);
     let may_be_written = is_locked(false) || is_locked(true) || table.bound().is_some();
     // A write stores its rows before their entries.
-    let is_within_write = context.depth > 0
+    let is_within_write = context.nesting.statements > 0
         || transaction.has_tables_in_use()
         || transaction.deferred.replay.is_relaxed.get();
     // An old snapshot can show a deleted row beside an own row that has taken over its entry.

@@ -336,8 +336,8 @@ impl RunAs {
         if let Some(examined) = &context.deadline.examined {
             examined.note_reader(self.role, bound.hides_rows());
         }
-        context.depth = deeper(context.depth)?;
-        context.trigger_depth += 1;
+        context.nesting.statements = deeper(context.nesting.statements)?;
+        context.nesting.triggers += 1;
         context.schema_versions = bound.schema_versions().clone();
         context.set_read_scope(bound.read_scope());
         // It is bound just now, and the outer statement would not retry for these tables.
@@ -359,7 +359,7 @@ impl RunAs {
         let mut environment = context
             .worker
             .environment(&self.session_info(&catalog, context));
-        environment.trigger_depth = context.trigger_depth;
+        environment.trigger_depth = context.nesting.triggers;
         environment.now_us = context.require_command()?.transaction.now_us;
         if calls_sequences {
             // The session has not made these calls itself, so `currval` does not remember them.

@@ -171,7 +171,7 @@ pub fn relational(
                 .explained
                 .as_ref()
                 .and_then(Reports::outline);
-            if let Some(outline) = outline.filter(|_| statement_context.depth == 0) {
+            if let Some(outline) = outline.filter(|_| statement_context.nesting.statements == 0) {
                 outline.note_run(result.as_ref().map(|result| result.plan.clone()));
             }
             if let Some(result) = result {

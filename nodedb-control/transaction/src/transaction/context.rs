@@ -17,11 +17,11 @@ use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SchemaVersion, ShardId, SqlState};
 
-use super::Command;
 use super::locks::advisory::SessionLocks;
 use super::read_set::Reads;
 use super::routine_calls::RoutineCalls;
 use super::sequence_calls::Calls;
+use super::{Command, CommitCounter};
 use crate::catalog::policy_changes::Epoch;
 use crate::node::Worker;
 use crate::node::cancel::Deadline;
@@ -90,10 +90,18 @@ pub struct StatementContext {
     pub routines: Option<RoutineCalls>,
     /// The session's advisory locks.
     pub locks: Arc<SessionLocks>,
+    /// Where a commit of the statement is recorded.
+    pub commits: CommitCounter,
+    pub nesting: Nesting,
+}
+
+/// How deeply a statement is nested.
+#[derive(Clone, Copy)]
+pub struct Nesting {
     /// The number of statements that this one is nested in.
-    pub depth: u8,
+    pub statements: u8,
     /// The value of `pg_trigger_depth()`. As in PostgreSQL, a referential action counts as a trigger.
-    pub trigger_depth: usize,
+    pub triggers: usize,
 }
 
 impl StatementContext {
@@ -105,7 +113,7 @@ impl StatementContext {
 
     /// The role under which a nested statement calls routines (S2). `None` for a top-level statement of the session.
     pub(crate) fn nested_role(&self) -> Option<nodedb_types::RoleId> {
-        (self.depth > 0).then_some(self.info.role)
+        (self.nesting.statements > 0).then_some(self.info.role)
     }
 
     /// Returns the channel through which the statement asks its session to run routines. Fails with 0A000 if the statement

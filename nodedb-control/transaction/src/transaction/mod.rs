@@ -8,6 +8,7 @@
 
 pub(crate) mod admission;
 mod command;
+mod commits;
 mod context;
 pub(crate) mod counting;
 pub mod deadlock;
@@ -62,8 +63,9 @@ use read_set::Reads;
 use shards::Shards;
 
 pub use self::command::Command;
+pub use self::commits::CommitCounter;
 
-pub use context::{ReadOptions, SchemaVersions, ShownSettings, StatementContext};
+pub use context::{Nesting, ReadOptions, SchemaVersions, ShownSettings, StatementContext};
 
 /// Up to this many rows, the last core logs its rows together with the decision, which saves a flush and two messages.
 /// Larger transactions are logged by all cores in parallel.

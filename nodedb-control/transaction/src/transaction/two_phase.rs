@@ -213,7 +213,7 @@ impl TwoPhaseCommit {
         let chunks = match self.prepare(check.is_none() && self.permit.is_none()).await {
             Ok(Vote::Committed(commit_ts)) => {
                 assert!(check.is_none(), "reads are validated before the commit");
-                self.phase = Phase::Committed(commit_ts);
+                self.set_committed(context, commit_ts);
                 let committed = self.coordinator();
                 self.cores.retain(|core| Some(*core) != committed);
                 if !self.cores.is_empty() {
@@ -248,9 +248,15 @@ impl TwoPhaseCommit {
             (context.worker.node.fatal)(&failure);
             return Err(failure);
         }
-        self.phase = Phase::Committed(commit_ts);
+        self.set_committed(context, commit_ts);
         self.send_outcome_later(context, Outcome::Committed(commit_ts));
         Ok(commit_ts)
+    }
+
+    /// Records that the decision to commit is durable.
+    fn set_committed(&mut self, context: &StatementContext, commit_ts: CommitTs) {
+        self.phase = Phase::Committed(commit_ts);
+        context.commits.record();
     }
 
     /// Brings every row to its core; one chunk a core is under way at a time.

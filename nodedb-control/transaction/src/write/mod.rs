@@ -448,6 +448,9 @@ async fn one_turn(
     let written = dispatcher.written(reader).await;
     under_way.end();
     let (batches, affected) = written?;
+    if affected > 0 {
+        context.commits.record();
+    }
     let returning = match &target.returning {
         None => Vec::new(),
         Some(returning) => batches

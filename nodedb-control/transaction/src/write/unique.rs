@@ -172,7 +172,7 @@ pub(super) fn entry_writes(
         command.transaction_ref.command,
     );
     // A trigger may count on the failure of its own statement.
-    let postpones = replay.is_relaxed.get() && context.trigger_depth == 0;
+    let postpones = replay.is_relaxed.get() && context.nesting.triggers == 0;
     let named =
         |entry: &[u8], row: &Watched| (table.id, index.id, entry.into(), row.key[..].into());
     for change in changes {

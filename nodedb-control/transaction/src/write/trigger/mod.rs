@@ -92,7 +92,7 @@ fn invocation(
 /// Runs a trigger function. Returns the row that it has returned.
 async fn call(context: &StatementContext, mut call: Invocation) -> Result<Option<Vec<Value>>> {
     if let Some(data) = &mut call.trigger {
-        data.depth = context.trigger_depth + 1;
+        data.depth = context.nesting.triggers + 1;
     }
     // The outer statement was planned before a referencing table got its first trigger.
     let routines = context.routines.as_ref().ok_or_else(|| {
