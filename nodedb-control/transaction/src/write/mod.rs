@@ -4,7 +4,7 @@
 //! 2. Other rows are staged on their cores and committed in two phases. After a conflict the statement runs again at a
 //!    new snapshot.
 //! 3. In a transaction, the write passes the stages of `pipeline` and waits for locks. A statement gets a transaction
-//!    of its own (`autocommit`) if it needs these stages or has had repeated conflicts.
+//!    of its own (`autocommit`) for one of the reasons in `path`, or after repeated conflicts.
 //!
 //! [`key_operation`] and [`batch`] serve protocols without SQL, and [`load`] serves a large COPY.
 
@@ -21,6 +21,7 @@ pub mod load;
 mod new_rows;
 mod optimistic;
 mod partitions;
+mod path;
 mod pipeline;
 mod portion;
 pub mod row_locks;
@@ -45,10 +46,10 @@ use nodedb_planner::plan::{
     Arbiters, Change, Command, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan,
     WriteSource, existing_output,
 };
-use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::limits::{SCOPE_FREE_BYTES, STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState, threshold};
 
+use self::path::{Path, Properties};
 use crate::execute::compute::{is_large, offload};
 use crate::execute::nested::{Replan, Writer};
 use crate::execute::read;
@@ -95,75 +96,57 @@ pub fn write<'a>(
 ) -> LocalBoxFuture<'a, Result<Done>> {
     Box::pin(async move {
         admission::begin_write(context);
-        if let Some(command) = &context.command {
-            enter(context, &first).await?;
-            return staged::write(context, command, first, again).await;
-        }
-        // Only a transaction can write several collections, time its lock waits and keep a read set.
-        let needs_pipeline = pipeline::is_needed(&first);
-        // Only the core that owns a row can wait for its lock, and one plain row goes straight to that core.
-        let is_one_row = matches!(&first.source, WriteSource::Keyed(rows) if rows.len() == 1);
-        let needs_locks = first.is_conditional_upsert && !(is_one_row && first.returning.is_none());
-        // A transaction waits for locks, where this path would plan again and repeat the call.
-        let has_set = context.sequences.as_ref().is_some_and(|s| s.has_set());
-        let notifies = context
-            .sequences
-            .as_ref()
-            .is_some_and(|s| s.notifications.is_open());
-        // Only an open transaction counts the rows that it replaces.
-        let counts_old_rows = context.deadline.write_meter().is_some() && {
-            let only_inserts =
-                first.command == nodedb_planner::plan::Command::Insert && !first.takes_conflicts();
-            let quota = context.worker.dispatcher.quota();
-            !(is_one_row || only_inserts) || quota.is_inverted(first.collection.id)
-        };
-        if needs_pipeline
-            || counts_old_rows
-            || has_set
-            || notifies
-            || needs_locks
-            || context.lock_timeouts.lock_timeout_ns.is_some()
-            || context.lock_timeouts.preempts
-            || context.isolation == Isolation::Serializable
-        {
-            return staged::autocommit(context, first, again).await;
-        }
-        let mut context = context.clone();
-        let shared = table::enter_planned(&context, first.collection.table_id()).await?;
-        context.shared = shared.map(|held| Rc::new(held) as _);
-        let takes_conflicts = first.takes_conflicts();
-        // With ON CONFLICT a key is there already only if it came since it was looked for, or if the
-        // statement itself changes another row's key to it.
-        let mut conflicts = 0;
-        let mut came_between = |failure: &Failure| {
-            let is_conflict = takes_conflicts && failure.code() == SqlState::UniqueViolation;
-            conflicts += u32::from(is_conflict);
-            is_conflict && conflicts <= CONFLICT_RETRIES_MAX
-        };
-        let mut plan = first;
-        let mut tries = 0;
-        loop {
-            context.deadline.check()?;
-            let counted = CountedWrite::of(&plan);
-            let failure = match attempt(&context, plan).await {
-                Err(failure) if failure.retry() && tries < STATEMENT_RETRIES_MAX => failure,
-                Err(failure) if came_between(&failure) => failure,
-                other => return other.inspect(|done| context.count_write(counted, done.affected)),
-            };
-            // A changed schema is the session's to deal with: it binds the statement again.
-            if context.stale() || failure.needs_new_plan() {
-                return Err(failure);
+        match path::choose(Properties::of(context, &first)) {
+            Path::OpenTransaction => {
+                enter(context, &first).await?;
+                staged::write(context, context.require_command()?, first, again).await
             }
-            tries += 1;
-            Counters::add(&context.worker.node.counters.retries, 1);
-            Box::pin(pause(&context, tries)).await?;
-            plan = again.plan().await?;
-            if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
-                context.shared = None;
-                return staged::autocommit(&context, plan, again).await;
+            Path::OwnTransaction(reason) => {
+                tracing::trace!(?reason, "a write gets a transaction of its own");
+                staged::autocommit(context, first, again).await
             }
+            Path::Direct => direct(context, first, again).await,
         }
     })
+}
+
+/// Runs a write without a transaction. After repeated conflicts it gets one, in which it waits for locks.
+async fn direct(context: &StatementContext, first: WritePlan, again: &dyn Replan) -> Result<Done> {
+    let mut context = context.clone();
+    let shared = table::enter_planned(&context, first.collection.table_id()).await?;
+    context.shared = shared.map(|held| Rc::new(held) as _);
+    let takes_conflicts = first.takes_conflicts();
+    // With ON CONFLICT a key is there already only if it came since it was looked for, or if the
+    // statement itself changes another row's key to it.
+    let mut conflicts = 0;
+    let mut came_between = |failure: &Failure| {
+        let is_conflict = takes_conflicts && failure.code() == SqlState::UniqueViolation;
+        conflicts += u32::from(is_conflict);
+        is_conflict && conflicts <= CONFLICT_RETRIES_MAX
+    };
+    let mut plan = first;
+    let mut tries = 0;
+    loop {
+        context.deadline.check()?;
+        let counted = CountedWrite::of(&plan);
+        let failure = match attempt(&context, plan).await {
+            Err(failure) if failure.retry() && tries < STATEMENT_RETRIES_MAX => failure,
+            Err(failure) if came_between(&failure) => failure,
+            other => return other.inspect(|done| context.count_write(counted, done.affected)),
+        };
+        // A changed schema is the session's to deal with: it binds the statement again.
+        if context.stale() || failure.needs_new_plan() {
+            return Err(failure);
+        }
+        tries += 1;
+        Counters::add(&context.worker.node.counters.retries, 1);
+        Box::pin(pause(&context, tries)).await?;
+        plan = again.plan().await?;
+        if tries >= UNLOCKED_TRIES && failure.code() == SqlState::SerializationFailure {
+            context.shared = None;
+            return staged::autocommit(&context, plan, again).await;
+        }
+    }
 }
 
 /// Takes the shared locks of the tables that a write in a transaction can change. If the catalog has changed, it fails so
