@@ -36,11 +36,6 @@ impl Frame {
         self.header.end()
     }
 
-    /// The number of records in the frame.
-    pub fn record_count(&self) -> usize {
-        self.header.records as usize
-    }
-
     /// Returns the frame's bytes as they are stored in the log.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![0; self.header.frame_bytes()];

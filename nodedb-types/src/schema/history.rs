@@ -37,7 +37,6 @@ pub const END: usize = 1;
 pub const START_COMMIT: usize = 2;
 pub const END_COMMIT: usize = 3;
 pub const START_ROLE: usize = 4;
-pub const END_ROLE: usize = 5;
 pub const VERSION: usize = 6;
 
 /// The end value of a row version that is still current in a system-versioned table. It is stored in `row_end`,

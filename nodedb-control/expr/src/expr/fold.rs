@@ -7,7 +7,7 @@ use nodedb_types::datatype::Physical;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::list::ConstantSet;
-use super::{Expr, State, eval, scalar};
+use super::{Expr, State, eval, simple};
 use crate::batch::{rows_only, single};
 use crate::catalog::environment::Environment;
 use crate::function::{Kernel, cast, introspection};
@@ -287,7 +287,7 @@ pub fn cast_constant(operand: Box<Expr>, to: DataType, explicit: bool) -> Expr {
 fn constant(e: Expr) -> Expr {
     let data_type = e.data_type();
     let value = budget::optional(|| {
-        scalar::value(&e, &|_| None).or_else(|| {
+        simple::of_row(&e, &|_| None).or_else(|| {
             let array = eval::evaluate(&e, &rows_only(1).ok()?).ok()?;
             single(&array, &data_type).ok()
         })

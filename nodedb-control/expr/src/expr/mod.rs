@@ -16,7 +16,6 @@ pub mod list;
 pub mod partition;
 pub mod quantified;
 pub mod rel;
-pub mod scalar;
 pub mod simple;
 pub(crate) mod volatile;
 

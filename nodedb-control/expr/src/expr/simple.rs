@@ -1,4 +1,5 @@
-//! Expressions of routines that need no query: `SELECT` of one expression without a subquery or an effect.
+//! Expressions over one row, without arrays: those of routines that need no query, and the assignments of a write by key.
+//! Arrays of one row cost many times as much as `n + 1` does.
 //!
 //! They are evaluated over [`Value`]s, with the kernels of [`eval`]. A node that has no such form here is left to
 //! [`eval`] with its operands filled in, which also reports all failures of arithmetic.
@@ -6,11 +7,11 @@
 use std::cmp::Ordering;
 
 use nodedb_types::text::{self, Style};
-use nodedb_types::{DataType, Result, Value, budget};
+use nodedb_types::{DataType, Failure, Result, Value, budget};
 
-use super::Expr;
 use super::eval::{self, pay_for_call};
-use super::fold::Given;
+use super::fold::{Given, may_be_long};
+use super::{ColumnId, Expr};
 use crate::batch::{rows_only, single};
 use crate::catalog::environment::Environment;
 use crate::coercion::{casts_on_assignment, is_integer, plain};
@@ -30,6 +31,11 @@ pub trait Inputs {
 
     /// Creates a new environment for one evaluation, so that `random()` returns a different value each time.
     fn environment(&self) -> Environment;
+
+    /// Returns the value of a column of the row. The expression of a routine has no row.
+    fn column(&self, _: ColumnId) -> Result<Value> {
+        Err(Failure::internal("a column without a row"))
+    }
 }
 
 /// An expression in a user-defined routine that is evaluated directly, without a query plan. It has no subqueries and
@@ -75,8 +81,105 @@ impl SimpleExpression {
     }
 }
 
+/// Evaluates an expression for the row whose values `column` supplies.
+///
+/// Returns `None` if the expression fails or is not of a plain form. The caller must then use [`eval`]. Any other result
+/// is the same as that of `eval`.
+pub fn of_row(expr: &Expr, column: &impl Fn(ColumnId) -> Option<Value>) -> Option<Value> {
+    struct Row<F>(F);
+    impl<F: Fn(ColumnId) -> Option<Value>> Inputs for Row<F> {
+        fn parameter(&self, _: usize) -> Result<Value> {
+            unreachable!("a plain expression has no parameters")
+        }
+
+        fn environment(&self) -> Environment {
+            unreachable!("a plain expression calls only immutable functions")
+        }
+
+        fn column(&self, id: ColumnId) -> Result<Value> {
+            self.0(id).ok_or_else(|| Failure::internal("a column without a value"))
+        }
+    }
+    if !is_plain(expr) {
+        return None;
+    }
+    // A kernel may return a string in another form than its type has, which an array would convert.
+    value(expr, &Row(column)).ok().filter(|result| match expr {
+        Expr::Call {
+            returns: DataType::Text(_),
+            ..
+        } => matches!(result, Value::Text(_)),
+        Expr::Call {
+            returns: DataType::Jsonb,
+            ..
+        } => matches!(result, Value::Jsonb(_)),
+        _ => true,
+    })
+}
+
+/// Whether an expression has only columns, constants, casts and strict calls whose values an array would not change.
+fn is_plain(expr: &Expr) -> bool {
+    is_same_in_arrow(&expr.data_type())
+        && match expr {
+            Expr::Column { .. } | Expr::Constant(..) => true,
+            Expr::Cast { operand, .. } => is_plain(operand),
+            Expr::Call {
+                function,
+                arguments,
+                returns,
+            } => {
+                let has_row_form = match function.kernel {
+                    Kernel::Row(_) => {
+                        !may_be_long(returns)
+                            || matches!(returns, DataType::Text(None) | DataType::Jsonb)
+                    }
+                    Kernel::Array(_) => matches!(
+                        (function.name, returns),
+                        ("+" | "-", DataType::Int4 | DataType::Int8)
+                    ),
+                    _ => false,
+                };
+                function.strict && has_row_form && arguments.iter().all(is_plain)
+            }
+            _ => false,
+        }
+}
+
+/// Whether values of the type stay the same when they are stored in an Arrow array and read back. This is false for
+/// `numeric` (trailing zeros can be lost), `interval` (Arrow's range differs) and `char(n)` (blank padding).
+pub fn is_same_in_arrow(data_type: &DataType) -> bool {
+    match data_type {
+        // What is shown has blanks that the row has not.
+        DataType::Numeric(_)
+        | DataType::WideNumeric(..)
+        | DataType::Interval
+        | DataType::Char(_) => false,
+        DataType::Rounded(of, _) => is_same_in_arrow(&of.data_type()),
+        DataType::Bool
+        | DataType::Int2
+        | DataType::Int4
+        | DataType::Int8
+        | DataType::Float4
+        | DataType::Float8
+        | DataType::Text(_)
+        | DataType::Bytea
+        | DataType::Uuid
+        | DataType::Date
+        | DataType::Timestamp
+        | DataType::TimestampTz
+        | DataType::Jsonb
+        | DataType::Vector(_)
+        | DataType::Geometry(_)
+        | DataType::Geography(_)
+        | DataType::Array(_)
+        | DataType::Record(_)
+        | DataType::Logical(_) => true,
+    }
+}
+
 fn value(expr: &Expr, inputs: &impl Inputs) -> Result<Value> {
     match expr {
+        Expr::Column { id, .. } => inputs.column(*id),
         Expr::Parameter(index, _) => inputs.parameter(*index),
         Expr::Constant(value, _) => Ok(value.clone()),
         Expr::Call {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{Get, GetRow, OutputColumn};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::fold::Given;
-use nodedb_expr::expr::scalar::is_same_in_arrow;
+use nodedb_expr::expr::simple::is_same_in_arrow;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{Query, Scan};
 use nodedb_expr::size::encoded::may_expand;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::expression::{Rewrite, RowRewrite, RowTest};
 use nodedb_expr::expr::compiled::positioned;
-use nodedb_expr::expr::{ColumnId, Expr, eval, scalar};
+use nodedb_expr::expr::{ColumnId, Expr, eval, simple};
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::row::{RowView, ValueRef, encode};
 use nodedb_types::{Collection, DataType, Failure, Result, budget};
@@ -172,7 +172,7 @@ impl Change {
         };
         for (column, e) in assignments {
             let data_type = &self.types[*column];
-            let quick = scalar::value(e, &read).filter(|_| e.data_type() == *data_type);
+            let quick = simple::of_row(e, &read).filter(|_| e.data_type() == *data_type);
             values[*column] = match quick {
                 Some(value) => value,
                 None => value_at(&eval::evaluate(e, input()?)?, 0, data_type)?,

@@ -1,7 +1,7 @@
 //! The fast path for one row against evaluation over arrays.
 
 use nodedb_expr::batch::{rows_only, single};
-use nodedb_expr::expr::{Expr, eval, scalar};
+use nodedb_expr::expr::{Expr, eval, simple};
 use nodedb_expr::function::{Argument, Returns, cast, reference};
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::{DataType, Value};
@@ -52,7 +52,7 @@ fn constants(data_type: DataType) -> Vec<Expr> {
 
 /// Whether the fast path has an answer. Fails when that differs.
 fn is_answered(expr: &Expr) -> bool {
-    let Some(quick) = scalar::value(expr, &|_| None) else {
+    let Some(quick) = simple::of_row(expr, &|_| None) else {
         return false;
     };
     let array = eval::evaluate(expr, &rows_only(1).unwrap());
