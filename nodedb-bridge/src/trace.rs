@@ -19,6 +19,9 @@ use nodedb_types::{CommitTs, Failure};
 
 use crate::clock::TimeSource;
 
+/// Bytes at the end of a statement in which its comment is looked for.
+const COMMENT_BYTES_MAX: usize = 2048;
+
 /// Spans that wait for the exporter, and commits that wait to be sorted in.
 const QUEUED_MAX: usize = 16 << 10;
 /// The maximum number of traced commits that are remembered, so that consumers can continue their traces.
@@ -33,6 +36,15 @@ pub struct SpanContext {
 }
 
 impl SpanContext {
+    /// Reads the context in the last comment of a statement, as in `… /*traceparent='00-…'*/`.
+    pub fn in_comment(text: &str) -> Option<SpanContext> {
+        let text = text.strip_suffix("*/")?;
+        let end = &text[text.floor_char_boundary(text.len().saturating_sub(COMMENT_BYTES_MAX))..];
+        let (_, comment) = end.rsplit_once("/*")?;
+        let (_, value) = comment.split_once("traceparent='")?;
+        SpanContext::read(value.split_once('\'')?.0)
+    }
+
     /// Reads the value of a `traceparent` header. `None` if it is malformed.
     pub fn read(text: &str) -> Option<SpanContext> {
         let mut parts = text.split('-');
@@ -327,5 +339,20 @@ mod tests {
         ] {
             assert_eq!(SpanContext::read(&wrong), None, "{wrong}");
         }
+    }
+
+    #[test]
+    fn only_the_last_comment_counts() {
+        let value = "traceparent='00-0000000000000000000000000000abcd-00000000000000ef-01'";
+        let found = SpanContext::in_comment(&format!("SELECT 1 /*route='x',{value}*/"));
+        assert_eq!(found.map(|context| context.span_id), Some(0xef));
+        assert_eq!(
+            SpanContext::in_comment(&format!("SELECT $$ /*{value}*/ $$")),
+            None
+        );
+        assert_eq!(
+            SpanContext::in_comment(&format!("SELECT /*{value}*/ 1 /* other */")),
+            None
+        );
     }
 }

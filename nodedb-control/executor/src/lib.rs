@@ -5,6 +5,8 @@
 
 mod explain;
 mod ledger;
+#[cfg(test)]
+mod merge_tests;
 mod run;
 
 pub use explain::{Analyzed, Estimates, Explained, explain};

@@ -13,9 +13,6 @@ use nodedb_sql::parse::{Parsed, Statement};
 
 use super::Session;
 
-/// Bytes at the end of a statement in which its comment is looked for.
-const COMMENT_BYTES_MAX: usize = 2048;
-
 #[derive(Default)]
 pub(super) struct Tracing {
     /// Of the request that the listener serves.
@@ -34,15 +31,6 @@ impl Tracing {
     pub fn set_current(&self, span: Option<&Span>) {
         *self.current.borrow_mut() = span.map(Span::as_parent);
     }
-}
-
-/// The context in `… /*traceparent='00-…'*/`.
-fn in_comment(text: &str) -> Option<SpanContext> {
-    let text = text.strip_suffix("*/")?;
-    let end = &text[text.floor_char_boundary(text.len().saturating_sub(COMMENT_BYTES_MAX))..];
-    let (_, comment) = end.rsplit_once("/*")?;
-    let (_, value) = comment.split_once("traceparent='")?;
-    SpanContext::read(value.split_once('\'')?.0)
 }
 
 /// `SELECT`, `INSERT`, `CREATE TABLE` and the like.
@@ -67,7 +55,9 @@ impl Session {
     #[inline]
     pub(super) fn trace_statement(&self, parsed: &Parsed) -> Option<Span> {
         let tracer = self.worker.node.tracer.get()?;
-        let mut span = self.begin_span(tracer, in_comment(&parsed.text), || operation(parsed))?;
+        let mut span = self.begin_span(tracer, SpanContext::in_comment(&parsed.text), || {
+            operation(parsed)
+        })?;
         // Other statements can hold secrets.
         if matches!(
             parsed.statement,
@@ -128,22 +118,5 @@ impl Session {
     /// Call it when a transaction begins without a SQL statement.
     pub(super) fn trace_transaction(&self) {
         self.inner.tracing.of_transaction.set(None);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_the_last_comment_counts() {
-        let value = "traceparent='00-0000000000000000000000000000abcd-00000000000000ef-01'";
-        let found = in_comment(&format!("SELECT 1 /*route='x',{value}*/"));
-        assert_eq!(found.map(|context| context.span_id), Some(0xef));
-        assert_eq!(in_comment(&format!("SELECT $$ /*{value}*/ $$")), None);
-        assert_eq!(
-            in_comment(&format!("SELECT /*{value}*/ 1 /* other */")),
-            None
-        );
     }
 }

@@ -3,7 +3,7 @@
 /// The memory of one value in an array or object, with the spare capacity of that container.
 pub const VALUE_BYTES: usize = 2 * size_of::<serde_json::Value>();
 /// The first allocation of an array or object has room for several values.
-const CONTAINER_BYTES: usize = 3 * VALUE_BYTES;
+pub const CONTAINER_BYTES: usize = 3 * VALUE_BYTES;
 
 /// Returns the bytes that the arrays and objects of `json` take as a [`serde_json::Value`], down to a depth of `levels`.
 pub fn decoded_bytes(json: &[u8], levels: usize) -> usize {
@@ -30,16 +30,4 @@ fn closing_quote(json: &[u8], mut at: usize) -> usize {
         at += if json[at] == b'\\' { 2 } else { 1 };
     }
     at
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn strings_and_inner_levels_are_not_counted() {
-        let json = br#"["\",[\\", [1, 2]]"#;
-        assert_eq!(decoded_bytes(json, 1), CONTAINER_BYTES + VALUE_BYTES);
-        assert_eq!(decoded_bytes(json, 2), 2 * (CONTAINER_BYTES + VALUE_BYTES));
-    }
 }

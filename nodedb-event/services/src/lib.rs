@@ -21,7 +21,7 @@
 //! | `listing`, `end_users`, `functions`, `statements` | the views, functions and statements that control passes on |
 
 pub mod analyze;
-mod consumer;
+pub mod consumer;
 mod embedding;
 mod end_users;
 mod functions;

@@ -62,6 +62,7 @@ type Rule = fn(&Tree) -> Vec<Problem>;
 const RULES: &[(&str, Rule)] = &[
     ("headers", modules::headers),
     ("doc examples", modules::doc_examples),
+    ("unit tests", modules::unit_tests),
     ("file names and sizes", modules::names_and_sizes),
     ("order of modules", layers::check),
     ("banned calls", calls::check),

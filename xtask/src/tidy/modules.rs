@@ -59,6 +59,27 @@ pub(crate) fn doc_examples(tree: &Tree) -> Vec<Problem> {
     problems
 }
 
+/// A crate with `test = false` has no unit test, because nothing would run it.
+pub(crate) fn unit_tests(tree: &Tree) -> Vec<Problem> {
+    let is_off = |path: &str| {
+        let manifest = path
+            .split_once("/src/")
+            .map(|(name, _)| format!("{name}/Cargo.toml"));
+        let manifest = manifest.and_then(|manifest| tree.get(&manifest));
+        manifest.is_some_and(|own| own.text.lines().any(|line| line == "test = false"))
+    };
+    let files = tree.rust().filter(|(path, _)| is_off(path));
+    let problem = |(path, file): (&str, &File)| {
+        let at = file
+            .lines
+            .iter()
+            .position(|line| line.code.contains("#[test]"))?;
+        let fix = "move it to a crate above, or remove `test = false` from the manifest";
+        Some(Problem::new(path, at + 1, "this test is never run", fix))
+    };
+    files.filter_map(problem).collect()
+}
+
 /// Long files and drawers.
 pub(crate) fn names_and_sizes(tree: &Tree) -> Vec<Problem> {
     let mut problems = Vec::new();
@@ -225,6 +246,17 @@ mod tests {
             ("b/src/lib.rs", example),
         ]);
         assert_eq!(paths(&doc_examples(&tree)), ["a/src/lib.rs"]);
+    }
+
+    #[test]
+    fn a_unit_test_needs_a_crate_that_runs_it() {
+        let tree = Tree::of(&[
+            ("a/b/Cargo.toml", "test = false"),
+            ("a/b/src/lib.rs", "#[test]"),
+            ("a/Cargo.toml", "doctest = false"),
+            ("a/src/lib.rs", "#[test]"),
+        ]);
+        assert_eq!(paths(&unit_tests(&tree)), ["a/b/src/lib.rs"]);
     }
 
     #[test]

@@ -17,7 +17,7 @@
 pub(crate) mod dead_letters;
 mod failure;
 pub(crate) mod feeds;
-mod postponed;
+pub mod postponed;
 pub(crate) mod runner;
 mod trace;
 
@@ -51,7 +51,7 @@ pub(crate) trait Source {
     async fn wait(&mut self, worker: &Rc<Worker>) -> Result<()>;
 }
 
-pub(crate) struct Batch<E> {
+pub struct Batch<E> {
     pub events: Vec<E>,
     /// For each event in the batch, the stream position from which the consumer resumes after processing that event.
     pub positions: Vec<Position>,

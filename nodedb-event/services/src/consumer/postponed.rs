@@ -10,14 +10,14 @@ use nodedb_types::CommitTs;
 use super::Batch;
 
 /// With so many bytes of postponed events, a consumer reads no new events.
-const BYTES_MAX: usize = 32 << 20;
+pub const BYTES_MAX: usize = 32 << 20;
 /// The pause between two passes over the postponed events is this multiple of the last pass, within the bounds below.
-const PAUSE_FACTOR: u64 = 4;
-const PAUSE_NS_MIN: u64 = 250_000_000;
+pub const PAUSE_FACTOR: u64 = 4;
+pub const PAUSE_NS_MIN: u64 = 250_000_000;
 const PAUSE_NS_MAX: u64 = 10_000_000_000;
 
 /// The postponed events of one consumer, and the time of the next pass over them.
-pub(super) struct Postponed<E> {
+pub struct Postponed<E> {
     /// In commit order, each with the position before its commit.
     events: Vec<(E, Position)>,
     bytes: usize,
@@ -72,28 +72,5 @@ impl<E> Postponed<E> {
             batch.positions.push(position);
         }
         self.began_ns = Some(now_ns);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn events_return_after_a_pause_that_grows_with_the_pass() {
-        let (mut postponed, mut batch) = (Postponed::<u8>::default(), Batch::<u8>::default());
-        postponed.push(1, CommitTs(5), BYTES_MAX);
-        postponed.push(2, CommitTs(7), 1);
-        postponed.refill(&mut batch, 0);
-        assert!(batch.events.is_empty() && postponed.is_full());
-        assert_eq!(postponed.oldest(), Some(Position::at(CommitTs(5))));
-
-        postponed.refill(&mut batch, PAUSE_NS_MIN);
-        assert_eq!(batch.events, vec![1_u8, 2]);
-        assert!(postponed.oldest().is_none() && !postponed.is_full());
-
-        postponed.push(2, CommitTs(7), 1);
-        postponed.refill(&mut Batch::default(), 2 * PAUSE_NS_MIN);
-        assert_eq!(postponed.due_ns(), Some((2 + PAUSE_FACTOR) * PAUSE_NS_MIN));
     }
 }

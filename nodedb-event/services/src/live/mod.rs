@@ -11,7 +11,7 @@
 //! | `watch` | the registration with the cores and the event plane |
 
 mod query;
-mod result;
+pub mod result;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};

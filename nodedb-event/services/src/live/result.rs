@@ -49,7 +49,7 @@ pub struct Event {
 /// A result row of a live query, represented by the hashes of its key and values, and by its location in the result
 /// batches.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Seen {
+pub struct Seen {
     pub key: u128,
     pub digest: u128,
     pub values: (usize, usize),
@@ -148,7 +148,7 @@ struct Held {
 }
 
 #[derive(Default)]
-pub(super) struct ResultSet {
+pub struct ResultSet {
     rows: HashMap<u128, Held>,
     last_id: u64,
 }
@@ -211,7 +211,7 @@ impl ResultSet {
 
     /// Replaces the whole result and returns the events for the client: first those of the rows that leave, then the others
     /// in result order.
-    pub(super) fn replace(&mut self, rows: &[Seen], is_ordered: bool) -> Vec<Event> {
+    pub fn replace(&mut self, rows: &[Seen], is_ordered: bool) -> Vec<Event> {
         let mut old = std::mem::replace(&mut self.rows, HashMap::with_capacity(rows.len()));
         let known: Vec<_> = rows.iter().map(|row| old.remove(&row.key)).collect();
         let mut events: Vec<_> = old.into_values().map(leave).collect();
@@ -255,36 +255,4 @@ fn longest_ascending(numbers: &[Option<usize>]) -> Vec<bool> {
         marked[at] = true;
     }
     marked
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_row_that_moves_is_one_event() {
-        let seen = |keys: &[u128]| {
-            let row = |key: &u128| Seen {
-                key: *key,
-                digest: 0,
-                values: (0, 0),
-            };
-            keys.iter().map(row).collect::<Vec<_>>()
-        };
-        let mut result = ResultSet::default();
-        assert_eq!(result.replace(&seen(&[1, 2, 3, 4]), true).len(), 4);
-        let events = result.replace(&seen(&[2, 3, 1, 5]), true);
-        let events: Vec<_> = events
-            .iter()
-            .map(|e| (e.kind.name(), e.id, e.after))
-            .collect();
-        assert_eq!(
-            events,
-            [
-                ("leave", 4, None),
-                ("change", 1, Some(3)),
-                ("enter", 5, Some(1))
-            ]
-        );
-    }
 }
