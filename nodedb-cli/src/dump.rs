@@ -92,7 +92,7 @@ pub async fn run(dump: &Dump) -> Result<Exit> {
         // Rows are written in large pieces.
         return write(&client, dump, &mut std::io::stdout().lock()).await;
     };
-    crate::files::check_replaceable(path)?;
+    nodedb_files::output::check_replaceable(path)?;
     // A dump that was cut off does not have the name of a whole one.
     let part = path.with_added_extension("part");
     let written = write_file(&client, dump, &part).await;

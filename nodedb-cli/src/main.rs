@@ -10,7 +10,6 @@ mod dump;
 mod embedded;
 mod exit;
 mod ffi;
-mod files;
 mod generate;
 mod load;
 mod login;

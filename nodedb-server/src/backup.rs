@@ -22,7 +22,7 @@ use nodedb_data::core::run::IoChoice;
 use nodedb_types::datetime::{format_timestamptz, parse_timestamptz};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use crate::bucket::Location;
+use nodedb_files::location::Location;
 use crate::data_dir::{self, Manifest, refuse_url, with_io};
 
 pub use encryption::Keys;

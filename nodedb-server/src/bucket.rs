@@ -4,7 +4,6 @@
 //! endpoint and the credentials come only from the `AWS_*` variables of the process, and no message repeats them (O6).
 
 mod digest;
-mod url;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -16,6 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use nodedb_files::location::Url;
 use nodedb_types::{Failure, Result, SqlState};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::multipart::{MultipartStore, PartId};
@@ -24,8 +24,6 @@ use object_store::{
     Error, GetOptions, ObjectMeta, ObjectStore, ObjectStoreExt, PutMode, RetryConfig, UpdateVersion,
 };
 use tokio::runtime::Runtime;
-
-pub use url::{Location, Url};
 
 /// A request is sent so many times at most. The pause before each repetition is twice the one before.
 const TRIES_MAX: u32 = 7;

@@ -33,7 +33,7 @@ pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_expr::catalog::pruning::{Bounds, Pruning};
 pub use nodedb_expr::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
-pub use nodedb_protocol::{client_schema, text_file};
+pub use nodedb_protocol::client_schema;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};
 pub use sockets::Addresses;
 

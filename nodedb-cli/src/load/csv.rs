@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use nodedb_client::{Client, Value};
-use nodedb_server::text_file::csv::{Field, Records};
-use nodedb_server::text_file::{Lines, utf8};
+use nodedb_files::text::csv::{Field, Records};
+use nodedb_files::text::{Lines, utf8};
 
 use super::mapping::Mapping;
 use super::source::plain;

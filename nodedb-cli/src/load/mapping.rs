@@ -4,8 +4,8 @@ use std::io::Write;
 
 use anyhow::{Context, Result, bail};
 use nodedb_client::{Client, DataType, Value};
-use nodedb_server::text_file::sample::place_of;
-use nodedb_server::text_file::{Notation, names};
+use nodedb_files::text::sample::place_of;
+use nodedb_files::text::{Notation, names};
 use nodedb_types::quote::quoted;
 
 use super::quoted_relation;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, bail};
 use nodedb_client::{Client, Value};
-use nodedb_server::text_file::ndjson::{check_document, members, place, text_of};
-use nodedb_server::text_file::{Lines, utf8};
+use nodedb_files::text::ndjson::{check_document, members, place, text_of};
+use nodedb_files::text::{Lines, utf8};
 use nodedb_types::schema::DOCUMENT;
 
 use super::mapping::Mapping;

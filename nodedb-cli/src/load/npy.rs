@@ -11,7 +11,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use arrow::datatypes::{ArrowPrimitiveType, Float16Type};
 use nodedb_client::{Client, Value};
 
-use super::parquet_values::exact;
+use nodedb_files::parquet::values::exact;
 use super::watch::Progress;
 use super::{Loader, Rows, columns_of, quoted_relation};
 

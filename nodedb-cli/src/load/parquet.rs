@@ -1,16 +1,16 @@
-//! Imports a Parquet file. [`parquet_values`] converts its cells.
+//! Imports a Parquet file. [`values`] converts its cells.
 
 use std::sync::Arc;
 
 use anyhow::{Result, anyhow};
 use arrow::array::{ArrayRef, RecordBatch};
 use nodedb_client::{Client, Value};
+use nodedb_files::parquet::pages::CheckedBatches;
+use nodedb_files::parquet::values::{self, Nanoseconds};
 use parquet::arrow::ProjectionMask;
 use parquet::file::reader::ChunkReader;
 
 use super::mapping::Mapping;
-use super::parquet_pages::CheckedBatches;
-use super::parquet_values::{self, Nanoseconds};
 use super::watch::Progress;
 use super::{Loader, Rows};
 
@@ -25,7 +25,7 @@ pub async fn parquet<R: ChunkReader + 'static>(
     mapping: &Mapping,
     progress: &Arc<Progress>,
 ) -> Result<u64> {
-    let footer = parquet_values::footer(&source)?;
+    let footer = values::footer(&source)?;
     let total = u64::try_from(footer.metadata().file_metadata().num_rows()).ok();
     let fields = footer.schema().fields();
     let names: Vec<String> = fields.iter().map(|field| field.name().clone()).collect();
@@ -64,7 +64,7 @@ impl Rows for Batches {
             }
         };
         let cell = |(at, column): (usize, &ArrayRef)| {
-            parquet_values::read(
+            values::read(
                 column,
                 self.next,
                 loader.data_type(at),

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use nodedb_client::{Client, DataType, Value};
-use nodedb_server::text_file::shape::Shape;
+use nodedb_files::text::shape::Shape;
 
 use super::quoted_relation;
 

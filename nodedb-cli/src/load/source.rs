@@ -9,12 +9,13 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
 use nodedb_client::{Client, DataType, Failure};
-use nodedb_server::text_file::sample::{Sample, Source};
-use nodedb_server::text_file::{Codec, Lines, TextFormat, decompressed};
+use nodedb_files::parquet::values;
+use nodedb_files::text::sample::{Sample, Source};
+use nodedb_files::text::{Codec, Lines, TextFormat, decompressed};
 
 use super::mapping::{Mapping, MappingOptions, is_missing};
 use super::watch::Progress;
-use super::{csv, ndjson, npy, parquet, parquet_values};
+use super::{csv, ndjson, npy, parquet};
 
 /// What a file holds.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
@@ -73,7 +74,7 @@ fn seekable(first: &[u8], mut file: File) -> Result<File> {
 /// The columns of a file with their types. A text file is read to its end, so every row fits.
 fn columns(file: File, format: FileFormat, mapping: &Mapping) -> Result<Vec<(String, DataType)>> {
     if format == FileFormat::Parquet {
-        let all = parquet_values::columns(&parquet_values::footer(&file)?).into_iter();
+        let all = values::columns(&values::footer(&file)?).into_iter();
         return Ok(all
             .map(|(name, of)| (name, of.unwrap_or(DataType::Text(None))))
             .collect());

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use clap::{Args, Subcommand};
-use nodedb_server::text_file::names::normalized;
+use nodedb_files::text::names::normalized;
 
 use crate::exit::Exit;
 use crate::sql_file::{self, Statement};

@@ -18,7 +18,6 @@ pub mod outbound;
 pub mod pgwire;
 pub mod relayed;
 pub mod sql_ports;
-pub mod text_file;
 pub mod tls;
 
 pub use listener::{admission, login, proxies, relay, shared, stream};

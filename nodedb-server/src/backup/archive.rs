@@ -20,7 +20,8 @@ use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 use super::node::{NodeBackups, remove_garbage, repair, report};
 use super::storage::{Storage, in_use, warn_of_skipped};
-use crate::bucket::{Location, receive};
+use crate::bucket::receive;
+use nodedb_files::location::Location;
 
 /// How long a server that stops waits for the archive to store the rest of the log.
 const LAST_ROUND_MAX: Duration = Duration::from_secs(10);

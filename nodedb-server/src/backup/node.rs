@@ -24,7 +24,7 @@ use super::cores::NodeCores;
 use super::settings::BackupConfig;
 use super::storage::{Storage, replace_file, warn_of_skipped};
 use super::{Keys, with_time};
-use crate::bucket::Location;
+use nodedb_files::location::Location;
 use crate::data_dir::{random_word, with_io};
 
 pub(super) const HISTORY: &str = "backups";

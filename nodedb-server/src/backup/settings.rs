@@ -6,7 +6,7 @@ use std::time::Duration;
 use nodedb_bridge::reloadable::Reloadable;
 use nodedb_query::settings::parse_duration;
 
-use crate::bucket::Location;
+use nodedb_files::location::Location;
 
 /// The settings of backups and of the continuous archive.
 #[derive(Clone, PartialEq, Debug)]

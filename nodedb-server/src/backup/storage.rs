@@ -18,7 +18,8 @@ use nodedb_data::backup::{check_wanted, damaged};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encryption::{Encrypted, Keys};
-use crate::bucket::{Bucket, Location, READ_BYTES_MAX, Url};
+use crate::bucket::{Bucket, READ_BYTES_MAX};
+use nodedb_files::location::{Location, Url};
 use crate::data_dir::{self, random_word};
 
 /// The folder in which each node of a cluster has an archive of its own, named by its id.

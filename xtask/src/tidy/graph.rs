@@ -23,6 +23,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ("nodedb-sql", "types"),
     ("nodedb-sync", ""),
     ("nodedb-expr", "types bridge sql"),
+    ("nodedb-files", "types expr"),
     ("nodedb-planner", "types bridge expr"),
     ("nodedb-executor", "types bridge expr planner"),
     ("nodedb-query", "types bridge sql expr planner"),
@@ -44,7 +45,7 @@ const ALLOWED: &[(&str, &str)] = &[
     ),
     (
         "nodedb-protocol",
-        "types bridge sql expr executor query transaction ddl control services sync",
+        "types bridge sql expr files executor query transaction ddl control services sync",
     ),
     (
         "nodedb-redis",
@@ -54,9 +55,9 @@ const ALLOWED: &[(&str, &str)] = &[
     (
         "nodedb-server",
         "types bridge data event cluster sql expr executor query dispatch transaction control services protocol redis \
-         client",
+         files client",
     ),
-    ("nodedb-cli", "types client server"),
+    ("nodedb-cli", "types files client server"),
     ("nodedb-ffi", "types client protocol server"),
     (TESTING, ""),
     ("xtask", ""),
@@ -74,7 +75,7 @@ const NAMED_ONLY_BY: &[(&str, &[&str])] = &[
     ("openraft", &["nodedb-cluster"]),
     ("anyhow", &["nodedb-cli", "xtask"]),
     ("mlua", &["nodedb-redis"]),
-    ("parquet", &["nodedb-cli"]),
+    ("parquet", &["nodedb-files", "nodedb-cli"]),
 ];
 
 /// Foreign crates (by prefix) that a crate must not reach: a core has no executor but its own, and
@@ -85,6 +86,7 @@ const NOT_REACHED: &[(&str, &[&str])] = &[
     ("nodedb-data", &["datafusion", "sqlparser", "tokio"]),
     ("nodedb-sync", &["arrow", "sqlparser", "tokio"]),
     ("nodedb-query", &["datafusion"]),
+    ("nodedb-files", &["datafusion", "object_store"]),
     ("nodedb-event", &["datafusion", "sqlparser"]),
     ("nodedb-client", &["datafusion", "sqlparser"]),
 ];

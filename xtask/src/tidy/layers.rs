@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cli",
-        "allocator ffi load render split exit files backup login serve cluster config doctor dump \
+        "allocator ffi load render split exit backup login serve cluster config doctor dump \
          embedded salvage shell demo generate manual script transfer words sql_file migrate schema",
     ),
     (
@@ -62,6 +62,10 @@ const ORDERS: &[(&str, &str)] = &[
          aggregate expr",
     ),
     (
+        "nodedb-control/files",
+        "location bucket text format parquet remote output npy table",
+    ),
+    (
         "bindings/ffi",
         "answer process search connection reader handles ffi",
     ),
@@ -71,7 +75,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/protocol",
-        "arrow_stream buffers client_certificate client_schema network text_file tls listener outbound line otlp \
+        "arrow_stream buffers client_certificate client_schema network tls listener outbound line otlp \
          pgwire http native relayed sql_ports",
     ),
     (
@@ -100,7 +104,7 @@ const ORDERS: &[(&str, &str)] = &[
          budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
          arrow_map audit schema sequence wire",
     ),
-    ("xtask", "dist header soak tidy"),
+    ("xtask", "copies dist header soak tidy"),
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {

@@ -5,7 +5,7 @@
 
 use std::io::Write;
 
-use nodedb_server::text_file::exact;
+use nodedb_files::text::exact;
 use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::{DataType, text};
 use rusqlite::types::ValueRef;

@@ -14,9 +14,9 @@ use nodedb_types::delimited::Dialect;
 use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
 use tokio::sync::mpsc;
 
-use crate::text_file::sample::{Reader, Sample, Source, in_row, next_object, position};
-use crate::text_file::shape::Shape;
-use crate::text_file::{Lines, Notation, TextFormat, decompressed, malformed, names, ndjson, utf8};
+use nodedb_files::text::sample::{Reader, Sample, Source, in_row, next_object, position};
+use nodedb_files::text::shape::Shape;
+use nodedb_files::text::{Lines, Notation, TextFormat, decompressed, malformed, names, ndjson, utf8};
 
 /// Longest row of a text file, bytes.
 const RECORD_BYTES_MAX: usize = 8 << 20;

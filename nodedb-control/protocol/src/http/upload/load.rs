@@ -21,9 +21,9 @@ use tokio::sync::mpsc::Receiver;
 use super::file::{Format, Piece, Target, Wanted, broken_off};
 use super::{Upload, invalid};
 use crate::http::cancel::Named;
-use crate::text_file::TextFormat;
-use crate::text_file::names::matching;
-use crate::text_file::shape::Shape;
+use nodedb_files::text::TextFormat;
+use nodedb_files::text::names::matching;
+use nodedb_files::text::shape::Shape;
 
 /// Longest name of a type, bytes.
 const TYPE_BYTES_MAX: usize = 256;

@@ -36,7 +36,7 @@ use super::influx::parameters;
 use super::routes::Segment;
 use super::{Server, failed, hex, problem, received, trace};
 use crate::login::Admitted;
-use crate::text_file::{Notation, TextFormat, names};
+use nodedb_files::text::{Notation, TextFormat, names};
 use file::{File, Format, Preview};
 
 /// How long an upload is kept, and how long it may take to arrive.

@@ -2,7 +2,7 @@
 
 use arrow::array::ArrayRef;
 use arrow::datatypes::DataType as Arrow;
-use nodedb_server::{Bounds, Pruning};
+use nodedb_expr::catalog::pruning::{Bounds, Pruning};
 use nodedb_types::DataType;
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
@@ -10,7 +10,7 @@ use parquet::basic::{ColumnOrder, Type as Physical};
 use parquet::file::metadata::RowGroupMetaData;
 
 use super::Columns;
-use crate::load::parquet_values::{self, Nanoseconds};
+use crate::parquet::values::{self, Nanoseconds};
 
 /// Returns the numbers of the row groups that may have rows for which `pruning` holds.
 pub(super) fn row_groups(
@@ -57,7 +57,7 @@ fn bounds(
         && matches!(data_type, DataType::Text(_))
             == (*converter.arrow_field().data_type() == Arrow::Utf8View);
     let value = |array: parquet::errors::Result<ArrayRef>| {
-        parquet_values::read(&array.ok()?, 0, data_type, Nanoseconds::Truncated).ok()
+        values::read(&array.ok()?, 0, data_type, Nanoseconds::Truncated).ok()
     };
     let range =
         || value(converter.row_group_mins([group])).zip(value(converter.row_group_maxes([group])));

@@ -1,15 +1,15 @@
 //! Text files as tables: CSV and TSV with a header, and NDJSON.
 //!
-//! Column types are inferred from the first [`SAMPLE_ROWS`] rows ([`nodedb_server::text_file`]). A later value that its column's
+//! Column types are inferred from the first [`SAMPLE_ROWS`] rows ([`crate::text`]). A later value that its column's
 //! type cannot hold unchanged fails the statement.
 
 use std::sync::Arc;
 
-use nodedb_server::Pieces;
-use nodedb_server::text_file::sample::{
+use nodedb_expr::catalog::Pieces;
+use crate::text::sample::{
     Reader, SAMPLE_ROWS, Source, in_row, next_object, position,
 };
-use nodedb_server::text_file::{Written, ndjson, utf8};
+use crate::text::{Written, ndjson, utf8};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text as values};
 

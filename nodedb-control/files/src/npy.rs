@@ -10,11 +10,11 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use arrow::array::RecordBatch;
-use nodedb_server::{FileWriter, ResultColumn};
+use nodedb_expr::catalog::{FileWriter, ResultColumn};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::output::Output;
+use crate::output::Output;
 use crate::load::npy::MAGIC;
 
 /// The values begin here. It is a multiple of 64, as the format asks, with room for [`AXES_MAX`] lengths.

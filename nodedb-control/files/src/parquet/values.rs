@@ -21,7 +21,7 @@ use arrow::array::types::{
 };
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, Schema, TimeUnit};
-use nodedb_server::text_file::exact as exactly;
+use crate::text::exact as exactly;
 use nodedb_types::datetime::{DAY_US, check_timestamp, is_finite};
 use nodedb_types::limits::VECTOR_DIMENSIONS_MAX;
 use nodedb_types::numeric::{DIGITS_MAX, Numeric};
@@ -33,7 +33,7 @@ use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::basic::{LogicalType, Type as Physical};
 use parquet::file::reader::ChunkReader;
 
-use super::parquet_limits::check_file;
+use super::limits::check_file;
 
 const NANOS_PER_MICRO: i64 = 1_000;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;

@@ -21,7 +21,7 @@ impl Destination {
                 Output::create(path).map(|(output, file)| Destination::Local(output, file))
             }
             Location::Bucket(url) => Ok(Destination::Bucket(
-                super::remote::bucket(url)?.upload(&url.key),
+                crate::remote::bucket(url)?.upload(&url.key),
             )),
         }
     }

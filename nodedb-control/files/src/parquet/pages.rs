@@ -19,7 +19,7 @@ use parquet::file::metadata::{ParquetMetaData, RowGroupMetaData};
 use parquet::file::reader::{ChunkReader, SerializedPageReader};
 use parquet::schema::types::{ColumnDescPtr, ColumnDescriptor};
 
-use super::parquet_limits::{CheckedPages, check_memory, require, signed, unsigned};
+use super::limits::{CheckedPages, check_memory, require, signed, unsigned};
 
 /// The decoded size of a string, beside its characters.
 const VIEW_BYTES: u64 = 16;

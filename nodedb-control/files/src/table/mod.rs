@@ -18,13 +18,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nodedb_server::bucket::{Location, Url};
-use nodedb_server::text_file::sample::{Sample, place_of};
-use nodedb_server::{FileWriter, Files, Pieces, Pruning, ResultColumn, VirtualTable};
+use crate::text::sample::{Sample, place_of};
+use nodedb_expr::catalog::pruning::Pruning;
+use nodedb_expr::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
 pub use output::check_replaceable;
 
-use crate::load::parquet_values::Nanoseconds;
+use crate::parquet::values::Nanoseconds;
 use crate::load::source::{FileFormat, by_ending, lines};
 
 /// A statement keeps so many bytes of the footers that it has fetched for their columns. A scan fetches the others again.

@@ -2,7 +2,7 @@
 //!
 //! The decoder allocates by declared counts and recurses over the schema. A failed allocation or a stack overflow aborts
 //! the process. So the footer and each page header are walked first, in Thrift's compact protocol. The field numbers are
-//! those of `parquet.thrift`. [`super::parquet_pages`] checks the content of pages.
+//! those of `parquet.thrift`. [`super::pages`] checks the content of pages.
 
 use std::io::{self, Cursor, Read};
 use std::sync::{Arc, Mutex, PoisonError};

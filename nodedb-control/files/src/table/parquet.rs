@@ -1,4 +1,4 @@
-//! Reads and writes Parquet files. [`parquet_values`] maps their columns to SQL types.
+//! Reads and writes Parquet files. [`values`] maps their columns to SQL types.
 //!
 //! Types that Parquet lacks are written as text: numerics without a scale, intervals, uuids, arrays and spatial types.
 
@@ -11,7 +11,7 @@ use arrow::compute::cast;
 use arrow::datatypes::Decimal128Type;
 use arrow::datatypes::{DataType as Arrow, Field, Schema};
 use nodedb_server::bucket::Location;
-use nodedb_server::{FileWriter, Pieces, ResultColumn};
+use nodedb_expr::catalog::{FileWriter, Pieces, ResultColumn};
 use nodedb_types::arrow_map::{self, BatchBuilder, arrow_type, value_at};
 use nodedb_types::numeric::DECIMAL_NAN;
 use nodedb_types::value::Element;
@@ -22,11 +22,11 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 use parquet::file::reader::ChunkReader;
 
-use super::output::Destination;
+use crate::output::Destination;
 use super::{Columns, Scan, places, statistics};
-use crate::load::parquet_pages::CheckedBatches;
-use crate::load::parquet_values::{self, Nanoseconds};
-use nodedb_server::text_file::sample::place_of;
+use crate::parquet::pages::CheckedBatches;
+use crate::parquet::values::{self, Nanoseconds};
+use crate::text::sample::place_of;
 
 /// Rows of a piece.
 const PIECE_ROWS: usize = 8192;
@@ -106,10 +106,10 @@ pub(super) struct Survey {
 
 impl Survey {
     pub(super) fn add(&mut self, file: impl ChunkReader + 'static) -> Result<()> {
-        let footer = decoded(|| parquet_values::footer(&file))?;
+        let footer = decoded(|| values::footer(&file))?;
         let rows = footer.metadata().file_metadata().num_rows();
         self.rows = self.rows.saturating_add(rows.try_into().unwrap_or(0));
-        let (names, types): (Vec<_>, Vec<_>) = parquet_values::columns(&footer).into_iter().unzip();
+        let (names, types): (Vec<_>, Vec<_>) = values::columns(&footer).into_iter().unzip();
         for (at, own) in types.into_iter().enumerate() {
             match place_of(&names, at, &self.names) {
                 Some(place) => {
@@ -158,8 +158,8 @@ pub(super) fn read(
     announce: impl FnOnce(Vec<Vec<Range<u64>>>),
 ) -> Result<Pieces> {
     let (columns, wanted) = (&scan.columns, &scan.wanted);
-    let footer = decoded(|| parquet_values::footer(&file))?;
-    let (names, own): (Vec<_>, Vec<_>) = parquet_values::columns(&footer).into_iter().unzip();
+    let footer = decoded(|| values::footer(&file))?;
+    let (names, own): (Vec<_>, Vec<_>) = values::columns(&footer).into_iter().unzip();
     let places = places(columns, wanted, &names)?;
     for (at, place) in wanted.iter().zip(&places) {
         let (name, to) = &columns[*at];
@@ -355,7 +355,7 @@ fn converted(array: &ArrayRef, data_type: &DataType, nanos: Nanoseconds) -> Resu
     }
     let mut builder = BatchBuilder::new(&[(String::new(), *data_type)]);
     for row in 0..array.len() {
-        let value = parquet_values::read(array, row, data_type, nanos)?;
+        let value = values::read(array, row, data_type, nanos)?;
         builder.push_value(0, &value)?;
         builder.end_row();
     }

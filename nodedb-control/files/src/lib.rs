@@ -1,0 +1,18 @@
+//! Files as tables: the readers of Parquet, CSV, TSV and NDJSON, and the writers of Parquet and `.npy`.
+//!
+//! [`FileTables`] serves the paths in statements. Uploads and `ndb import` use the readers in [`text`] and [`parquet`]
+//! directly. A [`location`] is on this machine or in a bucket. The server implements the traits of [`bucket`].
+//!
+//! Everything here blocks. Nothing here checks privileges: the binder and `COPY` do that before they pass a path.
+
+pub mod bucket;
+pub mod format;
+pub mod location;
+pub mod npy;
+pub mod output;
+pub mod parquet;
+mod remote;
+mod table;
+pub mod text;
+
+pub use table::FileTables;
