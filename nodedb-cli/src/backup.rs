@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use clap::Args;
 use nodedb_client::{Client, Row};
-use nodedb_server::backup::{self, Keys, Moment, Storage, time_of};
 use nodedb_files::location::Location;
+use nodedb_server::backup::{self, Keys, Moment, Storage, time_of};
 use nodedb_types::Value;
 use nodedb_types::datetime::format_timestamptz;
 

@@ -1,7 +1,6 @@
 //! An embedded node. The process connects to it over loopback, like any other client.
 
 use std::path::Path;
-use std::sync::Arc;
 
 use anyhow::Result;
 use nodedb_client::Client;
@@ -9,7 +8,6 @@ use nodedb_server::data_dir::served;
 use nodedb_server::log::{self, LevelFilter, LogConfig};
 use nodedb_server::{Addresses, Config, Node};
 
-use crate::files::LocalFiles;
 use crate::serve::explained;
 
 pub struct Embedded {
@@ -53,13 +51,11 @@ impl Embedded {
             requires_passwords,
             ..Config::default()
         };
-        let node = Node::open_with(&config, Some(Arc::new(LocalFiles))).map_err(|failure| {
-            match served::url(data_dir) {
-                Some(url) => failure.with_hint(format!(
-                    "A server is using the directory. Connect with ndb sql --url {url}."
-                )),
-                None => failure,
-            }
+        let node = Node::open(&config).map_err(|failure| match served::url(data_dir) {
+            Some(url) => failure.with_hint(format!(
+                "A server is using the directory. Connect with ndb sql --url {url}."
+            )),
+            None => failure,
         })?;
         let client = Client::connect_exclusive(node.own_url()).await?;
         Ok(Embedded { node, client })

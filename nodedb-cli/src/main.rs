@@ -34,13 +34,14 @@ use std::sync::Arc;
 use anyhow::{Context, Result, bail};
 use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use nodedb_client::{Client, Failure, SqlState};
+use nodedb_files::format::FileFormat;
 use nodedb_server::schedule;
 use nodedb_types::name::similar;
 use nodedb_types::yield_point;
 
 use embedded::Embedded;
 use exit::Exit;
-use load::source::{self, FileFormat};
+use load::source;
 use load::watch::{Interrupted, Progress};
 use render::Format;
 use shell::Shell;
@@ -205,7 +206,7 @@ struct Import {
     /// Or a whole database: a SQLite file, or postgres://user@host/name
     file: PathBuf,
     /// The file's format; by default its extension decides
-    #[arg(long, value_enum)]
+    #[arg(long, value_parser = source::format_parser())]
     format: Option<FileFormat>,
     /// The table that receives the rows of a file; a missing one is created
     #[arg(long)]

@@ -4,7 +4,6 @@ use std::io::IsTerminal;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::PathBuf;
-use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
@@ -12,8 +11,6 @@ use nodedb_server::config::{SETTINGS, SWITCHES};
 use nodedb_server::{Config, Node, log};
 use nodedb_types::Failure;
 use tokio::signal::unix::{SignalKind, signal};
-
-use crate::files::LocalFiles;
 
 /// Name of a setting's flag: dashes for underscores.
 fn flag(name: &str) -> String {
@@ -103,7 +100,7 @@ pub fn run(settings: &Settings) -> Result<()> {
 
 fn serve(config: &Config) -> Result<()> {
     // `main` derives the exit code from the failure.
-    let node = Node::open_with(config, Some(Arc::new(LocalFiles))).map_err(anyhow::Error::new)?;
+    let node = Node::open(config).map_err(anyhow::Error::new)?;
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()

@@ -19,11 +19,11 @@ use nodedb_data::backup::contents::Base;
 use nodedb_data::backup::mark::{self, Ends};
 use nodedb_data::backup::restore::Backup;
 use nodedb_data::core::run::IoChoice;
+use nodedb_files::location::{Location, refuse_url};
 use nodedb_types::datetime::{format_timestamptz, parse_timestamptz};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use nodedb_files::location::Location;
-use crate::data_dir::{self, Manifest, refuse_url, with_io};
+use crate::data_dir::{self, Manifest, with_io};
 
 pub use encryption::Keys;
 pub(crate) use node::NodeBackups;

@@ -4,17 +4,19 @@
 //! endpoint and the credentials come only from the `AWS_*` variables of the process, and no message repeats them (O6).
 
 mod digest;
+pub(crate) mod for_files;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 use std::sync::mpsc::{self, RecvTimeoutError};
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{LazyLock, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::{AbortHandle, BoxFuture, abortable};
 use futures::{FutureExt, StreamExt, TryStreamExt, stream};
+use nodedb_files::bucket::{CheckWanted, Entry};
 use nodedb_files::location::Url;
 use nodedb_types::{Failure, Result, SqlState};
 use object_store::aws::{AmazonS3, AmazonS3Builder};
@@ -48,9 +50,6 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     runtime.on_thread_start(nodedb_bridge::schedule::low_priority);
     runtime.enable_all().build()
 });
-
-/// Fails once the caller no longer needs the result of a request.
-pub type CheckWanted = Arc<dyn Fn() -> Result<()> + Send + Sync>;
 
 /// The result of a task that runs on another thread. Dropping this cancels the task.
 pub(crate) struct Pending<T> {
@@ -88,22 +87,11 @@ pub(crate) fn receive<T>(result: &mpsc::Receiver<T>, check: &dyn Fn() -> Result<
     }
 }
 
-/// One version of an object.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Entry {
-    pub key: String,
-    pub bytes: u64,
-    /// The object's ETag.
-    pub version: Option<String>,
-}
-
-impl From<ObjectMeta> for Entry {
-    fn from(object: ObjectMeta) -> Entry {
-        Entry {
-            key: object.location.into(),
-            bytes: object.size,
-            version: object.e_tag,
-        }
+fn entry_of(object: ObjectMeta) -> Entry {
+    Entry {
+        key: object.location.into(),
+        bytes: object.size,
+        version: object.e_tag,
     }
 }
 
@@ -224,7 +212,7 @@ impl Bucket {
         let found = self.run(key, |client, key| async move {
             existing(client.head(&key).await)
         })?;
-        Ok(found.map(Entry::from))
+        Ok(found.map(entry_of))
     }
 
     /// Reads an object or a range of it, and returns the bytes and the version. Returns `None` if it does not exist.
@@ -292,7 +280,7 @@ impl Bucket {
             client.list_with_delimiter(Some(&key)).await
         })?;
         let folders = found.common_prefixes.into_iter().map(String::from);
-        let objects = found.objects.into_iter().map(Entry::from);
+        let objects = found.objects.into_iter().map(entry_of);
         Ok((objects.collect(), folders.collect()))
     }
 

@@ -14,6 +14,7 @@ use std::rc::Rc;
 use nodedb_data::core::run::{self, IoChoice};
 use nodedb_data::io::{IoHandle, drive};
 use nodedb_data::store::ids::IdSpace;
+use nodedb_files::location::refuse_url;
 use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{Failure, Result, SqlState, limits};
 use serde::{Deserialize, Serialize};
@@ -420,26 +421,6 @@ pub(crate) fn with_io<T>(
     let io = IoHandle::new(run::open_io(choice, None)?);
     let gone = || Failure::new(SqlState::IoError, "the disk is gone");
     drive::run(&io, work(&io)).ok_or_else(gone)?
-}
-
-/// Fails with 0A000 if the path is a URL such as `s3://bucket/x`, which would otherwise be taken for a local folder named
-/// `s3:`.
-pub fn refuse_url(place: &Path) -> Result<()> {
-    let text = place.to_string_lossy();
-    let in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
-    match text.split_once(":/") {
-        Some((scheme, _))
-            if scheme.starts_with(|c: char| c.is_ascii_alphabetic())
-                && scheme.chars().all(in_scheme) =>
-        {
-            // The rest of a URL may hold a password.
-            Err(
-                Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
-                    .with_hint("Specify a local directory."),
-            )
-        }
-        _ => Ok(()),
-    }
 }
 
 pub(crate) fn random_word() -> Result<u64> {

@@ -52,7 +52,6 @@ impl EmbeddedNode {
         let setup = Setup {
             process: Process::new(config),
             config: config.clone(),
-            files: None,
             tls: None,
             time: Arc::new(MachineTime::new()),
             is_replica: false,

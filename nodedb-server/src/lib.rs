@@ -1,7 +1,7 @@
 //! The composition root: configuration, start and stop, the embedded node.
 
 pub mod backup;
-pub mod bucket;
+mod bucket;
 mod certificate;
 pub mod cluster;
 pub mod config;
@@ -31,8 +31,6 @@ pub use node::Node;
 pub use nodedb_bridge::budget::account::unpark_after_peaks;
 pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::uring::probe_uring;
-pub use nodedb_expr::catalog::pruning::{Bounds, Pruning};
-pub use nodedb_expr::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 pub use nodedb_protocol::client_schema;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};
 pub use sockets::Addresses;

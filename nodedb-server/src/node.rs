@@ -7,7 +7,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_cluster::admin::{self, is_member};
-use nodedb_expr::catalog::Files;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::node::monitor::Host;
 use nodedb_types::{Failure, Result, SqlState};
@@ -42,15 +41,8 @@ impl Node {
     /// Opens the data directory, creating it if needed, and starts serving. Returns once the node accepts connections. In a
     /// cluster, clients may still have to wait for a leader.
     pub fn open(config: &Config) -> Result<Node> {
-        Node::open_with(config, None)
-    }
-
-    /// Opens the data directory and starts serving, like [`Node::open`]. `files` provides the reader that lets queries use
-    /// files as tables.
-    pub fn open_with(config: &Config, files: Option<Arc<dyn Files>>) -> Result<Node> {
         let mut setup = Setup {
             config: config.clone(),
-            files,
             tls: None,
             process: Process::new(config),
             time: Arc::new(MachineTime::new()),

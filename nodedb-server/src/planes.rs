@@ -24,7 +24,7 @@ use nodedb_data::io::uring::probe_uring;
 use nodedb_event::EventPlane;
 use nodedb_event::scheduler::{Scheduler, SchedulerHandle};
 use nodedb_executor::{Executor, ExecutorConfig};
-use nodedb_expr::catalog::Files;
+use nodedb_files::FileTables;
 use nodedb_protocol::shared::Listening;
 use nodedb_protocol::tls::Tls;
 use nodedb_protocol::{login, outbound};
@@ -39,7 +39,7 @@ use crate::data_dir::DataDir;
 use crate::process::Process;
 use crate::processors::{self, Pinning};
 use crate::sockets::{Addresses, cannot, near};
-use crate::{jobs, log, memory, temporary};
+use crate::{bucket, jobs, log, memory, temporary};
 
 /// Relational statements that run at a time, each on a thread of its own; more wait.
 const QUERIES_MAX: usize = 32;
@@ -54,7 +54,6 @@ const TENURE_POLL: Duration = Duration::from_millis(20);
 /// planes.
 pub(crate) struct Setup {
     pub config: Config,
-    pub files: Option<Arc<dyn Files>>,
     pub tls: Option<Tls>,
     pub process: Arc<Process>,
     pub time: Arc<dyn TimeSource>,
@@ -180,9 +179,8 @@ impl Planes {
         let _ = node.space.data_dir.set(data_dir.path.clone());
         connect_consumers(&node, config, log_hold);
         let traces = crate::traces::start(&config.traces, &node)?;
-        if let Some(files) = &setup.files {
-            let _ = node.files.set(files.clone());
-        }
+        let files = FileTables::new(bucket::for_files::open);
+        let _ = node.files.set(Arc::new(files));
         let _ = node.shared().proxies.set(setup.config.proxies.clone());
         if let Some(tls) = &setup.tls {
             let _ = node.shared().tls.set(tls.clone());

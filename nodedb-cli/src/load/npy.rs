@@ -10,12 +10,12 @@ use std::sync::Arc;
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use arrow::datatypes::{ArrowPrimitiveType, Float16Type};
 use nodedb_client::{Client, Value};
-
+use nodedb_files::npy::MAGIC;
 use nodedb_files::parquet::values::exact;
+
 use super::watch::Progress;
 use super::{Loader, Rows, columns_of, quoted_relation};
 
-pub const MAGIC: &[u8] = b"\x93NUMPY";
 const HEADER_BYTES_MAX: u64 = 1 << 16;
 /// A slab is thinner than a tile if it would be larger than this.
 const SLAB_BYTES_MAX: u64 = 256 << 20;

@@ -1,52 +1,36 @@
 //! Opens a file to import. Its format comes from its extension or from an option, and its compression from its first bytes.
 
 use std::fs::File;
-use std::io::{self, BufRead, BufReader, Cursor, Read, Seek, Write};
+use std::io::{self, Cursor, Read, Seek, Write};
 use std::os::fd::AsFd;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, bail};
+use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use nodedb_client::{Client, DataType, Failure};
+use nodedb_files::format::{FileFormat, by_ending};
 use nodedb_files::parquet::values;
-use nodedb_files::text::sample::{Sample, Source};
-use nodedb_files::text::{Codec, Lines, TextFormat, decompressed};
+use nodedb_files::text::sample::{Sample, lines};
+use nodedb_files::text::{Codec, decompressed};
 
 use super::mapping::{Mapping, MappingOptions, is_missing};
 use super::watch::Progress;
 use super::{csv, ndjson, npy, parquet};
 
-/// What a file holds.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
-pub enum FileFormat {
-    /// Fields between commas, a header first
-    Csv,
-    /// Fields between tabs, a header first
-    Tsv,
-    /// A JSON object per line, or one JSON array of objects
-    #[value(aliases = ["jsonl", "json"])]
-    Ndjson,
-    Parquet,
-    /// An array of NumPy
-    Npy,
-}
-
-impl FileFormat {
-    /// The reader for a format that is text.
-    pub fn text(self) -> TextFormat {
-        match self {
-            FileFormat::Csv => TextFormat::Csv,
-            FileFormat::Tsv => TextFormat::Tsv,
-            _ => TextFormat::Ndjson,
-        }
-    }
-}
-
-/// Reads the lines of a text file, which may be compressed.
-pub fn lines(file: impl Read + Send + 'static) -> Result<Source, Failure> {
-    let plain: Box<dyn BufRead + Send> = Box::new(BufReader::new(decompressed(file, None)?));
-    Lines::new(plain)
+/// Parses the value of `--format`.
+pub fn format_parser() -> impl TypedValueParser<Value = FileFormat> {
+    let names = PossibleValuesParser::new([
+        PossibleValue::new("csv").help("Fields between commas, a header first"),
+        PossibleValue::new("tsv").help("Fields between tabs, a header first"),
+        PossibleValue::new("ndjson")
+            .aliases(["jsonl", "json"])
+            .help("A JSON object per line, or one JSON array of objects"),
+        PossibleValue::new("parquet"),
+        PossibleValue::new("npy").help("An array of NumPy"),
+    ]);
+    names.try_map(|name| FileFormat::named(&name).ok_or("unknown format"))
 }
 
 /// Returns a file that can be read twice. The contents of a pipe are copied to a temporary file without a name.
@@ -85,25 +69,6 @@ fn columns(file: File, format: FileFormat, mapping: &Mapping) -> Result<Vec<(Str
         .add_rows(lines, format.text(), usize::MAX)
         .map_err(plain)?;
     Ok(sample.stored_columns())
-}
-
-/// Returns the format that the file's extension implies, and whether the file is compressed.
-pub fn by_ending(path: &Path) -> (Option<FileFormat>, bool) {
-    let name = path.file_name().and_then(|n| n.to_str()).unwrap_or("");
-    let lower = name.to_ascii_lowercase();
-    let (stem, compressed) = match lower.strip_suffix(".zst").or(lower.strip_suffix(".gz")) {
-        Some(stem) => (stem, true),
-        None => (lower.as_str(), false),
-    };
-    let format = match Path::new(stem).extension().and_then(|e| e.to_str()) {
-        Some("csv") => Some(FileFormat::Csv),
-        Some("tsv") => Some(FileFormat::Tsv),
-        Some("ndjson" | "jsonl" | "json") => Some(FileFormat::Ndjson),
-        Some("parquet") => Some(FileFormat::Parquet),
-        Some("npy") => Some(FileFormat::Npy),
-        _ => None,
-    };
-    (format, compressed)
 }
 
 /// Loads a file, or standard input if `path` is `-`. A missing table is created. Returns the number of rows committed.
@@ -197,18 +162,4 @@ pub async fn file(
 /// Converts a failure in a file's content to an error without the SQLSTATE.
 pub fn plain(failure: Failure) -> anyhow::Error {
     anyhow!("{}", failure.message())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn endings_tell_the_format() {
-        let of = |name: &str| by_ending(Path::new(name));
-        assert_eq!(of("a/b.CSV"), (Some(FileFormat::Csv), false));
-        assert_eq!(of("b.jsonl.zst"), (Some(FileFormat::Ndjson), true));
-        assert_eq!(of("b.txt"), (None, false));
-        assert_eq!(of("b.json.gz"), (Some(FileFormat::Ndjson), true));
-    }
 }

@@ -5,8 +5,6 @@ use std::path::{Path, PathBuf};
 
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::data_dir::refuse_url;
-
 /// An object or a prefix in a bucket. The key has no slash at either end.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Url {
@@ -54,8 +52,8 @@ impl Location {
                     && bucket
                         .chars()
                         .all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-                match object_store::path::Path::parse(key) {
-                    Ok(key) if is_name => Ok(Location::Bucket(Url {
+                match trimmed_key(key) {
+                    Some(key) if is_name => Ok(Location::Bucket(Url {
                         bucket: bucket.to_owned(),
                         key: key.into(),
                     })),
@@ -88,6 +86,67 @@ impl fmt::Display for Location {
         match self {
             Location::Local(path) => write!(f, "{}", path.display()),
             Location::Bucket(url) => write!(f, "{url}"),
+        }
+    }
+}
+
+/// Removes a slash at either end of a key. Returns `None` if a part is empty, `.` or `..`, or has a control character.
+fn trimmed_key(written: &str) -> Option<&str> {
+    let key = written.strip_prefix('/').unwrap_or(written);
+    if key.is_empty() {
+        return Some(key);
+    }
+    let key = key.strip_suffix('/').unwrap_or(key);
+    let is_wrong =
+        |part: &str| ["", ".", ".."].contains(&part) || part.bytes().any(|b| b.is_ascii_control());
+    (!key.split('/').any(is_wrong)).then_some(key)
+}
+
+/// Fails with 0A000 if the path is a URL such as `s3://bucket/x`, which would otherwise be taken for a local folder named
+/// `s3:`.
+pub fn refuse_url(place: &Path) -> Result<()> {
+    let text = place.to_string_lossy();
+    let in_scheme = |c: char| c.is_ascii_alphanumeric() || "+-.".contains(c);
+    match text.split_once(":/") {
+        Some((scheme, _))
+            if scheme.starts_with(|c: char| c.is_ascii_alphabetic())
+                && scheme.chars().all(in_scheme) =>
+        {
+            // The rest of a URL may hold a password.
+            Err(
+                Failure::unsupported(format!("a URL ({scheme}://) in place of a directory"))
+                    .with_hint("Specify a local directory."),
+            )
+        }
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_key_stays_inside_its_bucket() {
+        let key = |url: &str| match Location::parse(url) {
+            Ok(Location::Bucket(url)) => Some(url.key),
+            _ => None,
+        };
+        for (url, wanted) in [
+            ("s3://b", ""),
+            ("s3://b//", ""),
+            ("s3://b//a/*.csv/", "a/*.csv"),
+        ] {
+            assert_eq!(key(url).as_deref(), Some(wanted), "{url}");
+        }
+        for url in [
+            "s3://b/a//c",
+            "s3://b/../c",
+            "s3://b/a/.",
+            "s3://b/a\n",
+            "s3://u:p@b/a",
+        ] {
+            assert_eq!(key(url), None, "{url}");
         }
     }
 }

@@ -15,7 +15,9 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use crate::output::Output;
-use crate::load::npy::MAGIC;
+
+/// The first bytes of a `.npy` file.
+pub const MAGIC: &[u8] = b"\x93NUMPY";
 
 /// The values begin here. It is a multiple of 64, as the format asks, with room for [`AXES_MAX`] lengths.
 const HEADER_BYTES: usize = 256;
@@ -64,7 +66,7 @@ impl Extent {
     }
 }
 
-pub(super) struct Writer {
+pub(crate) struct Writer {
     file: BufWriter<File>,
     output: Output,
     coordinate_types: Vec<DataType>,
@@ -82,7 +84,7 @@ fn not_a_box() -> Failure {
 }
 
 impl Writer {
-    pub(super) fn create(path: &Path, columns: &[ResultColumn]) -> Result<Writer> {
+    pub(crate) fn create(path: &Path, columns: &[ResultColumn]) -> Result<Writer> {
         use DataType::{Bool, Float4, Float8, Int2, Int4, Int8};
         let mut types: Vec<DataType> = columns.iter().map(|column| column.data_type).collect();
         let value_type = types.pop().ok_or_else(not_a_box)?;

@@ -5,28 +5,31 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use nodedb_server::bucket::{Location, Upload};
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::bucket::{OpenBucket, Upload};
+use crate::location::Location;
+use crate::remote;
+
 /// A file that is written sequentially, on this machine or in a bucket. Dropping this leaves no file behind.
-pub(super) enum Destination {
+pub(crate) enum Destination {
     Local(Output, File),
-    Bucket(Upload),
+    Bucket(Box<dyn Upload>),
 }
 
 impl Destination {
-    pub(super) fn create(location: &Location) -> Result<Destination> {
+    pub(crate) fn create(location: &Location, buckets: OpenBucket) -> Result<Destination> {
         match location {
             Location::Local(path) => {
                 Output::create(path).map(|(output, file)| Destination::Local(output, file))
             }
             Location::Bucket(url) => Ok(Destination::Bucket(
-                crate::remote::bucket(url)?.upload(&url.key),
+                remote::bucket(buckets, url)?.upload(&url.key),
             )),
         }
     }
 
-    pub(super) fn publish(self) -> Result<()> {
+    pub(crate) fn publish(self) -> Result<()> {
         match self {
             Destination::Local(output, file) => output.publish(&file),
             Destination::Bucket(upload) => upload.finish(),
@@ -51,8 +54,8 @@ impl Write for Destination {
 }
 
 /// The temporary and final names of a file that is being written. Dropping this removes the file, unless it was published.
-pub(super) struct Output {
-    pub(super) path: PathBuf,
+pub(crate) struct Output {
+    pub(crate) path: PathBuf,
     unfinished: PathBuf,
 }
 
@@ -68,7 +71,7 @@ pub fn check_replaceable(path: &Path) -> Result<()> {
 }
 
 impl Output {
-    pub(super) fn create(path: &Path) -> Result<(Output, File)> {
+    pub(crate) fn create(path: &Path) -> Result<(Output, File)> {
         check_replaceable(path)?;
         let name = path.file_name().and_then(|name| name.to_str());
         let name = name.ok_or_else(|| {
@@ -89,7 +92,7 @@ impl Output {
         Ok((output, file))
     }
 
-    pub(super) fn publish(&self, file: &File) -> Result<()> {
+    pub(crate) fn publish(&self, file: &File) -> Result<()> {
         let folder = self.path.parent();
         let folder = folder.filter(|folder| !folder.as_os_str().is_empty());
         file.sync_all()
@@ -99,7 +102,7 @@ impl Output {
             .map_err(|error| self.failure(&error))
     }
 
-    pub(super) fn failure(&self, error: &std::io::Error) -> Failure {
+    pub(crate) fn failure(&self, error: &std::io::Error) -> Failure {
         let code = match error.kind() {
             std::io::ErrorKind::NotFound => SqlState::UndefinedFile,
             std::io::ErrorKind::PermissionDenied => SqlState::InsufficientPrivilege,

@@ -8,12 +8,14 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use nodedb_server::bucket::{Bucket, Entry, Url};
 use nodedb_types::{Failure, Result, budget};
 use parquet::file::reader::{ChunkReader, Length};
 
+use crate::bucket::{Bucket, Entry, OpenBucket};
+use crate::location::Url;
+
 /// Requests that a statement sends at a time.
-pub(super) const REQUESTS_MAX: usize = 16;
+pub(crate) const REQUESTS_MAX: usize = 16;
 /// So much of a Parquet file's end is read first. A longer footer takes a second request.
 const TAIL_BYTES: u64 = 4 << 10;
 /// The length of the footer and the magic.
@@ -26,7 +28,7 @@ const WINDOW_BYTES_MAX: u64 = 4 << 20;
 const CHECK_UNITS: usize = 1 << 16;
 
 /// Opens a bucket for the running statement. A cancel or a timeout ends each wait for it.
-pub(super) fn bucket(url: &Url) -> Result<Bucket> {
+pub(crate) fn bucket(open: OpenBucket, url: &Url) -> Result<Arc<dyn Bucket>> {
     // A worker hands the work to another thread instead of waiting (O1).
     budget::before_effect();
     let check = || {
@@ -35,13 +37,13 @@ pub(super) fn bucket(url: &Url) -> Result<Bucket> {
             Ok(())
         })
     };
-    Bucket::open(url, Arc::new(check))
+    open(url, Arc::new(check))
 }
 
 /// One version of a file in a bucket.
 #[derive(Clone)]
-pub(super) struct Object {
-    pub bucket: Bucket,
+pub(crate) struct Object {
+    pub bucket: Arc<dyn Bucket>,
     pub entry: Entry,
     /// The end of a Parquet file, with its whole footer. It is empty until [`read_footers`].
     pub tail: Bytes,
@@ -66,7 +68,7 @@ impl Object {
 }
 
 /// Reads the footers of Parquet files in one bucket, all at once.
-pub(super) fn read_footers(mut objects: Vec<&mut Object>) -> Result<()> {
+pub(crate) fn read_footers(mut objects: Vec<&mut Object>) -> Result<()> {
     for _ in 0..2 {
         objects.retain(|object| object.missing_tail().is_some());
         let Some(first) = objects.first() else { break };
@@ -110,7 +112,7 @@ struct Progress {
 
 /// A file in a bucket that is being read. Clones share what is fetched.
 #[derive(Clone)]
-pub(super) struct Reader(Arc<(Object, Mutex<Progress>)>);
+pub(crate) struct Reader(Arc<(Object, Mutex<Progress>)>);
 
 impl Reader {
     pub fn new(object: &Object) -> Reader {
@@ -240,7 +242,7 @@ impl ChunkReader for Reader {
 }
 
 /// Reads a file in a bucket sequentially.
-pub(super) struct Cursor {
+pub(crate) struct Cursor {
     reader: Reader,
     at: u64,
     ahead: Bytes,

@@ -2,7 +2,8 @@
 //! uses the same admission, TLS and login.
 //!
 //! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
-//! HTTP client of webhooks and of the exporter of traces ([`otlp`]). [`text_file`] reads CSV and NDJSON. In a cluster, followers [`relay`] their clients to the leader.
+//! HTTP client of webhooks and of the exporter of traces ([`otlp`]). In a cluster, followers [`relay`] their clients
+//! to the leader.
 
 mod arrow_stream;
 pub mod buffers;

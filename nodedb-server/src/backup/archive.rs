@@ -16,12 +16,12 @@ use nodedb_data::backup::check_wanted;
 use nodedb_data::backup::contents::{CONTENTS, Contents};
 use nodedb_data::backup::make::{BackupWriter, Cut, Task};
 use nodedb_data::backup::objects::{Objects, read_contents, remove_where};
+use nodedb_files::location::Location;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 use super::node::{NodeBackups, remove_garbage, repair, report};
 use super::storage::{Storage, in_use, warn_of_skipped};
 use crate::bucket::receive;
-use nodedb_files::location::Location;
 
 /// How long a server that stops waits for the archive to store the rest of the log.
 const LAST_ROUND_MAX: Duration = Duration::from_secs(10);

@@ -17,6 +17,7 @@ use nodedb_data::backup::objects::{Objects, remove_where};
 use nodedb_data::backup::{Wanted, check_wanted};
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::wal::reserve::Reserve;
+use nodedb_files::location::Location;
 use nodedb_types::Result;
 
 use super::archive::Archive;
@@ -24,7 +25,6 @@ use super::cores::NodeCores;
 use super::settings::BackupConfig;
 use super::storage::{Storage, replace_file, warn_of_skipped};
 use super::{Keys, with_time};
-use nodedb_files::location::Location;
 use crate::data_dir::{random_word, with_io};
 
 pub(super) const HISTORY: &str = "backups";

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use nodedb_bridge::reloadable::Reloadable;
-use nodedb_query::settings::parse_duration;
-
 use nodedb_files::location::Location;
+use nodedb_query::settings::parse_duration;
 
 /// The settings of backups and of the continuous archive.
 #[derive(Clone, PartialEq, Debug)]

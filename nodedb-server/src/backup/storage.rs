@@ -15,11 +15,11 @@ use nodedb_data::backup::name::Name;
 use nodedb_data::backup::objects::{Object, Objects};
 use nodedb_data::backup::restore::Backup;
 use nodedb_data::backup::{check_wanted, damaged};
+use nodedb_files::location::{Location, Url};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encryption::{Encrypted, Keys};
 use crate::bucket::{Bucket, READ_BYTES_MAX};
-use nodedb_files::location::{Location, Url};
 use crate::data_dir::{self, random_word};
 
 /// The folder in which each node of a cluster has an archive of its own, named by its id.

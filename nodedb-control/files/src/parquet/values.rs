@@ -21,7 +21,6 @@ use arrow::array::types::{
 };
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, Schema, TimeUnit};
-use crate::text::exact as exactly;
 use nodedb_types::datetime::{DAY_US, check_timestamp, is_finite};
 use nodedb_types::limits::VECTOR_DIMENSIONS_MAX;
 use nodedb_types::numeric::{DIGITS_MAX, Numeric};
@@ -34,6 +33,7 @@ use parquet::basic::{LogicalType, Type as Physical};
 use parquet::file::reader::ChunkReader;
 
 use super::limits::check_file;
+use crate::text::exact as exactly;
 
 const NANOS_PER_MICRO: i64 = 1_000;
 const NANOS_PER_SECOND: i64 = 1_000_000_000;
@@ -335,7 +335,7 @@ fn write_json(array: &dyn Array, row: usize, out: &mut String) -> Result<()> {
 
 /// Converts a value to the column type `to` without silently losing information. A text value is cast. For any other value,
 /// a lossy conversion fails, unless casting the value's text form would allow the same loss.
-pub(super) fn exact(value: Value, to: &DataType) -> Result<Value> {
+pub fn exact(value: Value, to: &DataType) -> Result<Value> {
     let shown = |value: &Value| {
         let mut shown = String::new();
         text::format(value, &mut shown);

@@ -5,10 +5,7 @@
 //! that does not fit fails the statement, with its row number. Columns of several files are matched by name and get a
 //! common type. A column that a statement does not read cannot fail it. Nothing is cached between statements.
 
-mod npy;
-mod output;
 mod parquet;
-mod remote;
 mod statistics;
 mod text;
 
@@ -17,27 +14,33 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use nodedb_server::bucket::{Location, Url};
-use crate::text::sample::{Sample, place_of};
 use nodedb_expr::catalog::pruning::Pruning;
 use nodedb_expr::catalog::{FileWriter, Files, Pieces, ResultColumn, VirtualTable};
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
-pub use output::check_replaceable;
-
+use crate::bucket::OpenBucket;
+use crate::format::{FileFormat, by_ending};
+use crate::location::{Location, Url};
 use crate::parquet::values::Nanoseconds;
-use crate::load::source::{FileFormat, by_ending, lines};
+use crate::text::sample::{Sample, lines, place_of};
+use crate::{npy, remote};
 
 /// A statement keeps so many bytes of the footers that it has fetched for their columns. A scan fetches the others again.
 const FOOTER_BYTES_MAX: usize = 16 << 20;
 
 /// Gives SQL statements access to files on the server's machine and in buckets, as in `SELECT … FROM 'file.parquet'`.
-pub struct LocalFiles;
+pub struct FileTables {
+    buckets: OpenBucket,
+}
 
-impl LocalFiles {
-    fn open(path: &str, nanos: Nanoseconds) -> Result<Arc<dyn VirtualTable>> {
+impl FileTables {
+    pub fn new(buckets: OpenBucket) -> FileTables {
+        FileTables { buckets }
+    }
+
+    fn open(&self, path: &str, nanos: Nanoseconds) -> Result<Arc<dyn VirtualTable>> {
         let location = Location::parse(path)?;
-        let mut files = find(&location)?;
+        let mut files = find(&location, self.buckets)?;
         let format = format_of(&files[0].name())?;
         let format = Format { format, nanos };
         for file in &files {
@@ -49,6 +52,7 @@ impl LocalFiles {
         let (columns, count) = format.survey(&mut files)?;
         Ok(Arc::new(FileTable {
             location,
+            buckets: self.buckets,
             files: files.into(),
             format,
             columns,
@@ -57,20 +61,20 @@ impl LocalFiles {
     }
 }
 
-impl Files for LocalFiles {
+impl Files for FileTables {
     fn table(&self, path: &str) -> Result<Arc<dyn VirtualTable>> {
-        LocalFiles::open(path, Nanoseconds::Truncated)
+        self.open(path, Nanoseconds::Truncated)
     }
 
     fn exact_table(&self, path: &str) -> Result<Arc<dyn VirtualTable>> {
-        LocalFiles::open(path, Nanoseconds::Refused)
+        self.open(path, Nanoseconds::Refused)
     }
 
     fn create(&self, path: &str, columns: &[ResultColumn]) -> Result<Box<dyn FileWriter>> {
         match (by_ending(Path::new(path)), Location::parse(path)?) {
-            ((Some(FileFormat::Parquet), false), location) => {
-                Ok(Box::new(parquet::Writer::create(location, columns)?))
-            }
+            ((Some(FileFormat::Parquet), false), location) => Ok(Box::new(
+                parquet::Writer::create(location, self.buckets, columns)?,
+            )),
             ((Some(FileFormat::Npy), false), Location::Local(path)) => {
                 Ok(Box::new(npy::Writer::create(&path, columns)?))
             }
@@ -159,6 +163,7 @@ impl Opened {
 #[derive(Clone)]
 struct FileTable {
     location: Location,
+    buckets: OpenBucket,
     /// The files that there were when the table was opened, by name.
     files: Arc<[Input]>,
     format: Format,
@@ -208,7 +213,7 @@ fn or_failure(pieces: Result<Pieces>) -> Pieces {
 impl FileTable {
     /// Reads the files that there are now. A prepared statement may have opened the table long ago.
     fn read(self, scan: Scan) -> Result<Pieces> {
-        let files = find(&self.location)?.into_iter();
+        let files = find(&self.location, self.buckets)?.into_iter();
         Ok(Box::new(files.flat_map(move |mut file| {
             let known = self.files.binary_search_by_key(&file.name(), Input::name);
             if let (Some(now), Ok(Input::Bucket(known))) =
@@ -324,10 +329,10 @@ fn format_of(path: &Path) -> Result<FileFormat> {
 }
 
 /// The files that a path means, by name: `*` and `?` in its last part stand for any characters and for one.
-fn find(location: &Location) -> Result<Vec<Input>> {
+fn find(location: &Location, buckets: OpenBucket) -> Result<Vec<Input>> {
     let mut files = match location {
         Location::Local(path) => in_folder(path)?.into_iter().map(Input::Local).collect(),
-        Location::Bucket(url) => in_bucket(url)?,
+        Location::Bucket(url) => in_bucket(url, buckets)?,
     };
     files.sort_by_cached_key(Input::name);
     if files.is_empty() {
@@ -340,11 +345,11 @@ fn find(location: &Location) -> Result<Vec<Input>> {
     }
 }
 
-fn in_bucket(url: &Url) -> Result<Vec<Input>> {
-    let bucket = remote::bucket(url)?;
+fn in_bucket(url: &Url, buckets: OpenBucket) -> Result<Vec<Input>> {
+    let bucket = remote::bucket(buckets, url)?;
     let (prefix, name) = url.key.rsplit_once('/').unwrap_or(("", &url.key));
     let mut entries = if name.contains(['*', '?']) {
-        bucket.list(prefix)?.0
+        bucket.entries(prefix)?
     } else {
         Vec::from_iter(bucket.entry(&url.key)?)
     };

@@ -10,7 +10,6 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions, St
 use arrow::compute::cast;
 use arrow::datatypes::Decimal128Type;
 use arrow::datatypes::{DataType as Arrow, Field, Schema};
-use nodedb_server::bucket::Location;
 use nodedb_expr::catalog::{FileWriter, Pieces, ResultColumn};
 use nodedb_types::arrow_map::{self, BatchBuilder, arrow_type, value_at};
 use nodedb_types::numeric::DECIMAL_NAN;
@@ -22,8 +21,10 @@ use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::properties::WriterProperties;
 use parquet::file::reader::ChunkReader;
 
-use crate::output::Destination;
 use super::{Columns, Scan, places, statistics};
+use crate::bucket::OpenBucket;
+use crate::location::Location;
+use crate::output::Destination;
 use crate::parquet::pages::CheckedBatches;
 use crate::parquet::values::{self, Nanoseconds};
 use crate::text::sample::place_of;
@@ -241,7 +242,11 @@ fn is_native(data_type: &DataType) -> bool {
 }
 
 impl Writer {
-    pub(super) fn create(location: Location, columns: &[ResultColumn]) -> Result<Writer> {
+    pub(super) fn create(
+        location: Location,
+        buckets: OpenBucket,
+        columns: &[ResultColumn],
+    ) -> Result<Writer> {
         let fields = columns.iter().map(|column| {
             let data_type = if is_native(&column.data_type) {
                 arrow_type(&column.data_type)
@@ -251,7 +256,7 @@ impl Writer {
             Field::new(&column.name, data_type, true)
         });
         let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
-        let file = Destination::create(&location)?;
+        let file = Destination::create(&location, buckets)?;
         let compression = Compression::ZSTD(ZstdLevel::default());
         let properties = WriterProperties::builder()
             .set_compression(compression)

@@ -6,15 +6,13 @@
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Pieces;
-use crate::text::sample::{
-    Reader, SAMPLE_ROWS, Source, in_row, next_object, position,
-};
-use crate::text::{Written, ndjson, utf8};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text as values};
 
 use super::{Columns, places};
-use crate::load::source::FileFormat;
+use crate::format::FileFormat;
+use crate::text::sample::{Reader, SAMPLE_ROWS, Source, in_row, next_object, position};
+use crate::text::{Written, ndjson, utf8};
 
 /// Rows and bytes of a piece.
 const PIECE_ROWS: usize = 4096;

@@ -1,12 +1,15 @@
 //! Reads the rows of a text file, and infers its columns and their types from them ([`super::infer`]).
 
-use std::io::BufRead;
+use std::io::{BufRead, BufReader, Read};
 
 use nodedb_types::{DataType, Failure, Result};
 
 use super::csv::Records;
 use super::infer::{Guess, Written};
-use super::{FIELDS_MAX, Lines, Notation, TextFormat, malformed, ndjson, too_many_columns, utf8};
+use super::{
+    FIELDS_MAX, Lines, Notation, TextFormat, decompressed, malformed, ndjson, too_many_columns,
+    utf8,
+};
 
 /// The number of rows that are sampled to infer the column types, over all files together.
 pub const SAMPLE_ROWS: usize = 20_000;
@@ -15,6 +18,12 @@ const FILE_SAMPLE_ROWS_MIN: usize = 256;
 const NAME_BYTES_MAX: usize = 4096;
 
 pub type Source = Lines<Box<dyn BufRead + Send>>;
+
+/// Reads the lines of a text file, which may be compressed.
+pub fn lines(file: impl Read + Send + 'static) -> Result<Source> {
+    let plain: Box<dyn BufRead + Send> = Box::new(BufReader::new(decompressed(file, None)?));
+    Lines::new(plain)
+}
 
 type Fields = Records<Box<dyn BufRead + Send>>;
 

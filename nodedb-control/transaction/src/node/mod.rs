@@ -137,7 +137,7 @@ pub struct Node {
     pub sync: sync::State,
     /// Makes backups. The server sets it at startup.
     pub backups: OnceLock<Arc<dyn Backups>>,
-    /// Lets queries read files on the server's machine as tables. The program that embeds the server supplies it.
+    /// Lets queries read files on the server's machine as tables. The server sets it at startup.
     pub files: OnceLock<Arc<dyn Files>>,
     /// The tracer, which the server sets at startup if it exports traces.
     pub tracer: OnceLock<Arc<Tracer>>,

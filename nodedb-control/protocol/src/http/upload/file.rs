@@ -9,14 +9,15 @@ use axum::body::Bytes;
 use nodedb_bridge::schedule;
 use nodedb_executor::{TemporaryFile, TemporaryFiles};
 use nodedb_expr::catalog::{Files, VirtualTable};
+use nodedb_files::text::sample::{Reader, Sample, Source, in_row, next_object, position};
+use nodedb_files::text::shape::Shape;
+use nodedb_files::text::{
+    Lines, Notation, TextFormat, decompressed, malformed, names, ndjson, utf8,
+};
 use nodedb_transaction::node::Node;
 use nodedb_types::delimited::Dialect;
 use nodedb_types::{DataType, Failure, Result, SqlState, arrow_map, text};
 use tokio::sync::mpsc;
-
-use nodedb_files::text::sample::{Reader, Sample, Source, in_row, next_object, position};
-use nodedb_files::text::shape::Shape;
-use nodedb_files::text::{Lines, Notation, TextFormat, decompressed, malformed, names, ndjson, utf8};
 
 /// Longest row of a text file, bytes.
 const RECORD_BYTES_MAX: usize = 8 << 20;

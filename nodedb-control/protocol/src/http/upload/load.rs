@@ -7,6 +7,9 @@ use std::sync::atomic::Ordering;
 use nodedb_control::session::Session;
 use nodedb_control::session::copy::CopyIn;
 use nodedb_control::session::execution::Tag;
+use nodedb_files::text::TextFormat;
+use nodedb_files::text::names::matching;
+use nodedb_files::text::shape::Shape;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::statement::transaction::Modes;
@@ -21,9 +24,6 @@ use tokio::sync::mpsc::Receiver;
 use super::file::{Format, Piece, Target, Wanted, broken_off};
 use super::{Upload, invalid};
 use crate::http::cancel::Named;
-use nodedb_files::text::TextFormat;
-use nodedb_files::text::names::matching;
-use nodedb_files::text::shape::Shape;
 
 /// Longest name of a type, bytes.
 const TYPE_BYTES_MAX: usize = 256;

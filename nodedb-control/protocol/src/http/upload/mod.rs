@@ -23,6 +23,7 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use futures::channel::oneshot;
 use nodedb_control::session::Session;
+use nodedb_files::text::{Notation, TextFormat, names};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
@@ -36,7 +37,6 @@ use super::influx::parameters;
 use super::routes::Segment;
 use super::{Server, failed, hex, problem, received, trace};
 use crate::login::Admitted;
-use nodedb_files::text::{Notation, TextFormat, names};
 use file::{File, Format, Preview};
 
 /// How long an upload is kept, and how long it may take to arrive.
