@@ -50,6 +50,8 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> = LazyLock::new(|| {
     runtime.on_thread_start(nodedb_bridge::schedule::low_priority);
     runtime.enable_all().build()
 });
+/// The process that has the threads of [`RUNTIME`]. The host of an embedded node may fork, and its child lacks them.
+static OWNER: LazyLock<u32> = LazyLock::new(std::process::id);
 
 /// The result of a task that runs on another thread. Dropping this cancels the task.
 pub(crate) struct Pending<T> {
@@ -183,6 +185,13 @@ impl Bucket {
             ));
         }
         (self.check)()?;
+        if *OWNER != std::process::id() {
+            let message = "a bucket cannot be used after a fork of a process that has used one";
+            return Err(
+                Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_hint("Start a new program instead of forking."),
+            );
+        }
         let runtime = RUNTIME.as_ref().map_err(|error| {
             let message = format!("could not start the threads for object storage: {error}");
             Failure::new(SqlState::InsufficientResources, message)
