@@ -86,6 +86,30 @@ for (const where of ["embedded", "remote"]) {
       await assert.rejects(db.query("INSERT INTO t VALUES (1), (1)"), DatabaseError);
     });
 
+    test("files are tables, for a superuser", async () => {
+      const at = fs.mkdtempSync(path.join(scratch, "files-"));
+      fs.writeFileSync(`${at}/a-1.csv`, "id,name\n1,one\n");
+      fs.writeFileSync(`${at}/a-2.csv`, "name,id\ntwo,2\n");
+      await db.query(`CREATE TABLE named AS SELECT * FROM '${at}/a-*.csv'`);
+      assert.equal((await db.query(`COPY named TO '${at}/b.parquet'`)).rowCount, 2);
+      const { rows } = await db.query(`SELECT id, name FROM '${at}/b.parquet' ORDER BY id`);
+      assert.deepEqual(rows, [{ id: 1n, name: "one" }, { id: 2n, name: "two" }]);
+
+      await db.query("CREATE ROLE no_files");
+      await db.query("GRANT ALL ON named TO no_files");
+      for (const sql of [
+        `SELECT * FROM '${at}/a-1.csv'`, `SELECT * FROM '${at}/b.parquet'`,
+        `COPY named FROM '${at}/b.parquet'`, `COPY named TO '${at}/c.parquet'`,
+      ]) {
+        const asOther = db.transaction(async transaction => {
+          await transaction.query("SET ROLE no_files");
+          await transaction.query(sql);
+        });
+        await assert.rejects(asOther, { code: "42501", message: /must be superuser/ }, sql);
+      }
+      assert.deepEqual(fs.readdirSync(at).sort(), ["a-1.csv", "a-2.csv", "b.parquet"]);
+    });
+
     test("native requests", async () => {
       assert.equal(await db.put("t", [{ id: 1, n: 1 }, { n: 4, id: 2 }]), 2);
       assert.deepEqual(await db.get("t", [2], ["n"]), [{ n: 4 }]);

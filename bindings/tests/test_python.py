@@ -20,6 +20,7 @@ from pathlib import Path
 import numpy
 import pandas
 import pyarrow
+import pyarrow.parquet
 
 import nodedb
 from support import HERE, folder, serve
@@ -189,6 +190,40 @@ class Embedded(unittest.TestCase):
         with warnings.catch_warnings(action="ignore"):
             self.assertEqual(len(pandas.read_sql("SELECT * FROM t WHERE id > %s", self.db, params=[1])), 1)
 
+    def test_files(self):
+        at = folder()
+        (at / "a-1.csv").write_text("id,n\n1,10\n")
+        (at / "a-2.csv").write_text("n,id\n20,2\n")
+        (at / "b.ndjson").write_text('{"id": 2, "name": "two"}\n')
+        pyarrow.parquet.write_table(pyarrow.table({"id": [3, 4], "n": [30, 40]}), at / "c.parquet")
+
+        self.assertEqual(list(self.db.execute(f"SELECT id, n FROM '{at}/a-*.csv' ORDER BY id")), [(1, 10), (2, 20)])
+        self.assertEqual(self.one(f"SELECT n FROM '{at}/c.parquet' WHERE id > %s", [3]), 40)
+        self.db.execute(f"CREATE TABLE named AS SELECT * FROM '{at}/b.ndjson'")
+        self.assertEqual(self.one("SELECT name FROM named"), "two")
+
+        self.db.execute(f"COPY t FROM '{at}/c.parquet'")
+        self.assertEqual(self.db.execute(f"COPY (SELECT * FROM t ORDER BY id) TO '{at}/d.parquet'").rowcount, 2)
+        self.assertEqual(pyarrow.parquet.read_table(at / "d.parquet").to_pydict(), {"id": [3, 4], "n": [30, 40]})
+
+    def test_only_a_superuser_uses_files(self):
+        at = folder()
+        (at / "a.csv").write_text("id\n1\n")
+        self.db.execute(f"COPY t TO '{at}/b.parquet'")
+        self.db.execute("CREATE ROLE low").execute("GRANT ALL ON t TO low")
+        with nodedb.connect(self.location, autocommit=True) as low:
+            low.execute("SET ROLE low")
+            for sql in [
+                f"SELECT * FROM '{at}/a.csv'",
+                f"SELECT * FROM '{at}/b.parquet'",
+                f"SELECT * FROM '{at}/missing.csv'",
+                f"COPY t FROM '{at}/b.parquet'",
+                f"COPY t TO '{at}/c.parquet'",
+            ]:
+                with self.subTest(sql):
+                    self.assertRaisesRegex(nodedb.ProgrammingError, "must be superuser", low.execute, sql)
+        self.assertEqual(sorted(os.listdir(at)), ["a.csv", "b.parquet"])
+
     def test_live_queries(self):
         self.db.execute("INSERT INTO t VALUES (1, 10), (2, 20)")
         with self.db.live("LIVE SELECT id, n FROM t WHERE n < %s ORDER BY n", [100]) as live:
@@ -303,6 +338,29 @@ os.wait()
 in_child(lambda: nodedb.connect(sys.argv[1]).execute("SELECT 2").fetchone())"""
         with python(program, folder() / "data") as process:
             self.assertEqual(process.stdout.read().split(), ["55000", "55000", "(1,)", "(2,)"])
+
+    def test_a_bucket_after_a_fork(self):
+        program = """
+import socket
+refusing = socket.socket()
+refusing.bind(("127.0.0.1", 0))
+endpoint = f"http://127.0.0.1:{refusing.getsockname()[1]}"
+os.environ.update(AWS_ENDPOINT_URL=endpoint, AWS_ACCESS_KEY_ID="id", AWS_SECRET_ACCESS_KEY="key")
+
+def read():
+    with nodedb.connect(sys.argv[1], autocommit=True) as db:
+        try:
+            db.execute("SELECT * FROM 's3://bucket/a.csv'")
+        except nodedb.Error as error:
+            print(error.sqlstate, flush=True)
+
+read()
+if os.fork() == 0:
+    read()
+    sys.exit()
+os.wait()"""
+        with python(program, folder() / "data") as process:
+            self.assertEqual(process.stdout.read().split(), ["58030", "55000"])
 
     def test_a_panic_is_an_error(self):
         program = """
