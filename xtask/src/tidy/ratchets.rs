@@ -4,6 +4,9 @@
 //! Each number is what the product code measures today. The rule fails when the code exceeds a
 //! number. It also fails when the code is below it, so that an improvement is recorded here and
 //! cannot be lost later. Never raise a number.
+//!
+//! A limit stands for a property, such as "an edit compiles little" or "few files know this object". Code that is moved
+//! or reshaped only to stay below a number loses that property.
 
 use std::collections::BTreeMap;
 
@@ -54,17 +57,21 @@ const RATCHETS: &[Ratchet] = &[
 const REWRITES_PATH: &str = "nodedb-control/sql/src/rewrite/mod.rs";
 const REWRITES_MAX: usize = 4;
 
-/// The largest types, each with the number of files that have an `impl` block of it.
-const IMPL_FILES_MAX: &[(&str, &str, usize)] = &[
-    ("nodedb-control", "Session", 23),
-    ("nodedb-control/query", "Binder", 29),
+/// The largest objects, each with the folder of its code and the number of files there that can reach all of it. A file
+/// can if it has an `impl` block of the type or takes a reference to it.
+const REACHING_FILES_MAX: &[(&str, &str, usize)] = &[
+    ("nodedb-control/src/", "Session", 56),
+    ("nodedb-control/query/src/", "Binder", 114),
+    ("nodedb-data/src/core/", "State", 45),
 ];
 
 /// The files outside of the folders `object/` that name a variant of `catalog::object::Kind`.
 const KIND_FILES_MAX: usize = 15;
 
-/// The lines of a crate without its tests. A larger one is split.
-const CRATE_LINES_MAX: usize = 80_000;
+/// The lines of a crate without its tests. An edit compiles its whole crate, so a larger one is cut along its layers.
+const CRATE_LINES_MAX: usize = 65_000;
+/// The data plane is one crate, so that the functions which a core calls for each row are inlined. Only the server imports it.
+const DATA_LINES_MAX: usize = 80_000;
 
 /// One function or struct.
 struct Item<'a> {
@@ -77,8 +84,8 @@ struct Item<'a> {
 /// Compares the product code with every limit.
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
     let sizes = RATCHETS.iter().flat_map(|ratchet| ratchet.check(tree));
-    let types = IMPL_FILES_MAX.iter();
-    let types = types.filter_map(|(package, name, max)| impl_files(tree, package, name, *max));
+    let types = REACHING_FILES_MAX.iter();
+    let types = types.filter_map(|(folder, name, max)| reaching_files(tree, folder, name, *max));
     let others = rewrites(tree, REWRITES_MAX)
         .into_iter()
         .chain(kind_files(tree, KIND_FILES_MAX))
@@ -95,22 +102,34 @@ fn product(tree: &Tree) -> impl Iterator<Item = (&str, impl Iterator<Item = &Lin
     })
 }
 
-fn impl_files(tree: &Tree, package: &str, name: &str, max: usize) -> Option<Problem> {
-    let is_impl = |line: &Line| {
-        let mut words = line
-            .code
-            .split(|c| !is_word(c))
-            .filter(|word| word.len() > 1);
-        words.next() == Some("impl") && words.next() == Some(name)
+fn reaching_files(tree: &Tree, folder: &str, name: &str, max: usize) -> Option<Problem> {
+    let reaches = |line: &Line| {
+        let is_impl = line.code.trim_start().starts_with("impl");
+        find_word(&line.code, name).any(|at| {
+            // What stands before the type's path, without a lifetime, `mut` or the parameters of `impl`.
+            let before = line.code[..at]
+                .trim_end_matches(|c| is_word(c) || c == ':')
+                .trim_end();
+            let before = before.strip_suffix("mut").unwrap_or(before).trim_end();
+            let before = match before.rsplit_once('\'') {
+                Some((rest, lifetime)) if lifetime.chars().all(is_word) => rest,
+                _ => before,
+            };
+            let is_path = line.code[at + name.len()..].starts_with("::");
+            let is_subject = is_impl && !before.ends_with(['<', ',']);
+            !is_path && (is_subject || before.ends_with('&') || before.ends_with("Rc<"))
+        })
     };
-    let files = product(tree).filter(|(own, _)| *own == package);
-    let count: usize = files
-        .map(|(_, mut lines)| usize::from(lines.any(is_impl)))
-        .sum();
-    let what = format!("files with `impl {name}`");
+    let files = tree
+        .rust()
+        .filter(|(path, _)| path.starts_with(folder) && !is_test_file(path));
+    let count = files
+        .filter(|(_, file)| file.lines.iter().any(|line| !line.test && reaches(line)))
+        .count();
+    let what = format!("files in {folder} that can reach all of `{name}`");
     if count > max {
         let what = format!("{count} {what}, at most {max} are allowed");
-        let fix = "write functions that take only the parts that they need";
+        let fix = "pass only the parts that the code needs; a free function that takes the whole object is no fix";
         return Some(Problem::new(OWN_PATH, 0, what, fix));
     }
     slack(&what, count, max)
@@ -150,13 +169,22 @@ fn crate_sizes(tree: &Tree, max: usize) -> Vec<Problem> {
     for (package, lines) in product(tree) {
         *sizes.entry(package).or_default() += lines.count();
     }
+    let max_of = |package: &str| {
+        if package == "nodedb-data" {
+            DATA_LINES_MAX
+        } else {
+            max
+        }
+    };
     let problem = |(package, size): (&str, usize)| {
+        let max = max_of(package);
         let what = format!("{size} lines without tests, at most {max} are allowed");
-        Problem::new(&format!("{package}/Cargo.toml"), 0, what, "split the crate")
+        let fix = "cut the crate along its layers; moving a small file to a neighbour is no fix";
+        Problem::new(&format!("{package}/Cargo.toml"), 0, what, fix)
     };
     sizes
         .into_iter()
-        .filter(|(_, size)| *size > max)
+        .filter(|(package, size)| *size > max_of(package))
         .map(problem)
         .collect()
 }
@@ -280,14 +308,37 @@ mod tests {
     }
 
     #[test]
-    fn files_of_a_type_and_lines_of_a_crate_are_counted() {
+    fn files_that_can_reach_an_object_are_counted() {
+        let reaches = |text| {
+            reaching_files(&Tree::of(&[("a/b/src/a.rs", text)]), "a/b/src/", "Big", 0).is_some()
+        };
+        for text in [
+            "impl<'a> Big<'a> {}",
+            "impl Drop for Big<'_> {}",
+            "fn f(big: &mut Big<'_>) {}",
+            "struct Guard<'s> { big: &'s mut Big }",
+            "fn f(big: &super::Big) {}",
+            "fn f(big: Rc<Big>) {}",
+        ] {
+            assert!(reaches(text), "{text}");
+        }
+        for text in [
+            "use super::Big;",
+            "fn f(part: &BigPart) {}",
+            "let a = &Big::new();",
+            "impl From<Big> for Part {}",
+        ] {
+            assert!(!reaches(text), "{text}");
+        }
+    }
+
+    #[test]
+    fn the_lines_of_a_nested_crate_are_its_own() {
         let tree = Tree::of(&[
-            ("a/src/a.rs", "impl<'a> Big<'a> {}\nimpl Big<'_> {}"),
-            ("a/src/b.rs", "impl Drop for Big<'_> {}"),
-            ("a/src/tests.rs", "impl Big<'_> {}"),
+            ("a/src/a.rs", "fn f() {}"),
+            ("a/b/src/a.rs", "fn f() {\n\n}"),
+            ("a/b/src/tests.rs", "fn f() {}"),
         ]);
-        assert!(impl_files(&tree, "a", "Big", 1).is_none());
-        assert!(impl_files(&tree, "a", "Big", 0).is_some());
         assert!(crate_sizes(&tree, 3).is_empty());
         assert_eq!(crate_sizes(&tree, 2).len(), 1);
     }
