@@ -7,6 +7,7 @@
 
 #![allow(clippy::print_stdout)]
 
+mod copies;
 mod dist;
 mod header;
 mod soak;
@@ -32,6 +33,11 @@ const COMMANDS: &[Command] = &[
         "soak",
         "run the kill and crash loops in their long form",
         soak::run,
+    ),
+    (
+        "copies",
+        "check that a release build compiles each large future once",
+        copies::run,
     ),
     ("dist", "make a tarball and a Debian package", dist::run),
     ("header", "write the header of the C library", header::run),
