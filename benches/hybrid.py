@@ -37,7 +37,7 @@ import psycopg
 from harness import Postgres, Server, cpu_seconds
 
 # isort: split
-import atlas
+from cross_engine import atlas
 
 VALUES = 100_000  # of tenants and of topics
 WRITE_BATCH = 50

@@ -10,7 +10,7 @@ median of some rounds; for the servers that is the server's time.
     python3 benches/vectors.py --ndb target/release/ndb --data DIR --rows 1000000 --peers '' --serve-args '--memory 4GB'
 
 The vectors are those of `--vectors` (see `embed_sentences.py`), or the 20,000 of the atlas. More are mixed from them, as
-`oracles/vectors.py` describes; that program measures filters.
+`oracles/search/vectors.py` describes; that program measures filters.
 `--postgres` names a running server with pgvector to use instead of pgserver's.
 """
 
@@ -19,7 +19,6 @@ import os
 import shutil
 import statistics
 import subprocess
-import sys
 import tempfile
 import time
 
@@ -29,8 +28,8 @@ import psycopg
 from harness import cpu_seconds
 from peer_postgres import MeasuredServer
 
-sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from oracles.vectors import Embeddings, copy, send_vectors_as_binary
+# isort: split
+from search.vectors import Embeddings, copy, send_vectors_as_binary
 
 K = 10
 EFS = [10, 14, 20, 28, 40, 56, 80, 112, 160, 224, 320, 448, 640, 1000]

@@ -4,14 +4,17 @@
 It prints each statement that NodeDB accepts with another outcome than PostgreSQL. `docs/reference/differences.md`
 must have a reason for each of them. Use an empty database on both sides.
 
-    python3 oracles/regression.py --ref DSN --dut DSN plpgsql.sql triggers.sql
+    python3 benches/regression_score/differences.py --ref DSN --dut DSN plpgsql.sql triggers.sql
 """
 
 import argparse
 import collections
+import os
 import re
+import sys
 
-import psycopg
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "oracles"))
+from testbed.playback import play
 
 TOKEN = re.compile(
     r"""(?P<skipped>--[^\n]*|/\*.*?\*/|\\[^\n]*)|\$(?P<tag>\w*)\$.*?\$(?P=tag)\$"""
@@ -33,24 +36,6 @@ def statements(text):
         statement, parts = "".join(parts).strip(), []
         if statement and not LEFT_OUT.match(statement):
             yield statement
-
-
-def play(target, texts):
-    """For each statement: its SQLSTATE or None, its rows, and its notices."""
-    with psycopg.connect(target, autocommit=True) as connection:
-        connection.execute("DROP SCHEMA IF EXISTS played CASCADE; CREATE SCHEMA played")
-        connection.execute("SET search_path = played, public; SET statement_timeout = '10s'")
-        notices = []
-        connection.add_notice_handler(lambda notice: notices.append(f"{notice.severity}: {notice.message_primary}"))
-        for text in texts:
-            notices.clear()
-            result = connection.pgconn.exec_(text.encode())
-            rows = [
-                repr([result.get_value(row, column) for column in range(result.nfields)])
-                for row in range(result.ntuples)
-            ]
-            code = result.error_field(psycopg.pq.DiagnosticField.SQLSTATE)
-            yield code and code.decode(), rows if "order by" in text.lower() else sorted(rows), list(notices)
 
 
 def kind(own, expected):

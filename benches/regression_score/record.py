@@ -23,8 +23,8 @@ import time
 import psycopg
 from psycopg import pq
 
-sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), ".."))
-from server import NotReady, Server
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "..", "oracles"))
+from testbed.server import NotReady, Server
 
 ap = argparse.ArgumentParser()
 for o in "pg ndb ref root list out".split():

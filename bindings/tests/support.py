@@ -10,7 +10,7 @@ HERE = Path(__file__).resolve().parent
 NDB = os.environ["NDB"]
 
 sys.path.append(str(HERE.parent.parent / "oracles"))
-from server import Server  # noqa: E402
+from testbed.server import Server  # noqa: E402
 
 
 def folder() -> Path:

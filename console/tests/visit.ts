@@ -1,4 +1,4 @@
-// Logs in to a running server and opens every page of the console. `oracles/traps.py` runs it.
+// Logs in to a running server and opens every page of the console. `oracles/security/traps.py` runs it.
 //   tsx tests/visit.ts URL USER PASSWORD TABLE
 
 import { launch, serveFromDisk, TOUR } from "./harness";

@@ -25,7 +25,7 @@ import time
 import numpy as np
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 DEFAULT = -7.0
 TYPE_LIMITS = {"smallint": 2**15, "integer": 2**31, "bigint": 2**63}

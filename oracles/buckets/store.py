@@ -13,7 +13,7 @@ import threading
 import time
 import urllib.parse
 
-from server import Process, free_port
+from testbed.server import Process, free_port
 
 BUCKET, ACCESS_KEY, SECRET_KEY = "tests", "access-key-of-tests", "secret-key-of-tests"
 KEYS = {"AWS_ACCESS_KEY_ID": ACCESS_KEY, "AWS_SECRET_ACCESS_KEY": SECRET_KEY}

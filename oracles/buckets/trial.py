@@ -12,7 +12,7 @@ import time
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 from .store import ACCESS_KEY, BUCKET, SECRET_KEY, Proxy, environment
 

@@ -9,7 +9,7 @@ import time
 
 import psycopg
 
-from server import Server, ready_lines, split_address
+from testbed.server import Server, ready_lines, split_address
 
 from .machines import PEER_PORT, Machines, write
 

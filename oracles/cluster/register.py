@@ -10,7 +10,7 @@ import time
 
 import psycopg
 
-from anomalies import SERIALIZABLE, Transaction, find
+from transactions.anomalies import SERIALIZABLE, Transaction, find
 
 from .clients import FOLLOWER_READS, Resp, RespError, is_unknown
 

@@ -5,9 +5,9 @@ import random
 
 import psycopg
 
-from anomalies import LEVELS
-from consumers import TriggerCounter
-from groups import GroupCounter
+from events.consumers import TriggerCounter
+from events.groups import GroupCounter
+from transactions.anomalies import LEVELS
 
 from .clients import FOLLOWER_READS, Clients
 from .faults import FAULTS, Faults

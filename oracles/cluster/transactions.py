@@ -11,9 +11,9 @@ import time
 
 import psycopg
 
-import histories
-from anomalies import Transaction, find
-from histories import ACCOUNTS, BALANCE, CHANGES, REGISTERS, SCHEMA, Gone
+from transactions import histories
+from transactions.anomalies import Transaction, find
+from transactions.histories import ACCOUNTS, BALANCE, CHANGES, REGISTERS, SCHEMA, Gone
 
 from .clients import FOLLOWER_READS, is_unknown
 

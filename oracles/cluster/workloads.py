@@ -14,7 +14,7 @@ import types
 
 import psycopg
 
-from consumers import differences
+from events.consumers import differences
 
 from .clients import is_unknown
 

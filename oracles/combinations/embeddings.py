@@ -5,7 +5,7 @@ A model and a table in the vault stay, so the attacks and the checks after a dum
 
 import functools
 
-from embeddings import Endpoint, wrong_rows
+from events.embeddings import Endpoint, wrong_rows
 
 from . import writes
 from .connection import OWNER, Difference

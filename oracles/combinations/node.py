@@ -5,7 +5,7 @@ import shutil
 import subprocess
 import time
 
-from server import START_TIMEOUT_S, Server
+from testbed.server import START_TIMEOUT_S, Server
 
 from . import versions
 from .attacks import VAULT

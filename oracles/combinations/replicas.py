@@ -3,7 +3,7 @@
 A synced table in the vault stays, so the attacks and the checks after a dump, a restore and a kill cover it too.
 """
 
-from offline import Refused, Replica
+from sync.offline import Refused, Replica
 
 from . import writes
 from .connection import GUEST, OWNER, SUPERUSER, Difference, quote

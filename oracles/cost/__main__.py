@@ -14,7 +14,7 @@ from collections import Counter
 from pathlib import Path
 
 import cost
-from server import Postgres, Server
+from testbed.server import Postgres, Server
 
 from .draw import KINDS, statements
 from .schema import Schema

@@ -3,8 +3,9 @@
 import numpy as np
 import pyarrow.parquet as pq
 
-from model import COLUMNS, DIMENSIONS, vector_text
-from outside_data import atlas_file
+from testbed.outside_data import atlas_file
+
+from .model import COLUMNS, DIMENSIONS, vector_text
 
 CREATE = """CREATE COLLECTION packages (
   id BIGINT PRIMARY KEY, name TEXT NOT NULL, section TEXT, priority TEXT, installed_kib BIGINT,

@@ -13,8 +13,9 @@ import urllib.request
 
 import psycopg
 
-from model import literal
-from server import split_address
+from testbed.server import split_address
+
+from .model import literal
 
 NULL = "\x01null\x01"
 TIMEOUT_S = 60

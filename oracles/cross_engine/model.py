@@ -8,7 +8,7 @@ precision from the 4-byte floats that the server stores; geographic ones by geog
 import numpy as np
 from geographiclib.geodesic import Geodesic
 
-from text import TextIndex, parse
+from .text import TextIndex, parse
 
 COLUMNS = [
     "id", "name", "section", "priority", "installed_kib", "tenant_id",

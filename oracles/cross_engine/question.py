@@ -1,7 +1,7 @@
 """The question, asked in random variants, compared with answers computed here.
 
-    oracle.py run --ndb PATH [--cores 1,2,4] [--kill]   starts the server itself
-    oracle.py run --pg HOST:PORT --http HOST:PORT        uses one that runs (and is empty)
+    python -m cross_engine.question run --ndb PATH [--cores 1,2,4] [--kill]   starts the server itself
+    python -m cross_engine.question run --pg HOST:PORT --http HOST:PORT    uses one that runs (and is empty)
 
     --seed N --variants N --rows N     which variants, how many, over how many packages
     --data DIR                         the test data (default: NODEDB_TEST_DATA); without it, the demo's extract
@@ -22,11 +22,12 @@ import sys
 import tempfile
 import time
 
-import atlas
-from channels import Http, Pgwire, Psql, Refused, Sdk, ranks_vectors
-from model import Model
-from server import Server
-from variants import Generator
+from testbed.server import Server
+
+from . import atlas
+from .channels import Http, Pgwire, Psql, Refused, Sdk, ranks_vectors
+from .model import Model
+from .variants import Generator
 
 COPY_ROWS = 500
 # A write stands between variants this often.

@@ -5,13 +5,14 @@ import unittest
 
 import numpy as np
 
-import atlas
-from anomalies import LEVELS, Transaction, find, register_order, uneven
-from answers import Counted, Exact, Ranked
-from channels import inlined
-from model import And, Model, Near, Not, Or, TextMatch, compare, is_null, true_ids, vector_text
-from text import TextIndex, parse, tokens
-from variants import Generator, Write
+from transactions.anomalies import LEVELS, Transaction, find, register_order, uneven
+
+from . import atlas
+from .answers import Counted, Exact, Ranked
+from .channels import inlined
+from .model import And, Model, Near, Not, Or, TextMatch, compare, is_null, true_ids, vector_text
+from .text import TextIndex, parse, tokens
+from .variants import Generator, Write
 
 PLACES = [("Berlin", (13.4, 52.5)), ("Paris", (2.35, 48.86)), ("Lima", (-77.03, -12.04))]
 WORDS = "memory profiler debugging library parser network driver graphics simple fast tool".split()

@@ -9,9 +9,9 @@ import math
 
 import numpy as np
 
-from answers import Counted, Exact, Ranked
-from atlas import point_text
-from model import (
+from .answers import Counted, Exact, Ranked
+from .atlas import point_text
+from .model import (
     And,
     Near,
     Not,

@@ -29,7 +29,7 @@ import sys
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from server import pg_tool
+from testbed.server import pg_tool
 
 from . import schemas
 

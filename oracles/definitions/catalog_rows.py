@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Compares the rows that a schema adds to pg_catalog and information_schema in NodeDB and in PostgreSQL 15.
 
-Both servers load definitions/objects.sql and catalog_rows.sql into a new database. Every OID is replaced by the name of
+Both servers load objects.sql and catalog_rows.sql into a new database. Every OID is replaced by the name of
 its object. Rows are paired by the columns that identify them, so a difference names one column of one object. The known
 differences are listed below, each with its reason. Every OID in NodeDB's catalogs must also name an object.
 """
@@ -16,7 +15,7 @@ import psycopg
 
 DATABASE, READER = "catalog_rows", "definitions_reader"
 REGPROC, NODE_TREE = 24, 194
-FILES = ["definitions/objects.sql", "catalog_rows.sql"]
+FILES = ["objects.sql", "catalog_rows.sql"]
 
 RELATIONS = """SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'v') AND relname !~ '^(_pg|pg_stat(io)?_)'
     AND relnamespace::regnamespace::text IN ('pg_catalog', 'information_schema') ORDER BY 1"""

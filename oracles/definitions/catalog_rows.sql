@@ -1,4 +1,4 @@
--- Objects for catalog_rows.py, beyond those of definitions/objects.sql.
+-- Objects for catalog_rows.py, beyond those of objects.sql.
 CREATE TYPE app.level AS ENUM ('low', 'high');
 CREATE DOMAIN positive AS int NOT NULL DEFAULT 1 CONSTRAINT above_zero CHECK (VALUE > 0);
 CREATE DOMAIN words AS text[];

@@ -88,8 +88,8 @@ def others(draw, n):
 
 def queries(seed, count):
     """The tables of `pgdiff.py`, and a view for each of its queries."""
-    command = [sys.executable, HERE.parent / "pgdiff.py", "--print", "--seed", str(seed), "--queries", str(count)]
-    lines = subprocess.run(command, check=True, capture_output=True, text=True).stdout.splitlines()
+    command = [sys.executable, "-m", "queries.pgdiff", "--print", "--seed", str(seed), "--queries", str(count)]
+    lines = subprocess.run(command, cwd=HERE.parent, check=True, capture_output=True, text=True).stdout.splitlines()
     yield from lines[:-count]
     yield from (f"CREATE VIEW q{n} AS {query}" for n, query in enumerate(lines[-count:]))
 

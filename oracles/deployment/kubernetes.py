@@ -13,7 +13,7 @@ from pathlib import Path
 
 import yaml
 
-from server import Process
+from testbed.server import Process
 
 from .site import PACKAGING, PASSWORD, eventually, same, until
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 from websockets.sync.client import connect as websocket
 
-from server import Process
+from testbed.server import Process
 
 from .site import PACKAGING, PASSWORD, PATIENCE_S, eventually, leader, ready, same, sql, until
 

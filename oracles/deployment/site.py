@@ -7,7 +7,7 @@ from pathlib import Path
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 PACKAGING = Path(__file__).resolve().parents[2] / "packaging"
 PASSWORD = "Lovelace"

@@ -4,7 +4,7 @@ import argparse
 import sys
 import time
 
-from server import Server
+from testbed.server import Server
 
 from . import __doc__ as about
 from . import (

@@ -6,7 +6,7 @@ import socket
 import struct
 import time
 
-from server import cpu_seconds
+from testbed.server import cpu_seconds
 
 from .budgets import ENDLESS, limit
 from .site import DENIED, EXCEEDED, until

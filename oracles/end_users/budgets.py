@@ -7,7 +7,7 @@ from pathlib import Path
 
 import psycopg
 
-from embeddings import Endpoint
+from events.embeddings import Endpoint
 
 from .site import DENIED, EXCEEDED, until
 

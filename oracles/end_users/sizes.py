@@ -2,8 +2,8 @@
 
 import subprocess
 
-from embeddings import Endpoint
-from server import Server
+from events.embeddings import Endpoint
+from testbed.server import Server
 
 from .budgets import limit
 from .site import EXCEEDED, Site, until

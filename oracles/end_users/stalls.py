@@ -4,9 +4,9 @@ import json
 import os
 import time
 
-from embeddings import Endpoint, wrong_rows
-from server import Server
-from webhooks import Handler, Receiver
+from events.embeddings import Endpoint, wrong_rows
+from events.webhooks import Handler, Receiver
+from testbed.server import Server
 
 from .site import Site, until
 

@@ -1,7 +1,7 @@
 """What a subject makes the server keep or compute later is limited, and takes nothing from others."""
 
-from embeddings import Endpoint
-from server import Server
+from events.embeddings import Endpoint
+from testbed.server import Server
 
 from .budgets import is_refused, limit
 from .site import DENIED, Site, until

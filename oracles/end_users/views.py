@@ -1,6 +1,6 @@
 """The rows of one subject do not stop an incremental view for the others."""
 
-from server import Server
+from testbed.server import Server
 
 from .site import Site
 

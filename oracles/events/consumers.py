@@ -22,8 +22,9 @@ import time
 
 import psycopg
 
-from groups import GroupCounter
-from server import Server
+from testbed.server import Server
+
+from .groups import GroupCounter
 
 
 def connect(server):

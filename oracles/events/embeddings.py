@@ -21,8 +21,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import psycopg
 
-from consumers import connect
-from server import Server
+from testbed.server import Server
+
+from .consumers import connect
 
 KEY = "sk-a-key-that-no-log-may-have"
 ALLOW = ["--outbound-allow", "127.0.0.1"]
@@ -429,7 +430,7 @@ def local_provider(node, options):
     from sentence_transformers import SentenceTransformer
 
     rng, name = random.Random(options.seed), "sentence-transformers/all-MiniLM-L6-v2"
-    with open(f"{os.path.dirname(os.path.abspath(__file__))}/../docs/ARCHITECTURE.md") as file:
+    with open(f"{os.path.dirname(os.path.abspath(__file__))}/../../docs/ARCHITECTURE.md") as file:
         texts = TEXTS + rng.sample([line for line in file if line.strip()], 40)
     texts += ["".join(rng.choices("".join(TEXTS[:9]), k=40)) for _ in range(20)]
     expected = SentenceTransformer(name).encode(texts)

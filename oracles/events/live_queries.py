@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Random writes against random live queries, compared with the queries themselves.
 
 The queries run as the superuser and as two roles with row policies, over WebSocket, server-sent events and `ndb sql`.
@@ -30,7 +29,7 @@ import psycopg
 from websockets.exceptions import ConnectionClosed
 from websockets.sync.client import connect
 
-from server import Server
+from testbed.server import Server
 
 ROLES = ["nodedb", "ann", "bob"]
 SECRET = "classified"

@@ -23,7 +23,7 @@ from zoneinfo import ZoneInfo
 import psycopg
 from cronsim import CronSim, CronSimError
 
-from server import Server
+from testbed.server import Server
 
 # Both hemispheres, a change at midnight, one of half an hour, and none.
 ZONES = ["Europe/Berlin", "America/New_York", "Australia/Lord_Howe", "America/Santiago", "Asia/Kolkata", "UTC"]

@@ -14,9 +14,10 @@ import tempfile
 import threading
 import time
 
-from consumers import connect
-from server import Server
-from webhooks import ALLOW, Receiver, expect, run
+from testbed.server import Server
+
+from .consumers import connect
+from .webhooks import ALLOW, Receiver, expect, run
 
 MEMORY_MB = 512
 SETUP = """

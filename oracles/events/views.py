@@ -24,7 +24,7 @@ import time
 import psycopg
 import psycopg.sql
 
-from server import Server
+from testbed.server import Server
 
 TABLES = {
     "a": ", PRIMARY KEY (id))",

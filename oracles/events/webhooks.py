@@ -19,8 +19,9 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 from standardwebhooks import Webhook
 
-from consumers import connect
-from server import Server
+from testbed.server import Server
+
+from .consumers import connect
 
 SECRET = "whsec_" + base64.b64encode(b"a secret of thirty-two bytes !!!").decode()
 ALLOW = ["--outbound-allow", "127.0.0.1"]

@@ -1,6 +1,6 @@
 """Finds the functions of PostgreSQL's catalog that the server calls unknown (42883) instead of unsupported (0A000).
 
-    absent_functions.py --ref DSN --dut DSN [--write]
+    python -m functions.absent_functions --ref DSN --dut DSN [--write]
 
 Each overload is prepared with typed NULLs, and never run. `--write` adds the unknown ones to the server's list. A name
 is skipped if one of its overloads works: `signatures.py` compares those.
@@ -14,7 +14,7 @@ import textwrap
 
 import psycopg
 
-LIST = pathlib.Path(__file__).parent.parent / "nodedb-control/expr/src/function/absent_postgresql.txt"
+LIST = pathlib.Path(__file__).resolve().parents[2] / "nodedb-control/expr/src/function/absent_postgresql.txt"
 OVERLOADS = """
 SELECT proname, proargtypes::regtype[]::text[] FROM pg_proc
 WHERE pronamespace = 'pg_catalog'::regnamespace AND prokind = 'f' AND 'internal'::regtype <> ALL (proargtypes)

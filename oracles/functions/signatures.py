@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Calls every function, aggregate and operator of chapter 9 of PostgreSQL's manual on both servers.
 
-    signatures.py --ref DSN --dut DSN [--only REGEX] [--share 0.2] [--calls 12] [--seed 1] [--show 2]
+    python -m functions.signatures --ref DSN --dut DSN [--only REGEX] [--share 0.2] [--calls 12] [--seed 1] [--show 2]
 
 The names and examples are read from the installed manual (Debian's postgresql-doc-15), and the overloads from the catalog
 of PostgreSQL. The functions of the supported extensions and the helpers of information_schema are added. Each overload
@@ -25,7 +24,7 @@ import sys
 import psycopg
 from psycopg import pq
 
-import signature_samples as samples
+from . import signature_samples as samples
 
 OVERLOADS = """
 SELECT p.oid::regproc::text ~ '^information_schema', proname::text, prokind::text, coalesce(aggkind, ' ')::text,

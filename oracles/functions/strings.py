@@ -3,7 +3,7 @@
 A statement combines a kind of string (a collation, blank padding, `"char"`), a route that its values take (a field, a
 routine, a set operation), and a use that compares or prints them. A refusal with 0A000 is counted, but is no failure.
 
-    strings.py --ref "host=127.0.0.1 port=5432 user=postgres" --dut "host=127.0.0.1 port=6432 dbname=nodedb"
+    python -m functions.strings --ref "host=127.0.0.1 port=5432 user=postgres" --dut "host=127.0.0.1 port=6432 dbname=nodedb"
 """
 
 import argparse

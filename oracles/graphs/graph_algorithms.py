@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """The graph algorithms against the answers of LDBC Graphalytics and against NetworkX.
 
 1. Graphalytics: every validation graph of BFS, WCC, SSSP, PageRank, CDLP and LCC. Undirected graphs are stored once with
@@ -26,8 +25,8 @@ import networkx as nx
 import psycopg
 import pyarrow.parquet as pq
 
-import outside_data
-from server import Server
+from testbed import outside_data
+from testbed.server import Server
 
 KEY_TYPES = {
     "int": lambda n: n - 5,

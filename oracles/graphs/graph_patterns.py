@@ -22,7 +22,7 @@ from dataclasses import dataclass, field
 import networkx
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 # The columns of each vertex table's key, and the vertex tables of each edge table.
 VERTICES = {"p": ["pid"], "t": ["tid"], "c": ["cx", "cy"]}

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Enumerates the graph patterns that start from given vertices, and compares them with PostgreSQL's joins.
 
-    small_patterns.py --ndb PATH --ref CONNINFO [--seed 1] [--cores 4] [--schemas 40] [--patterns 60]
+    python -m graphs.small_patterns --ndb PATH --ref CONNINFO [--seed 1] [--cores 4] [--schemas 40] [--patterns 60]
 
 A schema is a choice of key types, foreign keys, and the key and the sharding of the edges. A pattern is a choice of hops,
 a start, a condition and a query around it. Each pattern must have a plan for the small executor. It runs with several
@@ -18,7 +17,7 @@ import sys
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 VERTICES = 30
 # The type of a vertex's key, and that of an edge's ends.

@@ -6,4 +6,6 @@ The examples are read from the installed HTML manual, so the repository has none
 * `fixtures.py` and `fixtures.sql` supply the objects that the examples assume.
 * `left_out.py` recognises what NodeDB leaves out on purpose.
 * `play.py` records a page on PostgreSQL, and plays that record on NodeDB.
+
+`syntax.py` is a program of its own. It tries the forms of NodeDB's syntax reference.
 """

@@ -6,7 +6,7 @@ import os
 import re
 import sys
 
-from server import Postgres, Server
+from testbed.server import Postgres, Server
 
 from . import examples, play
 

@@ -12,9 +12,9 @@ import sys
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
-PAGE = pathlib.Path(__file__).resolve().parent.parent / "docs/reference/syntax.md"
+PAGE = pathlib.Path(__file__).resolve().parents[2] / "docs/reference/syntax.md"
 # The text for placeholders that a section does not define. All others are names.
 PLACEHOLDERS = {
     **dict.fromkeys(("integer", "count", "id", "position", "low", "value", "expression", "commit_timestamp"), "1"),

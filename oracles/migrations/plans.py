@@ -3,8 +3,8 @@
 import time
 from concurrent.futures import ThreadPoolExecutor
 
-import round_trips
 from combinations.connection import Difference
+from schemas import round_trips
 
 from .database import Database, expect, expect_in, expect_same_schema
 

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import psycopg
 
-from server import Process, Server, free_port
+from testbed.server import Process, Server, free_port
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGED = ROOT / "packaging/monitoring"

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Calls routines that cannot be inlined in every place that takes an expression, and compares with PostgreSQL.
 
 The cases are the product of a list of places and a list of ways to write a function. They come in four groups:
@@ -9,7 +8,7 @@ The cases are the product of a list of places and a list of ways to write a func
 * `changes`: schema changes that compute or test existing rows.
 * `sight`: a volatile function that reads the table which its statement writes.
 
-    python3 oracles/routines.py --ref DSN --dut DSN [--share 0.2] [--only WORD]
+    python -m procedural.routines --ref DSN --dut DSN [--share 0.2] [--only WORD]
 """
 
 import argparse

@@ -15,7 +15,7 @@ import tempfile
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 TABLES = ("parent", "child", "other")
 EVENTS = ("INSERT", "UPDATE", "DELETE")

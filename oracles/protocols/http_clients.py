@@ -31,7 +31,7 @@ from mcp import Client
 from mcp.client.streamable_http import streamable_http_client
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
-from server import Server
+from testbed.server import Server
 
 ARROW = "application/vnd.apache.arrow.stream"
 WAIT_S = 60

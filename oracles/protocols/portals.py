@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Mixes the messages of the extended query protocol with SQL on the same statements and cursors, and compares every answer
 with PostgreSQL's. SQL and the protocol share the names of both."""
 

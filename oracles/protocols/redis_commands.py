@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Runs random commands on a server and on Redis, and compares every answer.
 
-    redis_commands.py --ndb PATH [--commands 20000] [--seed 1] [--redis redis-server] [--cores 2]
+    python -m protocols.redis_commands --ndb PATH [--commands 20000] [--seed 1] [--redis redis-server] [--cores 2]
 
 Both get the same commands, some alone, some in pipelines, some between MULTI and EXEC or in a script, over RESP2 or RESP3. Answers
 without an order are sorted, and times may differ a little. Stories with subscribers and blocked clients follow, and a
@@ -19,7 +18,7 @@ import socket
 import sys
 import time
 
-from server import Redis, Server
+from testbed.server import Redis, Server
 
 UNORDERED = {"SMEMBERS", "SINTER", "SUNION", "SDIFF", "HKEYS", "HVALS", "KEYS"}
 SHOWN = 12

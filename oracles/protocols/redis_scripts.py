@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Compares Lua scripts with Redis, and checks what a server promises about them.
 
-    redis_scripts.py --ndb PATH [--scripts 600] [--seed 1] [--redis redis-server] [--cores 2]
+    python -m protocols.redis_scripts --ndb PATH [--scripts 600] [--seed 1] [--redis redis-server] [--cores 2]
 
 Both servers run a list of scripts, and random calls of the libraries: patterns, cjson, cmsgpack, struct and bit. Then the
 server alone must keep scripts isolated from each other and from SQL, atomic through kill -9, within their limits, and
@@ -18,8 +17,9 @@ import sys
 import threading
 import time
 
-from redis_commands import Connection, Error
-from server import Redis, Server
+from testbed.server import Redis, Server
+
+from .redis_commands import Connection, Error
 
 # One script in each line. They run with KEYS = {'k'} and ARGV = {'1', 'a'}.
 SCRIPTS = r"""

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Compares what a typed driver learns from NodeDB and from PostgreSQL 15.
 
 catalogs     Every relation of pg_catalog and information_schema has the same columns, in pg_attribute and in

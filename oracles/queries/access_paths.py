@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Conditions and orders that keys and ordered indexes answer, compared with an unindexed copy and with PostgreSQL.
 
-    access_paths.py --ndb PATH [--ref CONNINFO] [--seed 1] [--cases 60] [--seconds N] [--type NAME] [--low-thresholds]
+    python -m queries.access_paths --ndb PATH [--ref CONNINFO] [--seed 1] [--cases 60] [--seconds N] [--type NAME] [--low-thresholds]
 
 The family is the product of the lists below: column types, index shapes, constants of other types, tests of one
 column, conditions around them, and statements. Each pair of a type and a shape gets --cases members: first on committed
@@ -20,7 +19,7 @@ import time
 
 import psycopg
 
-from server import Postgres, Server
+from testbed.server import Postgres, Server
 
 SCHEMA = "access_paths"
 SETUP = f"""DROP SCHEMA IF EXISTS {SCHEMA} CASCADE; CREATE SCHEMA {SCHEMA};

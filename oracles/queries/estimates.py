@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Checks that tables are sampled without ANALYZE, and compares the planner's estimates with the true counts.
 
-    estimates.py --ndb PATH [--rows 8000] [--engine columnar]
+    python -m queries.estimates --ndb PATH [--rows 8000] [--engine columnar]
 
 It also samples tables while they are changed and dropped, and checks that a hidden value does not decide which executor
 runs. The last line says "estimates: N passed N failed".
@@ -13,7 +12,7 @@ import sys
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 COLUMNS = "id int PRIMARY KEY, parent int, state text, day date, price numeric(8, 2)"
 VALUES = """g, g / 8, CASE WHEN g % 20 = 0 THEN 'open' WHEN g % 5 > 0 THEN 'done' END, date '2020-01-01' + g % 997,

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Subqueries and views must not fail on rows that the statement excludes.
 
-    excluded_rows.py --ref DSN --dut DSN [--share 0.2] [--seed 1] [--index]
+    python -m queries.excluded_rows --ref DSN --dut DSN [--share 0.2] [--seed 1] [--index]
 
 Each table has poisoned rows, on which a cast, a division or a scalar subquery fails. Every form of subquery is put into
 every place of a statement, and the conditions always exclude the poisoned rows. PostgreSQL gives the expected answer from

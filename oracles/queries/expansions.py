@@ -3,7 +3,7 @@
 The outer rows have equal, empty and NULL values. With --elements, one has a value of that many elements. A plan that copies
 the value for each of them then runs out of time.
 
-    expansions.py --ref "host=127.0.0.1 port=5433 user=postgres" --dut "host=127.0.0.1 port=5432 user=postgres"
+    python -m queries.expansions --ref "host=127.0.0.1 port=5433 user=postgres" --dut "host=127.0.0.1 port=5432 user=postgres"
 """
 
 import argparse

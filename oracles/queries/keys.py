@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Joins, IN subqueries, recursions and nested subqueries that hand keys to indexes, compared with PostgreSQL.
 
-    keys.py --ref CONNINFO --dut CONNINFO [--seed 1] [--rows 300] [--type NAME] [--engine columnar] [--races 0]
+    python -m queries.keys --ref CONNINFO --dut CONNINFO [--seed 1] [--rows 300] [--type NAME] [--engine columnar] [--races 0]
 
 For each key type both servers get a table of vertices, a table of edges with an index on (src, dst), and a table of
 probes whose type may be another one. The same queries are asked as the tables are loaded, inside a transaction that has

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Random queries of the kinds that the small executor runs, compared with PostgreSQL.
 
-  lookups.py --ref DSN --dut DSN [--seed 1] [--queries 300] [--small-executor on] [--sharded]
+    python -m queries.lookups --ref DSN --dut DSN [--seed 1] [--queries 300] [--small-executor on] [--sharded]
 
 Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and unions, under orders and limits.
 The tables have ties, NULLs and one frequent value, so row goals fall short and lists of lookups overflow. Every other

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Counts the cores that statements ask on a server with 32, and compares the answers with PostgreSQL's.
 
-    sharding.py --ndb PATH [--ref CONNINFO] [--seed 1] [--long]
+    python -m queries.sharding --ndb PATH [--ref CONNINFO] [--seed 1] [--long]
 
 The statements fix a `shard_by` column or a unique column, or use a table with `shards = 1`. The counts come from the
 metric `ndb_core_requests_total`. The reads are repeated after kill -9. `--long` adds changes of the tables, every type of
@@ -18,7 +17,7 @@ import sys
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from server import Postgres, Server, pg_tool
+from testbed.server import Postgres, Server, pg_tool
 
 # PostgreSQL does not get what is between « and ».
 SCHEMA = """

@@ -3,7 +3,7 @@
 Each query whose rows the data does not determine is read twice, in each way that a statement can do so. Every statement
 returns true if the two readings agree. The program also passes on PostgreSQL.
 
-    shared_ctes.py --dut "host=127.0.0.1 port=5432 user=postgres"
+    python -m queries.shared_ctes --dut "host=127.0.0.1 port=5432 user=postgres"
 """
 
 import argparse

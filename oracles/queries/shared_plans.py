@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Runs each statement many times with other literals, so that it shares a cached plan, and compares the answers.
 
-    shared_plans.py --ref DSN --dut DSN [--rounds 30] [--share 1] [--seed 1]
+    python -m queries.shared_plans --ref DSN --dut DSN [--rounds 30] [--share 1] [--seed 1]
 
 Rows, column names, types and SQLSTATEs must be PostgreSQL's. An error's message and position must be those that the
 server gives for a text that it has never seen. Roles, settings and the schema change between the executions.

@@ -3,7 +3,7 @@
 Upserts, updates, deletes and `MERGE` are drawn from lists of their clauses, for plain and partitioned tables, with and
 without keys and triggers. The check compares the SQLSTATE or the command tag and rows, and then the table's rows.
 
-    statement_forms.py --ref "host=127.0.0.1 port=5432 user=postgres" --dut "host=127.0.0.1 port=6432 dbname=nodedb"
+    python -m queries.statement_forms --ref "host=127.0.0.1 port=5432 user=postgres" --dut "host=127.0.0.1 port=6432 dbname=nodedb"
 """
 
 import argparse

@@ -3,12 +3,12 @@
 Each case has a schema of its own. `@` stands for its name.
 """
 
-import os
+import pathlib
 import re
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 
 
 def constants(path):

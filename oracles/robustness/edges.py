@@ -12,8 +12,9 @@ import itertools
 import re
 import sys
 
-from edge_cases import CASES, LIMITS, unclassified
-from trials import Outcome, Stopped, TrialServer, attempt, batch_options, must, run_batches
+from testbed.trials import Outcome, Stopped, TrialServer, attempt, batch_options, must, run_batches
+
+from .edge_cases import CASES, LIMITS, unclassified
 
 SETTINGS = ("--memory", "4GB", "--outbound-allow", "127.0.0.1")
 # A case with one of these errors at every size is misspelled, and tests nothing.

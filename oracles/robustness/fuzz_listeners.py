@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Sends broken first messages to each listener of a server, before any login.
 
-    fuzz_listeners.py --ndb PATH [--seconds 30] [--seed 1]
+    python -m robustness.fuzz_listeners --ndb PATH [--seconds 30] [--seed 1]
 
 The three listeners get them plain and over TLS: random bytes, and the messages of a real client that are cut,
 changed, repeated or have absurd lengths. Many connections stay open meanwhile. TLS's own first message is changed,
@@ -23,7 +22,7 @@ import sys
 import threading
 import time
 
-from accounts import PASSWORD, SUPERUSER, Http, ask, connect, serving
+from testbed.accounts import PASSWORD, SUPERUSER, Http, ask, connect, serving
 
 LISTENERS = ["pg", "http", "native"]
 CONTEXT = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

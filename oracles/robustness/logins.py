@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """What connections cost a server: idle ones over TLS, and logins that fail.
 
-    logins.py --ndb PATH [--idle 2000] [--rate 200] [--seconds 10]
+    python -m robustness.logins --ndb PATH [--idle 2000] [--rate 200] [--seconds 10]
 
 Opens idle sessions over TLS and prints the memory that the server needs for each (goal: 40 kB). Then times the
 selects of one session, by key, beside logins with a wrong password, and beside the same logins at another server on
@@ -23,7 +22,7 @@ import struct
 import sys
 import time
 
-from accounts import SUPERUSER, connect, serving
+from testbed.accounts import SUPERUSER, connect, serving
 
 IDLE_MAX_KB, SLOWER_MAX = 40, 1.10
 ROWS = 10_000

@@ -18,7 +18,7 @@ import tempfile
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 # The statements that define `{h}` with the expression `{e}`, and a query whose value is the OID that it stands for.
 # A definition that cannot return the OID compares it with `{oid}`: `{equals}` follows the value that it compares.

@@ -14,8 +14,9 @@ import sys
 import threading
 import time
 
-from pair_kinds import KINDS, objects_for
-from trials import Outcome, Stopped, TrialServer, attempt, batch_options, must, run_batches
+from testbed.trials import Outcome, Stopped, TrialServer, attempt, batch_options, must, run_batches
+
+from .pair_kinds import KINDS, objects_for
 
 EXCUSED_CLASSES = ("40", "42", "2B", "55")
 # A change that neither ends nor shows a wait for a lock within this time counts as waiting.

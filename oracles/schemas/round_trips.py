@@ -16,7 +16,7 @@ import tempfile
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 # Types that no column can have.
 PSEUDO = {"record", "trigger", "void"}

@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Random schema changes between random writes, on NodeDB and on PostgreSQL 15: every difference is printed.
 
-    schema_changes.py --ref "host=127.0.0.1 port=5433 user=postgres dbname=postgres" \
-                      --dut "host=127.0.0.1 port=6432 user=me dbname=nodedb" [--seed 1] [--transactions 300]
+    python -m schemas.schema_changes --ref "host=127.0.0.1 port=5433 user=postgres dbname=postgres" \
+        --dut "host=127.0.0.1 port=6432 user=me dbname=nodedb" [--seed 1] [--transactions 300]
 
 Each transaction creates, alters, truncates and drops tables and writes rows in them, with savepoints and
 rollbacks. Both servers must accept and refuse the same statements, with the same SQLSTATE, and have the same

@@ -18,7 +18,7 @@ import tempfile
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 WORDS = "ash birch cedar elm fir hazel larch maple oak pine rowan willow yew".split()
 COLUMNS = ["id", "tenant", "kind", "price", "tags", "body", "embedding"]

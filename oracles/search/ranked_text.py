@@ -1,11 +1,10 @@
-#!/usr/bin/env python3
 """Full-text search against a model: matches, BM25 scores bit for bit, top-k and highlights.
 
 Each analyzer gets a table of random documents. Random queries are asked while the documents are in the tail, in runs,
 partly deleted, changed by an open transaction (these rows are judged one by one), under a row policy, and after kill -9
 with another number of cores. The model scans all documents and shares no code with the server.
 
-    python3 oracles/ranked_text.py --ndb target/debug/ndb [--rows 3000] [--queries 40] [--analyzers all]
+    python -m search.ranked_text --ndb ../target/debug/ndb [--rows 3000] [--queries 40] [--analyzers all]
 """
 
 import argparse
@@ -20,7 +19,7 @@ import unicodedata
 import psycopg
 import snowballstemmer
 
-from server import Server
+from testbed.server import Server
 
 K1, B = 1.2, 0.75
 COMMON = "the of a tv television set new york nyc cat cats act cast 42 x1"

@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Every kind of search in every place of a query, and under random row policies, against a model.
 
 A case combines a feature (ranked text, nearest vectors, fusion, facets, highlights), a place (a view, a subquery, a
@@ -6,7 +5,7 @@ partitioned table) and a source of its words and its vector (constants, subqueri
 model holds only the rows that the role may see, so scores that count a hidden row differ. The plan of a ranking must
 name its index. Texts and vectors have many ties.
 
-    python3 oracles/search_places.py --ndb target/debug/ndb [--share 1] [--policies 200] [--seed 1]
+    python -m search.search_places --ndb ../target/debug/ndb [--share 1] [--policies 200] [--seed 1]
 """
 
 import argparse
@@ -19,7 +18,7 @@ import sys
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 Row = collections.namedtuple("Row", "id shop body v")
 WORDS = ["tea", "milk", "green", "cup", "honey", "pot"]

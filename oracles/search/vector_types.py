@@ -1,10 +1,9 @@
-#!/usr/bin/env python3
 """Compares `vector`, `halfvec`, `sparsevec` and bit strings with a PostgreSQL that has pgvector 0.8.
 
 It plays random expressions, queries on indexed tables of every type, and the binary forms in both directions. Elements
 are small multiples of a quarter, so the order of a summation does not matter. Use an empty database on both sides.
 
-    python3 oracles/vector_types.py --ref DSN --dut DSN [--cases 3000] [--seed 1]
+    python -m search.vector_types --ref DSN --dut DSN [--cases 3000] [--seed 1]
 
 Exit code 0 when everything agrees.
 """
@@ -15,7 +14,7 @@ import sys
 
 import psycopg
 
-from regression import play
+from testbed.playback import play
 
 DENSE = ["vector", "halfvec"]
 VECTORS = [*DENSE, "sparsevec"]

@@ -1,7 +1,7 @@
 """The recall of approximate vector search, compared with exact answers from numpy.
 
-    vectors.py --ndb PATH [--rows 20000] [--queries 300] [--replacements 5] [--recall 0.98]
-               [--dimensions 1536] [--distribution far] [--then noise]
+    python -m search.vectors --ndb PATH [--rows 20000] [--queries 300] [--replacements 5] [--recall 0.98]
+        [--dimensions 1536] [--distribution far] [--then noise]
 
 The vectors are those of `--vectors`, or the embeddings of the atlas. Where more are needed, each is a mix of a real one
 and one of its neighbours. Queries are mixed from real vectors that are not in the table. Filters allow
@@ -33,8 +33,8 @@ import numpy as np
 import psycopg
 import pyarrow.parquet as pq
 
-from outside_data import atlas_file
-from server import Server
+from testbed.outside_data import atlas_file
+from testbed.server import Server
 
 K = 10
 PERCENTS = [0.1, 1, 10, 30, 80, 100]

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """The statements of policies.py, for a user from whom masks hide values: nothing may tell of a plain value.
 
-    masks.py --ndb PATH [--seed 1] [--rounds 24] [--queries 150]
+    python -m security.masks --ndb PATH [--seed 1] [--rounds 24] [--queries 150]
 
 Three servers get the same tables. `first` and `second` have masks, and differ only in values whose masks are equal. The
 user must get the same from both: rows, their order, the texts of errors, plans, events, replicas and dumps. `shown` has no
@@ -17,7 +16,6 @@ import collections
 import contextlib
 import io
 import json
-import os
 import random
 import re
 import shutil
@@ -27,11 +25,12 @@ import sys
 import psycopg
 from websockets.sync.client import connect as websocket
 
-import policies
-from accounts import PASSWORD, SUPERUSER, ask, serving
-from offline import Replica
-from policies import USER, USER_PASSWORD
-from redis_commands import Connection
+from protocols.redis_commands import Connection
+from sync.offline import Replica
+from testbed.accounts import PASSWORD, SUPERUSER, ask, serving
+
+from . import policies
+from .policies import USER, USER_PASSWORD
 
 # It is in every plain text.
 MARK = "zq"
@@ -325,7 +324,7 @@ def main():
     parser.add_argument("--rounds", type=int, default=24)
     parser.add_argument("--queries", type=int, default=150, help="in each round")
     options = parser.parse_args()
-    gen = policies.load_pgdiff(os.path.join(os.path.dirname(__file__), "pgdiff.py"))
+    gen = policies.load_pgdiff()
     with contextlib.ExitStack() as stack:
         start = lambda: stack.enter_context(serving(options.ndb, extra=["--shards", "4", "--resp-port", "0"]))
         first, second, shown = start(), start(), start()

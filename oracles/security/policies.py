@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Random statements of a user from whom row policies hide rows: nothing may tell of a hidden row.
 
-    policies.py --ndb PATH [--seed 1] [--queries 2000] [--case NAME] [--only N]
+    python -m security.policies --ndb PATH [--seed 1] [--queries 2000] [--case NAME] [--only N]
 
 Three servers get the same tables. `guarded` has every row and policies. `alone` has no policies and only the rows
 that the user may see. `bare` has the policies and only these rows. The user asks the first two the same, over
@@ -21,13 +20,12 @@ import collections
 import contextlib
 import importlib.util
 import io
-import os
 import random
 import re
 import sys
 import time
 
-from accounts import Answer, Http, Native, ask, connect, serving
+from testbed.accounts import Answer, Http, Native, ask, connect, serving
 
 USER, USER_PASSWORD = "ada", "Lovelace"
 SIZES = {"r": (14, 10), "s": (10, 8), "u": (6, 6), "d": (12, 12)}  # rows that the user sees, and hidden ones
@@ -91,11 +89,11 @@ CASES = [
 # ---- tables and statements ------------------------------------------------------------------
 
 
-def load_pgdiff(path):
+def load_pgdiff():
     """The module of a program that runs when it is imported."""
-    spec = importlib.util.spec_from_file_location("pgdiff", path)
+    spec = importlib.util.find_spec("queries.pgdiff")
     module = importlib.util.module_from_spec(spec)
-    arguments, sys.argv = sys.argv, [path, "--print", "--queries", "0"]
+    arguments, sys.argv = sys.argv, [spec.origin, "--print", "--queries", "0"]
     try:
         with contextlib.redirect_stdout(io.StringIO()), contextlib.suppress(SystemExit):
             spec.loader.exec_module(module)
@@ -525,7 +523,7 @@ def main():
     parser.add_argument("--cores", type=int, default=1)
     parser.add_argument("--show", type=int, default=20, help="differences that are printed")
     options = parser.parse_args()
-    started, gen = time.monotonic(), load_pgdiff(os.path.join(os.path.dirname(__file__), "pgdiff.py"))
+    started, gen = time.monotonic(), load_pgdiff()
     with contextlib.ExitStack() as stack:
         sites = {
             s: Site(options.ndb, stack.enter_context(serving(options.ndb, options.cores)))

@@ -1,8 +1,7 @@
-#!/usr/bin/env python3
 """Random grants to three roles and random statements of these, on NodeDB and on PostgreSQL 15.
 
-    privileges.py --ref "host=127.0.0.1 port=5433 user=postgres dbname=postgres" \
-                  --dut "host=127.0.0.1 port=6432 user=nodedb dbname=nodedb" [--seed 1] [--rounds 40]
+    python -m security.privileges --ref "host=127.0.0.1 port=5433 user=postgres dbname=postgres" \
+        --dut "host=127.0.0.1 port=6432 user=nodedb dbname=nodedb" [--seed 1] [--rounds 40]
 
 A round makes two schemas with tables, views and a sequence. Then privileges on them, on columns and on roles are
 granted and revoked, by the superuser and by the roles, and owners change. In between each role reads, writes and
@@ -21,7 +20,7 @@ import time
 
 import psycopg
 
-from accounts import ask
+from testbed.accounts import ask
 
 ROLES = ["pr_a", "pr_b", "pr_c"]
 TABLES, VIEWS, SCHEMAS, SEQUENCES = ["pa.t", "pa.s", "pb.t"], ["pa.v", "pb.w"], ["pa", "pb"], ["pa.q", "pa.s_n_seq"]

@@ -16,7 +16,7 @@ import base64
 import glob
 import itertools
 import json
-import os
+import pathlib
 import re
 import subprocess
 import sys
@@ -25,9 +25,9 @@ import time
 import urllib.error
 import urllib.request
 
-from trials import PASSWORD, Findings, TrialServer, attempt, must
+from testbed.trials import PASSWORD, Findings, TrialServer, attempt, must
 
-ROOT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
+ROOT = pathlib.Path(__file__).resolve().parents[2]
 # The code that composes statements.
 SOURCES = [
     "nodedb-cli/src/**/*.rs",

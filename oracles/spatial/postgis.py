@@ -1,7 +1,7 @@
 """PostGIS as tools use it: Z and M, formats, boxes, tiles, reference systems, metadata, and the list of its functions.
 
-    postgis.py --ndb PATH                         the answers that are recorded in postgis.json.gz
-    postgis.py --ndb PATH --ref DSN [--systems 40] [--record] [--write-absent]
+    python -m spatial.postgis --ndb PATH                         the answers that are recorded in postgis.json.gz
+    python -m spatial.postgis --ndb PATH --ref DSN [--systems 40] [--record] [--write-absent]
 
 Each call is made for shapes of all kinds with two, three and four coordinates. Numbers must agree to nine digits, and
 two errors agree. Results whose vertices may come in another order are compared by their measures. Every signature of
@@ -25,12 +25,13 @@ import tempfile
 
 import psycopg
 
-from server import Server
-from shapes import Tally, agree, ask, connect
+from testbed.server import Server
+
+from .shapes import Tally, agree, ask, connect
 
 FOLDER = os.path.dirname(os.path.abspath(__file__))
 RECORDED = os.path.join(FOLDER, "postgis.json.gz")
-ABSENT = os.path.join(FOLDER, "../nodedb-control/expr/src/function/absent_postgis.txt")
+ABSENT = os.path.join(FOLDER, "../../nodedb-control/expr/src/function/absent_postgis.txt")
 DATUM_METRES = 10
 # A place in the area of each of these systems.
 DATUM_CHANGES = {2056: "8 47", 2154: "2 47", 2263: "-74 40.7", 23030: "-3.7 40.4", 27700: "-1 52", 28992: "5 52"}

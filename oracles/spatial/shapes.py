@@ -1,7 +1,7 @@
 """Spatial functions on random pairs of shapes, compared with PostGIS.
 
-    shapes.py --ndb PATH                          the pairs whose answers are recorded in shapes.json.gz
-    shapes.py --ndb PATH --ref DSN [--pairs 2000] [--seed 1] [--record]
+    python -m spatial.shapes --ndb PATH                          the pairs whose answers are recorded in shapes.json.gz
+    python -m spatial.shapes --ndb PATH --ref DSN [--pairs 2000] [--seed 1] [--record]
 
 A third of the pairs lie on a small grid of integers, where they often touch and overlap. A third have random
 coordinates. In the rest the second shape is made from the vertices of the first. Some polygons are invalid.
@@ -31,8 +31,9 @@ import tempfile
 
 import psycopg
 
-from exact_shapes import OVERLAYS, Pair
-from server import Server
+from testbed.server import Server
+
+from .exact_shapes import OVERLAYS, Pair
 
 RECORDED = os.path.join(os.path.dirname(os.path.abspath(__file__)), "shapes.json.gz")
 NUMBER = re.compile(r"-?\d+\.?\d*(?:e[-+]?\d+)?")

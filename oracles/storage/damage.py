@@ -1,4 +1,3 @@
-#!/usr/bin/env python3
 """Flips one bit in a stopped data directory, and checks that the damage stays local.
 
 The directory has every engine and kind of index, and was stopped in order or by kill -9. A bit is in use if `ndb check`
@@ -8,7 +7,7 @@ notices its change. In every second trial a debug build reads no page at its sta
 * The start fails only for damage to the catalog, a manifest or the log.
 * `ndb salvage` dumps only right rows, and reports as many lost rows as are missing.
 
-    python3 oracles/damage.py --ndb target/debug/ndb [--trials 200] [--seed 1]
+    python -m storage.damage --ndb ../target/debug/ndb [--trials 200] [--seed 1]
 """
 
 import argparse
@@ -24,7 +23,7 @@ import time
 
 import psycopg
 
-from server import NotReady, Server
+from testbed.server import NotReady, Server
 
 BLOCK = 8192
 SCHEMA = """

@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Disk space: the view `ndb_space`, full disks, and what `VACUUM FULL` leaves in the files.
 
-    space.py --ndb NDB [--seed N] [--rows N] [--kills N] [PART…]
+    python -m storage.space --ndb NDB [--seed N] [--rows N] [--kills N] [PART…]
 
   sizes      The view is compared with `du`, and the size of a table with what dropping it frees.
   erasure    Marked values are erased in every engine and kind of index. Then all files are searched for them.
@@ -30,8 +29,8 @@ import time
 
 import psycopg
 
-from redis_commands import Connection
-from server import LocalCluster, Server
+from protocols.redis_commands import Connection
+from testbed.server import LocalCluster, Server
 
 # Other data consists of hexadecimal digits. Compression may cut a mark, so any window of it counts.
 LETTERS, WINDOW = "ghjkmnpqrtvwxz", 10

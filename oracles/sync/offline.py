@@ -20,7 +20,7 @@ import time
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 # The value of hidden columns, and part of the keys of hidden rows.
 HIDDEN = "hidden-from-"

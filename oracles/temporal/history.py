@@ -24,8 +24,9 @@ from datetime import UTC, datetime, timedelta
 
 import psycopg
 
-import portions
 from combinations.node import ConnectedCluster, ConnectedServer
+
+from . import portions
 
 OPEN = 2**63 - 1
 MICROSECOND = timedelta(microseconds=1)

@@ -18,7 +18,7 @@ import subprocess
 from datetime import date, timedelta
 from decimal import Decimal
 
-from server import Process
+from testbed.server import Process
 
 STEPS = 30
 # MariaDB's clock at step 0, in seconds since 1970.

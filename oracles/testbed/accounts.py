@@ -11,7 +11,7 @@ import tempfile
 import psycopg
 from psycopg import pq
 
-from server import Server
+from .server import Server
 
 SUPERUSER, PASSWORD = "nodedb", "correct horse"
 ERROR_FIELDS = [

@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-DEMO = Path(__file__).resolve().parent.parent / "nodedb-cli/data"
+DEMO = Path(__file__).resolve().parents[2] / "nodedb-cli/data"
 
 
 def find(data, name, reason):

@@ -9,7 +9,7 @@ import time
 
 import psycopg
 
-from server import NotReady, Server
+from .server import NotReady, Server
 
 PASSWORD = "trials"
 

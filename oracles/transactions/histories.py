@@ -1,7 +1,6 @@
-#!/usr/bin/env python3
 """Random concurrent transactions on a server that is killed, and a search for what their level forbids.
 
-    histories.py --ndb PATH [--histories 200] [--levels "READ COMMITTED,SERIALIZABLE"] [--seed 1] [--jobs 2] [--steady]
+    python -m transactions.histories --ndb PATH [--histories 200] [--levels "READ COMMITTED,SERIALIZABLE"] [--seed 1] [--jobs 2] [--steady]
 
 In each history eight clients append to lists, replace registers and move money between accounts, at one
 isolation level, with savepoints, unique keys and foreign keys. They read by key, by range, through an
@@ -26,8 +25,9 @@ import traceback
 
 import psycopg
 
-from anomalies import LEVELS, READ_COMMITTED, Transaction, find, register_order, uneven
-from server import Server
+from testbed.server import Server
+
+from .anomalies import LEVELS, READ_COMMITTED, Transaction, find, register_order, uneven
 
 CLIENTS = 8
 LISTS, REGISTERS, ACCOUNTS, TAGS = range(1, 13), range(1, 9), range(1, 11), 12

@@ -1,6 +1,6 @@
 //! What the console and agents use of HTTP: files, login sessions, uploads, cancelling, plans and MCP.
 //!
-//! `oracles/http_clients.py` tests the same with real clients, and `console/tests` with a browser.
+//! `oracles/protocols/http_clients.py` tests the same with real clients, and `console/tests` with a browser.
 
 use serde_json::{Value as Json, json};
 use tokio_postgres::Client;

@@ -6,7 +6,7 @@ import subprocess
 
 import psycopg
 
-from server import Server
+from testbed.server import Server
 
 from ..site import until
 

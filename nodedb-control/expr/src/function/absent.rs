@@ -112,8 +112,8 @@ static FAMILIES: &[&str] = &[
     "xml",
 ];
 
-/// What only PostGIS has: the names of functions, and `name/n` for overloads with `n` arguments. `oracles/postgis.py`
-/// writes the file.
+/// What only PostGIS has: the names of functions, and `name/n` for overloads with `n` arguments.
+/// `oracles/spatial/postgis.py` writes the file.
 static OF_POSTGIS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
     include_str!("absent_postgis.txt")
         .split_whitespace()
@@ -121,7 +121,7 @@ static OF_POSTGIS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
 });
 
 /// The undocumented functions of PostgreSQL that implement its types, operators and aggregates, such as `int4out`, as
-/// `name/n` for `n` arguments. `oracles/absent_functions.py` writes the file.
+/// `name/n` for `n` arguments. `oracles/functions/absent_functions.py` writes the file.
 static SUPPORT_FUNCTIONS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
     include_str!("absent_postgresql.txt")
         .split_whitespace()

@@ -1,0 +1,1 @@
+"""Multidimensional arrays, compared with numpy."""

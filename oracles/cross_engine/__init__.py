@@ -1,0 +1,1 @@
+"""The README's question, which uses all engines in one statement, and the model that answers it."""

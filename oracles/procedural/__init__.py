@@ -1,0 +1,1 @@
+"""Routines and triggers that users write, compared with PostgreSQL."""

@@ -1,0 +1,1 @@
+"""Statements at each limit, malformed messages and floods of logins."""

@@ -1,0 +1,1 @@
+"""Schema changes: alone, in pairs, and through a dump."""

@@ -1,0 +1,1 @@
+"""Vector search, full-text search, and their fusion."""

@@ -1,0 +1,1 @@
+"""Row policies, masks, privileges, and who runs a user's code."""

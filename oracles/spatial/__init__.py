@@ -1,0 +1,1 @@
+"""Spatial functions and indexes, compared with PostGIS."""

@@ -1,0 +1,1 @@
+"""Offline replicas and subscribing nodes."""

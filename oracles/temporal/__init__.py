@@ -1,0 +1,1 @@
+"""System-versioned tables and periods of application time."""

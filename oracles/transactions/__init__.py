@@ -1,0 +1,1 @@
+"""Concurrent transactions at each isolation level."""
