@@ -15,6 +15,7 @@ mod events;
 mod extension;
 mod extras;
 mod history;
+pub mod item;
 mod models;
 mod orphans;
 mod routines;

@@ -4,8 +4,8 @@ use anyhow::{Result, bail};
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::quote::quoted;
 
-use super::item::{Catalog, Item, Kind};
 use super::step::{Rows, Step, named_by, type_of};
+use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::literal;
 use crate::words::{Words, bare, identifiers, list, qualifier};
 

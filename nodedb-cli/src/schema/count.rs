@@ -8,10 +8,10 @@ use std::collections::{BTreeSet, HashMap};
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::item::{Catalog, Kind};
 use super::rehearsal::Relation;
 use super::step::{Rows, Step, type_of};
 use crate::dump::ask;
+use crate::dump::item::{Catalog, Kind};
 use crate::words::{bare, identifiers};
 
 /// Where the rows of a table are in the real database.

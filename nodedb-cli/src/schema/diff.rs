@@ -6,9 +6,9 @@ use anyhow::{Result, bail};
 use nodedb_types::quote::quoted;
 
 use super::alter::{self, Way};
-use super::item::{Catalog, Item, Kind};
 use super::replace;
 use super::step::{Moved, Step};
+use crate::dump::item::{Catalog, Item, Kind};
 use crate::words::bare;
 
 /// What must happen to one item.

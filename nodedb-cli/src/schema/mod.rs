@@ -12,7 +12,6 @@ mod apply;
 mod count;
 mod diff;
 mod files;
-mod item;
 mod parse;
 mod planner;
 mod rehearsal;

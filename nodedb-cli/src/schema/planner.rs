@@ -14,10 +14,10 @@ use anyhow::{Result, bail};
 
 use super::alter;
 use super::diff::{self, Change, Diff};
-use super::item::{Catalog, Item, Kind};
 use super::rehearsal::{NO_PLAN, Rehearsal};
 use super::step::{Rows, Stage, Step};
 use super::wanted::Wanted;
+use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::{ask, told};
 use crate::words::{bare, identifiers};
 

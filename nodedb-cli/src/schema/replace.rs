@@ -4,8 +4,8 @@
 
 use nodedb_types::quote::quoted;
 
-use super::item::{Catalog, Item, Kind};
 use super::step::{Rows, Step};
+use crate::dump::item::{Catalog, Item, Kind};
 use crate::words::{Words, identifiers, list};
 
 /// The options that an array keeps from its creation.

@@ -1,6 +1,6 @@
 //! The steps of a plan, and what creating or removing an item does to the rows.
 
-use super::item::{Catalog, Item, Kind};
+use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::literal;
 use crate::words::{Words, bare, list};
 

@@ -10,9 +10,9 @@ use anyhow::{Result, bail};
 use tokio_postgres::Client;
 
 use super::files::File;
-use super::item::{Catalog, Item};
 use super::parse;
 use super::scratch::{SETTINGS, Target};
+use crate::dump::item::{Catalog, Item};
 use crate::dump::{self, ask};
 
 const FOREIGN_PUBLIC: &str =

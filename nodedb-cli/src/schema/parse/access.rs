@@ -5,7 +5,7 @@
 //! the default back.
 
 use super::{Object, Parser};
-use crate::schema::item::{Item, Kind};
+use crate::dump::item::{Item, Kind};
 use crate::words::Words;
 
 impl Parser {

@@ -9,7 +9,7 @@ mod table;
 use anyhow::Result;
 use nodedb_types::role::OWNER;
 
-use super::item::{Catalog, Item, Kind};
+use crate::dump::item::{Catalog, Item, Kind};
 use crate::migrate::ledger;
 use crate::sql_file;
 use crate::words::{Words, list, qualifier};

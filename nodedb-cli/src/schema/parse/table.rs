@@ -1,7 +1,7 @@
 //! Reads `CREATE TABLE` and `ALTER TABLE` of a dump. A part of a table gives the same item in either statement.
 
 use super::{Object, Parser, options};
-use crate::schema::item::{Item, Kind};
+use crate::dump::item::{Item, Kind};
 use crate::words::{Words, list};
 
 /// The item for an option in `WITH (…)` or `SET (…)`. `word` is the kind of the relation.
