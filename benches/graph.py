@@ -32,11 +32,14 @@ os.environ["OMP_NUM_THREADS"] = os.environ["OPENBLAS_NUM_THREADS"] = "1"
 import numpy as np
 import psycopg
 
+from harness import record
 from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 
 # The clock of a process ticks every 10 ms, so short work is repeated for this long.
 MEASURED_S_MIN = 0.5
 
+PROPERTY_GRAPH = """CREATE PROPERTY GRAPH g VERTEX TABLES (vertex)
+    EDGE TABLES (edge SOURCE KEY (src) REFERENCES vertex (id) DESTINATION KEY (dst) REFERENCES vertex (id))"""
 NEIGHBOURS = (
     "SELECT count(DISTINCT id) FROM GRAPH_TABLE (g MATCH (a WHERE a.id = %(start)s)-[]->{1,HOPS}(b) COLUMNS (b.id))"
 )
@@ -80,7 +83,7 @@ def draw_edges(count, random):
     return vertices, pairs[:count].tolist()
 
 
-def load(server, key_type, keys, edges, edge_options=""):
+def load_tables(server, key_type, keys, edges, edge_options=""):
     db = psycopg.connect(host="127.0.0.1", port=server.port, user=server.user, dbname=server.database, autocommit=True)
     db.execute(f"CREATE TABLE vertex (id {key_type} PRIMARY KEY)")
     db.execute(f"CREATE TABLE edge (src {key_type} NOT NULL, dst {key_type} NOT NULL) {edge_options}")
@@ -90,13 +93,14 @@ def load(server, key_type, keys, edges, edge_options=""):
                 copy.write("".join(rows[start : start + 100_000]))
     for column in ["src", "dst"]:
         db.execute(f"ALTER TABLE edge ADD FOREIGN KEY ({column}) REFERENCES vertex")
-    own = [
-        "CREATE PROPERTY GRAPH g VERTEX TABLES (vertex)"
-        " EDGE TABLES (edge SOURCE KEY (src) REFERENCES vertex (id) DESTINATION KEY (dst) REFERENCES vertex (id))"
-    ]
+    return db
+
+
+def load(server, key_type, keys, edges, edge_options=""):
+    db = load_tables(server, key_type, keys, edges, edge_options)
     theirs = ["CREATE INDEX ON edge (src, dst)", "CREATE INDEX ON edge (dst, src)", "VACUUM ANALYZE", "SET jit = off"]
     theirs += ["SET max_parallel_workers_per_gather = 0", "SET work_mem = '256MB'", "SET random_page_cost = 1.1"]
-    for sql in (own if isinstance(server, MeasuredServer) else theirs) + ["CHECKPOINT"]:
+    for sql in ([PROPERTY_GRAPH] if isinstance(server, MeasuredServer) else theirs) + ["CHECKPOINT"]:
         db.execute(sql)
     return db
 
@@ -162,7 +166,9 @@ def one_and_three_hops(rounds, own, theirs, starts):
 
         contenders = [contender(own, NEIGHBOURS), contender(theirs, plain), contender(theirs, PG_NEIGHBOURS[0])]
         times, answers = in_turn(contenders, rounds)
-        cells = " | ".join(f"{seconds / len(some) * 1e6:,.0f} µs" for seconds in times)
+        each_us = [seconds / len(some) * 1e6 for seconds in times]
+        record(**{f"hops_{hops}_us": [each_us[0], min(each_us[1:])]})
+        cells = " | ".join(f"{us:,.0f} µs" for us in each_us)
         print(f"| within {hops} | {statistics.mean(answers):.1f} | {cells} | {times[0] / min(times[1:]):.2f} |")
 
 

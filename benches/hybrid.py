@@ -34,7 +34,7 @@ import time
 import numpy as np
 import psycopg
 
-from harness import Postgres, Server, cpu_seconds
+from harness import Postgres, Server, cpu_seconds, record
 
 # isort: split
 from cross_engine import atlas
@@ -89,7 +89,7 @@ class System:
     """A server with the table. A subclass has its dialect."""
 
     def __init__(self, server):
-        self.server, self.rows, self.common_share = server, 0, None
+        self.server, self.rows, self.common_share, self.write_rate = server, 0, None, None
         self.db = self.connect()
 
     def connect(self):
@@ -187,7 +187,8 @@ class System:
                 began, first = time.perf_counter(), self.rows
                 while not is_done.wait(max(0, began + (self.rows - first) / rate - time.perf_counter())):
                     self.append(db, data.lines(self.rows, WRITE_BATCH))
-                print(f"{self.name} took {(self.rows - first) / (time.perf_counter() - began):.0f} writes a second")
+                self.write_rate = (self.rows - first) / (time.perf_counter() - began)
+                print(f"{self.name} took {self.write_rate:.0f} writes a second")
 
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
             writer = pool.submit(write)
@@ -313,6 +314,7 @@ def run(ours, peer, options):
     print()
     for ranking in options.rankings:
         ratios = [a.cpu_ms / b.cpu_ms for case, (a, b) in results.items() if case.ranking == ranking]
+        record(**{ranking: statistics.geometric_mean(ratios)})
         print(
             f"{ranking}: CPU ratio {statistics.geometric_mean(ratios):.2f} (geometric mean), at most {max(ratios):.2f}"
         )
@@ -329,6 +331,10 @@ def run(ours, peer, options):
         print_header("Beside the writer")
         for case in busy:
             print_row(case, ours.share(ours.condition(case)), *busy[case])
+        record(writes=[system.write_rate for system in systems])
+        for ranking in options.rankings:
+            p50s_ms = [[own.p50_ms for own in busy[case]] for case in busy if case.ranking == ranking]
+            record(**{f"{ranking}_ms": [statistics.geometric_mean(of_system) for of_system in zip(*p50s_ms)]})
 
 
 def main():

@@ -5,6 +5,7 @@ import contextlib
 import statistics
 import time
 
+from harness import record
 from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 
 HEADER = """| workload | NodeDB per second | PostgreSQL | ratio | NodeDB CPU µs each | PostgreSQL | ratio |
@@ -46,8 +47,9 @@ def compare(name, servers, pairs, run):
 
     runs = [[measure(server) for server in servers] for _ in range(pairs)]
     cells = [name]
-    for place in (0, 1):
+    for place, key in enumerate(["rate", "cpu"]):
         own, other = ([figures[place] for figures in of_server] for of_server in zip(*runs))
         ratio = statistics.median(a / b for a, b in zip(own, other))
+        record(**{key: [statistics.median(own), statistics.median(other), ratio]})
         cells += [f"{statistics.median(own):,.0f}", f"{statistics.median(other):,.0f}", f"{ratio:.2f} ×"]
     print(f"| {' | '.join(cells)} |", flush=True)

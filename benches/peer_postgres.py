@@ -19,7 +19,7 @@ import statistics
 import subprocess
 import tempfile
 
-from harness import Postgres, Server, pg_tool
+from harness import Postgres, Server, pg_tool, record
 
 # psql and drivers encrypt the connection if the server can; the figures are for plain ones.
 os.environ["PGSSLMODE"] = "disable"
@@ -27,6 +27,8 @@ os.environ["PGSSLMODE"] = "disable"
 TICK = os.sysconf("SC_CLK_TCK")
 ROWS = 100_000
 
+SCHEMA = """CREATE TABLE bench (id BIGINT PRIMARY KEY, payload TEXT NOT NULL);
+CREATE TABLE bench_insert (id BIGINT PRIMARY KEY, payload TEXT NOT NULL)"""
 SELECT = f"\\set id random(1, {ROWS})\nSELECT payload FROM bench WHERE id = :id;\n"
 INSERT = (
     "\\set id random(1, 9000000000000000)\n"
@@ -85,12 +87,15 @@ def psql(server, sql, stdin=None):
     )
 
 
+def lines(first, count):
+    """Rows of the table `bench`, in the text format of COPY."""
+    return "".join(f"{i}\tpayload number {i} of the benchmark\n" for i in range(first, first + count))
+
+
 def prepare(server):
-    psql(server, "CREATE TABLE bench (id BIGINT PRIMARY KEY, payload TEXT NOT NULL)")
-    psql(server, "CREATE TABLE bench_insert (id BIGINT PRIMARY KEY, payload TEXT NOT NULL)")
+    psql(server, SCHEMA)
     for start in range(1, ROWS + 1, 10_000):
-        lines = "".join(f"{i}\tpayload number {i} of the benchmark\n" for i in range(start, start + 10_000))
-        psql(server, "COPY bench FROM STDIN", lines)
+        psql(server, "COPY bench FROM STDIN", lines(start, 10_000))
     if server.name.startswith("Postgre"):
         psql(server, "VACUUM ANALYZE bench")
 
@@ -142,9 +147,9 @@ def main():
             prepare(server)
         print("| workload | server | per second | CPU µs per operation | mean latency ms |")
         print("|---|---|---|---|---|")
-        for label, script, clients in [
-            ("point select, 16 connections", SELECT, 16),
-            ("durable insert, 32 connections", INSERT, 32),
+        for key, label, script, clients in [
+            ("select", "point select, 16 connections", SELECT, 16),
+            ("insert", "durable insert, 32 connections", INSERT, 32),
         ]:
             runs = {server.name: [] for server in servers}
             for _ in range(args.pairs):
@@ -153,6 +158,7 @@ def main():
             for name, rows in runs.items():
                 rate, cpu, latency = (statistics.median(column) for column in zip(*rows))
                 print(f"| {label} | {name} | {rate:,.0f} | {cpu:.1f} | {latency:.3f} |")
+            record(**{key: [statistics.median(row[0] for row in rows) for rows in runs.values()]})
             ours, theirs = (runs[s.name] for s in servers)
             wall = statistics.median(a[0] / b[0] for a, b in zip(ours, theirs))
             cpu = statistics.median(b[1] / a[1] for a, b in zip(ours, theirs))

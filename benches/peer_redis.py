@@ -21,7 +21,7 @@ import socket
 import statistics
 import subprocess
 
-from harness import Redis, Server
+from harness import Redis, Server, record
 from peer_postgres import cpu_seconds
 
 CLIENTS = 50
@@ -116,6 +116,8 @@ def main():
             for place in (0, 1):
                 own, other = ([pair[place] for pair in figures[name]] for name in ("NodeDB", "Redis"))
                 ratio = statistics.median(a / b for a, b in zip(own, other))
+                if place == 0:
+                    record(**{command: ratio})
                 cells += [f"{statistics.median(own):,.0f}", f"{statistics.median(other):,.0f}", f"{ratio:.2f} ×"]
             print(f"| {workload} | {command} | {' | '.join(cells)} |", flush=True)
 

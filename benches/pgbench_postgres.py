@@ -17,7 +17,7 @@ import statistics
 import subprocess
 import time
 
-from harness import pg_tool
+from harness import pg_tool, record
 from peer_postgres import MeasuredServer, address, cpu_seconds, measured_postgres
 
 CLIENTS = 16
@@ -61,9 +61,10 @@ def main():
         for script in [args.only] if args.only else SCRIPTS:
             pairs = [[run(server, script, args.seconds) for server in servers] for _ in range(args.pairs)]
             cells = []
-            for place in (0, 1):
+            for place, key in enumerate(["rate", "per_cpu_second"]):
                 own, other = ([figures[place] for figures in runs] for runs in zip(*pairs))
                 ratio = statistics.median(a / b for a, b in zip(own, other))
+                record(**{key: [statistics.median(own), statistics.median(other), ratio]})
                 cells += [f"{statistics.median(own):,.0f}", f"{statistics.median(other):,.0f}", f"{ratio:.2f} ×"]
             print(f"| {script} | {' | '.join(cells)} |", flush=True)
     finally:

@@ -236,11 +236,15 @@ class Terminal:
         if result.command_status != command:
             raise RuntimeError(f"{command.decode()} failed: {result.error_message.decode()}")
 
+    def begin(self, seed):
+        """Seeds the input of a transaction, and returns its kind."""
+        self.r.seed(seed)
+        return self.r.choices(list(self.MIX), self.MIX.values())[0]
+
     def transact(self, seed, counts):
         """Runs one transaction of the mix. After a deadlock, it runs again with the same input."""
         for _ in range(ATTEMPTS_MAX):
-            self.r.seed(seed)
-            [kind] = self.r.choices(list(self.MIX), self.MIX.values())
+            kind = self.begin(seed)
             try:
                 getattr(self, kind)()
                 self.end(b"COMMIT")
@@ -359,11 +363,17 @@ class Terminal:
         self.row(query, w, d, o - 20, o, w, self.r.randint(10, 20))
 
 
+def connect(url):
+    """A connection for a terminal."""
+    connection = psycopg.connect(url)
+    # By default the type of a parameter would depend on its value, and a statement would be prepared for each type.
+    connection.adapters.register_dumper(int, psycopg.types.numeric.Int4BinaryDumper)
+    return connection
+
+
 def client(url, scale, seconds, seed, number):
     counts = collections.Counter()
-    with psycopg.connect(url) as connection:
-        # By default the type of a parameter would depend on its value, and a statement would be prepared for each type.
-        connection.adapters.register_dumper(int, psycopg.types.numeric.Int4BinaryDumper)
+    with connect(url) as connection:
         terminal, deadline = Terminal(connection, scale, number), time.monotonic() + seconds
         seeds = Random(f"{seed} {number}")
         while time.monotonic() < deadline:

@@ -21,6 +21,7 @@ import tempfile
 import time
 
 from columns import Client, Duck, wait_until_idle
+from harness import record
 from peer_postgres import MeasuredServer
 
 
@@ -105,7 +106,9 @@ def compare(own, peer, suite, numbers, rounds):
             runs.append([cpu, peer_cpu, took, peer_took])
         medians.append([statistics.median(column) for column in zip(*runs)])
         show(number, medians[-1])
-    show("total", map(sum, zip(*medians)))
+    totals = [sum(column) for column in zip(*medians)]
+    show("total", totals)
+    record(cpu_s=totals[:2])
     if wrong:
         raise SystemExit(f"other answers than DuckDB's: {sorted(wrong)}")
     print(f"{len(numbers)} answers are the same as DuckDB's")

@@ -11,6 +11,7 @@ mod copies;
 mod dist;
 mod header;
 mod soak;
+mod speed;
 mod tidy;
 
 use std::path::{Path, PathBuf};
@@ -31,8 +32,13 @@ const COMMANDS: &[Command] = &[
     ),
     (
         "soak",
-        "run the kill and crash loops in their long form",
+        "run the long forms of the steps of CI",
         soak::run,
+    ),
+    (
+        "speed",
+        "compare the work of a release build with the stored figures",
+        speed::run,
     ),
     (
         "copies",

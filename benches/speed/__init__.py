@@ -1,0 +1,1 @@
+"""The speed guard, which `cargo xtask speed` runs. `docs/benchmarks.md` describes it."""
