@@ -1,21 +1,29 @@
 """Compares `vector`, `halfvec`, `sparsevec` and bit strings with a PostgreSQL that has pgvector 0.8.
 
 It plays random expressions, queries on indexed tables of every type, and the binary forms in both directions. Elements
-are small multiples of a quarter, so the order of a summation does not matter. Use an empty database on both sides.
+are small multiples of a quarter, so the order of a summation does not matter. Use an empty database.
 
-    python -m search.vector_types --ref DSN --dut DSN [--cases 3000] [--seed 1]
+    python -m search.vector_types --ndb PATH            the answers that are recorded in vector_types.json.gz
+    python -m search.vector_types --ndb PATH --ref DSN [--cases 3000] [--seed 1]
+    python -m search.vector_types --ref DSN --record
 
-Exit code 0 when everything agrees.
+The recorded answers are those of pgvector 0.8.1 on PostgreSQL 18. Exit code 0 when everything agrees.
 """
 
 import argparse
+import gzip
+import json
+import pathlib
 import random
 import sys
+import zlib
 
 import psycopg
 
 from testbed.playback import play
+from testbed.server import Server
 
+RECORDED = pathlib.Path(__file__).with_name("vector_types.json.gz")
 DENSE = ["vector", "halfvec"]
 VECTORS = [*DENSE, "sparsevec"]
 BITS = ["bit", "varbit"]
@@ -162,24 +170,41 @@ def binary_forms(target, values):
             )
 
 
+def answers(target, texts, values):
+    """The answer to each statement and for each value, as text. Notices are not compared."""
+    return [
+        repr(answer) for answer in [*(outcome[:2] for outcome in play(target, texts)), *binary_forms(target, values)]
+    ]
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--ref", required=True, help="the connection string of PostgreSQL")
-    parser.add_argument("--dut", required=True, help="that of NodeDB")
+    parser.add_argument("--ndb", help="the binary")
+    parser.add_argument("--ref", help="the connection string of PostgreSQL")
+    parser.add_argument("--record", action="store_true", help="only save the answers of PostgreSQL")
     parser.add_argument("--cases", type=int, default=3000)
     parser.add_argument("--seed", type=int, default=1)
     arguments = parser.parse_args()
-    with psycopg.connect(arguments.ref, autocommit=True) as connection:
-        connection.execute("CREATE EXTENSION IF NOT EXISTS vector")
+    if not (arguments.ref if arguments.record else arguments.ndb):
+        parser.error("--record needs --ref, and a comparison needs --ndb")
     cases = Cases(arguments.seed)
     texts = [f"SELECT {cases.pick([cases.of_vectors, cases.of_bits])()}" for _ in range(arguments.cases)]
     texts += [text for kind in VECTORS + BITS for text in cases.of_table(kind)]
     values = [(kind, cases.text(kind, length)) for kind in VECTORS + BITS for length in range(1, 20)]
-    # Notices are not compared.
-    own, expected = [
-        [outcome[:2] for outcome in play(target, texts)] + list(binary_forms(target, values))
-        for target in [arguments.dut, arguments.ref]
-    ]
+    checksum = zlib.crc32(repr(texts + values).encode())
+    if arguments.ref:
+        with psycopg.connect(arguments.ref, autocommit=True) as connection:
+            connection.execute("CREATE EXTENSION IF NOT EXISTS vector")
+        expected = answers(arguments.ref, texts, values)
+    else:
+        recorded_checksum, expected = json.loads(gzip.decompress(RECORDED.read_bytes()))
+        if recorded_checksum != checksum:
+            sys.exit("the recorded answers are those of other cases: use --ref")
+    if arguments.record:
+        RECORDED.write_bytes(gzip.compress(json.dumps([checksum, expected]).encode(), mtime=0))
+        return
+    with Server(arguments.ndb) as server:
+        own = answers(server.url(), texts, values)
     different = [case for case in zip(texts + values, own, expected) if case[1] != case[2]]
     for case, ours, theirs in different:
         print(f"{case!s:.300}\n  NodeDB:     {ours!s:.300}\n  PostgreSQL: {theirs!s:.300}")
