@@ -1,4 +1,4 @@
-# The short checks of a pull request. `.ci/run` defines each step, and installs what it needs.
+# The short checks of a pull request. .ci/steps.toml defines each step, and `.ci/run` installs what it needs.
 name: pull request
 
 on:
@@ -17,7 +17,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        steps: [fmt tidy, clippy, ruff quick, deny]
+        steps: [fmt runner tidy, clippy, ruff quick, deny]
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     container:

@@ -4,7 +4,7 @@
   record.py --pg "host=.. port=.. user=postgres" --root REGRESS --list files.txt --out DIR [--full]
   record.py --ndb BINARY --ref PGDIR            --root REGRESS --list files.txt --out DIR [--full]
 
-Without --full, COPY and commands of psql are left out. With --full the shared tables of test_setup.sql
+REGRESS is PostgreSQL's src/test/regress. Without --full, COPY and commands of psql are left out. With --full the shared tables of test_setup.sql
 (tenk1, onek, int4_tbl ...) and COPY data are loaded too, and a refusal inside a transaction is undone by a savepoint.
 Each file gets a new database (PostgreSQL) or a new server (NodeDB). Hangs are cut after --hang seconds.
 """

@@ -30,11 +30,7 @@ const COMMANDS: &[Command] = &[
         "check the crate graph, banned calls, headers, links and words",
         tidy::run,
     ),
-    (
-        "soak",
-        "run the long forms of the steps of CI",
-        soak::run,
-    ),
+    ("soak", "run the long forms of the steps of CI", soak::run),
     (
         "speed",
         "compare the work of a release build with the stored figures",

@@ -19,6 +19,7 @@ mod outside;
 mod ratchets;
 mod site;
 mod sql_text;
+mod steps;
 mod tree;
 mod unsafety;
 mod words;
@@ -74,6 +75,8 @@ const RULES: &[(&str, Rule)] = &[
     ("terms", words::terms),
     ("declarations", words::declarations),
     ("paths outside", outside::check),
+    ("paths of steps", steps::paths),
+    ("programs of oracles", steps::oracles),
     ("links", docs::check),
     ("table of contents", site::contents),
     ("names of errors", site::error_names),

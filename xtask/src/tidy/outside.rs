@@ -1,29 +1,31 @@
 //! `.ci/run` works in a clone that has nothing beside it.
 //!
-//! One line of the script names the optional folder of test data. No other line leaves the repository, and only
-//! data and other projects' suites are read from that folder: our own programs belong in `oracles/`.
+//! One line of the runner names the optional folder of test data. No other line in `.ci/` leaves the repository,
+//! and only data and other projects' suites are read from that folder: our own programs belong in `oracles/`.
 
 use super::Problem;
 use super::tree::Tree;
 
-const SCRIPT: &str = ".ci/run";
 /// The start of the one line that may name a folder beside the clone.
-const DEFINITION: &str = "export NODEDB_TEST_DATA=";
-/// Ways to name the folder above the clone.
-const PARENTS: &[&str] = &["../", "$root/..", "dirname \"$root\"", "dirname $root"];
+const DEFINITION: &str = "self.test_data = ";
+/// Ways to name the folder above the clone, in bash and in Python.
+const PARENTS: &[&str] = &["../", "/..", "cd ..", "root.parent"];
 /// What may follow the folder of test data in a path. A variable is the argument of a function.
 const CONTENTS: &[&str] = &["data/", "suites/", "$"];
 
-/// Finds the lines of `.ci/run` that use something outside of the repository, other than test data.
+/// Finds the lines in `.ci/` that use something outside of the repository, other than test data.
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
-    let text = tree.get(SCRIPT).map_or("", |file| file.text.as_str());
     let what = "a path outside of the repository, which a clone does not have";
     let fix = "put our own files in oracles/, and ask `has_data` for those of other projects";
-    (1..)
-        .zip(text.lines())
-        .filter(|(_, line)| leaves_repository(line.trim_start()))
-        .map(|(number, _)| Problem::new(SCRIPT, number, what, fix))
-        .collect()
+    let mut problems = Vec::new();
+    for (path, file) in tree.files().filter(|(path, _)| path.starts_with(".ci/")) {
+        for (number, line) in (1..).zip(file.text.lines()) {
+            if leaves_repository(line.trim_start()) {
+                problems.push(Problem::new(path, number, what, fix));
+            }
+        }
+    }
+    problems
 }
 
 fn leaves_repository(line: &str) -> bool {
@@ -41,13 +43,14 @@ mod tests {
 
     #[test]
     fn only_test_data_lies_outside() {
-        let script = "export NODEDB_TEST_DATA=$(dirname \"$root\")/beside\n\
-            # ../beside is optional\n\
+        let runner = "self.test_data = root.parent / \"beside\"\n\
+            tools = root.parent / \"beside\"";
+        let table = "# ../beside is optional\n\
             cat \"$NODEDB_TEST_DATA/suites/a\"\n\
             python \"$NODEDB_TEST_DATA/tools/a.py\"\n\
             python ../beside/a.py";
-        let found = check(&Tree::of(&[(SCRIPT, script)]));
-        let lines: Vec<usize> = found.iter().map(|problem| problem.line).collect();
-        assert_eq!(lines, [4, 5]);
+        let tree = Tree::of(&[(".ci/runner/a.py", runner), (".ci/steps.toml", table)]);
+        let lines = Vec::from_iter(check(&tree).iter().map(|problem| problem.line));
+        assert_eq!(lines, [2, 3, 4]);
     }
 }

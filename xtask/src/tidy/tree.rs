@@ -112,6 +112,11 @@ impl Tree {
         path.is_empty() || self.paths.contains(path)
     }
 
+    /// The paths of all files and folders.
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &str> {
+        self.paths.iter().map(String::as_str)
+    }
+
     /// All text files in order of their paths.
     pub(crate) fn files(&self) -> impl Iterator<Item = (&str, &File)> {
         self.files.iter().map(|(p, f)| (p.as_str(), f))

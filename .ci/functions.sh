@@ -1,0 +1,43 @@
+# shellcheck shell=bash disable=SC2154
+# The functions that the commands in steps.toml can call. The head of that file lists the variables.
+
+oracle() { # oracle MODULE OPTION…: runs a program of oracles/
+    (cd oracles && exec "$venv/bin/python" -u -m "$@")
+}
+
+has() { # has PROGRAM
+    command -v "$1" >/dev/null
+}
+
+skip() { # skip NAME REASON: records a skip for the summary
+    printf '%s\t%s\n' "$1" "$2" >>"$NODEDB_TEST_SKIPS"
+}
+
+is_root() { # is_root NAME: whether root runs this; records a skip if not
+    [ "$(id -u)" = 0 ] && return
+    skip "$1" "run this step as root"
+    return 1
+}
+
+has_data() { # has_data FOLDER SOURCE: whether the test data has this folder; records a skip if not
+    [ -d "$NODEDB_TEST_DATA/$1" ] && return
+    skip "$1" "get $2; see oracles/README.md#test-data"
+    return 1
+}
+
+install_from_conda() { # install_from_conda PACKAGE VERSION
+    rm -rf "$cache/nodedb-ci-$1-$2"
+    has micromamba || { echo "put $1 $2 or micromamba on the PATH"; return 1; }
+    micromamba create -q -y -p "$cache/nodedb-ci-$1-$2" -c conda-forge "$1=$2"
+}
+
+install_rust_tool() { # install_rust_tool NAME VERSION: conda-forge has a binary, and compiling takes several minutes
+    has micromamba && install_from_conda "$1" "$2" && return
+    CARGO_TARGET_DIR=$scratch/$1 cargo install --quiet --locked --root "$cache/nodedb-ci-$1-$2" "$1@$2"
+}
+
+unpack_package() { # unpack_package NAME: for a Debian package whose installation would start a service
+    mkdir -p "$cache" && cd "$scratch" || return
+    apt-get -q download "$1" || { apt-get -q update && apt-get -q download "$1"; } || return
+    dpkg -x "$1"_*.deb "$cache/nodedb-ci-$1"
+}
