@@ -13,7 +13,7 @@ from .limits import BUDGET, NO_MEMORY, TOO_LARGE, listed, little_memory, little_
 from .requests import word
 from .site import EXCEEDED, counted
 
-COMMITTED = "40003"
+COMMITTED, UNTRANSLATABLE = "40003", "22P05"
 
 
 def exchange(connection, *messages):
@@ -45,6 +45,36 @@ def undelivered_rows(site):
         site.check(COMMITTED.encode() in exchange(owner, f"Q{sql}\0".encode()), sql)
         site.same(site.sql("DELETE FROM notes RETURNING id"), [[1]], sql)
     owner.close()
+
+
+def commit_paths(site):
+    """Each path of a write says that it has committed, and no other statement does. LATIN1 has no euro sign."""
+    site.sql("""CREATE TABLE plain (id int PRIMARY KEY, body text);
+        CREATE TABLE indexed (id int PRIMARY KEY, body text UNIQUE);
+        CREATE FUNCTION euro() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN chr(8364); END';
+        CREATE PROCEDURE reads(OUT t text) LANGUAGE plpgsql AS 'BEGIN t := chr(8364); END';
+        CREATE PROCEDURE writes(OUT t text) LANGUAGE plpgsql
+            AS $$BEGIN INSERT INTO plain VALUES (3, 'a'); COMMIT; t := chr(8364); END$$""")
+    owner = psycopg.connect(
+        site.server.url(site.database), autocommit=True, sslmode="disable", client_encoding="LATIN1"
+    )
+    for path, sql, code in [
+        ("one core", "INSERT INTO plain VALUES (1, chr(8364)) RETURNING body", COMMITTED),
+        ("two phases", "INSERT INTO plain VALUES (2, 'a') RETURNING body || chr(8364)", COMMITTED),
+        ("its own transaction", "INSERT INTO indexed VALUES (1, chr(8364)) RETURNING body", COMMITTED),
+        ("a procedure", "CALL writes(NULL)", COMMITTED),
+        ("a notification", "SELECT chr(8364), pg_notify('channel', '')", COMMITTED),
+        ("a read after a commit", "SELECT body FROM plain WHERE id = 1", UNTRANSLATABLE),
+        ("only row locks", "SELECT euro() FROM plain FOR UPDATE", UNTRANSLATABLE),
+        ("a procedure without writes", "CALL reads(NULL)", UNTRANSLATABLE),
+        ("an open transaction", "BEGIN; INSERT INTO plain VALUES (4, chr(8364)) RETURNING body", UNTRANSLATABLE),
+    ]:
+        reply = exchange(owner, f"Q{sql}\0".encode())
+        site.check(f"C{code}\0".encode() in reply, f"{path}: {bytes(reply)}")
+    owner.close()
+    site.same(
+        site.sql("SELECT id FROM plain UNION ALL SELECT -id FROM indexed ORDER BY 1"), [[-1], [1], [2], [3]], "rows"
+    )
 
 
 def slow_fetches(site):
@@ -162,6 +192,7 @@ def measured_sessions(site):
 def run(site, _):
     for attack in [
         undelivered_rows,
+        commit_paths,
         slow_fetches,
         suspended_fetches,
         read_sets,
