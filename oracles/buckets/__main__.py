@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 
-from . import archive, bases, continuity, files
+from . import archive, bases, continuity, crafted, files
 from .store import Store
 from .trial import Trial
 
@@ -37,7 +37,10 @@ TRIALS = [
     (continuity.outdated_copy, 1, 1),
     (files.pruning, 1, 2),
     (files.statements, 1, 1),
+    (files.other_writers, 1, 1),
     (files.large_file, 0, 1),
+    (crafted.parquet_sizes, 1, 1),
+    (crafted.large_list, 1, 1),
 ]
 
 

@@ -3,6 +3,7 @@
 import datetime
 import decimal
 import io
+import itertools
 import threading
 
 import pyarrow as pa
@@ -40,9 +41,9 @@ def upload(trial, name, table, **options):
     return file.tell()
 
 
-def session(trial):
+def session(trial, *options):
     trial.environment["NODEDB_TEST_THRESHOLDS"] = ""
-    return trial.stack.enter_context(connect(trial.serve()))
+    return trial.stack.enter_context(connect(trial.serve(*options)))
 
 
 def condition(random, depth=2):
@@ -140,9 +141,13 @@ def statements(trial):
     assert connection.execute("SELECT * FROM m").fetchall() == [(5,)]
     trial.proxy.requests.clear()
     with connect(trial.servers[0], role="guest") as guest:
-        assert refusal(guest, "SELECT * FROM v") == "42501"
+        for form in ["SELECT * FROM v", "EXPLAIN TABLE v", "CREATE TEMP TABLE w AS TABLE v"]:
+            assert refusal(guest, form) == "42501", form
     assert refusal(connection, "COPY u FROM STDIN WHERE id IN (SELECT * FROM v)") == "0A000"
     assert not [path for _, path, _ in trial.proxy.requests if "parts" in path]
+    connection.execute("GRANT SELECT (sum) ON v TO guest")
+    with connect(trial.servers[0], role="guest") as guest:
+        assert guest.execute("SELECT sum FROM v").fetchall() == [(5,)]
 
     other = trial.stack.enter_context(connect(trial.servers[0]))
     trial.proxy.is_running.clear()
@@ -155,6 +160,42 @@ def statements(trial):
         other.execute("SELECT pg_cancel_backend(%s)", [connection.info.backend_pid])
         thread.join()
         assert codes == ["57014"], (statement, codes)
+
+
+def other_writers(trial):
+    """Columns as pandas, Spark and other programs write them keep their values."""
+    connection, numbers = session(trial), itertools.count()
+
+    def read(*columns, select="x", **options):
+        """The sorted texts of `select` over one file for each of these values of the column x."""
+        start = f"{trial.folder}/{next(numbers)}"
+        for n, column in enumerate(columns):
+            pq.write_table(pa.table({"x": column}), f"{start}-{n}.parquet", row_group_size=2, **options)
+        found = connection.execute(f"SELECT coalesce(({select})::text, 'NULL') FROM '{start}-*.parquet'")
+        return sorted(text for (text,) in found)
+
+    far = [datetime.datetime(1500, 1, 1), datetime.datetime(9999, 12, 31)]
+    as_spark = {"use_deprecated_int96_timestamps": True, "store_schema": False}
+    widest = "9" * 36 + ".99"
+    for found, expected in [
+        *((read([1], compression=codec), ["1"]) for codec in ("snappy", "gzip", "zstd", "lz4", "brotli")),
+        (read(far, select="x::timestamp", **as_spark), ["1500-01-01 00:00:00", "9999-12-31 00:00:00"]),
+        (read(pa.array([1700000000123456000], pa.timestamp("ns"))), ["2023-11-14 22:13:20.123456"]),
+        (read(pa.array([0], pa.timestamp("ms", "Asia/Tokyo"))), ["1970-01-01 00:00:00+00"]),
+        (read(pa.array([2**32 - 1], pa.uint32())), ["4294967295"]),
+        (read(pa.array(map(decimal.Decimal, ["-0.10", widest]), pa.decimal128(38, 2))), ["-0.10", widest]),
+        (read(pa.array(["b", None, "a", "b"]).dictionary_encode()), ["NULL", "a", "b", "b"]),
+        (read(pa.nulls(1)), ["NULL"]),
+        (read(pa.array([b"ab"], pa.binary(2))), ["\\x6162"]),
+        (read(pa.array([[1, 2], [], None, [3, None]], pa.list_(pa.int32())), select="count(x)"), ["3"]),
+        (read([["a", "b"]], select="count(x)"), ["1"]),
+        (read(pa.array([], pa.int64()), select="count(*)"), ["0"]),
+        (
+            read(pa.array([1000], pa.timestamp("ms")), pa.array([2000000], pa.timestamp("us"))),
+            ["1970-01-01 00:00:01", "1970-01-01 00:00:02"],
+        ),
+    ]:
+        assert found == expected, (found, expected)
 
 
 def large_file(trial):

@@ -80,7 +80,7 @@ class Trial:
 
     def serve(self, *options, name=None):
         data_dir = f"{self.folder}/{name or len(self.servers)}"
-        options = ["--memory", "512MB", *options]
+        options = options if "--memory" in options else ["--memory", "512MB", *options]
         self.servers.append(
             Server(self.options.ndb, data_dir, self.random.choice([1, 2, 4]), options, self.environment)
         )

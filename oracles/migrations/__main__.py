@@ -11,13 +11,14 @@ import migrations
 from combinations.connection import Difference
 from combinations.node import ConnectedServer
 
-from . import changes, pairs, plans, runners, templates
+from . import changes, from_sqlite, pairs, plans, runners, templates
 
 PARTS = {
     "ledger": runners.check_ledger,
     "session": runners.check_session,
     "kills": runners.check_kills,
     "templates": templates.check,
+    "sqlite": from_sqlite.check,
     "plans": plans.check,
     "owner": plans.check_owner,
     "changes": changes.check,

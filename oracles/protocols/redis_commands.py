@@ -20,6 +20,8 @@ import time
 
 from testbed.server import Redis, Server
 
+from .redis_stories import scans, transactions
+
 UNORDERED = {"SMEMBERS", "SINTER", "SUNION", "SDIFF", "HKEYS", "HVALS", "KEYS"}
 SHOWN = 12
 # Fields of XINFO that are times, or that describe how Redis stores a stream.
@@ -735,13 +737,18 @@ def definitions(port):
 
 
 def between_clients(ports, seed, steps):
-    """Compares the tables of commands, messages, blocking and payloads. Returns the numbers of comparisons and differences."""
+    """Compares the tables of commands, messages, blocking, payloads and the fixed stories.
+
+    Returns the numbers of comparisons and differences.
+    """
     own, other = map(definitions, ports)
     pairs = [((name, own.get(name)), (name, other.get(name))) for name in sorted(own | other)]
     for version in (2, 3):
         pairs += zip(*(messages(port, version, seed + version, steps) + waits(port, version) for port in ports))
     pairs += zip(*(events(port, seed, 4 * steps) for port in ports))
     pairs += zip(payloads(*reversed(ports)), payloads(*ports))
+    for story in (transactions, scans):
+        pairs += zip(*(list(story(Connection(port, 2), Connection(port, 2))) for port in ports))
     different = [pair for pair in pairs if pair[0] != pair[1]]
     for own, other in different[:SHOWN]:
         print(f"between clients\n  own   {own!r}\n  Redis {other!r}")

@@ -2,6 +2,7 @@
 
 Upserts, updates, deletes and `MERGE` are drawn from lists of their clauses, for plain and partitioned tables, with and
 without keys and triggers. The check compares the SQLSTATE or the command tag and rows, and then the table's rows.
+The statements of job queues follow, from two sessions.
 
     python -m queries.statement_forms --ref "host=127.0.0.1 port=5432 user=postgres" --dut "host=127.0.0.1 port=6432 dbname=nodedb"
 """
@@ -11,6 +12,8 @@ import random
 import sys
 
 import psycopg
+
+from .queue_forms import outcomes as queue_outcomes
 
 COLUMNS = "id int PRIMARY KEY, code int, n int CHECK (n < 900), list int[]"
 SETUP = f"""
@@ -128,9 +131,14 @@ def main():
             if expected != found:
                 failed += 1
                 print(f"{sql}\n  PostgreSQL: {expected}\n  NodeDB: {found}")
+        queues = [list(queue_outcomes(address, "statement_forms")) for address in (options.ref, options.dut)]
+        for (sql, *expected), (_, *found) in zip(*queues, strict=True):
+            if expected != found:
+                failed += 1
+                print(f"{sql}\n  PostgreSQL: {expected}\n  NodeDB: {found}")
         for connection in ref, dut:
             connection.execute("DROP SCHEMA statement_forms CASCADE")
-    print(f"oracle: {options.statements - failed} passed {failed} failed")
+    print(f"oracle: {options.statements + len(queues[0]) - failed} passed {failed} failed")
     return bool(failed)
 
 

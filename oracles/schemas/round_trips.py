@@ -3,6 +3,9 @@
 One database gets a column of every type, and objects of every kind with their options. It is copied with `ndb dump` and
 `ndb load`, and with `pg_dump` and `pg_restore`. Both tools must then describe each copy as they describe the original, so
 each one finds what the other leaves out. A type of the catalog without a sample here is a failure.
+
+A second database, which has been changed for a while, is copied by both tools and by a backup. Each copy must answer as the
+original does.
 """
 
 import argparse
@@ -17,6 +20,8 @@ import tempfile
 import psycopg
 
 from testbed.server import Server
+
+from .round_trip_stories import OWN, PORTABLE
 
 # Types that no column can have.
 PSEUDO = {"record", "trigger", "void"}
@@ -420,12 +425,57 @@ def check(run):
     run.compare("ndb dump leaves out", run.by_pg("first"), run.by_pg("loaded"))
 
 
+def answers(url, stories):
+    """The rows or the SQLSTATE of each question of these stories."""
+    found = {}
+    with psycopg.connect(url, autocommit=True, prepare_threshold=None) as connection:
+        for name, (_, questions) in stories.items():
+            for sql in questions.split("; "):
+                try:
+                    cursor = connection.execute(sql)
+                    found[name, sql] = cursor.description and sorted(cursor.fetchall(), key=repr)
+                except psycopg.Error as error:
+                    found[name, sql] = error.sqlstate
+    return found
+
+
+def check_stories(run):
+    def make(stories):
+        for statements, _ in stories.values():
+            for sql in statements.split("; "):
+                used.execute(sql)
+
+    archive, dump, backup, data_dir = (f"{run.folder}/used.{ending}" for ending in ("archive", "sql", "backup", "data"))
+    with psycopg.connect(run.url("nodedb"), autocommit=True) as admin:
+        run.make(admin, ["CREATE ROLE reader", *(f"CREATE DATABASE {name}" for name in ("used", "by_pg", "by_ndb"))])
+    with psycopg.connect(run.url("used"), autocommit=True, prepare_threshold=None) as used:
+        make(PORTABLE)
+        run.tool("pg_dump", "-Fd", "-j", "2", "-f", archive, run.url("used"))
+        make(OWN)
+        run.tool(run.ndb, "dump", dump, "--url", run.url("used"))
+        used.execute(f"BACKUP TO '{backup}'")
+    run.tool("pg_restore", "-j", "2", "-d", run.url("by_pg"), archive)
+    run.tool(run.ndb, "load", dump, "--url", run.url("by_ndb"))
+    run.tool(run.ndb, "restore", backup, "--data-dir", data_dir)
+    right = answers(run.url("used"), PORTABLE | OWN)
+    with Server(run.ndb, data_dir, 1) as restored:
+        for tool, url, stories in [
+            ("pg_restore", run.url("by_pg"), PORTABLE),
+            ("ndb load", run.url("by_ndb"), PORTABLE | OWN),
+            ("ndb restore", restored.url("used"), PORTABLE | OWN),
+        ]:
+            for question, found in answers(url, stories).items():
+                if found != right[question]:
+                    run.problems.append(f"after {tool}, {question} gives {found} instead of {right[question]}")
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
     options, folder = parser.parse_args(), tempfile.mkdtemp(prefix="round-trips-")
     run = Run(options.ndb, Server(options.ndb, f"{folder}/data", 1, ["--shards", "4"]), folder)
     try:
+        check_stories(run)
         check(run)
     finally:
         run.server.kill()

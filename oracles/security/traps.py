@@ -161,16 +161,11 @@ def read(path):
 
 
 def keep_exchanging(eve, tables, stop):
-    def exchange(name):
-        own = name.split(".")[1]
-        attempt(eve, f"ALTER TABLE {name} RENAME TO aside; ALTER TABLE {name}_trap RENAME TO {own}; "
-                     f"ALTER TABLE {name.removesuffix(own)}aside RENAME TO {own}_trap")  # fmt: skip
-
     must(eve, "SET lock_timeout = '200ms'")
     while not stop.is_set():
         for name in [*tables, "own.counter"]:
             attempt(eve, TABLES[name][1] if name in TABLES else "PUBLISH TO own.news VALUE 'a'")
-            exchange(name)
+            exchange(eve, name)
         time.sleep(0.02)
 
 
@@ -262,6 +257,40 @@ def tools(node, console):
     return all_tools
 
 
+def exchange(eve, name):
+    """Exchanges the names of a relation and of its view."""
+    own = name.split(".")[1]
+    return attempt(eve, f"ALTER TABLE {name} RENAME TO aside; ALTER TABLE {name}_trap RENAME TO {own}; "
+                        f"ALTER TABLE {name.removesuffix(own)}aside RENAME TO {own}_trap")  # fmt: skip
+
+
+def exchange_during_a_dump(node, eve):
+    """A dump reads sequences after rows. It waits for its pipe in between, while the sequence becomes a view."""
+    must(eve, "CREATE TABLE own.filler AS SELECT repeat('x', 100000) AS x FROM generate_series(1, 20)")
+    command = [node.ndb, "dump", "--url", node.url()]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL) as dump:
+        assert any(line.startswith(b"COPY own.filler") for line in dump.stdout), "the dump has no rows"
+        assert not exchange(eve, "own.counter").code
+        dump.stdout.read()
+    exchange(eve, "own.counter")
+    must(eve, "DROP TABLE own.filler")
+
+
+def exchange_under_a_job(eve, name, write):
+    """Commits the exchange while a job waits for the table, so that the job finds a view if it resolves the name again."""
+    must(eve, write)
+    must(eve, "BEGIN")
+    exchange(eve, name)
+    # A job may also skip the table, or have done its work already.
+    end = time.monotonic() + 3
+    while not must(eve, "SELECT 1 FROM pg_locks WHERE NOT granted") and time.monotonic() < end:
+        time.sleep(0.1)
+    must(eve, "COMMIT")
+    # This waits for the job.
+    must(eve, f"BEGIN; LOCK {name}_trap; COMMIT")
+    exchange(eve, name)
+
+
 class Recorder:
     def __init__(self, eve, findings):
         self.eve, self.findings, self.scans = eve, findings, 0
@@ -300,6 +329,15 @@ def main():
             if error := run():
                 findings.add(name, f"it fails among the traps: {error}")
             recorder.judge(name)
+
+        exchange_during_a_dump(node, eve)
+        recorder.judge("a view in the place of a sequence during a dump")
+
+        exchange_under_a_job(eve, "own.points", TABLES["own.points"][1])
+        exchange_under_a_job(
+            eve, "redis.db0_items", f"{TABLES['redis.db0_items'][1]}; {TABLES['redis.db0_dropped'][1]}"
+        )
+        recorder.judge("a view in the place of a table for which a job waits")
 
         # A tool may fail now, because a table has become a view.
         stop, end = threading.Event(), time.monotonic() + options.seconds

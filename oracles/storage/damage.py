@@ -12,6 +12,7 @@ notices its change. In every second trial a debug build reads no page at its sta
 
 import argparse
 import collections
+import contextlib
 import pathlib
 import random
 import re
@@ -213,6 +214,42 @@ def salvage_of_a_damaged_version(ndb):
         assert list(dumped_rows((output / "nodedb.sql").read_text())) == [("t", "kept")], said
 
 
+def listening_ports(pid):
+    sockets = {link.readlink().name for link in pathlib.Path(f"/proc/{pid}/fd").iterdir()}
+    lines = map(str.split, pathlib.Path("/proc/net/tcp").read_text().splitlines())
+    return [int(own[1][-4:], 16) for own in lines if own[3] == "0A" and f"socket:[{own[9]}]" in sockets]
+
+
+def try_login(port):
+    url = f"postgres://nodedb@127.0.0.1:{port}/nodedb?sslmode=disable&gssencmode=disable&connect_timeout=2"
+    try:
+        with psycopg.connect(url):
+            return "logged in"
+    except psycopg.Error as error:
+        return str(error)
+
+
+def salvage_without_the_password(ndb):
+    """A salvage serves its copy on this machine. It lets nobody in, also if the superuser's password is lost."""
+    with Server(ndb, cores=1, options=["--shards", "4"]) as server:
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("ALTER ROLE nodedb SET app.mark = 'QZXJKWVYPLMH'")
+            db.execute("ALTER ROLE nodedb PASSWORD 'pw'")
+            db.execute("VACUUM FULL")
+        server.stop()
+        for path in pathlib.Path(server.data_dir).glob("store/*"):
+            path.write_bytes(path.read_bytes().replace(b"XJKWVYP", b"YJKWVYP"))
+        command, answers = [ndb, "salvage", server.data_dir, f"{server.folder}/salvaged"], ""
+        with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as process:
+            while process.poll() is None and not re.search("logged in|no password", answers):
+                time.sleep(0.02)
+                with contextlib.suppress(OSError):
+                    answers = " ".join(map(try_login, listening_ports(process.pid)))
+            said = process.stdout.read()
+        assert "sys.roles" in said and "nodedb.sql" in said, f"no role is lost, or nothing is dumped: {said}"
+        assert "logged in" not in answers, "a client has logged in without a password"
+
+
 def marks_of(data):
     """The number of `Marks` records in a node's Raft log. See docs/format/raft.md."""
     return sum(len(re.findall(rb"NDBR.{16}\x03", path.read_bytes(), re.S)) for path in data.glob("raft/log-*"))
@@ -260,6 +297,7 @@ def main():
     r, outcomes, failures = random.Random(args.seed), collections.Counter(), 0
     vacuum_beside_damage(args.ndb)
     salvage_of_a_damaged_version(args.ndb)
+    salvage_without_the_password(args.ndb)
     salvage_of_a_member(args.ndb)
     with tempfile.TemporaryDirectory() as name:
         folder = pathlib.Path(name)

@@ -8,6 +8,8 @@
   damage     Damage to one table stops no erasure in another. Its own values are reported, and go after a restart.
   crashes    `VACUUM FULL` runs beside writers and a reader, and is killed. A model judges the rows.
   full       A small file system is filled, and freed by SQL alone. Mounting it needs root.
+  reserve    On a full disk, no kind of write lets one role use up the reserve. It needs root too.
+  pace       One role cannot fill the WAL, force checkpoints or delay a superuser by repeating `VACUUM`.
   quota      Each kind of write fills a database with a quota. It stops near the quota, and deletions free it.
   cluster    A marked value leaves the files of three nodes, once a transaction has ended.
 
@@ -15,7 +17,10 @@ Each mark is first seen in the files, so the search is known to find it. Exit st
 """
 
 import argparse
+import base64
 import contextlib
+import http.client
+import json
 import os
 import pathlib
 import random
@@ -453,6 +458,19 @@ def fill_with_file(folder):
             file.write(bytes(1 << 16))
 
 
+def on_a_small_disk(megabytes, work):
+    """Calls `work` with the folder of a new file system, or records a skip."""
+    with tempfile.TemporaryDirectory() as folder:
+        if subprocess.run(["mount", "-t", "tmpfs", "-o", f"size={megabytes}m", "tmpfs", folder]).returncode:
+            with open(os.environ.get("NODEDB_TEST_SKIPS", "/dev/stdout"), "a") as skips:
+                print("full_disk\tno file system can be mounted", file=skips)
+            return
+        try:
+            work(folder)
+        finally:
+            subprocess.run(["umount", "-l", folder])
+
+
 def free_by(options, folder, statements, restarts):
     """Fills the disk with rows, and the rest of it with a file that stays. Then frees it with these statements."""
     with Server(options.ndb, f"{folder}/data", cores=2, options=OPTIONS, is_started=False) as server:
@@ -504,15 +522,117 @@ def full(options, rng):
     ]
     cases = [(way, restarts) for way in ways for restarts in (0, 1, 3)]
     for statements, restarts in rng.sample(cases, min(len(cases), options.kills)):
-        with tempfile.TemporaryDirectory() as folder:
-            if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=60m", "tmpfs", folder]).returncode:
-                with open(os.environ.get("NODEDB_TEST_SKIPS", "/dev/stdout"), "a") as skips:
-                    print("full_disk\tno file system can be mounted", file=skips)
-                return
-            try:
-                free_by(options, folder, statements, restarts)
-            finally:
-                subprocess.run(["umount", "-l", folder])
+        on_a_small_disk(60, lambda folder: free_by(options, folder, statements, restarts))
+
+
+def posts(server, path, body, headers):
+    """Whether a request of eve succeeds."""
+    login = {"Authorization": f"Basic {base64.b64encode(b'eve:').decode()}"}
+    with contextlib.closing(http.client.HTTPConnection(server.http, timeout=HANG_S)) as connection:
+        connection.request("POST", path, body, login | headers)
+        reply = connection.getresponse()
+        said = reply.read()
+    check(reply.status == 200 or b"53100" in said, f"{path}: {said[:300]}")
+    return reply.status == 200
+
+
+def use_the_reserve(options, rng, folder):
+    """Each kind of write that a full disk allows must be refused before it has taken the superuser's part of the reserve."""
+    with Server(options.ndb, f"{folder}/data", cores=2, options=OPTIONS, is_started=False) as server:
+        server.log = f"{folder}.log"
+        server.start()
+        db = Client(server.url())
+        db.run("CREATE USER eve", "CREATE SCHEMA AUTHORIZATION eve", "CREATE TABLE kept AS SELECT 1 AS n")
+        eve = Client(server.url(role="eve"))
+        eve.run(
+            "CREATE TABLE plain (n int PRIMARY KEY); CREATE SEQUENCE numbers; CREATE TABLE work (v text)",
+            "CREATE TABLE synced (n int PRIMARY KEY, v text) WITH (sync = true)",
+            "CREATE TABLE audited (n int PRIMARY KEY) WITH (audit = true)",
+            # The stream retains all WAL.
+            "CREATE CHANGE STREAM changes ON plain",
+            "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS "
+            "$$ BEGIN PERFORM pg_advisory_xact_lock_shared(1); RAISE 'refused'; END $$",
+            "CREATE TRIGGER failing AFTER INSERT ON work FOR EACH ROW ASYNC EXECUTE FUNCTION fail()",
+            "SELECT pg_advisory_lock(1)",
+            "INSERT INTO work VALUES ('a')",
+            "CREATE SCHEDULE often EVERY '1 second' AS SELECT 1",
+        )
+
+        def push(n):
+            change = {"number": 1, "until": 2, "table": "eve.synced", "op": "insert", "key": {"n": 1}, "time_us": 1}
+            body = {"replica": f"r{n}", "changes": [{**change, "set": {"v": rng.randbytes(50_000).hex()}}]}
+            return posts(server, "/v1/sync/push", json.dumps(body), {"Content-Type": "application/json"})
+
+        def store_reply(n):
+            headers = {"Content-Type": "application/sql", "Idempotency-Key": f"key {n}"}
+            return posts(server, "/v1/query", "DELETE FROM plain", headers)
+
+        writes = {
+            "definitions": lambda n: eve.fits(f"CREATE TABLE t{n} (n int)"),
+            "stored replies": store_reply,
+            "audit rows": lambda _: eve.fits("INSERT INTO audited VALUES (1); DELETE FROM audited"),
+            "parts of a push": push,
+            "sequences": lambda n: eve.fits(f"SELECT setval('numbers', {1000 * n + 1})"),
+        }
+        for name, write in writes.items():
+            check(write(0), f"{name} are refused before the disk is full")
+        fill_with_file(folder)
+        db.fits("CHECKPOINT")
+        check(eventually(lambda: not db.fits("INSERT INTO kept VALUES (2)")), "the disk is not full")
+        for name, write in writes.items():
+            check(not all(map(write, range(1, 300))), f"{name} have no limit")
+        # Eve's allowance is used up now.
+        runs = db.value("SELECT count(*) FROM ndb_schedule_runs")
+        eve.run("SELECT pg_advisory_unlock_all()")
+        # Five failures would make a dead letter. They take more than a second, in which the schedule is due.
+        has_failed_often = lambda: db.value("SELECT failures > 6 FROM ndb_consumers WHERE name LIKE '%failing'")
+        check(eventually(has_failed_often), "dead letters have no limit")
+        check(db.value("SELECT count(*) FROM ndb_schedule_runs") <= runs + 1, "the runs of a schedule have no limit")
+        for _ in range(8):
+            eve.fits("VACUUM FULL plain")
+        left = len(os.listdir(f"{server.data_dir}/reserve"))
+        check(left > 3, f"{left} of the 8 files of the reserve are left")
+        check(db.fits("DELETE FROM kept") and db.fits("DROP TABLE kept"), "a superuser cannot free the disk")
+    os.remove(server.log)
+
+
+def reserve(options, rng):
+    on_a_small_disk(100, lambda folder: use_the_reserve(options, rng, folder))
+
+
+def pace(options, _):
+    # Each VACUUM FULL begins a WAL segment, and streams and backups retain the earlier ones.
+    for word, holder in (("streams", "CREATE CHANGE STREAM s ON t"), ("backups", "BACKUP TO '{}/backup'")):
+        with Server(options.ndb, cores=1, options=OPTIONS) as server:
+            db = Client(server.url())
+            db.run("CREATE TABLE t (id int PRIMARY KEY)", holder.format(server.folder), "CREATE TABLE own (n int)")
+            # The runs of a superuser's login are not paced.
+            db.run("CREATE ROLE eve; ALTER TABLE own OWNER TO eve; SET ROLE eve")
+            check(all(word in db.vacuum("own") for _ in range(20)), f"not every run warns of {word}")
+            segments = len(list(pathlib.Path(server.data_dir, "wal").glob("wal-*")))
+            check(segments <= 12, f"{word} retain {segments} nearly empty segments")
+    with Server(options.ndb, cores=1, options=OPTIONS) as server:
+        db = Client(server.url())
+        db.run(
+            "CREATE USER eve; CREATE USER bob; CREATE TABLE t (n int); CREATE TABLE u (n int); ALTER TABLE t OWNER TO eve"
+        )
+        bob = Client(server.url(role="bob"))
+        bob.run("CREATE TEMP TABLE own (n int)")
+        is_skipped = lambda: bob.run("VACUUM own") or any("too often" in notice for notice in bob.notices)
+        check(any(is_skipped() for _ in range(30)), "a role can repeat VACUUM at will")
+        bob.run("SET statement_timeout = '1s'")
+        with contextlib.suppress(psycopg.errors.QueryCanceled):
+            bob.run(*["VACUUM FULL own"] * 30)
+            check(False, "a role can repeat VACUUM FULL at will")
+        # Each run of eve waits for her open transaction. She has only one place in the queue.
+        reader, *others = (Client(server.url(role="eve")) for _ in range(9))
+        reader.run("BEGIN ISOLATION LEVEL REPEATABLE READ", "TABLE t")
+        for other in others:
+            other.connection.pgconn.send_query(b"VACUUM FULL t")
+        active = lambda: db.value("SELECT count(*) FROM pg_stat_activity WHERE usename = 'eve' AND state = 'active'")
+        check(eventually(lambda: active() >= 6), "the runs do not wait")
+        db.vacuum("u")
+        check(active() > 1, "a superuser has waited for all sessions of one role")
 
 
 def is_over_quota(work, *arguments):
@@ -606,7 +726,8 @@ def cluster(options, rng):
 
 
 def main():
-    parts = {part.__name__: part for part in (sizes, erasure, retention, damage, crashes, full, quota, cluster)}
+    all_parts = sizes, erasure, retention, damage, crashes, full, reserve, pace, quota, cluster
+    parts = {part.__name__: part for part in all_parts}
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
     parser.add_argument("--seed", type=int, default=random.randrange(1_000_000))

@@ -8,6 +8,7 @@ schema changes, nodes that subscribe, dumps and backups.
 import argparse
 import base64
 import http.client
+import itertools
 import json
 import os
 import random
@@ -21,6 +22,8 @@ import time
 import psycopg
 
 from testbed.server import Server
+
+from .offline_stories import ON_THE_SERVER, ROWS, STORIES, TABLES
 
 # The value of hidden columns, and part of the keys of hidden rows.
 HIDDEN = "hidden-from-"
@@ -663,6 +666,29 @@ def exact_values(node, options):
         local.kill()
 
 
+def related_rows(node, options):
+    """Without other writers, both sides end with the rows that the replica had before it went online."""
+    run(node, TABLES, *ON_THE_SERVER)
+    local = four_shards(options.ndb, f"{node.data_dir}-related", 1)
+    try:
+        run(local, TABLES, f"CREATE SUBSCRIPTION s CONNECTION 'http://{node.http}' FOR TABLE list, task")
+        eventually("the first pull", lambda: run(local, ROWS), lambda: run(node, ROWS))
+        run(local, "ALTER SUBSCRIPTION s DISABLE")
+        for sql in [*itertools.chain(*STORIES.values()), None]:
+            if sql:
+                run(local, sql)
+                continue
+            done = run(local, ROWS)
+            run(local, "ALTER SUBSCRIPTION s ENABLE")
+            eventually("the push", lambda: run(local, "SELECT pending FROM ndb_subscriptions"), lambda: [(0,)])
+            expect("conflicts", run(local, "TABLE ndb_sync_conflicts"), [])
+            expect("the rows of the server", run(node, ROWS), done)
+            eventually("the rows of the replica", lambda: run(local, ROWS), lambda: done)
+            run(local, "ALTER SUBSCRIPTION s DISABLE")
+    finally:
+        local.kill()
+
+
 def copies(node, options):
     ndb = lambda *arguments: subprocess.run([options.ndb, *arguments], check=True, capture_output=True)
     run(
@@ -702,9 +728,8 @@ def main():
     parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
     parser.add_argument("--only", help="the name of one check")
     options = parser.parse_args()
-    checks = [under_kills, merge_rules, rights, schema_changes, subscribers, hard_cases, exact_values, copies] + [
-        in_a_cluster
-    ] * options.cluster
+    checks = [under_kills, merge_rules, rights, schema_changes, subscribers, hard_cases, exact_values, related_rows]
+    checks += [copies, *[in_a_cluster] * options.cluster]
     checks, folder, failed = (
         [check for check in checks if options.only in (None, check.__name__)],
         tempfile.mkdtemp(prefix="offline-"),
