@@ -40,10 +40,15 @@ async fn queries_are_written_to_files() {
                         timestamp '2026-01-01' + i * interval '1 hour' AS at, array[i, 2] AS list,
                         CASE WHEN i % 2 = 0 THEN i * 0.5::float8 END AS half
                  FROM generate_series(1, 10000) i";
+    // Another user can guess the name of the unfinished file, and put a link there.
+    let [victim, link] = ["victim", &format!(".out.parquet.{}-0", server.pid())]
+        .map(|name| folder.path().join(name));
+    std::os::unix::fs::symlink(&victim, link).expect("a link");
     let copied = client
         .execute(&format!("COPY ({query}) TO '{path}'"), &[])
         .await;
     assert_eq!(copied.expect("a file"), 10000);
+    assert!(!victim.exists());
     let read = format!(
         "SELECT count(*), sum(id), max(name), sum(part), max(at), max(list), count(half), sum(half) FROM '{path}'"
     );
@@ -236,7 +241,7 @@ async fn values_of_text_files_are_not_changed() {
     let server = start(&folder);
     let client = server.connect().await;
     let late = format!("n,s\n{}007,x\n", "1,x\n".repeat(20_000));
-    let cases: [(&str, &[&[u8]], &str, &str); 9] = [
+    let cases: [(&str, &[&[u8]], &str, &str); 19] = [
         (
             "csv",
             &[b"zip,phone,card,n\n01067,+4930,89490200001234567891,1.50\n"],
@@ -256,6 +261,43 @@ async fn values_of_text_files_are_not_changed() {
         ),
         ("ndjson", &[b"{\"v\": 1}\n{\"v\": \"1\"}"], "*", "1\n\"1\""),
         ("ndjson", &[br#"{"a": 1, "b": "\u0000"}"#], "a", "1"),
+        // Texts that look like numbers, truths or days.
+        (
+            "csv",
+            &[b"a,b,c,d\n12E3,F,today,Nan\n5,F,tomorrow,Infinity\nA1,F,now,Bob\n"],
+            "*",
+            "12E3|F|today|Nan\n5|F|tomorrow|Infinity\nA1|F|now|Bob",
+        ),
+        ("csv", &[b"country\nNO\nNO\n"], "*", "NO\nNO"),
+        (
+            "csv",
+            &[b"at\n2024-01-02\n2024-01-02 03:04:05\n"],
+            "*",
+            "2024-01-02 00:00:00\n2024-01-02 03:04:05",
+        ),
+        (
+            "ndjson",
+            &[br#"{"zip": "01067", "ok": "true"}"#],
+            "zip, ok",
+            "01067|true",
+        ),
+        // Headers and empty lines as spreadsheets write them.
+        ("csv", &[b"id,note,note\n1,a,b\n\n\n"], "*", "1|a|b"),
+        ("csv", &[b",x\n0,a\n"], "*", "0|a"),
+        ("csv", &[b"a,b,,\n1,2,,\n"], "*", "1|2|NULL|NULL"),
+        (
+            "csv",
+            &[b"\xef\xbb\xbfOrder ID,Total\r\n1,2.5\r\n"],
+            r#""Order ID", "Total""#,
+            "1|2.5",
+        ),
+        ("csv", &[b"a,b\n"], "count(*)", "0"),
+        (
+            "ndjson",
+            &[b"{\"id\": 1}\n\n{\"x\": \"007\", \"id\": 9007199254740993}\n"],
+            "id, x",
+            "1|NULL\n9007199254740993|007",
+        ),
     ];
     for (number, (ending, texts, select, expected)) in cases.into_iter().enumerate() {
         let path = |part: &str| folder.path().join(format!("{number}-{part}.{ending}"));

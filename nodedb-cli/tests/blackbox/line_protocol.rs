@@ -133,6 +133,33 @@ async fn points_become_rows_and_bad_lines_are_named() {
     assert!(reply.body.contains("is not a time series"), "{reply:?}");
 }
 
+/// Each case has a body, the status of its reply, and the rows that it leaves. The rules are InfluxDB's.
+#[tokio::test]
+async fn odd_points_keep_their_values_or_are_refused() {
+    let folder = Folder::new("odd_points");
+    let server = start(&folder, "data", 1);
+    #[rustfmt::skip]
+    let cases = [
+        (r#"@,the\ room=a\,b\=c,dir=C:\tmp note="x=1, \\",a\ b=1 1"#, 204, r#""the room", dir, note, "a b""#, r"a,b=c|C:\tmp|x=1, \|1"),
+        ("@ note=\"one\ntwo\" 1\n# a remark\n\n@ note=\"\" 2\n", 204, "note", "one\ntwo;"),
+        ("@ f=1e3,g=-.5,i=-9223372036854775808i,u=18446744073709551615u,b=T 1", 204, "f, g, i, u, b", "1000|-0.5|-9223372036854775808|18446744073709551615|t"),
+        ("@ f=NaN 1\n@ f=1e999 2\n@ i=9223372036854775808i 3\n@ f=4 4", 400, "f", "4"),
+        ("@ v=1 1\n@ v=\"x\" 2\n@ v=true 3\n@ v=9007199254740993i 4\n@ v=5 5", 400, "v", "1;5"),
+        ("@ Temp=1,temp=2 1", 204, r#""Temp", temp"#, "1|2"),
+        ("@,h=a,h=b v=1 1\n@,h=c v=2 2", 400, "h, v", "c|2"),
+        ("@ v=1,v=2 1", 204, "v", "2"),
+        ("@ v=1 -1", 204, "time", "1969-12-31 23:59:59.999999+00"),
+    ];
+    for (number, (body, status, columns, expected)) in cases.into_iter().enumerate() {
+        let table = format!("odd{number}");
+        let reply = write(&server, "/write?precision=us", &body.replace('@', &table)).await;
+        assert_eq!(reply.status, status, "{body}: {reply:?}");
+        let sql =
+            format!("SELECT string_agg(concat_ws('|', {columns}), ';' ORDER BY time) FROM {table}");
+        assert_eq!(rows(&server, &sql).await[0][0], expected, "{body}");
+    }
+}
+
 #[tokio::test]
 async fn many_points_of_many_writers_are_all_there() {
     let folder = Folder::new("line_protocol_many");

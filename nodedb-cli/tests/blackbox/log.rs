@@ -86,3 +86,16 @@ fn connections_and_slow_statements_are_logged_when_asked_for() {
     let lines = logged(&[&all[..], &["--log-parameters", "on"]].concat(), run);
     assert_eq!(slow(&lines)["parameters"], "$1 = 'secret'");
 }
+
+#[test]
+fn the_error_of_a_url_with_a_key_is_logged_without_it() {
+    let lines = logged(&[], async |server, _| {
+        let client = server.connect().await;
+        for start in ["BACKUP TO", "COPY (SELECT 1) TO", "SELECT * FROM"] {
+            let sql = format!("{start} 's3://id:hush/hush@bucket/a.parquet'");
+            client.batch_execute(&sql).await.expect_err(&sql);
+        }
+    });
+    assert_eq!(find(&lines, "invalid URL").len(), 3, "{lines:#?}");
+    assert!(!format!("{lines:?}").contains("hush"), "{lines:#?}");
+}

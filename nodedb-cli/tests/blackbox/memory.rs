@@ -200,6 +200,27 @@ fn half_sent_requests_share_a_limit() {
     }
 }
 
+/// Each of these statements would take gigabytes if its memory were not counted.
+#[tokio::test]
+async fn values_and_syntax_trees_count_while_they_grow() {
+    let folder = Folder::new("growing");
+    let options = ["--memory", "256MB", "--shards", "4", "--cores", "2"];
+    let server = Server::launch(&mut serving(folder.path(), &options)).expect("a server");
+    let client = server.connect().await;
+    let doublings = [r#"{"op": "copy", "from": "/a", "path": "/a/-"}"#; 24].join(",");
+    let rows = vec!["(1)"; 3_000_000].join(",");
+    for sql in [
+        format!(r#"SELECT jsonb_patch('{{"a": ["xxxxxxxxxxxxxxxx"]}}', '[{doublings}]') IS NULL"#),
+        "SELECT cardinality(string_to_array(repeat('a', 20000000), NULL))".to_owned(),
+        format!("SELECT count(*) FROM (VALUES {rows}) x"),
+    ] {
+        let error = client.batch_execute(&sql).await.expect_err("a refusal");
+        let code = error.code().map(|code| code.code());
+        assert_eq!(code, Some("53200"), "{sql:.60}");
+        assert!(server.peak_bytes() < 384 << 20, "{sql:.60}");
+    }
+}
+
 /// Rows with this `grp`.
 fn in_group(grp: i64) -> i64 {
     (0..ROWS).filter(|id| id % 100 == grp).count() as i64

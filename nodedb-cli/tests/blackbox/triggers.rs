@@ -291,7 +291,10 @@ async fn a_busy_async_trigger_takes_no_time_from_the_control_workers() {
            FOR i IN 1..20000 LOOP total := total + i; END LOOP;
            RETURN NULL;
          END $$;
-         CREATE TRIGGER spin AFTER INSERT ON work FOR EACH ROW ASYNC EXECUTE FUNCTION spin()",
+         CREATE TRIGGER spin AFTER INSERT ON work FOR EACH ROW ASYNC EXECUTE FUNCTION spin();
+         CREATE TABLE tested (n INT);
+         CREATE TRIGGER slow AFTER INSERT ON tested FOR EACH ROW
+           WHEN (md5(repeat(NEW.n::text, 3000000)) = '') ASYNC EXECUTE FUNCTION spin()",
     )
     .await;
     let ticks = |prefix| thread_ticks(server.pid(), prefix);
@@ -303,5 +306,15 @@ async fn a_busy_async_trigger_takes_no_time_from_the_control_workers() {
         all = ticks("ndb-control") - before + ticks("ndb-services");
     }
     let of_control = ticks("ndb-control") - before;
+    assert!(of_control < all / 2, "{of_control} of {all} ticks");
+
+    // Neither does a slow condition. A tick is a hundredth of a second.
+    let (before, begun) = (ticks("ndb-control"), server.cpu_time());
+    while server.cpu_time() - begun < Duration::from_secs(1) {
+        run(&client, "INSERT INTO tested SELECT generate_series(1, 10)").await;
+        run(&client, "WAIT FOR CONSUMERS").await;
+    }
+    let of_control = ticks("ndb-control") - before;
+    let all = (server.cpu_time() - begun).as_millis() as u64 / 10;
     assert!(of_control < all / 2, "{of_control} of {all} ticks");
 }

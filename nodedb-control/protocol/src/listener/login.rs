@@ -638,3 +638,18 @@ impl Credentials {
         })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failures_delay_a_whole_ipv6_network() {
+        let logins = Logins::default();
+        let [first, neighbour, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"]
+            .map(|address| address.parse::<IpAddr>().unwrap());
+        logins.note_failure(first);
+        assert_eq!(logins.delay(neighbour), DELAY);
+        assert_eq!(logins.delay(other), Duration::ZERO);
+    }
+}
