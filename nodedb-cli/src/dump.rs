@@ -7,6 +7,8 @@
 //! What comes first is what later statements need: sequences, routines, tables with their keys and checks,
 //! rows, indexes, foreign keys, change streams. Owners and privileges come last. Retention follows even these,
 //! so that it deletes nothing during the load.
+//!
+//! Each definition is written as an [`item`], which also says how to compare and remove it. `ndb schema` works on these items.
 
 mod access;
 mod claims;
@@ -17,6 +19,7 @@ mod extras;
 mod history;
 pub mod item;
 mod models;
+mod object;
 mod orphans;
 mod routines;
 mod schema;
@@ -24,6 +27,7 @@ mod script;
 mod search_path;
 mod storage;
 mod sync;
+mod table;
 mod triggers;
 mod types;
 mod view_order;
@@ -41,8 +45,10 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::exit::Exit;
 use crate::login;
+use item::Catalog;
+use object::Object;
 use schema::{Schema, Table};
-use script::Script;
+use script::{Gap, Script};
 
 /// The dump's session runs no code of a user (S3): it finds only `pg_catalog`, cannot write, and refuses a view that has
 /// taken the name of a table or a sequence. With the empty path, every name in a definition comes with its schema.
@@ -173,24 +179,25 @@ async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exi
     if Schema::read(client, dump).await? != schema {
         bail!("the schema changed during the dump\n  run ndb dump again");
     }
-    writeln!(out)?;
+    out.empty_line()?;
     out.comment("end of the dump")?;
     out.flush()?;
     Ok(exit)
 }
 
-/// Returns what `ndb dump --schema-only` writes. The session must have an empty search path, and may be in a transaction.
-/// Unless `as_written` is set, expressions and queries have their resolved form.
-pub async fn definitions(client: &Client, as_written: bool) -> Result<String> {
-    let (mut text, schema_only) = (Vec::new(), true);
+/// Returns the items and the text of `ndb dump --schema-only`. The session must have an empty search path, and may be in a
+/// transaction. Unless `as_written` is set, expressions and queries have their resolved form.
+pub async fn definitions(client: &Client, as_written: bool) -> Result<(Catalog, String)> {
     let dump = Dump {
-        schema_only,
+        schema_only: true,
         ..Dump::default()
     };
     ask(client, &format!("SET stored_definitions = {as_written}")).await?;
     let schema = Schema::read(client, &dump).await?;
-    write_statements(client, &dump, &schema, &mut Script::to(&mut text)).await?;
-    Ok(String::from_utf8(text)?)
+    let mut out: Script = Script::default();
+    write_statements(client, &dump, &schema, &mut out).await?;
+    let text = out.text().into_owned();
+    Ok((out.into_catalog(), text))
 }
 
 async fn write_statements(
@@ -203,10 +210,10 @@ async fn write_statements(
     let models = models::read(client, dump).await?;
     let end_users = end_users::read(client, dump).await?;
     out.comment("NodeDB dump")?;
-    writeln!(out, "\nSET client_encoding = 'UTF8';")?;
+    out.command(Gap::Before, "SET client_encoding = 'UTF8'")?;
     out.append(&search_path::initial(dump)?)?;
     // A quoted body may name what comes later. It also gives definitions the room and the time that are kept for loads.
-    writeln!(out, "SET check_function_bodies = off;\n")?;
+    out.command(Gap::After, "SET check_function_bodies = off")?;
     out.append(&models.definitions)?;
     out.append(&schema.before)?;
     let (tables, sequences) = if dump.schema_only {
@@ -218,7 +225,7 @@ async fn write_statements(
     for name in &lost {
         // Escaped, because a name can have a line break.
         out.comment(&format!("INCOMPLETE: the rows of {name:?} are missing"))?;
-        writeln!(out)?;
+        out.empty_line()?;
     }
     let readable = || tables.iter().filter(|own| !lost.contains(&own.name));
     if !dump.schema_only {
@@ -250,12 +257,9 @@ async fn write_statements(
         let [position] = &position[..] else {
             bail!("the sequence {name} was dropped during the dump");
         };
-        let (name, last) = (literal(name), position.text(0));
-        writeln!(
-            out,
-            "SELECT pg_catalog.setval({name}, {last}, '{}');",
-            position.text(1)
-        )?;
+        let (name, last, is_called) = (literal(name), position.text(0), position.text(1));
+        let sql = format!("SELECT pg_catalog.setval({name}, {last}, '{is_called}')");
+        out.command(Gap::None, &sql)?;
     }
     out.append(&after)?;
     out.append(&models.embeddings)?;
@@ -292,7 +296,7 @@ async fn copy_rows(
     let mut bytes = 0;
     while let Some(piece) = rows.try_next().await.map_err(|e| anyhow!(told(&e)))? {
         if bytes == 0 {
-            writeln!(out, "COPY {target} FROM stdin;")?;
+            out.command(Gap::None, &format!("COPY {target} FROM stdin"))?;
         }
         out.copy_data(&piece)?;
         bytes += piece.len();

@@ -15,7 +15,7 @@ pub struct Words<'t> {
 }
 
 impl<'t> Words<'t> {
-    /// Reads text of a dump. Its keywords are in upper case, so a name is never taken for one.
+    /// Reads text that the server or a dump has printed. Its keywords are in upper case, so a name is never taken for one.
     pub fn printed(text: &'t str) -> Words<'t> {
         Words {
             text,
@@ -103,11 +103,6 @@ impl<'t> Words<'t> {
     /// Consumes and returns all the remaining text.
     pub fn rest(&mut self) -> &'t str {
         self.until(&[])
-    }
-
-    /// The text that has been consumed.
-    pub fn consumed(&self) -> &'t str {
-        self.since(0)
     }
 
     fn since(&self, first: usize) -> &'t str {

@@ -1,6 +1,8 @@
 //! Owners, privileges, default privileges and row policies, as SQL. Roles belong to the server and are not dumped.
 //!
 //! Nothing is written for an object that the superuser `nodedb` owns and that has no grants: that is the default.
+//! Otherwise `REVOKE ALL` takes a default privilege away, and `GRANT` adds one. The removal of an item revokes its grants. If
+//! a default was taken, that leaves an item with only the `REVOKE`, whose removal gives the default back.
 
 use anyhow::{Context, Result};
 use nodedb_types::access::{Access, Grant, ObjectKind, Privileges};
@@ -9,8 +11,10 @@ use nodedb_types::role::OWNER;
 use nodedb_types::{RoleId, name::PUBLIC};
 use tokio_postgres::Client;
 
+use super::item::{Item, Kind};
 use super::routines::Routines;
-use super::{Dump, Row, Script, ask, literal, quoted};
+use super::table::{self, Column};
+use super::{Dump, Gap, Object, Row, Script, ask, quoted};
 
 /// Kind, name as SQL reads it, owner, privileges, and whether a table or a column gives it its owner.
 const RELATIONS: &str = "SELECT c.relkind, quote_ident(n.nspname) || '.' || quote_ident(c.relname) AS name, \
@@ -30,13 +34,14 @@ const SCHEMAS: &str = "SELECT nspname, quote_ident(nspname), pg_get_userbyid(nsp
 const STREAMS: &str = "SELECT s.name, pg_get_userbyid(c.relowner), array_to_string(s.acl, E'\\n') \
      FROM ndb_streams s JOIN pg_class c ON c.oid = s.relid \
      WHERE s.acl IS NOT NULL AND c.relpersistence <> 't' ORDER BY s.name";
-/// OID, kind and signature as SQL says them, owner, privileges, comment, and whether it is `SECURITY DEFINER`.
-const ROUTINES: &str = "SELECT p.oid, CASE p.prokind WHEN 'p' THEN 'PROCEDURE ' ELSE 'FUNCTION ' END || \
+/// OID, signature, owner, privileges, comment, whether it is `SECURITY DEFINER`, and its kind as SQL says it.
+const ROUTINES: &str = "SELECT p.oid, \
      quote_ident(n.nspname) || '.' || quote_ident(p.proname) || '(' || pg_get_function_identity_arguments(p.oid) || ')', \
-     pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n'), d.description, p.prosecdef \
+     pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n'), d.description, p.prosecdef, \
+     CASE p.prokind WHEN 'p' THEN 'PROCEDURE' ELSE 'FUNCTION' END \
      FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace \
      LEFT JOIN pg_description d ON d.objoid = p.oid AND d.classoid = 1255 \
-     WHERE n.nspname <> 'pg_catalog' ORDER BY 2";
+     WHERE n.nspname <> 'pg_catalog' ORDER BY 7, 2";
 /// Default privileges, except those for temporary schemas.
 const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspname), d.defaclobjtype, \
      array_to_string(d.defaclacl, E'\\n') \
@@ -82,23 +87,23 @@ pub async fn write(
     let relations: Vec<&Row> = relations.iter().filter(|r| has(r.text(1))).collect();
     write_masks(client, dump, &has, out).await?;
     for table in ask(client, GUARDED).await? {
-        for (at, how) in [(2, "ENABLE"), (1, "FORCE")] {
+        for (at, verbs) in [(2, ["ENABLE", "DISABLE"]), (1, ["FORCE", "NO FORCE"])] {
             if has(table.text(0)) && table.text(at) == "t" {
-                let name = table.text(0);
-                writeln!(out, "\nALTER TABLE {name} {how} ROW LEVEL SECURITY;")?;
+                let [set, reset] = verbs.map(|verb| format!("{verb} ROW LEVEL SECURITY"));
+                let item = table::property(table.text(0), Kind::Setting, &set, [&set, &reset]);
+                out.define(Gap::Before, item)?;
             }
         }
     }
     if !dump.postgres {
         for table in ask(client, AUDITED).await? {
             if has(table.text(0)) {
-                writeln!(out, "\nALTER TABLE {} SET (audit = true);", table.text(0))?;
+                let table = Object::new("TABLE", table.text(0));
+                out.set_options(Gap::Before, &table, "audit = true")?;
             }
         }
     }
-    if !dump.no_owner {
-        write_owners(&schemas, &relations, out)?;
-    }
+    write_owners(&schemas, &relations, dump, out)?;
     for routine in ask(client, ROUTINES).await? {
         if routines.has(routine.text(0)) {
             write_routine(&routine, dump, out)?;
@@ -112,9 +117,8 @@ pub async fn write(
     for column in ask(client, &for_target(COLUMNS, dump)).await? {
         if has(column.text(0)) {
             let on = On {
-                kind: ObjectKind::Column,
-                object: format!("TABLE {}", column.text(0)),
                 column: Some(column.text(1).to_owned()),
+                ..On::whole(ObjectKind::Column, &Object::new("TABLE", column.text(0)))
             };
             on.write(&[], column.text(2), column.field(3), out)?;
         }
@@ -122,7 +126,7 @@ pub async fn write(
     if !dump.postgres {
         for stream in ask(client, STREAMS).await? {
             let name = quoted(stream.text(0));
-            let on = On::whole(ObjectKind::Stream, format!("CHANGE STREAM {name}"));
+            let on = On::whole(ObjectKind::Stream, &Object::new("CHANGE STREAM", &name));
             on.write(&[], stream.text(1), stream.field(2), out)?;
         }
     }
@@ -146,10 +150,11 @@ async fn write_masks(
     {
         let (table, column, value) = (mask.text(0), mask.text(1), mask.text(2));
         match (dump.postgres, dump.no_privileges) {
-            (false, _) => writeln!(
-                out,
-                "\nALTER TABLE {table} ALTER COLUMN {column} SET MASK ({value});"
-            )?,
+            (false, _) => {
+                let (column, body) = (Column::new("TABLE", table, column), format!("({value})"));
+                let item = column.property(Kind::Expression, "MASK", "SET MASK", &body);
+                out.define(Gap::Before, item)?;
+            }
             (true, true) => eprintln!("left out: mask of column {column} of {table}"),
             (true, false) => anyhow::bail!(
                 "column {column} of {table} has a mask, which PostgreSQL lacks; add --no-privileges, so that no role gains access to it"
@@ -187,7 +192,7 @@ pub async fn write_early(
         return Ok(());
     }
     let schemas = ask(client, SCHEMAS).await?;
-    write_owners(&schemas, &tables, out)?;
+    write_owners(&schemas, &tables, dump, out)?;
     if dump.no_privileges {
         return Ok(());
     }
@@ -204,7 +209,7 @@ fn write_relations(relations: &[&Row], out: &mut Script) -> Result<()> {
             _ => (ObjectKind::Table, "TABLE"),
         };
         let known = named(&Access::default().whole(kind), relation.text(2));
-        let on = On::whole(kind, format!("{word} {}", relation.text(1)));
+        let on = On::whole(kind, &Object::new(word, relation.text(1)));
         on.write(&known, relation.text(2), relation.field(3), out)?;
     }
     Ok(())
@@ -224,39 +229,37 @@ pub fn callers(owner: &str, list: Option<&str>) -> Result<Option<Vec<String>>> {
 }
 
 fn write_routine(routine: &Row, dump: &Dump, out: &mut Script) -> Result<()> {
-    let (object, owner) = (routine.text(1), routine.text(2));
+    let (object, owner) = (
+        Object::new(routine.text(6), routine.text(1)),
+        routine.text(2),
+    );
     if let Some(comment) = routine.field(4) {
-        writeln!(out, "\nCOMMENT ON {object} IS {};", literal(comment))?;
+        out.define(Gap::Before, object.comment(comment))?;
     }
-    if !dump.no_owner && owner != OWNER {
-        writeln!(out, "\nALTER {object} OWNER TO {};", quoted(owner))?;
-    }
+    write_owner(&object, &quoted(owner), dump, out)?;
     if dump.no_privileges {
         return Ok(());
     }
+    let on = On::whole(ObjectKind::Routine, &object);
     // The grants that came with the definition lack their grantors and options.
     for role in
         callers(owner, routine.field(3).filter(|_| routine.text(5) == "t"))?.unwrap_or_default()
     {
-        writeln!(out, "\nREVOKE ALL ON {object} FROM {role};")?;
+        on.revoke(&role, out)?;
     }
-    let kind = ObjectKind::Routine;
-    let known = named(&Access::default().whole(kind), owner);
-    On::whole(kind, object.to_owned()).write(&known, owner, routine.field(3), out)
+    let known = named(&Access::default().whole(on.kind), owner);
+    on.write(&known, owner, routine.field(3), out)
 }
 
-/// Writes the dump's statements that set the owner and the privileges of an embedding model. `object` is the word
-/// `MODEL` followed by the model's name.
+/// Writes the dump's statements that set the owner and the privileges of an embedding model.
 pub fn write_model(
-    object: String,
+    object: &Object,
     owner: &str,
     acl: Option<&str>,
     dump: &Dump,
     out: &mut Script,
 ) -> Result<()> {
-    if !dump.no_owner && owner != OWNER {
-        writeln!(out, "\nALTER {object} OWNER TO {};", quoted(owner))?;
-    }
+    write_owner(object, &quoted(owner), dump, out)?;
     if dump.no_privileges {
         return Ok(());
     }
@@ -289,7 +292,7 @@ pub async fn write_policies(
             "RESTRICTIVE"
         };
         let (table, name, command) = (one.text(0), one.text(1), one.text(3));
-        let mut text = format!("CREATE POLICY {name} ON {table} AS {how} FOR {command} TO {to}");
+        let mut text = format!("AS {how} FOR {command} TO {to}");
         for (at, word) in [(4, "USING"), (5, "WITH CHECK")] {
             match one.field(at) {
                 Some(condition) if is_foreign(condition) => {
@@ -300,24 +303,30 @@ pub async fn write_policies(
                 None => {}
             }
         }
-        writeln!(out, "\n{text};")?;
+        let object = Object::new("POLICY", &format!("{name} ON {table}"));
+        let item = object.created(Kind::Replaceable, &text);
+        out.define(Gap::Before, item.part_of(table))?;
         if let Some(comment) = one.field(7) {
-            writeln!(
-                out,
-                "\nCOMMENT ON POLICY {name} ON {table} IS {};",
-                super::literal(comment)
-            )?;
+            out.define(Gap::Before, object.comment(comment))?;
         }
     }
     Ok(())
 }
 
-fn write_owners(schemas: &[Row], relations: &[&Row], out: &mut Script) -> Result<()> {
-    for schema in schemas.iter().filter(|schema| schema.text(2) != OWNER) {
-        let (name, owner) = (schema.text(1), quoted(schema.text(2)));
-        writeln!(out, "\nALTER SCHEMA {name} OWNER TO {owner};")?;
+/// Writes the owner of an object, unless it is the default one or the dump has no owners. `owner` is quoted for SQL.
+pub fn write_owner(object: &Object, owner: &str, dump: &Dump, out: &mut Script) -> Result<()> {
+    if dump.no_owner || owner == OWNER {
+        return Ok(());
     }
-    for relation in relations.iter().filter(|r| r.text(2) != OWNER) {
+    out.set_owner(Gap::Before, object, owner)
+}
+
+fn write_owners(schemas: &[Row], relations: &[&Row], dump: &Dump, out: &mut Script) -> Result<()> {
+    for schema in schemas {
+        let object = Object::new("SCHEMA", schema.text(1));
+        write_owner(&object, &quoted(schema.text(2)), dump, out)?;
+    }
+    for relation in relations {
         let kind = match relation.text(0) {
             // It gets the owner of its table.
             "S" if relation.text(4) == "t" => continue,
@@ -326,8 +335,8 @@ fn write_owners(schemas: &[Row], relations: &[&Row], out: &mut Script) -> Result
             "m" => "MATERIALIZED VIEW",
             _ => "TABLE",
         };
-        let (name, owner) = (relation.text(1), quoted(relation.text(2)));
-        writeln!(out, "\nALTER {kind} {name} OWNER TO {owner};")?;
+        let object = Object::new(kind, relation.text(1));
+        write_owner(&object, &quoted(relation.text(2)), dump, out)?;
     }
     Ok(())
 }
@@ -339,7 +348,7 @@ fn write_schemas(schemas: &[Row], out: &mut Script) -> Result<()> {
             _ => Access::default(),
         };
         let known = named(&access.whole(ObjectKind::Schema), schema.text(2));
-        let on = On::whole(ObjectKind::Schema, format!("SCHEMA {}", schema.text(1)));
+        let on = On::whole(ObjectKind::Schema, &Object::new("SCHEMA", schema.text(1)));
         on.write(&known, schema.text(2), schema.field(3), out)?;
     }
     Ok(())
@@ -381,18 +390,24 @@ fn in_order(mut items: Vec<AclItem>, owner: &str) -> Vec<AclItem> {
 /// What privileges are for.
 struct On {
     kind: ObjectKind,
-    /// As in `TABLE public.t`.
+    /// As in `TABLE public.t`, or `TABLES` for default privileges.
     object: String,
+    /// The key of the object's item.
+    key: String,
     /// Only for this column of it.
     column: Option<String>,
+    /// What precedes `GRANT` and `REVOKE`.
+    prefix: String,
 }
 
 impl On {
-    fn whole(kind: ObjectKind, object: String) -> On {
+    fn whole(kind: ObjectKind, object: &Object) -> On {
         On {
             kind,
-            object,
+            object: object.to_string(),
+            key: object.key.clone(),
             column: None,
+            prefix: String::new(),
         }
     }
 
@@ -407,29 +422,61 @@ impl On {
         let Some(list) = list else {
             return Ok(());
         };
-        let (items, object) = (read(list)?, &self.object);
+        let items = read(list)?;
         for gone in known.iter().filter(|item| !items.contains(item)) {
-            let from = grantee(&gone.to);
-            writeln!(out, "\nREVOKE ALL ON {object} FROM {from};")?;
+            self.revoke(&grantee(&gone.to), out)?;
         }
         let new = items.into_iter().filter(|item| !known.contains(item));
         for item in in_order(new.collect(), owner) {
-            let is_other = item.by != owner;
-            if is_other {
-                writeln!(out, "\nSET ROLE {};", quoted(&item.by))?;
-            }
-            for grant in grants(&item, |what| self.privileges(what)) {
-                writeln!(out, "\nGRANT {} ON {object} TO {}", grant.0, grant.1)?;
-            }
-            if is_other {
-                writeln!(out, "\nRESET ROLE;")?;
+            if item.by == owner {
+                self.grant(&item, None, out)?;
+            } else {
+                let grantor = quoted(&item.by);
+                out.command(Gap::Before, &format!("SET ROLE {grantor}"))?;
+                self.grant(&item, Some(&grantor), out)?;
+                out.command(Gap::Before, "RESET ROLE")?;
             }
         }
         Ok(())
     }
 
-    fn privileges(&self, what: Privileges) -> String {
-        privileges(what, self.kind, self.column.as_deref())
+    /// Takes away the privileges that `role` has on a new object. `role` is quoted for SQL.
+    fn revoke(&self, role: &str, out: &mut Script) -> Result<()> {
+        let On { object, prefix, .. } = self;
+        let is_public = object == "SCHEMA public" && role == "PUBLIC";
+        let default = if is_public { "USAGE" } else { "ALL" };
+        let sql = format!("{prefix}REVOKE ALL ON {object} FROM {role}");
+        let undo = format!("{prefix}GRANT {default} ON {object} TO {role}");
+        out.define(Gap::Before, self.item(role, &sql, undo))
+    }
+
+    /// Grants the privileges that may not be granted further, and then the others. `grantor` is `None` for the owner.
+    fn grant(&self, acl: &AclItem, grantor: Option<&str>, out: &mut Script) -> Result<()> {
+        let (On { object, prefix, .. }, role) = (self, grantee(&acl.to));
+        let plain = acl.what.without(acl.passable);
+        for (what, option) in [(plain, ""), (acl.passable, " WITH GRANT OPTION")] {
+            if what.is_empty() {
+                continue;
+            }
+            let what = privileges(what, self.kind, self.column.as_deref());
+            let sql = format!("{prefix}GRANT {what} ON {object} TO {role}{option}");
+            let undo = format!("{prefix}REVOKE {what} ON {object} FROM {role} CASCADE");
+            let item = match grantor {
+                None => self.item(&role, &sql, undo),
+                Some(by) => {
+                    let [sql, undo] =
+                        [&sql, &undo].map(|own| format!("SET ROLE {by}; {own}; RESET ROLE"));
+                    self.item(&format!("{role} FROM {by}"), &sql, undo)
+                }
+            };
+            out.define_by(Gap::Before, &sql, [item])?;
+        }
+        Ok(())
+    }
+
+    fn item(&self, roles: &str, sql: &str, undo: String) -> Item {
+        let what = format!("PRIVILEGES OF {roles}");
+        Item::property(Kind::Privileges, &what, &self.key, sql).removed_by(undo)
     }
 }
 
@@ -450,18 +497,6 @@ fn privileges(what: Privileges, kind: ObjectKind, column: Option<&str>) -> Strin
     words.collect::<Vec<_>>().join(", ")
 }
 
-/// What is granted and to whom: once what may be granted further, once the rest.
-fn grants(item: &AclItem, list: impl Fn(Privileges) -> String) -> Vec<(String, String)> {
-    let to = grantee(&item.to);
-    let plain = item.what.without(item.passable);
-    let both = [
-        (plain, format!("{to};")),
-        (item.passable, format!("{to} WITH GRANT OPTION;")),
-    ];
-    let some = both.into_iter().filter(|(what, _)| !what.is_empty());
-    some.map(|(what, to)| (list(what), to)).collect()
-}
-
 fn write_default(default: &Row, out: &mut Script) -> Result<()> {
     let (kind, word) = match default.text(2) {
         "S" => (ObjectKind::Sequence, "SEQUENCES"),
@@ -475,28 +510,23 @@ fn write_default(default: &Row, out: &mut Script) -> Result<()> {
         None => named(&Access::default().whole(kind), by),
         Some(_) => Vec::new(),
     };
+    let clause = format!("ALTER DEFAULT PRIVILEGES FOR ROLE {}{place}", quoted(by));
+    let on = On {
+        kind,
+        object: word.to_owned(),
+        key: format!("{word} ({clause})"),
+        column: None,
+        prefix: format!("{clause} "),
+    };
     let items = read(default.text(3))?;
     if known
         .iter()
         .any(|item| item.to.is_empty() && !items.contains(item))
     {
-        let by = quoted(by);
-        writeln!(
-            out,
-            "\nALTER DEFAULT PRIVILEGES FOR ROLE {by} REVOKE ALL ON {word} FROM PUBLIC;"
-        )?;
+        on.revoke("PUBLIC", out)?;
     }
-    for item in items {
-        if known.contains(&item) {
-            continue;
-        }
-        for (what, to) in grants(&item, |what| privileges(what, kind, None)) {
-            let by = quoted(by);
-            writeln!(
-                out,
-                "\nALTER DEFAULT PRIVILEGES FOR ROLE {by}{place} GRANT {what} ON {word} TO {to}"
-            )?;
-        }
+    for item in items.iter().filter(|item| !known.contains(item)) {
+        on.grant(item, None, out)?;
     }
     Ok(())
 }
@@ -511,15 +541,13 @@ mod tests {
             Some(_) => Vec::new(),
         };
         let on = On {
-            kind,
-            object: "TABLE t".to_owned(),
             column: column.map(str::to_owned),
+            ..On::whole(kind, &Object::new("TABLE", "t"))
         };
-        let (mut script, mut out) = (Script::default(), Vec::new());
+        let mut script = Script::default();
         on.write(&known, "ada", Some(list), &mut script)
             .expect(list);
-        Script::to(&mut out).append(&script).expect(list);
-        let out = String::from_utf8(out).expect(list);
+        let out = script.text();
         let lines = out.lines().filter(|line| !line.is_empty());
         lines.map(str::to_owned).collect()
     }

@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 
-use super::Script;
+use super::{Gap, Script};
 
 const CLAIMS: &str = "NULLIF(current_setting('request.jwt.claims', true), '')::jsonb";
 /// The call of each function, its result type, and the operator that extracts its result from the claims.
@@ -23,13 +23,13 @@ pub fn write(definitions: &[&Script], out: &mut Script) -> Result<()> {
             continue;
         }
         if !out.text().lines().any(|line| line == "CREATE SCHEMA auth;") {
-            writeln!(out, "CREATE SCHEMA auth;")?;
-            writeln!(out, "GRANT USAGE ON SCHEMA auth TO PUBLIC;\n")?;
+            out.command(Gap::None, "CREATE SCHEMA auth")?;
+            out.command(Gap::After, "GRANT USAGE ON SCHEMA auth TO PUBLIC")?;
         }
-        writeln!(
-            out,
-            "CREATE FUNCTION {call} RETURNS {returns} LANGUAGE sql STABLE RETURN {CLAIMS}{operator};\n"
-        )?;
+        let sql = format!(
+            "CREATE FUNCTION {call} RETURNS {returns} LANGUAGE sql STABLE RETURN {CLAIMS}{operator}"
+        );
+        out.command(Gap::After, &sql)?;
     }
     Ok(())
 }

@@ -5,7 +5,8 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal, quoted};
+use super::item::{Item, Kind};
+use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
 const OPENED: &str = "SELECT kind, object FROM pg_catalog.ndb_restricted_access ORDER BY 1, 2";
 const BUDGETS: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name) \
@@ -18,17 +19,15 @@ const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secr
 
 /// Builds the statements. Only a superuser can create providers and budgets, so the dump of another role leaves them out.
 pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
-    let mut out = Script::default();
+    let mut out: Script = Script::default();
     if dump.postgres || dump.no_privileges {
         return Ok(out);
     }
     for row in ask(client, OPENED).await? {
-        writeln!(
-            out,
-            "GRANT RESTRICTED ACCESS ON {} {};\n",
-            row.text(0),
-            row.text(1)
-        )?;
+        let (what, object) = ("RESTRICTED ACCESS", Object::new(row.text(0), row.text(1)));
+        let [grant, revoke] = ["GRANT", "REVOKE"].map(|verb| format!("{verb} {what} ON {object}"));
+        let item = Item::property(Kind::Setting, what, &object.key, &grant);
+        out.define(Gap::After, item.removed_by(revoke))?;
     }
     let providers = ask(client, PROVIDERS).await?;
     let shown = ask(client, "SHOW is_superuser").await?;
@@ -40,11 +39,11 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
     }
     for row in ask(client, BUDGETS).await? {
         let total = if row.text(1) == "t" { "TOTAL " } else { "" };
-        writeln!(
-            out,
-            "ALTER ROLE {} {total}BUDGET ({});\n",
-            quoted(row.text(0)),
-            row.text(2)
+        let (role, limits) = (quoted(row.text(0)), row.text(2));
+        // Roles belong to the server, so a budget is not an item of the schema.
+        out.command(
+            Gap::After,
+            &format!("ALTER ROLE {role} {total}BUDGET ({limits})"),
         )?;
     }
     for row in providers {
@@ -66,10 +65,11 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
             Some(set) => format!("JWKS {}", literal(set)),
             None => format!("SECRET {}", literal(row.text(5))),
         };
-        writeln!(
-            out,
-            "CREATE AUTH PROVIDER {name} ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim};\n"
-        )?;
+        let clauses = format!(
+            "ISSUER {issuer} AUDIENCE {audience} {keys} ROLES ({roles}) ROLE CLAIM {claim}"
+        );
+        let item = Object::new("AUTH PROVIDER", &name).created(Kind::AuthProvider, &clauses);
+        out.define(Gap::After, item.compared_by(&clauses))?;
     }
     Ok(out)
 }

@@ -6,7 +6,8 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal, quoted};
+use super::item::{Item, Kind};
+use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
 /// The name, what stands in `WITH (…)`, the options of retention, and `WITH (…)` without offsets.
 const TOPICS: &str = "SELECT quote_ident(t.schema_name) || '.' || quote_ident(t.name), concat_ws(', ', \
@@ -44,15 +45,19 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
         return Ok(out);
     }
     for topic in ask(client, TOPICS).await? {
-        writeln!(
-            out.topics,
-            "CREATE TOPIC {} FROM TABLE WITH ({});\n",
-            topic.text(0),
-            topic.text(if dump.schema_only { 3 } else { 1 })
-        )?;
-        let [name, options] = [0, 2].map(|at| topic.text(at));
-        if !options.is_empty() {
-            writeln!(out.retention, "ALTER TOPIC {name} SET ({options});\n")?;
+        let [name, with_offsets, retention, options] = [0, 1, 2, 3].map(|at| topic.text(at));
+        let object = Object::new("TOPIC", name);
+        let item = object.created(Kind::Topic, &format!("WITH ({options})"));
+        let options = if dump.schema_only {
+            options
+        } else {
+            with_offsets
+        };
+        let sql = format!("CREATE {object} FROM TABLE WITH ({options})");
+        out.topics
+            .define_by(Gap::After, &sql, [item.in_table(name)])?;
+        if !retention.is_empty() {
+            out.retention.set_options(Gap::After, &object, retention)?;
         }
     }
     write_groups(client, dump, &mut out.consumers).await?;
@@ -64,15 +69,29 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Events> {
             eprintln!("left out: schedule {name}");
             continue;
         }
-        writeln!(
-            out.consumers,
-            "CREATE SCHEDULE {name} {timing} WITH ({options}) AS {statement};\n"
-        )?;
+        let clauses = format!("{timing} WITH ({options}) AS {statement}");
+        let item = Object::new("SCHEDULE", name).created(Kind::Schedule, &clauses);
+        out.consumers.define(Gap::After, item)?;
         if schedule.text(4) == "t" {
-            writeln!(out.consumers, "ALTER CONSUMER {name} (schedule) PAUSE;\n")?;
+            pause(name, "schedule", &mut out.consumers)?;
         }
     }
     Ok(out)
+}
+
+/// Writes the statement that pauses a consumer. That is a state, and not an item of the schema.
+pub fn pause(name: &str, kind: &str, out: &mut Script) -> Result<()> {
+    out.command(Gap::After, &format!("ALTER CONSUMER {name} ({kind}) PAUSE"))
+}
+
+/// Makes the item of a consumer depend on its source. `kind` is `TOPIC` or `STREAM`.
+fn reading(item: Item, kind: &str, source: &str) -> Item {
+    let word = if kind == "TOPIC" {
+        kind
+    } else {
+        "CHANGE STREAM"
+    };
+    item.needing(&Object::new(word, source).key)
 }
 
 /// Only a superuser can read their secrets. Like a schedule, a webhook is not given to another role.
@@ -98,16 +117,21 @@ async fn write_webhooks(client: &Client, dump: &Dump, out: &mut Script) -> Resul
         let (kind, source) = (webhook.text(1).to_uppercase(), source.join("."));
         let [url, secret] = [4, 9].map(|at| literal(webhook.text(at)));
         let [size, attempts, timeout] = [6, 7, 8].map(|at| webhook.text(at));
-        writeln!(out, "BEGIN;")?;
-        writeln!(
-            out,
-            "CREATE WEBHOOK {name} ON {kind} {source} URL {url} SECRET {secret}\n    \
-             WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout});"
+        let clauses = format!(
+            "URL {url} SECRET {secret}\n    \
+             WITH (batch_size = {size}, max_attempts = {attempts}, timeout_ms = {timeout})"
+        );
+        let object = Object::new("WEBHOOK", &name);
+        let item = object.created(Kind::Webhook, &format!("ON {kind} {source} {clauses}"));
+        out.command(Gap::None, "BEGIN")?;
+        out.define(
+            Gap::None,
+            reading(item, &kind, &source).compared_by(&clauses),
         )?;
-        writeln!(out, "ALTER WEBHOOK {name} OWNER TO {owner};")?;
-        writeln!(out, "COMMIT;\n")?;
+        out.set_owner(Gap::None, &object, &owner)?;
+        out.command(Gap::After, "COMMIT")?;
         if paused.iter().any(|row| row.text(0) == webhook.text(0)) {
-            writeln!(out, "ALTER CONSUMER {name} (webhook) PAUSE;\n")?;
+            pause(&name, "webhook", out)?;
         }
     }
     Ok(())
@@ -119,28 +143,23 @@ async fn write_groups(client: &Client, dump: &Dump, out: &mut Script) -> Result<
         .chunk_by(|a, b| a.text(0) == b.text(0))
     {
         let [name, kind, source, owner] = [0, 1, 2, 3].map(|at| group[0].text(at));
-        writeln!(
-            out,
-            "CREATE CONSUMER GROUP {name} ON {} {source};",
-            kind.to_uppercase()
-        )?;
+        let (object, kind) = (Object::new("CONSUMER GROUP", name), kind.to_uppercase());
+        let item = object.created(Kind::ConsumerGroup, &format!("ON {kind} {source}"));
+        out.define(Gap::None, reading(item, &kind, source).compared_by(""))?;
         for row in group
             .iter()
-            .filter(|_| kind == "topic" && !dump.schema_only)
+            .filter(|_| kind == "TOPIC" && !dump.schema_only)
         {
-            writeln!(
-                out,
-                "ALTER CONSUMER GROUP {name} RESET TO {} PARTITION {};",
-                row.text(5),
-                row.text(4)
-            )?;
+            let (position, partition) = (row.text(5), row.text(4));
+            let sql = format!("ALTER {object} RESET TO {position} PARTITION {partition}");
+            out.command(Gap::None, &sql)?;
         }
         if !dump.no_owner {
-            writeln!(out, "ALTER CONSUMER GROUP {name} OWNER TO {owner};\n")?;
+            out.set_owner(Gap::After, &object, owner)?;
         }
     }
     for group in ask(client, PAUSED_GROUPS).await? {
-        writeln!(out, "ALTER CONSUMER {} (group) PAUSE;\n", group.text(0))?;
+        pause(group.text(0), "group", out)?;
     }
     Ok(())
 }

@@ -3,7 +3,8 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal};
+use super::item::{Item, Kind};
+use super::{Dump, Gap, Object, Script, ask, literal};
 
 /// Name, schema, whether the comment was changed, and the comment. Every new database has `plpgsql`.
 const EXTENSIONS: &str = "SELECT quote_ident(e.extname), quote_ident(n.nspname), \
@@ -20,13 +21,20 @@ pub(super) async fn write(client: &Client, dump: &Dump, out: &mut Script) -> Res
         if dump.postgres && matches!(name, "postgis" | "vector") {
             continue;
         }
-        writeln!(
-            out,
-            "CREATE EXTENSION IF NOT EXISTS {name} WITH SCHEMA {schema};\n"
+        let object = Object::new("EXTENSION", name);
+        let sql = format!("CREATE EXTENSION IF NOT EXISTS {name} WITH SCHEMA {schema}");
+        out.define(
+            Gap::After,
+            object.item(Kind::Extension, &sql).compared_by(schema),
         )?;
         if extension.text(2) == "t" {
-            let comment = extension.field(3).map_or("NULL".to_owned(), literal);
-            writeln!(out, "COMMENT ON EXTENSION {name} IS {comment};\n")?;
+            let text = extension.field(3).map_or("NULL".to_owned(), literal);
+            // It has no removal, because an extension without this item has its own comment.
+            let sql = format!("COMMENT ON {object} IS {text}");
+            out.define(
+                Gap::After,
+                Item::property(Kind::Setting, "COMMENT", &object.key, &sql),
+            )?;
         }
     }
     Ok(())

@@ -1,10 +1,10 @@
 //! Collations, text search configurations, statistics objects, the types of typed tables, and the comments of domain constraints.
 
 use anyhow::Result;
-use nodedb_types::role::OWNER;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal};
+use super::item::Kind;
+use super::{Dump, Gap, Object, Script, access, ask, literal, table};
 
 /// The name, the locale of ICU if there is one, the owner, the comment and whether it is deterministic.
 const COLLATIONS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.collname), c.colliculocale, \
@@ -34,29 +34,21 @@ const DOMAIN_COMMENTS: &str = "SELECT format_type(c.contypid, NULL), quote_ident
 pub async fn write_collations(client: &Client, dump: &Dump, out: &mut Script) -> Result<Script> {
     let mut owners: Script = Script::default();
     for row in ask(client, COLLATIONS).await? {
-        let name = row.text(0);
+        let object = Object::new("COLLATION", row.text(0));
         let equality = if row.text(4) == "t" {
             ""
         } else {
             ", deterministic = false"
         };
-        match row.field(1).map(literal) {
-            Some(locale) => writeln!(
-                out,
-                "CREATE COLLATION {name} (provider = icu, locale = {locale}{equality});\n"
-            )?,
-            None => writeln!(out, "CREATE COLLATION {name} (locale = 'C');\n")?,
-        }
+        let options = match row.field(1).map(literal) {
+            Some(locale) => format!("(provider = icu, locale = {locale}{equality})"),
+            None => "(locale = 'C')".to_owned(),
+        };
+        out.define(Gap::After, object.created(Kind::Collation, &options))?;
         if let Some(comment) = row.field(3) {
-            writeln!(
-                out,
-                "COMMENT ON COLLATION {name} IS {};\n",
-                literal(comment)
-            )?;
+            out.define(Gap::After, object.comment(comment))?;
         }
-        if !dump.no_owner && row.text(2) != OWNER {
-            writeln!(owners, "\nALTER COLLATION {name} OWNER TO {};", row.text(2))?;
-        }
+        access::write_owner(&object, row.text(2), dump, &mut owners)?;
     }
     Ok(owners)
 }
@@ -74,22 +66,24 @@ pub async fn write_configurations(
     }
     let mappings = ask(client, MAPPINGS).await?;
     for row in all {
-        let what = format!("TEXT SEARCH CONFIGURATION {}", row.text(1));
-        writeln!(out, "CREATE {what} (PARSER = pg_catalog.\"default\");\n")?;
+        let object = Object::new("TEXT SEARCH CONFIGURATION", row.text(1));
+        let parser = "(PARSER = pg_catalog.\"default\")";
+        out.define(Gap::After, object.created(Kind::Container, parser))?;
         for own in mappings.iter().filter(|own| own.text(0) == row.text(0)) {
-            writeln!(
-                out,
-                "ALTER {what} ADD MAPPING FOR {} WITH {};\n",
-                own.text(1),
-                own.text(2)
+            let what = format!("MAPPING FOR {}", own.text(1));
+            let (add, drop) = (
+                format!("ADD {what} WITH {}", own.text(2)),
+                format!("DROP {what}"),
+            );
+            out.define(
+                Gap::After,
+                object.property(Kind::Replaceable, &what, [&add, &drop]),
             )?;
         }
         if let Some(comment) = row.field(3) {
-            writeln!(out, "COMMENT ON {what} IS {};\n", literal(comment))?;
+            out.define(Gap::After, object.comment(comment))?;
         }
-        if !dump.no_owner && row.text(2) != OWNER {
-            writeln!(owners, "\nALTER {what} OWNER TO {};", row.text(2))?;
-        }
+        access::write_owner(&object, row.text(2), dump, owners)?;
     }
     Ok(())
 }
@@ -105,21 +99,18 @@ pub async fn write(
         .iter()
         .filter(|row| is_dumped(row.text(0)))
     {
-        let name = row.text(1);
-        writeln!(out, "\n{};", row.text(2))?;
+        let object = Object::new("STATISTICS", row.text(1));
+        let item = object.item(Kind::Replaceable, row.text(2));
+        out.define(Gap::Before, item.part_of(row.text(0)))?;
         if row.text(3) != "-1" {
-            writeln!(
-                out,
-                "\nALTER STATISTICS {name} SET STATISTICS {};",
-                row.text(3)
+            let [set, reset] = [row.text(3), "-1"].map(|own| format!("SET STATISTICS {own}"));
+            out.define(
+                Gap::Before,
+                object.property(Kind::Setting, "TARGET", [&set, &reset]),
             )?;
         }
         if let Some(comment) = row.field(4) {
-            writeln!(
-                out,
-                "\nCOMMENT ON STATISTICS {name} IS {};",
-                literal(comment)
-            )?;
+            out.define(Gap::Before, object.comment(comment))?;
         }
     }
     for row in ask(client, TYPED)
@@ -127,14 +118,16 @@ pub async fn write(
         .iter()
         .filter(|row| is_dumped(row.text(0)))
     {
-        writeln!(out, "\nALTER TABLE {} OF {};", row.text(0), row.text(1))?;
+        let of = format!("OF {}", row.text(1));
+        let item = table::property(row.text(0), Kind::Replaceable, "OF", [&of, "NOT OF"]);
+        out.define(Gap::Before, item)?;
     }
     for row in ask(client, DOMAIN_COMMENTS).await? {
-        let (domain, name, comment) = (row.text(0), row.text(1), literal(row.text(2)));
-        writeln!(
-            out,
-            "\nCOMMENT ON CONSTRAINT {name} ON DOMAIN {domain} IS {comment};"
-        )?;
+        let (domain, name) = (row.text(0), row.text(1));
+        // Only the statement has the word `DOMAIN`, which the key of the constraint's item lacks.
+        let mut object = Object::new("CONSTRAINT", &format!("{name} ON {domain}"));
+        object.name = format!("{name} ON DOMAIN {domain}");
+        out.define(Gap::Before, object.comment(row.text(2)))?;
     }
     Ok(())
 }

@@ -8,8 +8,9 @@ use std::io::Write;
 use anyhow::Result;
 use tokio_postgres::Client;
 
+use super::item::Kind;
 use super::schema::Table;
-use super::{Dump, Script, ask, copy_rows, literal};
+use super::{Dump, Gap, Object, Script, ask, copy_rows, literal, table};
 
 const TABLE: &str = "quote_ident(schema_name) || '.' || quote_ident(table_name)";
 const OWN_COLUMNS: [(&str, &str); 6] = [
@@ -54,15 +55,18 @@ pub async fn write(
             eprintln!("left out: the history of table {name}");
             continue;
         }
+        let add = "ADD SYSTEM VERSIONING";
+        let versioning =
+            table::property(name, Kind::Versioning, add, [add, "DROP SYSTEM VERSIONING"]);
         let mut retention: Script = Script::default();
         if let Some(time) = row.field(2).map(literal) {
-            writeln!(
-                retention,
-                "ALTER TABLE {name} SET (history_retention = {time});"
-            )?;
+            for option in Object::new("TABLE", name).options(&format!("history_retention = {time}"))
+            {
+                retention.define(Gap::None, option.under(&versioning.key))?;
+            }
         }
         if dump.schema_only {
-            writeln!(out, "ALTER TABLE {name} ADD SYSTEM VERSIONING;\n")?;
+            out.define(Gap::After, versioning)?;
             out.append(&retention)?;
             continue;
         }
@@ -78,22 +82,24 @@ pub async fn write(
             .map(|(column, of)| format!("NULL::{of} AS {column}"))
             .join(", ");
 
-        writeln!(
-            out,
-            "CREATE TEMPORARY TABLE ndb_versions AS SELECT {unchecked}, {declared} FROM {name} WITH NO DATA;"
+        let query = format!("SELECT {unchecked}, {declared} FROM {name}");
+        out.command(
+            Gap::None,
+            &format!("CREATE TEMPORARY TABLE ndb_versions AS {query} WITH NO DATA"),
         )?;
         let own = OWN_COLUMNS.map(|(column, _)| column).join(", ");
         if !lost.contains(name) {
             let versions = format!("(SELECT {data}, {own} FROM {name} FOR SYSTEM_TIME ALL)");
             copy_rows(client, &versions, "ndb_versions", out).await?;
         }
-        writeln!(
-            out,
-            "ALTER TABLE {name} ADD SYSTEM VERSIONING USING ndb_versions SINCE {};",
+        let sql = format!(
+            "{} USING ndb_versions SINCE {}",
+            versioning.sql,
             literal(row.text(1))
-        )?;
+        );
+        out.define_by(Gap::None, &sql, [versioning])?;
         out.append(&retention)?;
-        writeln!(out, "DROP TABLE ndb_versions;\n")?;
+        out.command(Gap::After, "DROP TABLE ndb_versions")?;
     }
     Ok(())
 }
@@ -108,9 +114,11 @@ pub async fn periods(client: &Client, dump: &Dump, tables: &[Table]) -> Result<S
     for row in ask(client, &query).await?.iter().filter(|_| !dump.postgres) {
         let [table, name, start, end] = [0, 1, 2, 3].map(|at| row.text(at));
         if tables.iter().any(|known| known.name == table) {
-            writeln!(
-                out,
-                "ALTER TABLE {table} DROP CONSTRAINT {name}, ADD PERIOD FOR {name} ({start}, {end});\n"
+            let add = format!("DROP CONSTRAINT {name}, ADD PERIOD FOR {name} ({start}, {end})");
+            let drop = format!("DROP PERIOD FOR {name}");
+            out.define(
+                Gap::After,
+                table::property(table, Kind::Period, "PERIOD", [&add, &drop]),
             )?;
         }
     }

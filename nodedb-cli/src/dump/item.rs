@@ -1,11 +1,14 @@
 //! A schema as a list of items. An item is the smallest part that a statement can create or remove: a table, one of its
 //! columns, that column's default, an owner, the privileges of one role.
+//!
+//! A dump records the items of each statement that it writes, and `ndb schema` compares them.
 
 use std::collections::HashMap;
 
 use crate::words::list;
 
-/// What an item is, as far as that decides how it changes.
+/// What an item is, as far as that decides how it changes. A new kind of object can use `Replaceable`, and `Setting` for
+/// its properties. It needs a kind of its own only if it holds data, or must be altered in place.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A schema or a text search configuration, which has no definition besides its parts.
@@ -57,8 +60,6 @@ pub enum Kind {
     Privileges,
     /// A property that its statement overwrites, such as an owner or a comment.
     Setting,
-    /// A statement of the dump that the comparison does not understand.
-    Unknown,
 }
 
 impl Kind {
@@ -165,6 +166,44 @@ impl Item {
         self
     }
 
+    /// Makes it a part of a table, with which it is dropped.
+    pub fn part_of(self, table: &str) -> Item {
+        self.under(table).in_table(table)
+    }
+
+    /// Adds the key of an item before which this one must be dropped.
+    pub fn needing(mut self, source: &str) -> Item {
+        self.sources.push(source.to_owned());
+        self
+    }
+
+    pub fn inline(mut self) -> Item {
+        self.is_inline = true;
+        self
+    }
+
+    /// Adds the earlier statements for the same privileges to this one.
+    fn add_privileges(&mut self, earlier: &Item) {
+        // The order of the statements follows that of the columns, which does not count.
+        let mut statements = Vec::from_iter(earlier.body.split('\0'));
+        if statements.contains(&self.sql.as_str()) {
+            self.clone_from(earlier);
+            return;
+        }
+        statements.push(&self.sql);
+        statements.sort_unstable();
+        self.body = statements.join("\0");
+        self.sql = format!("{};\n{}", earlier.sql, self.sql);
+        // All grants are revoked. A default that was taken comes back only in a later step.
+        if let Some(revoke) = earlier
+            .removal
+            .as_ref()
+            .filter(|own| own.contains(" CASCADE"))
+        {
+            self.removal = self.removal.take().map(|own| format!("{revoke};\n{own}"));
+        }
+    }
+
     /// The name of its table, or an empty text.
     pub fn table(&self) -> &str {
         self.table.as_deref().unwrap_or_default()
@@ -184,17 +223,37 @@ impl Catalog {
         Catalog { items, places }
     }
 
-    pub fn push(&mut self, item: Item) {
-        self.places.insert(item.key.clone(), self.items.len());
-        self.items.push(item);
+    /// Adds the next item of a dump. If the dump repeats an item, that keeps its first place and gets its last statement.
+    pub(super) fn add(&mut self, mut item: Item) {
+        if item.kind == Kind::Topic {
+            // A dump creates a topic as a table first. Only that table's options stay.
+            let is_part = |own: &Item| own.is_inline && own.table == item.table;
+            let mut items = std::mem::take(&mut self.items);
+            items.retain(|own| !is_part(own) || own.kind == Kind::TableOption);
+            *self = Catalog::of(items);
+        }
+        // Some parts have no item, such as the columns of a view. Their properties are dropped with the relation.
+        if item.table.is_some()
+            && item
+                .parent
+                .as_ref()
+                .is_some_and(|own| self.get(own).is_none())
+        {
+            item.parent.clone_from(&item.table);
+        }
+        let Some(&at) = self.places.get(&item.key) else {
+            self.places.insert(item.key.clone(), self.items.len());
+            self.items.push(item);
+            return;
+        };
+        if item.kind == Kind::Privileges {
+            item.add_privileges(&self.items[at]);
+        }
+        self.items[at] = item;
     }
 
     pub fn get(&self, key: &str) -> Option<&Item> {
         self.places.get(key).map(|at| &self.items[*at])
-    }
-
-    pub fn get_mut(&mut self, key: &str) -> Option<&mut Item> {
-        self.items.get_mut(*self.places.get(key)?)
     }
 
     /// The item that [`Item::property`] has made.

@@ -5,10 +5,12 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, access, ask, literal, quoted};
+use super::item::{Item, Kind};
+use super::table::Column;
+use super::{Dump, Gap, Object, Script, access, ask, events, literal, quoted};
 
-/// The columns of `SHOW MODELS WITH SECRETS` that are options.
-const OPTIONS: [(usize, &str); 8] = [
+/// The columns of `SHOW MODELS WITH SECRETS` that are options, except the API key.
+const OPTIONS: [(usize, &str); 7] = [
     (2, "provider"),
     (3, "url"),
     (4, "model"),
@@ -16,7 +18,6 @@ const OPTIONS: [(usize, &str); 8] = [
     (6, "send_dimensions"),
     (7, "batch_size"),
     (8, "timeout_ms"),
-    (10, "api_key"),
 ];
 /// The table, the column, the text, the model, and whether the consumer is paused.
 const EMBEDDINGS: &str = "SELECT quote_ident(e.schema_name) || '.' || quote_ident(e.table_name), quote_ident(e.column_name), \
@@ -56,32 +57,45 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Models> {
             ("send_dimensions", value) => (value == "t").then(|| format!("{name} = true")),
             (_, value) => Some(format!("{name} = {}", literal(value))),
         };
-        let object = format!("MODEL {}", quoted(model.text(0)));
-        let options: Vec<_> = OPTIONS.into_iter().filter_map(option).collect();
-        writeln!(
-            out.definitions,
-            "CREATE {object} WITH ({});",
-            options.join(", ")
-        )?;
+        let object = Object::new("MODEL", &quoted(model.text(0)));
+        let options = Vec::from_iter(OPTIONS.into_iter().filter_map(option)).join(", ");
+        let key = option((10, "api_key"));
+        let more = key
+            .as_ref()
+            .map_or_else(String::new, |key| format!(", {key}"));
+        let sql = format!("CREATE {object} WITH ({options}{more})");
+        let mut items = vec![object.item(Kind::Model, &sql).compared_by(&options)];
+        if let Some(key) = key {
+            // It has no removal, so schema files need not contain the key.
+            let set = format!("ALTER {object} SET ({key})");
+            items.push(Item::property(Kind::Setting, "KEY", &object.key, &set).inline());
+        }
+        out.definitions.define_by(Gap::None, &sql, items)?;
         access::write_model(
-            object,
+            &object,
             model.text(1),
             model.field(9),
             dump,
             &mut out.definitions,
         )?;
-        writeln!(out.definitions)?;
+        out.definitions.empty_line()?;
     }
     for embedding in ask(client, EMBEDDINGS).await? {
         let [table, column, source, model] = [0, 1, 2, 3].map(|at| embedding.text(at));
-        writeln!(
-            out.embeddings,
-            "ALTER TABLE {table} ALTER {column} ADD EMBED ({source}) USING {model};\n"
-        )?;
+        let body = format!("({source}) USING {model}");
+        let item = Column::new("TABLE", table, column).property(
+            Kind::Embedding,
+            "EMBED",
+            "ADD EMBED",
+            &body,
+        );
+        let sql = format!("ALTER TABLE {table} ALTER {column} ADD EMBED {body}");
+        out.embeddings.define_by(Gap::After, &sql, [item])?;
         if embedding.field(4) == Some("t") {
-            writeln!(
-                out.embeddings,
-                "ALTER CONSUMER {table}.{column} (embedding) PAUSE;\n"
+            events::pause(
+                &format!("{table}.{column}"),
+                "embedding",
+                &mut out.embeddings,
             )?;
         }
     }

@@ -5,13 +5,15 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Row, Script, access, ask, quoted};
+use super::item::{Item, Kind};
+use super::{Dump, Gap, Object, Row, Script, access, ask, quoted};
 
-/// OID, definition, the name as a call has it, and for a `SECURITY DEFINER` routine its kind and signature.
-/// Then whether it is in PL/pgSQL or not immutable, its owner, and its privileges.
-const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname), CASE WHEN p.prosecdef THEN \
-     format('ROUTINE %I.%I(%s)', n.nspname, p.proname, pg_get_function_identity_arguments(p.oid)) END, \
-     p.provolatile <> 'i' OR l.lanname <> 'sql', pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n') \
+/// OID, definition, the name as a call has it, and whether it is `SECURITY DEFINER`. Then whether it is in PL/pgSQL or not
+/// immutable, its owner, its privileges, its kind, its qualified name and its parameters.
+const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.proname), p.prosecdef, \
+     p.provolatile <> 'i' OR l.lanname <> 'sql', pg_get_userbyid(p.proowner), array_to_string(p.proacl, E'\\n'), \
+     CASE p.prokind WHEN 'p' THEN 'PROCEDURE' WHEN 'a' THEN 'AGGREGATE' ELSE 'FUNCTION' END, \
+     quote_ident(n.nspname) || '.' || quote_ident(p.proname), pg_get_function_identity_arguments(p.oid) \
      FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang \
      JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' ORDER BY p.oid";
 /// A routine, an object that it requires, and whether that is an index.
@@ -41,6 +43,18 @@ fn may_call(sql: &str, routine: &Row) -> bool {
         let after = sql[at + name.len()..].trim_start_matches(['"', ' ']);
         !is_in_word && (after.starts_with('(') || after.starts_with("'::regproc"))
     })
+}
+
+fn item(routine: &Row) -> Item {
+    let [word, name, parameters] = [7, 8, 9].map(|at| routine.text(at));
+    let mut object = Object::new(word, &format!("{name}({parameters})"));
+    if word == "AGGREGATE" && parameters.is_empty() {
+        object.name = format!("{name}(*)");
+    }
+    object.item(
+        Kind::Routine,
+        routine.text(1).trim_end().trim_end_matches(';'),
+    )
 }
 
 impl Routines {
@@ -110,31 +124,36 @@ impl Routines {
     pub fn write_ready(&mut self, out: &mut Script) -> Result<()> {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);
-            let definition = routine.text(1).trim_end().trim_end_matches(';');
-            match routine.field(3) {
-                // Nobody may gain rights by calling it during the load, or after a load that has failed (S3).
-                Some(object) => {
-                    for statement in ["BEGIN", definition] {
-                        writeln!(out, "{statement};")?;
-                    }
-                    if self.has_owners {
-                        writeln!(out, "ALTER {object} OWNER TO {};", quoted(routine.text(5)))?;
-                    }
-                    if self.has_privileges
-                        && let Some(callers) = access::callers(routine.text(5), routine.field(6))?
-                    {
-                        writeln!(out, "REVOKE ALL ON {object} FROM PUBLIC;")?;
-                        for role in callers {
-                            writeln!(out, "GRANT EXECUTE ON {object} TO {role};")?;
-                        }
-                    }
-                    writeln!(out, "COMMIT;\n")?;
-                }
-                None => writeln!(out, "{definition};\n")?,
+            if routine.text(3) == "t" {
+                self.write_definer(&routine, out)?;
+            } else {
+                out.define(Gap::After, item(&routine))?;
             }
             self.written.insert(routine.text(0).to_owned());
         }
         Ok(())
+    }
+
+    /// Writes a `SECURITY DEFINER` routine in one transaction with its owner and its privileges. Nobody may gain rights by
+    /// calling it during the load, or after a load that has failed (S3).
+    fn write_definer(&self, routine: &Row, out: &mut Script) -> Result<()> {
+        let (item, owner) = (item(routine), routine.text(5));
+        let object = Object::new("ROUTINE", &item.key);
+        out.command(Gap::None, "BEGIN")?;
+        out.define(Gap::None, item)?;
+        if self.has_owners {
+            out.set_owner(Gap::None, &object, &quoted(owner))?;
+        }
+        // The items of these privileges come later, with their grantors and options.
+        if self.has_privileges
+            && let Some(callers) = access::callers(owner, routine.field(6))?
+        {
+            out.command(Gap::None, &format!("REVOKE ALL ON {object} FROM PUBLIC"))?;
+            for role in callers {
+                out.command(Gap::None, &format!("GRANT EXECUTE ON {object} TO {role}"))?;
+            }
+        }
+        out.command(Gap::After, "COMMIT")
     }
 
     fn is_ready(&self, routine: &Row) -> bool {

@@ -6,9 +6,11 @@ use anyhow::{Result, bail};
 use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
+use super::item::{Item, Kind};
 use super::routines::Routines;
+use super::table::{self, Column};
 use super::view_order::{break_cycles, sort_views};
-use super::{Dump, Row, Script, access, ask, literal, quoted, search_path};
+use super::{Dump, Gap, Object, Row, Script, access, ask, literal, quoted, search_path};
 
 /// Names of types that PostgreSQL has only by extensions begin so.
 const FOREIGN_TYPES: [&str; 8] = [
@@ -99,13 +101,6 @@ const ENGINES: &str = "SELECT c.oid, (SELECT string_agg(CASE WHEN o LIKE 'toast.
      WHERE o <> 'audit=true' AND split_part(o, '=', 1) NOT IN ('dimensions', 'tile_index', 'retention')), \
      (SELECT min(substr(o, strpos(o, '=') + 1)) FROM unnest(c.reloptions) o WHERE o LIKE 'retention=%') FROM pg_class c \
      WHERE c.relkind IN ('r', 'p') AND c.relpersistence <> 't' AND c.reloptions IS NOT NULL";
-const COLUMNS: &str = "SELECT a.attrelid, a.attnum, quote_ident(a.attname), \
-     format_type(a.atttypid, a.atttypmod), a.attnotnull, a.attidentity, pg_get_expr(d.adbin, d.adrelid), \
-     a.attgenerated, l.oid::regcollation::text \
-     FROM pg_attribute a JOIN pg_class c ON c.oid = a.attrelid LEFT JOIN pg_type t ON t.oid = a.atttypid \
-     LEFT JOIN pg_collation l ON l.oid = a.attcollation AND l.oid <> coalesce(t.typcollation, 100) \
-     LEFT JOIN pg_attrdef d ON d.adrelid = a.attrelid AND d.adnum = a.attnum \
-     WHERE c.relkind IN ('r', 'p') AND a.attnum > 0 AND NOT a.attisdropped ORDER BY a.attrelid, a.attnum";
 /// One row for each column. Only the first row of a view has its query, which is costly to print.
 const VIEWS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
      quote_ident(a.attname), \
@@ -132,36 +127,33 @@ const CONSTRAINTS: &str = "SELECT conrelid, contype, quote_ident(conname), \
      pg_get_constraintdef(oid), conindid, confrelid, contype = 'f' OR NOT convalidated \
      OR contype = 'c' AND pg_get_constraintdef(oid) ~* 'reg(class|proc|type)', conparentid = 0 \
      FROM pg_constraint ORDER BY conrelid, contype DESC, conname";
-/// An index that has become invalid is still a part of the schema. One that some partitions lack is left out.
-const INDEXES: &str = "SELECT indrelid, indexrelid, pg_get_indexdef(indexrelid), c.relname FROM pg_index \
-     JOIN pg_class c ON c.oid = indexrelid \
-     WHERE NOT indisprimary AND (indisvalid OR c.relkind = 'i') \
-     AND c.relpersistence <> 't' ORDER BY indexrelid";
+/// The condition for indexes. One that has become invalid is still a part of the schema. One that some partitions lack is
+/// left out.
+const INDEXES: &str =
+    "NOT indisprimary AND (indisvalid OR c.relkind = 'i') AND c.relpersistence <> 't'";
 
-/// The table that has the object, what the comment is about as SQL says it, its text, and the object's kind, OID
-/// and name.
-const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), CASE \
-     WHEN d.objsubid > 0 THEN 'COLUMN ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
-     || '.' || quote_ident(a.attname) \
-     ELSE CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'p' THEN 'TABLE' WHEN 'I' THEN 'INDEX' \
-     WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' \
-     WHEN 'i' THEN 'INDEX' ELSE 'SEQUENCE' END \
-     || ' ' || quote_ident(n.nspname) || '.' || quote_ident(c.relname) END AS what, d.description, \
-     c.relkind::text, c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
+/// The table that has the object, the name of what the comment is about, its text, and the object's kind, OID and name.
+/// Last, the word for what the comment is about.
+const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
+     || CASE WHEN d.objsubid > 0 THEN '.' || quote_ident(a.attname) ELSE '' END, d.description, \
+     c.relkind::text, c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.relname), \
+     CASE WHEN d.objsubid > 0 THEN 'COLUMN' ELSE CASE c.relkind WHEN 'r' THEN 'TABLE' WHEN 'p' THEN 'TABLE' \
+     WHEN 'I' THEN 'INDEX' WHEN 'v' THEN 'VIEW' WHEN 'm' THEN 'MATERIALIZED VIEW' \
+     WHEN 'i' THEN 'INDEX' ELSE 'SEQUENCE' END END \
      FROM pg_description d JOIN pg_class c ON c.oid = d.objoid \
      JOIN pg_namespace n ON n.oid = c.relnamespace AND c.relpersistence <> 't' \
      LEFT JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.objsubid \
      LEFT JOIN pg_index i ON i.indexrelid = c.oid WHERE d.classoid = 1259 \
-     UNION ALL SELECT n.oid, 'SCHEMA ' || quote_ident(n.nspname), d.description, 'schema', n.oid, '' \
+     UNION ALL SELECT n.oid, quote_ident(n.nspname), d.description, 'schema', n.oid, '', 'SCHEMA' \
      FROM pg_description d JOIN pg_namespace n ON n.oid = d.objoid WHERE d.classoid = 2615 \
      AND (n.nspname, d.description) <> ('public', 'standard public schema') \
-     UNION ALL SELECT k.conrelid, 'CONSTRAINT ' || quote_ident(k.conname) || ' ON ' || \
-     quote_ident(n.nspname) || '.' || quote_ident(c.relname), d.description, 'constraint', k.oid, quote_ident(k.conname) \
-     FROM pg_description d \
+     UNION ALL SELECT k.conrelid, quote_ident(k.conname) || ' ON ' || \
+     quote_ident(n.nspname) || '.' || quote_ident(c.relname), d.description, 'constraint', k.oid, quote_ident(k.conname), \
+     'CONSTRAINT' FROM pg_description d \
      JOIN pg_constraint k ON k.oid = d.objoid \
      JOIN pg_class c ON c.oid = k.conrelid AND c.relpersistence <> 't' \
      JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE d.classoid = 2606 ORDER BY what";
+     WHERE d.classoid = 2606 ORDER BY 7, 2";
 
 impl Schema {
     pub async fn read(client: &Client, dump: &Dump) -> Result<Schema> {
@@ -190,14 +182,14 @@ impl Schema {
         all.write_sequences(&mut before)?;
         routines.write_ready(&mut before)?;
         let mut defaults = all.take_calling_defaults(&routines)?;
-        for (expression, statement) in &types.constraints {
+        for (expression, item) in &types.constraints {
             let out =
                 if needs_relation(expression, &routines) || routines.must_follow_rows(expression) {
                     &mut defaults
                 } else {
                     &mut before
                 };
-            writeln!(out, "{statement};\n")?;
+            out.define(Gap::After, item.clone())?;
         }
         all.postpone_calling_checks(&routines);
         let mut tables = all.write_tables(&mut routines, &mut before)?;
@@ -247,8 +239,8 @@ impl Schema {
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
         // Last, because a refresh needs the privileges of the view's owner.
-        let refreshes = all.refreshes(&dependencies)?;
-        after.append(&search_path::with_public(client, dump, refreshes).await?)?;
+        let refreshes = all.refreshes(&dependencies);
+        search_path::refresh(client, dump, &refreshes, &mut after).await?;
         after.append(&types.owners)?;
         after.append(&owners)?;
         all.write_graph_owners(dump, &mut after)?;
@@ -268,7 +260,9 @@ impl Schema {
 async fn with_schemas(client: &Client, dump: &Dump, parts: [&Script; 3]) -> Result<Script> {
     let mut out: Script = Script::default();
     for schema in ask(client, SCHEMAS).await? {
-        writeln!(out, "CREATE SCHEMA {};\n", schema.text(0))?;
+        let schema = Object::new("SCHEMA", schema.text(0));
+        let item = schema.item(Kind::Container, &format!("CREATE {schema}"));
+        out.define(Gap::After, item)?;
     }
     if dump.postgres {
         super::claims::write(&parts, &mut out)?;
@@ -280,8 +274,8 @@ async fn with_schemas(client: &Client, dump: &Dump, parts: [&Script; 3]) -> Resu
 impl Definitions {
     fn write_graph_owners(&self, dump: &Dump, out: &mut Script) -> Result<()> {
         for graph in self.views.iter().filter(|v| is_graph(v) && !dump.no_owner) {
-            let (name, owner) = (graph.text(0), graph.text(1));
-            writeln!(out, "\nALTER PROPERTY GRAPH {name} OWNER TO {owner};")?;
+            let object = Object::new("PROPERTY GRAPH", graph.text(0));
+            out.set_owner(Gap::Before, &object, graph.text(1))?;
         }
         Ok(())
     }
@@ -290,9 +284,9 @@ impl Definitions {
         let mut all = Definitions {
             sequences: ask(client, SEQUENCES).await?,
             tables: ask(client, TABLES).await?,
-            columns: ask(client, COLUMNS).await?,
+            columns: ask(client, table::COLUMNS).await?,
             constraints: ask(client, CONSTRAINTS).await?,
-            indexes: ask(client, INDEXES).await?,
+            indexes: ask(client, &table::indexes(INDEXES)).await?,
             views: ask(client, VIEWS).await?,
             view_parts: ask(client, super::triggers::OF_VIEWS).await?,
             streams: ask(client, STREAMS).await?,
@@ -440,9 +434,9 @@ impl Definitions {
     /// Writes `CREATE SEQUENCE` for each sequence that does not belong to an identity column.
     fn write_sequences(&self, out: &mut Script) -> Result<()> {
         for sequence in self.sequences.iter().filter(|s| s.text(10) != "i") {
-            let (name, data_type) = (sequence.text(0), sequence.text(1));
-            let options = sequence_options(sequence);
-            writeln!(out, "CREATE SEQUENCE {name} AS {data_type} {options};\n")?;
+            let clauses = format!("AS {} {}", sequence.text(1), sequence_options(sequence));
+            let item = Object::new("SEQUENCE", sequence.text(0)).created(Kind::Sequence, &clauses);
+            out.define(Gap::After, item.compared_by(&clauses))?;
         }
         Ok(())
     }
@@ -451,12 +445,22 @@ impl Definitions {
         let (oid, name) = (table.text(0), table.text(2).to_owned());
         let columns = self.columns.iter().filter(|column| column.text(0) == oid);
         let columns: Vec<&Row> = columns.collect();
-        let mut items: Vec<String> = columns.iter().map(|c| self.column(c)).collect();
-        let own = self
-            .constraints
-            .iter()
-            .filter(|c| c.text(0) == oid && c.text(6) != "t");
-        items.extend(own.map(|c| format!("CONSTRAINT {} {}", c.text(2), plain(c.text(3)))));
+        let (mut elements, mut parts) = (Vec::new(), Vec::new());
+        for column in &columns {
+            let (identity, is_late) = (self.identity(column), self.needs_identity(column));
+            let (definition, items) = table::column(&name, column, identity, is_late);
+            elements.push(definition);
+            parts.extend(items);
+        }
+        let is_inline = |c: &&Row| c.text(0) == oid && c.text(6) != "t";
+        for own in self.constraints.iter().filter(is_inline) {
+            elements.push(format!(
+                "CONSTRAINT {} {}",
+                own.text(2),
+                table::plain(own.text(3))
+            ));
+            parts.push(table::constraint(&name, own.text(2), own.text(3)));
+        }
         let mut engines = self.engines.iter().filter(|e| e.text(0) == table.text(0));
         let options = engines.next().map_or("", |e| e.text(1));
         let mut copied: Vec<String> = columns
@@ -469,7 +473,7 @@ impl Definitions {
             // The column of the fields, which is there without being declared.
             copied.push(DOCUMENT.to_owned());
             if self.is_for_postgres {
-                items.push(format!("{DOCUMENT} jsonb"));
+                elements.push(format!("{DOCUMENT} jsonb"));
             }
         }
         if options.contains("merge_points = 'true'") && !self.is_for_postgres {
@@ -484,16 +488,27 @@ impl Definitions {
         let by = table
             .field(4)
             .map_or(String::new(), |key| format!(" PARTITION BY {key}"));
-        let unlogged = if table.text(7) == "u" {
-            "UNLOGGED "
-        } else {
-            ""
-        };
-        writeln!(
-            out,
-            "CREATE {unlogged}TABLE {name} (\n    {}\n){by}{with};\n",
-            items.join(",\n    ")
-        )?;
+        let object = Object::new("TABLE", &name);
+        let mut options = object.options(options);
+        let engine = options.extract_if(.., |own| own.name == "engine").next();
+        parts.extend(options);
+        let mut word = "TABLE";
+        if table.text(7) == "u" {
+            word = "UNLOGGED TABLE";
+            let actions = ["SET UNLOGGED", "SET LOGGED"];
+            parts.push(table::property(&name, Kind::Setting, "UNLOGGED", actions));
+        }
+        let elements = elements.join(",\n    ");
+        let sql = format!("CREATE {word} {name} (\n    {elements}\n){by}{with}");
+        // Only the partition key and the engine cannot be altered.
+        let engine = engine.map(|own| own.body).unwrap_or_default();
+        let body = format!("{} {engine}", by.trim_start());
+        let item = object
+            .item(Kind::Table, &sql)
+            .compared_by(&body)
+            .in_table(&name);
+        let parts = parts.into_iter().map(Item::inline);
+        out.define_by(Gap::After, &sql, [item].into_iter().chain(parts))?;
         let generated = columns.iter().filter(|c| !c.text(7).is_empty());
         Ok(Table {
             oid: oid.to_owned(),
@@ -505,31 +520,17 @@ impl Definitions {
         })
     }
 
-    fn column(&self, column: &Row) -> String {
-        let mut text = format!("{} {}", column.text(2), column.text(3));
-        if !column.text(8).is_empty() {
-            text = format!("{text} COLLATE {}", column.text(8));
-        }
-        if column.text(4) == "t" {
-            text.push_str(" NOT NULL");
-        }
+    /// The name and the options of the sequence of an identity column.
+    fn identity(&self, column: &Row) -> Option<String> {
         let is_its = |s: &&Row| {
             s.text(10) == "i" && s.text(8) == column.text(0) && s.text(9) == column.text(1)
         };
-        match self.sequences.iter().find(is_its) {
-            Some(sequence) => {
-                let (name, options) = (sequence.text(0), sequence_options(sequence));
-                let is_always = column.text(5) == "a";
-                let when = if is_always { "ALWAYS" } else { "BY DEFAULT" };
-                text + &format!(" GENERATED {when} AS IDENTITY (SEQUENCE NAME {name} {options})")
-            }
-            None if column.text(6).is_empty() => text,
-            None if column.text(7) == "s" => {
-                text + &format!(" GENERATED ALWAYS AS ({}) STORED", column.text(6))
-            }
-            None if self.needs_identity(column) => text,
-            None => text + " DEFAULT " + column.text(6),
-        }
+        let sequence = self.sequences.iter().find(is_its)?;
+        Some(format!(
+            "{} {}",
+            sequence.text(0),
+            sequence_options(sequence)
+        ))
     }
 
     /// Whether the default of a column may name the sequence of an identity column, which is made with its table.
@@ -550,12 +551,10 @@ impl Definitions {
                 && needs_relation(column.text(6), routines)
                 && let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0))
             {
-                let (of, name, default) = (table.text(2), column.text(2), column.text(6));
-                writeln!(
-                    statements,
-                    "\nALTER TABLE {of} ALTER COLUMN {name} SET DEFAULT {default};"
-                )?;
-                column.0[6] = None;
+                let item =
+                    Column::new("TABLE", table.text(2), column.text(2)).default(column.text(6));
+                statements.define(Gap::Before, item)?;
+                column.0[9] = column.0[6].take();
             }
         }
         Ok(statements)
@@ -573,8 +572,8 @@ impl Definitions {
         }
     }
 
-    /// Whether loading rows may call one of `routines`. `of_domains` has the expressions and statements of domains' checks.
-    fn rules_call(&self, routines: &Routines, of_domains: &[(String, String)]) -> bool {
+    /// Whether loading rows may call one of `routines`. `of_domains` has the expressions and items of domains' checks.
+    fn rules_call(&self, routines: &Routines, of_domains: &[(String, Item)]) -> bool {
         self.row_expressions()
             .any(|own| routines.are_called_by(own))
             || of_domains
@@ -607,22 +606,20 @@ impl Definitions {
             if let Some(retention) = options.field(2).map(literal)
                 && let Some(table) = self.tables.iter().find(|t| t.text(0) == options.text(0))
             {
-                let name = table.text(2);
-                writeln!(out, "ALTER TABLE {name} SET (retention = {retention});\n")?;
+                let table = Object::new("TABLE", table.text(2));
+                out.set_options(Gap::After, &table, &format!("retention = {retention}"))?;
             }
         }
         Ok(out)
     }
 
-    /// The defaults that [`Definitions::column`] has left out.
+    /// The defaults that [`Definitions::write_table`] has left out.
     fn write_late_defaults(&self, out: &mut Script) -> Result<()> {
         for column in self.columns.iter().filter(|c| self.needs_identity(c)) {
             if let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0)) {
-                let (of, name, default) = (table.text(2), column.text(2), column.text(6));
-                writeln!(
-                    out,
-                    "ALTER TABLE {of} ALTER COLUMN {name} SET DEFAULT {default};\n"
-                )?;
+                let item =
+                    Column::new("TABLE", table.text(2), column.text(2)).default(column.text(6));
+                out.define(Gap::After, item)?;
             }
         }
         Ok(())
@@ -635,8 +632,11 @@ impl Definitions {
             let is_owner =
                 |c: &&Row| c.text(0) == sequence.text(8) && c.text(1) == sequence.text(9);
             if let (Some(table), Some(column)) = (table, self.columns.iter().find(is_owner)) {
-                let (name, of, column) = (sequence.text(0), table.text(2), column.text(2));
-                writeln!(out, "ALTER SEQUENCE {name} OWNED BY {of}.{column};\n")?;
+                let column = format!("{}.{}", table.text(2), column.text(2));
+                let actions = [&format!("OWNED BY {column}"), "OWNED BY NONE"];
+                let sequence = Object::new("SEQUENCE", sequence.text(0));
+                let item = sequence.property(Kind::SequenceOwner, "OWNED BY", actions);
+                out.define(Gap::After, item.compared_by(&column).needing(&column))?;
             }
         }
         Ok(())
@@ -667,7 +667,8 @@ impl Definitions {
         for key in postponed.filter(|&key| is_due(key)) {
             if let Some(table) = self.tables.iter().find(|t| t.text(0) == key.text(0)) {
                 let (of, name, text) = (table.text(2), key.text(2), key.text(3));
-                writeln!(out, "\nALTER TABLE {of} ADD CONSTRAINT {name} {text};")?;
+                let sql = format!("ALTER TABLE {of} ADD CONSTRAINT {name} {text}");
+                out.define_by(Gap::Before, &sql, [table::constraint(of, name, text)])?;
             }
         }
         Ok(())
@@ -681,13 +682,11 @@ impl Definitions {
                 .iter()
                 .find(|other| other.field(0) == table.field(5))
             {
-                writeln!(
-                    out,
-                    "\nALTER TABLE {} ATTACH PARTITION {} {};",
-                    parent.text(2),
-                    table.text(2),
-                    table.text(6)
-                )?;
+                let (of, name, bound) = (parent.text(2), table.text(2), table.text(6));
+                let attach = format!("ALTER TABLE {of} ATTACH PARTITION {name} {bound}");
+                let detach = format!("ALTER TABLE {of} DETACH PARTITION {name}");
+                let item = Item::property(Kind::Attachment, "ATTACHMENT", name, &attach);
+                out.define(Gap::Before, item.needing(of).removed_by(detach))?;
             }
         }
         Ok(())
@@ -704,7 +703,9 @@ impl Definitions {
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             if is_graph(&of_view[0]) {
                 // Its indexes are written with the others.
-                writeln!(out, "\n{} WITH (indexes = false);", of_view[0].text(2))?;
+                let sql = format!("{} WITH (indexes = false)", of_view[0].text(2));
+                let graph = Object::new("PROPERTY GRAPH", of_view[0].text(0));
+                out.define(Gap::Before, graph.item(Kind::Graph, &sql))?;
                 routines.after(of_view[0].text(4), out)?;
                 continue;
             }
@@ -717,28 +718,35 @@ impl Definitions {
             // Its last line may be a comment.
             let query = query.trim_end_matches(';');
             let end = if query.contains("--") { "\n" } else { "" };
-            let (kind, data) = match of_view[0].text(5) {
-                "m" => ("MATERIALIZED VIEW", " WITH NO DATA"),
-                _ => ("VIEW", ""),
-            };
             let with = match of_view[0].text(7) {
                 "" => String::new(),
                 INCREMENTAL if self.is_for_postgres => String::new(),
                 options => format!(" WITH ({options})"),
             };
-            let definition = format!("{kind} {name}{columns}{with} AS {query}{end}{data}");
-            if postponed.contains(of_view[0].text(4)) {
+            let view = Object::new("VIEW", name);
+            let clauses = format!("{columns}{with} AS {query}{end}");
+            if of_view[0].text(5) == "m" {
+                let view = Object::new("MATERIALIZED VIEW", name);
+                let sql = format!("CREATE {view}{clauses} WITH NO DATA");
+                let item = view.item(Kind::MaterializedView, &sql);
+                out.define(Gap::Before, item.in_table(name))?;
+            } else if postponed.contains(of_view[0].text(4)) {
                 let types = of_view.iter().filter_map(|row| row.field(8));
                 let nulls = Vec::from_iter(types.map(|of| format!("NULL::{of}"))).join(", ");
-                writeln!(out, "\nCREATE VIEW {name}{columns} AS SELECT {nulls};")?;
-                writeln!(replacements, "\nCREATE OR REPLACE {definition};")?;
+                let placeholder = format!("CREATE {view}{columns} AS SELECT {nulls}");
+                let sql = format!("CREATE OR REPLACE {view}{clauses}");
+                let mut item = view.item(Kind::View, &sql).compared_by(&clauses);
+                item.placeholder = Some(placeholder.clone());
+                out.define_by(Gap::Before, &placeholder, [item])?;
+                replacements.command(Gap::Before, &sql)?;
             } else {
-                writeln!(out, "\nCREATE {definition};")?;
+                let item = view.item(Kind::View, &format!("CREATE {view}{clauses}"));
+                out.define(Gap::Before, item.compared_by(&clauses))?;
             }
             self.write_text_indexes(of_view[0].text(4), out)?;
             let parts = self.view_parts.iter();
             for part in parts.filter(|own| own.text(0) == of_view[0].text(4)) {
-                writeln!(out, "\n{};", part.text(1))?;
+                out.define(Gap::Before, super::triggers::of_view(name, part))?;
             }
             routines.after(of_view[0].text(4), out)?;
             let has_retention = |table: &Row| table.field(2).is_some();
@@ -752,9 +760,9 @@ impl Definitions {
         out.append(&replacements)
     }
 
-    /// The statements that fill the materialized views that have data, unless they read one that has none.
-    fn refreshes(&self, dependencies: &[Row]) -> Result<Script> {
-        let mut refreshes: Script = Script::default();
+    /// The names of the materialized views that have data, unless they read one that has none.
+    fn refreshes(&self, dependencies: &[Row]) -> Vec<&str> {
+        let mut refreshes = Vec::new();
         let mut unreadable = BTreeSet::new();
         for of_view in self.views.chunk_by(|a, b| a.text(0) == b.text(0)) {
             let (view, oid) = (&of_view[0], of_view[0].text(4));
@@ -762,16 +770,16 @@ impl Definitions {
             if view.text(6) != "t" || reads.any(|edge| unreadable.contains(edge.text(1))) {
                 unreadable.insert(oid);
             } else if view.text(5) == "m" {
-                writeln!(refreshes, "REFRESH MATERIALIZED VIEW {};", view.text(0))?;
+                refreshes.push(view.text(0));
             }
         }
-        Ok(refreshes)
+        refreshes
     }
 
     fn write_comments(&self, out: &mut Script) -> Result<()> {
         for comment in &self.comments {
-            let (what, text) = (comment.text(1), literal(comment.text(2)));
-            writeln!(out, "\nCOMMENT ON {what} IS {text};")?;
+            let object = Object::new(comment.text(6), comment.text(1));
+            out.define(Gap::Before, object.comment(comment.text(2)))?;
         }
         Ok(())
     }
@@ -785,13 +793,11 @@ impl Definitions {
                 let (_, table) = all.find(|(oid, _)| *oid == row.text(1))?;
                 let columns = row.field(3).map(|list| format!(" ({list})"));
                 let filter = row.field(4).map(|condition| format!(" WHERE {condition}"));
-                Some(format!(
-                    "{table}{}{}",
-                    columns.unwrap_or_default(),
-                    filter.unwrap_or_default()
-                ))
+                let clauses = String::from_iter(columns.into_iter().chain(filter));
+                Some((table.to_owned(), format!("{table}{clauses}")))
             };
-            let Some(on) = stream.iter().map(captured).collect::<Option<Vec<_>>>() else {
+            let Some((sources, on)): Option<(_, Vec<_>)> = stream.iter().map(captured).collect()
+            else {
                 continue;
             };
             let (first, on) = (&stream[0], on.join(", "));
@@ -806,10 +812,9 @@ impl Definitions {
             } else {
                 ""
             };
-            writeln!(
-                out,
-                "\nCREATE CHANGE STREAM {name} ON {on} WITH (retention_bytes = {kept}{snapshot}{format});"
-            )?;
+            let clauses = format!("ON {on} WITH (retention_bytes = {kept}{snapshot}{format})");
+            let item = Object::new("CHANGE STREAM", &name).created(Kind::Stream, &clauses);
+            out.define(Gap::Before, Item { sources, ..item })?;
         }
         Ok(())
     }
@@ -824,19 +829,12 @@ fn needs_relation(expression: &str, routines: &Routines) -> bool {
         || routines.is_missing_for(expression)
 }
 
+/// These indexes precede the attachment of partitions, so their items are for the partitions too.
 fn write_indexes<'r>(indexes: impl IntoIterator<Item = &'r Row>, out: &mut Script) -> Result<()> {
     let mut indexes = indexes.into_iter();
-    indexes.try_for_each(|index| writeln!(out, "\n{};", index.text(2)))
-}
-
-/// Removes the extra pair of parentheses that `pg_get_constraintdef` puts around a `CHECK` condition. Otherwise the
-/// condition would gain a pair with each dump and load.
-pub(super) fn plain(constraint: &str) -> String {
-    let inner = constraint.strip_prefix("CHECK ((");
-    match inner.and_then(|inner| inner.strip_suffix("))")) {
-        Some(condition) => format!("CHECK ({condition})"),
-        None => constraint.to_owned(),
-    }
+    indexes.try_for_each(|index| {
+        out.define_by(Gap::Before, index.text(2), [table::index(index, false)])
+    })
 }
 
 fn is_over_tiles(index: &Row) -> bool {

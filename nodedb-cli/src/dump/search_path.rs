@@ -6,9 +6,10 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal};
+use super::item::{Item, Kind};
+use super::{Dump, Gap, Script, ask, literal};
 
-const EMPTY: &str = "SET search_path = '';";
+const EMPTY: &str = "SET search_path = ''";
 /// Puts `public` into PostgreSQL's path, unless a role with fewer rights than the loading one has or can create objects there.
 const PUBLIC_IF_SAFE: &str = "DO $$ DECLARE other name := (SELECT r.rolname FROM pg_roles r, pg_namespace n
     WHERE n.nspname = 'public' AND r.rolname !~ '^pg_' AND NOT pg_has_role(r.oid, current_user, 'MEMBER')
@@ -17,7 +18,7 @@ const PUBLIC_IF_SAFE: &str = "DO $$ DECLARE other name := (SELECT r.rolname FROM
         UNION SELECT typowner, typnamespace FROM pg_type)) LIMIT 1); BEGIN
     IF other IS NULL THEN PERFORM set_config('search_path', 'public', false); ELSE
     RAISE WARNING 'schema public is not searched, because role % has or can create objects in it', other
-    USING HINT = 'If an operator or a function is not found, load the dump as the owner of a new database, with no CREATE on public for others.'; END IF; END $$;";
+    USING HINT = 'If an operator or a function is not found, load the dump as the owner of a new database, with no CREATE on public for others.'; END IF; END $$";
 /// The owners of relations and routines, as a list of names.
 const OWNERS: &str = "SELECT string_agg(quote_ident(rolname), ', ' ORDER BY rolname) FROM pg_roles WHERE oid IN (\
     SELECT relowner FROM pg_class WHERE relpersistence <> 't' UNION SELECT proowner FROM pg_proc p \
@@ -26,32 +27,41 @@ const OWNERS: &str = "SELECT string_agg(quote_ident(rolname), ', ' ORDER BY roln
 /// Returns the statements that set the search path at the beginning of a dump.
 pub(super) fn initial(dump: &Dump) -> Result<Script> {
     let mut out: Script = Script::default();
-    writeln!(out, "{EMPTY}")?;
+    out.command(Gap::None, EMPTY)?;
     if dump.postgres {
-        writeln!(out, "{PUBLIC_IF_SAFE}")?;
+        out.command(Gap::None, PUBLIC_IF_SAFE)?;
     }
-    writeln!(out)?;
+    out.empty_line()?;
     Ok(out)
 }
 
-/// Wraps a dump's statements so that they run with `public` in the search path. Only roles that own something in the dump
-/// are trusted: a wrapped statement fails if it uses an object of any other role.
-pub(super) async fn with_public(
+/// Writes the statements that fill materialized views. They run with `public` in the search path. Only roles that own
+/// something in the dump are trusted: a refresh fails if it uses an object of any other role.
+pub(super) async fn refresh(
     client: &Client,
     dump: &Dump,
-    statements: Script,
-) -> Result<Script> {
-    if dump.postgres || statements.is_empty() {
-        return Ok(statements);
+    views: &[&str],
+    out: &mut Script,
+) -> Result<()> {
+    let refresh = |view| format!("REFRESH MATERIALIZED VIEW {view}");
+    if dump.postgres || views.is_empty() {
+        return views
+            .iter()
+            .try_for_each(|view| out.command(Gap::None, &refresh(view)));
     }
     let found = ask(client, OWNERS).await?;
     let owners = found.first().filter(|_| !dump.no_owner);
     let owners = literal(owners.map_or("", |row| row.text(0)));
-    let mut out: Script = Script::default();
-    writeln!(out, "\nSET trusted_owners = {owners};")?;
-    writeln!(out, "SET search_path = public;")?;
-    out.append(&statements)?;
-    writeln!(out, "{EMPTY}")?;
-    writeln!(out, "RESET trusted_owners;")?;
-    Ok(out)
+    let trust = format!("SET trusted_owners = {owners}");
+    let (public, reset) = ("SET search_path = public", "RESET trusted_owners");
+    out.command(Gap::Before, &trust)?;
+    out.command(Gap::None, public)?;
+    for view in views {
+        let sql = refresh(view);
+        let alone = format!("{trust}; {public};\n{sql};\n{EMPTY}; {reset}");
+        let item = Item::property(Kind::Refresh, "ROWS", view, &alone);
+        out.define_by(Gap::None, &sql, [item.compared_by("")])?;
+    }
+    out.command(Gap::None, EMPTY)?;
+    out.command(Gap::None, reset)
 }

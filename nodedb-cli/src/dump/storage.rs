@@ -3,7 +3,8 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal, quoted};
+use super::item::Kind;
+use super::{Dump, Gap, Object, Script, ask, literal, quoted, table};
 
 /// The relations with `REPLICA IDENTITY FULL` or `NOTHING`.
 const IDENTITIES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relreplident \
@@ -18,10 +19,9 @@ const INDEXES: &str = "SELECT quote_ident(n.nspname), quote_ident(t.relname), qu
      JOIN pg_catalog.pg_class t ON t.oid = i.indrelid JOIN pg_catalog.pg_namespace n ON n.oid = c.relnamespace \
      WHERE i.indisvalid AND (i.indisreplident OR i.indisclustered OR c.reloptions IS NOT NULL) ORDER BY 1, 3";
 
-/// The indexes of partitioned tables that some partition lacks. They follow the partitions, which would otherwise get them.
-const UNFINISHED: &str = "SELECT pg_get_indexdef(c.oid) FROM pg_catalog.pg_index i \
-     JOIN pg_catalog.pg_class c ON c.oid = i.indexrelid \
-     WHERE c.relkind = 'I' AND NOT i.indisvalid AND NOT i.indisunique ORDER BY c.oid";
+/// The condition for the indexes of partitioned tables that some partition lacks. They follow the partitions, which would
+/// otherwise get them.
+const UNFINISHED: &str = "c.relkind = 'I' AND NOT indisvalid AND NOT indisunique";
 
 /// Dumps the table and index settings that `CREATE` statements omit, such as `REPLICA IDENTITY`. `is_dumped` tells
 /// whether the dump contains a relation. Does nothing in a dump for PostgreSQL, which may lack the indexes.
@@ -34,6 +34,11 @@ pub async fn write(
     if dump.postgres {
         return Ok(());
     }
+    let replica_identity = |table: &str, identity: &str| {
+        let what = "REPLICA IDENTITY";
+        let [set, reset] = [identity, "DEFAULT"].map(|own| format!("{what} {own}"));
+        table::property(table, Kind::Setting, what, [&set, &reset])
+    };
     for row in ask(client, IDENTITIES)
         .await?
         .iter()
@@ -44,14 +49,11 @@ pub async fn write(
         } else {
             "NOTHING"
         };
-        writeln!(
-            out,
-            "\nALTER TABLE {} REPLICA IDENTITY {identity};",
-            row.text(0)
-        )?;
+        out.define(Gap::Before, replica_identity(row.text(0), identity))?;
     }
-    for index in ask(client, UNFINISHED).await? {
-        writeln!(out, "\n{};", index.text(0))?;
+    for index in ask(client, &table::indexes(UNFINISHED)).await? {
+        let item = table::index(&index, index.text(7) == "t");
+        out.define_by(Gap::Before, index.text(2), [item])?;
     }
     for row in ask(client, INDEXES).await? {
         let (schema, index) = (row.text(0), row.text(2));
@@ -59,22 +61,23 @@ pub async fn write(
         if !is_dumped(&table) {
             continue;
         }
-        for (at, clause) in [(3, "REPLICA IDENTITY USING INDEX"), (4, "CLUSTER ON")] {
-            if row.text(at) == "t" {
-                writeln!(out, "\nALTER TABLE {table} {clause} {index};")?;
-            }
+        if row.text(3) == "t" {
+            let identity = format!("USING INDEX {index}");
+            out.define(Gap::Before, replica_identity(&table, &identity))?;
         }
+        if row.text(4) == "t" {
+            let actions = [&format!("CLUSTER ON {index}"), "SET WITHOUT CLUSTER"];
+            let item = table::property(&table, Kind::Setting, "CLUSTER", actions);
+            out.define(Gap::Before, item)?;
+        }
+        let index = Object::new("INDEX", &format!("{schema}.{index}"));
         for (name, value) in row
             .text(5)
             .split(',')
             .filter_map(|pair| pair.split_once('='))
         {
-            writeln!(
-                out,
-                "\nALTER INDEX {schema}.{index} SET ({} = {});",
-                quoted(name),
-                literal(value)
-            )?;
+            let option = format!("{} = {}", quoted(name), literal(value));
+            out.set_options(Gap::Before, &index, &option)?;
         }
     }
     Ok(())

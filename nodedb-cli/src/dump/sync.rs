@@ -5,7 +5,7 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal};
+use super::{Dump, Gap, Object, Script, ask, literal};
 
 const TABLES: &str = "SELECT quote_ident(schema_name) || '.' || quote_ident(table_name), retention, counters \
      FROM pg_catalog.ndb_synced_tables ORDER BY 1";
@@ -31,11 +31,9 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         let counters = table
             .field(2)
             .map(|list| format!(", sync_counters = {}", literal(list)));
-        writeln!(
-            out,
-            "ALTER TABLE {name} SET (sync = true, sync_retention = {retention}{});\n",
-            counters.unwrap_or_default()
-        )?;
+        let counters = counters.unwrap_or_default();
+        let options = format!("sync = true, sync_retention = {retention}{counters}");
+        out.set_options(Gap::After, &Object::new("TABLE", name), &options)?;
     }
     Ok(out)
 }

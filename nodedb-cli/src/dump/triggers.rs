@@ -3,7 +3,9 @@
 use anyhow::Result;
 use tokio_postgres::Client;
 
-use super::{Dump, Script, ask, literal};
+use super::item::{Item, Kind};
+use super::table::{self, Column};
+use super::{Dump, Gap, Object, Row, Script, ask};
 
 /// The table or view, the name, the definition, the state, the comment and the owner of the table. Then whether it is the copy
 /// that a partition has; these follow their originals. Last, whether it is in [`INSTEAD`].
@@ -13,14 +15,24 @@ const TRIGGERS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.re
      FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid JOIN pg_namespace n ON n.oid = c.relnamespace \
      ORDER BY 7, cardinality(partition_ancestors(c.oid)), 1, 2";
 
-/// A query for the statements that create the defaults and the `INSTEAD OF` triggers of views, each with its view's OID.
-/// They are dumped right after their views, because a routine with a `BEGIN ATOMIC` body may write to such a view.
-pub const OF_VIEWS: &str = "SELECT tgrelid, pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 \
-     UNION ALL SELECT c.oid, format('ALTER VIEW %I.%I ALTER COLUMN %I SET DEFAULT %s', \
-     n.nspname, c.relname, a.attname, pg_get_expr(d.adbin, d.adrelid)) \
+/// A query for the defaults and the `INSTEAD OF` triggers of views: the view's OID, whether it is a trigger, the name of the
+/// column or trigger, and the definition. They are dumped right after their views, because a routine with a `BEGIN ATOMIC`
+/// body may write to such a view.
+pub const OF_VIEWS: &str = "SELECT tgrelid, true, quote_ident(tgname), pg_get_triggerdef(oid) FROM pg_trigger WHERE (tgtype & 64) <> 0 \
+     UNION ALL SELECT c.oid, false, quote_ident(a.attname), pg_get_expr(d.adbin, d.adrelid) \
      FROM pg_attrdef d JOIN pg_class c ON c.oid = d.adrelid AND c.relkind = 'v' \
-     JOIN pg_namespace n ON n.oid = c.relnamespace \
-     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.adnum ORDER BY 2";
+     JOIN pg_attribute a ON a.attrelid = c.oid AND a.attnum = d.adnum ORDER BY 2, 3";
+
+/// The item for a row of [`OF_VIEWS`].
+pub fn of_view(view: &str, part: &Row) -> Item {
+    let (name, definition) = (part.text(2), part.text(3));
+    if part.text(1) == "t" {
+        let object = Object::new("TRIGGER", &format!("{name} ON {view}"));
+        object.item(Kind::Trigger, definition).part_of(view)
+    } else {
+        Column::new("VIEW", view, name).default(definition)
+    }
+}
 
 /// Writes ordinary triggers to `early`, and returns a separate script for async triggers. `is_dumped` tells whether
 /// the dump contains a relation.
@@ -45,14 +57,16 @@ pub async fn write(
         let is_async = definition.contains(" ASYNC EXECUTE FUNCTION ");
         let out = if is_async { &mut late } else { &mut *early };
         let is_copy = trigger.text(6) == "t";
+        let object = Object::new("TRIGGER", &format!("{name} ON {table}"));
+        let item = object.item(Kind::Trigger, definition).part_of(table);
         match (is_async, dump.no_owner) {
             _ if is_copy || trigger.text(7) == "t" => {}
-            (false, _) => writeln!(out, "{definition};\n")?,
+            (false, _) => out.define(Gap::After, item)?,
             (true, false) => {
-                writeln!(out, "BEGIN;")?;
-                writeln!(out, "ALTER TABLE {table} OWNER TO {owner};")?;
-                writeln!(out, "{definition};")?;
-                writeln!(out, "COMMIT;\n")?;
+                out.command(Gap::None, "BEGIN")?;
+                out.set_owner(Gap::None, &Object::new("TABLE", table), owner)?;
+                out.define(Gap::None, item)?;
+                out.command(Gap::After, "COMMIT")?;
             }
             (true, true) => {
                 eprintln!("left out: async trigger {name} on {table}");
@@ -69,14 +83,19 @@ pub async fn write(
             .iter()
             .find(|(letter, _)| *letter == trigger.text(3) && (is_copy || *letter != "O"))
         {
-            writeln!(out, "ALTER TABLE {table} {words} TRIGGER {name};\n")?;
+            let [what, set, reset] =
+                ["STATE OF", words, "ENABLE"].map(|own| format!("{own} TRIGGER {name}"));
+            let mut state = table::property(table, Kind::Setting, &what, [&set, &reset]);
+            if is_copy {
+                // The copy that a partition has of a trigger is dropped with the original.
+                state.removal = None;
+            } else {
+                state = state.under(&object.key);
+            }
+            out.define(Gap::After, state)?;
         }
         if !trigger.text(4).is_empty() {
-            writeln!(
-                out,
-                "COMMENT ON TRIGGER {name} ON {table} IS {};\n",
-                literal(trigger.text(4))
-            )?;
+            out.define(Gap::After, object.comment(trigger.text(4)))?;
         }
     }
     Ok(late)

@@ -6,7 +6,8 @@ use anyhow::Result;
 use nodedb_types::datatype::Registry;
 use tokio_postgres::Client;
 
-use super::{Dump, Row, Script, ask, literal};
+use super::item::{Item, Kind};
+use super::{Dump, Gap, Object, Row, Script, access, ask, literal};
 
 /// OID, name, kind, base type, NOT NULL, default, owner, comment, the OID of the base type, and the `COLLATE` clause.
 const TYPES: &str = "SELECT t.oid, quote_ident(n.nspname) || '.' || quote_ident(t.typname), t.typtype, \
@@ -30,9 +31,9 @@ const CHECKS: &str = "SELECT contypid, quote_ident(conname), pg_get_constraintde
 pub struct Types {
     /// The statements that create user-defined types. A dump places them before the tables.
     pub definitions: Script,
-    /// The statements of a dump that add defaults and constraints to domains, as (expression, statement) pairs. They are
-    /// separate from the type definitions, because an expression can depend on any type, function or relation.
-    pub constraints: Vec<(String, String)>,
+    /// The defaults and constraints of domains, as (expression, item) pairs. They are separate from the type definitions,
+    /// because an expression can depend on any type, function or relation.
+    pub constraints: Vec<(String, Item)>,
     /// The statements that add the constraints that are `NOT VALID`. A dump places them after all rows.
     pub unvalidated: Script,
     /// The domains over a type such as `regclass`.
@@ -72,58 +73,60 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
         let is_ready =
             |own: &Row| !is_left(own.text(8)) && !of(&attributes, own).any(|a| is_left(a.text(2)));
         let own = left.remove(left.iter().position(is_ready).unwrap_or(0));
-        let (name, word) = (
-            own.text(1),
-            if own.text(2) == "d" { "DOMAIN" } else { "TYPE" },
-        );
-        let body = match own.text(2) {
+        let word = if own.text(2) == "d" { "DOMAIN" } else { "TYPE" };
+        let object = Object::new(word, own.text(1));
+        let (kind, body) = match own.text(2) {
             "e" => {
-                let labels: Vec<String> = of(&labels, &own)
-                    .map(|label| literal(label.text(1)))
-                    .collect();
-                format!("ENUM ({})", labels.join(", "))
+                let labels = of(&labels, &own).map(|label| literal(label.text(1)));
+                (Kind::Enum, Vec::from_iter(labels).join(", "))
             }
             "c" => {
-                let attributes: Vec<&str> = of(&attributes, &own).map(|a| a.text(1)).collect();
-                format!("({})", attributes.join(", "))
+                let attributes = of(&attributes, &own).map(|a| a.text(1));
+                (Kind::Composite, Vec::from_iter(attributes).join(", "))
             }
-            _ if own.text(4) == "t" => format!("{}{} NOT NULL", own.text(3), own.text(9)),
-            _ => [own.text(3), own.text(9)].concat(),
+            _ => (Kind::Domain, [own.text(3), own.text(9)].concat()),
         };
-        writeln!(out.definitions, "CREATE {word} {name} AS {body};\n")?;
+        let not_null = (kind == Kind::Domain && own.text(4) == "t").then(|| {
+            let actions = ["SET NOT NULL", "DROP NOT NULL"];
+            let rule = object.property(Kind::DomainRule, "NOT NULL", actions);
+            rule.compared_by("CHECK (VALUE IS NOT NULL)").inline()
+        });
+        let sql = match kind {
+            Kind::Enum => format!("CREATE {object} AS ENUM ({body})"),
+            Kind::Composite => format!("CREATE {object} AS ({body})"),
+            _ if not_null.is_some() => format!("CREATE {object} AS {body} NOT NULL"),
+            _ => format!("CREATE {object} AS {body}"),
+        };
+        let items = [object.item(kind, &sql).compared_by(&body)].into_iter();
+        out.definitions
+            .define_by(Gap::After, &sql, items.chain(not_null))?;
         if out.has_names(own.text(3)) {
-            out.with_names.push(name.to_owned());
+            out.with_names.push(object.name.clone());
         }
         if !own.text(7).is_empty() {
-            writeln!(
-                out.definitions,
-                "COMMENT ON {word} {name} IS {};\n",
-                literal(own.text(7))
-            )?;
+            out.definitions
+                .define(Gap::After, object.comment(own.text(7)))?;
         }
         if !own.text(5).is_empty() {
-            let statement = format!("ALTER DOMAIN {name} SET DEFAULT {}", own.text(5));
-            out.constraints.push((own.text(5).to_owned(), statement));
+            let set = format!("SET DEFAULT {}", own.text(5));
+            let item = object.property(Kind::Expression, "DEFAULT", [&set, "DROP DEFAULT"]);
+            out.constraints.push((own.text(5).to_owned(), item));
         }
         for check in of(&checks, &own) {
             let unvalidated = check.text(2).strip_suffix(" NOT VALID");
-            let (constraint, text) = (
-                check.text(1),
-                super::schema::plain(unvalidated.unwrap_or(check.text(2))),
-            );
-            let statement = format!("ALTER DOMAIN {name} ADD CONSTRAINT {constraint} {text}");
+            let mut text = super::table::plain(unvalidated.unwrap_or(check.text(2)));
+            text.extend(unvalidated.map(|_| " NOT VALID"));
+            let what = format!("CONSTRAINT {}", check.text(1));
+            let (add, drop) = (format!("ADD {what} {text}"), format!("DROP {what}"));
+            let rule = object
+                .property(Kind::DomainRule, &what, [&add, &drop])
+                .compared_by(&text);
             match unvalidated {
-                Some(_) => writeln!(out.unvalidated, "\n{statement} NOT VALID;")?,
-                None => out.constraints.push((text, statement)),
+                Some(_) => out.unvalidated.define(Gap::Before, rule)?,
+                None => out.constraints.push((text, rule)),
             }
         }
-        if !dump.no_owner && own.text(6) != nodedb_types::role::OWNER {
-            writeln!(
-                out.owners,
-                "\nALTER {word} {name} OWNER TO {};",
-                own.text(6)
-            )?;
-        }
+        access::write_owner(&object, own.text(6), dump, &mut out.owners)?;
     }
     Ok(out)
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 
-use anyhow::{Result, bail};
+use anyhow::Result;
 use nodedb_types::quote::quoted;
 
 use super::alter::{self, Way};
@@ -96,19 +96,8 @@ fn renames<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Vec<Change<'a>> {
     found
 }
 
-/// Lists what differs. Fails if that includes something that the comparison does not understand.
+/// Lists what differs. Fails if the attributes of a type would have to change their order.
 pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>> {
-    for (one, other) in [(current, wanted), (wanted, current)] {
-        if let Some(item) = one
-            .of_kind(Kind::Unknown)
-            .find(|own| other.get(&own.key).is_none())
-        {
-            let sql = super::report::without_secrets(&item.sql);
-            bail!(
-                "the schemas differ in an object that cannot be compared; change it in a migration:\n  {sql}"
-            );
-        }
-    }
     let mut diff = Diff {
         renames: renames(current, wanted),
         ..Diff::default()

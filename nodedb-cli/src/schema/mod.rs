@@ -1,7 +1,7 @@
 //! `ndb schema`: compares SQL files with a database, and prints or runs the statements that make the database match them.
 //!
 //! 1. [`wanted`] loads the [`files`] into a [`scratch`] database.
-//! 2. Both schemas are dumped, and [`parse`] splits the dumps into [`item`]s.
+//! 2. Both schemas are dumped, which gives their [items](dump::item).
 //! 3. The [`planner`] tries what [`diff`] proposes in a [`rehearsal`], until no difference is left. Then the steps are
 //!    replayed in their transactions.
 //! 4. [`report`] grades each [`step`], with the rows that [`count`] finds in the real database.
@@ -12,7 +12,6 @@ mod apply;
 mod count;
 mod diff;
 mod files;
-mod parse;
 mod planner;
 mod rehearsal;
 mod replace;
@@ -113,7 +112,7 @@ pub async fn run(schema: &Schema) -> Result<Exit> {
             allow_loss, wait, ..
         } => {
             apply::check(&plan, allow_loss)?;
-            if dump::definitions(&target.client, true).await? != present {
+            if dump::definitions(&target.client, true).await?.1 != present {
                 bail!(
                     "nothing was applied, because the schema has changed meanwhile\n  run ndb schema apply again"
                 );

@@ -10,10 +10,10 @@ use anyhow::{Result, bail};
 use tokio_postgres::Client;
 
 use super::files::File;
-use super::parse;
 use super::scratch::{SETTINGS, Target};
 use crate::dump::item::{Catalog, Item};
 use crate::dump::{self, ask};
+use crate::migrate::ledger;
 
 const FOREIGN_PUBLIC: &str =
     "SELECT 1 FROM pg_namespace WHERE nspname = 'public' AND NOT pg_has_role(nspowner, 'MEMBER')";
@@ -42,11 +42,22 @@ async fn check_readable(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Reads the items of a dump. The privileges and the comment of `public` count only for its owner, who can change them.
-fn comparable(dump: &str, owns_public: bool) -> Result<Catalog> {
-    let mut items = parse::catalog(dump)?.items;
+/// Keeps the items that a plan may change. The ledger of migrations is not among them, and the owner of `public` comes with
+/// the database. The privileges and the comment of `public` count only for its owner, who can change them.
+fn comparable(all: Catalog, owns_public: bool) -> Catalog {
+    let (schema, inside) = (
+        format!("SCHEMA {}", ledger::SCHEMA),
+        format!("{}.", ledger::SCHEMA),
+    );
+    let is_of_ledger = |key: &str| {
+        key.ends_with(&schema)
+            || key.contains(&format!("{schema} "))
+            || key.split(' ').any(|name| name.starts_with(&inside))
+    };
+    let mut items = all.items;
+    items.retain(|item| !is_of_ledger(&item.key) && item.key != "OWNER ON SCHEMA public");
     items.retain(|item| owns_public || item.parent.as_deref() != Some("SCHEMA public"));
-    Ok(Catalog::of(items))
+    Catalog::of(items)
 }
 
 impl Wanted {
@@ -68,7 +79,7 @@ impl Wanted {
         check_readable(&client).await?;
         let owns_public = ask(&target.client, FOREIGN_PUBLIC).await?.is_empty();
         Ok(Wanted {
-            catalog: comparable(&dump::definitions(&client, true).await?, owns_public)?,
+            catalog: comparable(dump::definitions(&client, true).await?.0, owns_public),
             owns_public,
             client,
             resolved: OnceCell::new(),
@@ -79,8 +90,8 @@ impl Wanted {
     /// Reads the schema of another database, and also returns its dump. An item that is only written differently gets the
     /// body of the wanted one.
     pub async fn read_other(&self, client: &Client) -> Result<(Catalog, String)> {
-        let text = dump::definitions(client, true).await?;
-        let mut other = comparable(&text, self.owns_public)?;
+        let (all, text) = dump::definitions(client, true).await?;
+        let mut other = comparable(all, self.owns_public);
         let differing = |item: &Item| {
             self.catalog
                 .get(&item.key)
@@ -97,11 +108,11 @@ impl Wanted {
             let own = match self.resolved.get() {
                 Some(known) => known,
                 None => {
-                    let read = parse::catalog(&dump::definitions(&self.client, false).await?)?;
+                    let (read, _) = dump::definitions(&self.client, false).await?;
                     self.resolved.get_or_init(|| read)
                 }
             };
-            let resolved = parse::catalog(&dump::definitions(client, false).await?)?;
+            let (resolved, _) = dump::definitions(client, false).await?;
             for (key, body) in open {
                 let is_same = own
                     .get(&key)

@@ -21,8 +21,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cli",
-        "allocator ffi load render split exit backup login serve cluster config doctor dump \
-         embedded salvage shell demo generate manual script transfer words sql_file migrate schema",
+        "allocator ffi load render split words exit backup login serve cluster config doctor dump \
+         embedded salvage shell demo generate manual script transfer sql_file migrate schema",
     ),
     (
         "nodedb-client",
@@ -104,7 +104,7 @@ const ORDERS: &[(&str, &str)] = &[
          budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
          arrow_map audit schema sequence wire",
     ),
-    ("xtask", "copies dist header soak tidy"),
+    ("xtask", "copies dist header soak speed tidy"),
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
