@@ -269,6 +269,9 @@ async fn passwords_are_not_shown() {
         ("ALTER ROLE ada PASSWORD $$hidden$$", true),
         ("ALTER ROLE ada PASSWORD hidden", false),
         ("ALTER ROLE ada PASSWORD 'a' 'hidden' 5", false),
+        ("BACKUP TO 's3://id:hidden/hidden@bucket/a'", false),
+        ("COPY (SELECT 1) TO 's3://id:hidden@b/a.parquet'", false),
+        ("SELECT * FROM 's3://id:hidden@b/a.parquet'", false),
     ] {
         let done = client.batch_execute(sql).await;
         assert_eq!(done.is_ok(), is_right, "{sql}");

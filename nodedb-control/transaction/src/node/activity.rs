@@ -504,6 +504,10 @@ impl Running {
     pub fn failed(&self, failure: &Failure) {
         let statement = self.activity.present().statement;
         self.activity.failed(&statement, failure);
+        // A statement can be refused for holding a secret. `pg_stat_activity` and the log of slow statements show it next.
+        if let Cow::Owned(shown) = without_secrets(cut(&statement)) {
+            self.activity.lock().statement = shown.into();
+        }
     }
 }
 
