@@ -152,7 +152,7 @@ pub async fn run<T>(
     stop: &mut Stop,
     task: impl AsyncFn(&DdlContext, &mut Stop) -> Result<T>,
 ) -> Result<T> {
-    Arc::make_mut(&mut context.info).schema_change_us = Some(command.transaction.now_us);
+    Arc::make_mut(&mut context.info).inputs.schema_change_us = Some(command.transaction.now_us);
     let (mut attempts, files) = (1, RemoteFiles::of(&context));
     loop {
         let attempt = Rc::new(Attempt {

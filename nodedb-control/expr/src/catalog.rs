@@ -619,8 +619,6 @@ pub struct SessionInfo {
     /// The setting `trusted_owners`: the roles whose tables, views and routines a statement may use. Superusers and the
     /// statement's own role are always trusted. `None` if all roles are trusted.
     pub trusted_owners: Option<Vec<String>>,
-    /// The time of the transaction, if the statement is a schema change or is nested in one.
-    pub schema_change_us: Option<i64>,
     pub end_user: EndUser,
 }
 
@@ -639,7 +637,6 @@ impl SessionInfo {
             shows_stored_definitions: false,
             acts_for: None,
             trusted_owners: None,
-            schema_change_us: None,
             end_user: EndUser::default(),
         }
     }

@@ -34,6 +34,8 @@ pub struct PlanInputs {
     /// In a restricted session, the time zone and the formats that the database and the role give it. Stored definitions
     /// compute with these, whatever the client has set.
     pub default_style: Option<Style>,
+    /// The time of the transaction, if the statement is a schema change or is nested in one.
+    pub schema_change_us: Option<i64>,
 }
 
 impl Default for PlanInputs {
@@ -47,6 +49,7 @@ impl Default for PlanInputs {
             is_restricted: false,
             is_in_definition: false,
             default_style: None,
+            schema_change_us: None,
         }
     }
 }

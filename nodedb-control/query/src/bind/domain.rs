@@ -308,7 +308,7 @@ fn with_owner(binder: &Binder<'_>, e: Expr, domain: &UserType) -> Result<Expr> {
         return Ok(e);
     }
     let who = context.catalog.who();
-    let lends_privileges = context.session.schema_change_us.is_some()
+    let lends_privileges = context.session.inputs.schema_change_us.is_some()
         && binder.statement.effects.is_statement
         && who.role != owner
         && domain.access.is_owned_by(&who);

@@ -108,9 +108,10 @@ pub(super) fn read_relative(
     of: DataType,
 ) -> Result<Option<Value>> {
     let session = binder.context.session;
-    let (Some(now_us), Some(resolver)) =
-        (session.schema_change_us, binder.definition.resolver_mut())
-    else {
+    let (Some(now_us), Some(resolver)) = (
+        session.inputs.schema_change_us,
+        binder.definition.resolver_mut(),
+    ) else {
         return Ok(None);
     };
     if !is_relative(text, of) {

@@ -225,7 +225,8 @@ impl Binder<'_> {
                 .has(Privilege::Select)
         };
         // A schema change also binds views that it does not read. During the load of a dump their owners lack privileges.
-        let is_open = self.source.view.is_some() && self.context.session.schema_change_us.is_some()
+        let is_open = self.source.view.is_some()
+            && self.context.session.inputs.schema_change_us.is_some()
             || access
                 .allows(ObjectKind::Table, &who)
                 .has(Privilege::Select)

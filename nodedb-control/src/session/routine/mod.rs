@@ -195,7 +195,7 @@ struct Scope<'s> {
     restricted: Option<Box<(Settings, LocalSettings)>>,
     /// Whether the routine's signature has a cursor.
     gives_cursors: bool,
-    /// Whether this call has set `EndUser::is_in_definition`.
+    /// Whether this call has set `PlanInputs::is_in_definition`.
     enters_definition: bool,
 }
 

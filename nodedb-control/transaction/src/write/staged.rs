@@ -312,7 +312,7 @@ fn charge_recurring(
         _ => false,
     };
     // A schema change was charged as a whole.
-    if !recurs || context.info.schema_change_us.is_some() {
+    if !recurs || context.info.inputs.schema_change_us.is_some() {
         return Ok(());
     }
     charge_bookkeeping(

@@ -104,7 +104,7 @@ fn authors_have(
     privilege: Privilege,
 ) -> bool {
     let (context, state) = (binder.context, &binder.statement.routines);
-    context.session.schema_change_us.is_none()
+    context.session.inputs.schema_change_us.is_none()
         || state.is_unchecked
         || state.authors.iter().all(|role| {
             let author = context.catalog.authority(*role);
