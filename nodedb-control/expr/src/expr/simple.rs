@@ -189,7 +189,7 @@ fn value(expr: &Expr, inputs: &impl Inputs) -> Result<Value> {
         } => match &arguments[..] {
             [left, right] => {
                 let values = [value(left, inputs)?, value(right, inputs)?];
-                match arithmetic(function, &values) {
+                match arithmetic(function, &values, returns) {
                     Some(result) => Ok(result),
                     None => call(function, arguments, &values, returns, inputs),
                 }
@@ -318,7 +318,7 @@ fn call(
 
 /// The result of an operator on numbers of one type. `None` for other calls, and for results that may be failures.
 #[inline]
-fn arithmetic(function: &Function, values: &[Value; 2]) -> Option<Value> {
+fn arithmetic(function: &Function, values: &[Value; 2], returns: &DataType) -> Option<Value> {
     let &[operator] = function.name.as_bytes() else {
         return None;
     };
@@ -330,13 +330,16 @@ fn arithmetic(function: &Function, values: &[Value; 2]) -> Option<Value> {
         b'%' => left.checked_rem(right),
         _ => None,
     };
+    // Other types are stored as these values too, and their operators may return something else, as `pg_lsn - pg_lsn` does.
     match *values {
-        [Value::Int4(left), Value::Int4(right)] => {
+        [Value::Int4(left), Value::Int4(right)] if *returns == DataType::Int4 => {
             let result = integer(left.into(), right.into())?;
             i32::try_from(result).ok().map(Value::Int4)
         }
-        [Value::Int8(left), Value::Int8(right)] => integer(left, right).map(Value::Int8),
-        [Value::Float8(left), Value::Float8(right)] => {
+        [Value::Int8(left), Value::Int8(right)] if *returns == DataType::Int8 => {
+            integer(left, right).map(Value::Int8)
+        }
+        [Value::Float8(left), Value::Float8(right)] if *returns == DataType::Float8 => {
             let result = match operator {
                 b'+' => left + right,
                 b'-' => left - right,
