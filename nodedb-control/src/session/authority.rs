@@ -347,6 +347,8 @@ impl Session {
         }
         self.charge_settings(name.len() + value.len())?;
         if name.eq_ignore_ascii_case(nodedb_expr::text_search::TextSettings::CONFIGURATION) {
+            // In the `SET` clauses of a routine, its role and its earlier clauses must decide the name, not its caller (S3).
+            self.settings_changed();
             return self
                 .settings
                 .set(name, &self.catalog().default_configuration(value)?);
