@@ -51,16 +51,24 @@ def why_required(step, entry, checkout, changes):
 def everything(steps, record, checkout, is_fresh):
     plan = Plan()
     for step in steps.values():
-        entry = record.entries.get(step.name)
         if step.when == "soak":
             plan.left_out[step.name] = ONLY_IN["soak"]
         elif step.when == "needed" or step.part_of:
             continue
-        elif not is_fresh and entry and entry.has_passed and entry.tree == checkout.tree:
+        elif not is_fresh and is_done(step, steps, record, checkout):
             plan.resumed[step.name] = "it has passed on this tree; `.ci/run all --fresh` runs it again"
         else:
             plan.required[step.name] = "all"
     return completed(plan, steps)
+
+
+def is_done(step, steps, record, checkout):
+    """Whether a step has passed on this tree without a skip, and none of its parts has failed since."""
+    entry = record.entries.get(step.name)
+    parts = [own for name, own in record.entries.items() if name in steps and steps[name].part_of == step.name]
+    if not entry or entry.tree != checkout.tree or entry.skips:
+        return False
+    return all(own.has_passed for own in [entry, *parts])
 
 
 def named(steps, names):

@@ -43,6 +43,8 @@ def count(output, problems):
     elif problems:
         # A build error or a crash has counted no failure.
         result.failed = 1
+    elif not result.passed:
+        result.fail("no test has run")
     if ignored:
         result.fail(f"{ignored} ignored tests", ignored)
     return result

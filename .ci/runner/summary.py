@@ -18,7 +18,7 @@ def print_plan(plan, lanes):
 
 def print_left_out(plan, lanes):
     no_time = {
-        step.name: f"its paths have not changed, and it did not fit into {GATE_SECONDS // 60} minutes"
+        step.name: f"no change is known to need it, and it did not fit into {GATE_SECONDS // 60} minutes"
         for step in lanes.in_turn
     }
     for heading, reasons in (("not run again", plan.resumed), ("left out", no_time | plan.left_out)):
