@@ -63,10 +63,10 @@ def everything(steps, record, checkout, is_fresh):
 
 
 def is_done(step, steps, record, checkout):
-    """Whether a step has passed on this tree without a skip, and none of its parts has failed since."""
+    """Whether a step has passed on this tree, and none of its parts has failed since."""
     entry = record.entries.get(step.name)
     parts = [own for name, own in record.entries.items() if name in steps and steps[name].part_of == step.name]
-    if not entry or entry.tree != checkout.tree or entry.skips:
+    if not entry or entry.tree != checkout.tree:
         return False
     return all(own.has_passed for own in [entry, *parts])
 
