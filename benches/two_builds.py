@@ -55,7 +55,9 @@ def cpu_us(server, script, clients, count, seed):
     options = f"-n -M prepared -f - -c {clients} -t {count} --max-tries=10 --random-seed={seed}".split()
     before = process_cpu_seconds(server.pid)
     command = [pg_tool("pgbench"), *options, server.url()]
-    subprocess.run(command, input=script, text=True, check=True, stdout=subprocess.DEVNULL)
+    done = subprocess.run(command, input=script, text=True, capture_output=True)
+    if done.returncode or f"actually processed: {clients * count}/" not in done.stdout:
+        raise SystemExit(f"pgbench has failed:\n{done.stdout}{done.stderr}")
     return (process_cpu_seconds(server.pid) - before) / (clients * count) * 1e6
 
 

@@ -8,7 +8,6 @@ import pathlib
 import platform
 import re
 import signal
-import statistics
 import subprocess
 import sys
 import tempfile
@@ -17,11 +16,9 @@ import zlib
 
 from . import callgrind, figures, readme
 from .servers import CountedServer, SeededServer, compile_preload, use_one_processor
-from .workloads import WORKLOADS, Database
+from .workloads import ROUNDS, WORKLOADS, Database
 
 ROOT = pathlib.Path(__file__).resolve().parents[2]
-# After one round that warms the caches. The median leaves out a background job that falls into one of them.
-ROUNDS = 3
 # Longer than the pauses of the jobs that convert rows to columns and sample tables.
 SETTLE_S = 1.5
 # It only ends a hang.
@@ -66,13 +63,15 @@ def load(server, workloads):
 
 
 def measure(server, workload, profile_folder):
-    """The median counts of a round, the number of its operations, and the checksum of all answers."""
+    """The lowest counts of a round, the number of its operations, and the checksum of all answers."""
     answers, profiles = [workload.round(0)], []
     server.mark()
     for number in range(1, ROUNDS + 1):
         answers.append(workload.round(number))
         profiles.append(server.mark())
     rounds = [callgrind.measures(profile) for profile in profiles]
+    if not all(counts["instructions"] and counts["allocations"] for counts in rounds):
+        raise SystemExit(f"{workload.name}: Callgrind has counted nothing, or has not found the allocator")
     if profile_folder:
         profile_folder.mkdir(parents=True, exist_ok=True)
         for number, profile in enumerate(profiles, 1):
@@ -80,7 +79,7 @@ def measure(server, workload, profile_folder):
     return {
         "operations": len(answers[0]),
         "answers": f"{zlib.crc32(repr([answers, workload.outcome()]).encode()):08x}",
-        **{name: statistics.median_low(counts[name] for counts in rounds) for name in figures.LIMITS},
+        **{name: min(counts[name] for counts in rounds) for name in figures.LIMITS},
     }
 
 

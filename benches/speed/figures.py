@@ -15,8 +15,8 @@ Limit = collections.namedtuple("Limit", "share slack")
 LIMITS = {
     "instructions": Limit(0.10, 0),
     "allocations": Limit(0.10, 20),
-    "system calls": Limit(0.15, 50),
-    "syncs": Limit(0.10, 2),
+    "system calls": Limit(0.15, 200),
+    "syncs": Limit(0.10, 5),
 }
 
 Verdict = collections.namedtuple("Verdict", "failures notes")

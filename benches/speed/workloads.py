@@ -1,7 +1,7 @@
 """The workloads of the guard. Their data and statements are those of the benchmarks, at a small scale.
 
 A new workload is a subclass of `Workload` and an entry in `WORKLOADS`. A round should take 20 to 200 million
-instructions: Valgrind runs about 50 million a second.
+instructions: Valgrind runs about 30 million a second.
 """
 
 import argparse
@@ -26,6 +26,9 @@ import hybrid
 import peer_postgres
 import tpcc
 import tpch
+
+# After one round that warms the caches. Background work only adds to a round, so the lowest counts are taken.
+ROUNDS = 3
 
 
 class Database:
@@ -258,7 +261,7 @@ def empty(_):
 
 
 class BulkLoad(Workload):
-    """A COPY into a new table, and the checkpoint that writes its pages."""
+    """A COPY into an empty table. The work of a checkpoint after it would depend on the other workloads."""
 
     name, unit, load = "bulk_load", "row", empty
 
@@ -266,12 +269,11 @@ class BulkLoad(Workload):
         super().__init__(database)
         self.file = io.BytesIO()
         copy_postgres.write_text(self.file, copy_postgres.make_rows(20_000))
+        for number in range(1 + ROUNDS):
+            self.db.execute(copy_postgres.TABLE.replace(" load ", f" load{number} "))
 
     def round(self, number):
-        self.db.execute(copy_postgres.TABLE.replace(" load ", f" load{number} "))
-        count = copy(self.db, f"COPY load{number} FROM STDIN", self.file.getvalue())
-        self.db.execute("CHECKPOINT")
-        return [True] * count
+        return [True] * copy(self.db, f"COPY load{number} FROM STDIN", self.file.getvalue())
 
     def outcome(self):
         return self.rows("SELECT count(*), sum(number), max(letters) FROM load1")
