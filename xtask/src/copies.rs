@@ -29,7 +29,7 @@ const OWNERS: &[(&str, u64)] = &[
 pub fn run(workspace: &Path) -> Result<bool> {
     let build =
         "build --release --locked --features jemalloc --message-format=json-render-diagnostics";
-    let mut cargo = Command::new(env!("CARGO"));
+    let mut cargo = crate::child::command(env!("CARGO"));
     let messages = output(cargo.args(build.split(' ')).current_dir(workspace))?;
     let mut is_within = true;
     for name in UPPER {

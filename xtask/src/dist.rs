@@ -285,7 +285,7 @@ fn time(workspace: &Path) -> String {
 }
 
 fn cargo(workspace: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO"));
+    let mut command = crate::child::command(env!("CARGO"));
     command.current_dir(workspace);
     command
 }

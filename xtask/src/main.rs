@@ -7,6 +7,7 @@
 
 #![allow(clippy::print_stdout)]
 
+mod child;
 mod copies;
 mod dist;
 mod header;

@@ -11,18 +11,10 @@ use anyhow::{Context, Result, ensure};
 
 /// Runs the guard. False when it fails.
 pub fn run(workspace: &Path) -> Result<bool> {
-    let mut guard = Command::new(python(workspace)?);
+    let mut guard = crate::child::command(python(workspace)?);
     guard.args(["-P", "-m", "speed"]);
     guard.args(std::env::args_os().skip(2));
     guard.env("PYTHONPATH", workspace.join("benches"));
-    // Cargo has set these for this program. Build scripts watch some of them, so the guard's build would compile again
-    // what `cargo build --release` has compiled.
-    for (name, _) in std::env::vars_os() {
-        let text = name.to_string_lossy();
-        if text.starts_with("CARGO_PKG_") || text.starts_with("CARGO_MANIFEST_") {
-            guard.env_remove(&name);
-        }
-    }
     Ok(guard.status().context("cannot run Python")?.success())
 }
 

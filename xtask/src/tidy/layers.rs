@@ -104,7 +104,7 @@ const ORDERS: &[(&str, &str)] = &[
          budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
          arrow_map audit schema sequence wire",
     ),
-    ("xtask", "copies dist header soak speed tidy"),
+    ("xtask", "child copies dist header soak speed tidy"),
 ];
 
 pub(crate) fn check(tree: &Tree) -> Vec<Problem> {
