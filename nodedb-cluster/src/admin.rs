@@ -16,8 +16,8 @@ use openraft::{EntryPayload, Membership};
 
 use crate::FOLDER;
 use crate::identity::{self, ADDRESS_FILE, Identity, Token, read_file, server_name};
-use crate::log::{self, RaftLog};
 use crate::node::{describe, failure, open_log};
+use crate::raft_log::{self, RaftLog};
 use crate::serve::replicas_unsupported;
 use crate::staging::create_folder;
 use crate::types::{Entry, LeaderId, LogId, Members, NodeId, Position, Vote};
@@ -126,7 +126,7 @@ pub fn init(data_dir: &Path, version: u16) -> Result<String> {
             ..Position::default()
         };
         let (vote, purged) = (Some(Vote::new(1, 1)), log_id);
-        let first = log::Marks {
+        let first = raft_log::Marks {
             vote,
             purged,
             saved,
@@ -165,7 +165,7 @@ pub fn recover(data_dir: &Path) -> Result<String> {
             log_id: LogId::new(vote.leader_id, last.index + 1),
             payload: EntryPayload::Membership(alone(node, log.version())),
         };
-        let (done, durable) = log::durable();
+        let (done, durable) = raft_log::durable();
         log.add([entry], done);
         durable.block()?;
         log.close();

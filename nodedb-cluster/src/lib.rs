@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`link`] | turns the cores' records into entries, and committed entries into deliveries |
 //! | `driver` | connects a link to Raft; the lease |
-//! | `log`, `machine` | openraft's storage: the log on disk, and what is applied |
+//! | `raft_log`, `machine` | openraft's storage: the log on disk, and what is applied |
 //! | `identity`, `wire`, `pool`, `transport`, `serve` | certificates, messages, and both sides of a connection between nodes |
 //! | `snapshot`, `staging` | copies a data directory to a node that the log cannot bring up to date |
 //! | `catch_up` | keeps the log that such a node needs |
@@ -21,11 +21,11 @@ mod driver;
 mod identity;
 mod lag;
 pub mod link;
-mod log;
 mod monitor;
 mod node;
 mod pool;
 mod raft;
+mod raft_log;
 mod serve;
 mod staging;
 mod transport;
@@ -36,7 +36,7 @@ mod wire;
 
 use raft::{machine, shared, snapshot};
 
-pub use self::log::LogTail;
+pub use self::raft_log::LogTail;
 pub use node::{Cluster, ClusterConfig, Handle};
 pub use shared::{Event, Host};
 pub use snapshot::{Install, SnapshotFiles};

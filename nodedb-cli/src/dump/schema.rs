@@ -829,7 +829,7 @@ fn needs_relation(expression: &str, routines: &Routines) -> bool {
         || routines.is_missing_for(expression)
 }
 
-/// These indexes precede the attachment of partitions, so their items are for the partitions too.
+/// Writes `CREATE INDEX` statements. An index of a partitioned table also stands for those of its partitions.
 fn write_indexes<'r>(indexes: impl IntoIterator<Item = &'r Row>, out: &mut Script) -> Result<()> {
     let mut indexes = indexes.into_iter();
     indexes.try_for_each(|index| {

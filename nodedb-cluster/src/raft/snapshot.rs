@@ -20,8 +20,8 @@ use tokio::task::spawn_blocking;
 
 use crate::catch_up::{Holds, PATIENCE};
 use crate::identity::{random, read_file, write_file};
-use crate::log::RaftLog;
 use crate::machine::snapshot_at;
+use crate::raft_log::RaftLog;
 use crate::shared::{Event, Shared};
 use crate::staging::{self, Staging, incoming, remove};
 use crate::types::{NodeId, Position, Types, Vote, lock};

@@ -13,7 +13,7 @@
 //! [`route`] maps shards to cores, and [`collect`] reads complete replies.
 
 pub mod collect;
-pub mod quota;
+pub mod disk_quota;
 pub mod route;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -32,7 +32,7 @@ use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::{CoreId, limits};
 
 use self::collect::Gathered;
-use self::quota::{Payments, Quota};
+use self::disk_quota::{Payments, Quota};
 
 /// How long a sender waits before it looks at a full ring again without having been told,
 /// nanoseconds.

@@ -11,12 +11,12 @@ use nodedb_types::Result;
 use tokio::time::Instant;
 
 use super::connection::Client;
+use super::data_types::streams::{self, Id, Reading, State};
 use super::keys::{Answer, Halt, Kind, fail};
 use super::multi_key::{self, ask_for};
 use super::reply::{Reply, Version};
 use super::request::Words;
 use super::shared::Shared;
-use super::streams::{self, Id, Reading, State};
 use super::waiters::Waiter;
 use super::words::{exact_integer, float, is, syntax};
 use super::{groups, large_streams, together};

@@ -8,12 +8,11 @@ use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::{Failure, SqlState, budget};
 use smallvec::{SmallVec, smallvec};
 
+use super::data_types::{bitmaps, hashes, hyperloglog, lists, sets, sorted_sets, streams, strings};
 use super::keys::{Answer, Halt, ITEMS, Keys, Kind, SCORES, is_shortened, place, wrong_type};
 use super::reply::{OK, Reply, Version};
 use super::words::Call;
-use super::{
-    bitmaps, generic, groups, hashes, hyperloglog, items, lists, sets, sorted, streams, strings,
-};
+use super::{generic, groups, items};
 
 /// A key operation, written as a function of the rows of one key.
 pub type Function = fn(&mut Keys<'_>, &Call) -> Answer;
@@ -179,12 +178,12 @@ pub static COMMANDS: &[Command] = &[
     one("xrange", -4, false, streams::range),
     one("xrevrange", -4, false, streams::range),
     one("xtrim", -4, true, streams::trim),
-    one("zadd", -4, true, sorted::add),
+    one("zadd", -4, true, sorted_sets::add),
     one("zcard", 2, false, |k, c| hashes::length(k, c, Kind::Sorted)),
     all("zcount", 4, false, Kind::Sorted, items::count_by_score),
-    one("zincrby", 4, true, sorted::increment),
+    one("zincrby", 4, true, sorted_sets::increment),
     all("zlexcount", 4, false, Kind::Sorted, items::count_by_name),
-    one("zmscore", -3, false, sorted::scores),
+    one("zmscore", -3, false, sorted_sets::scores),
     all("zpopmax", -2, true, Kind::Sorted, items::pop_greatest),
     all("zpopmin", -2, true, Kind::Sorted, items::pop_least),
     all("zrandmember", -2, false, Kind::Sorted, items::random),
@@ -198,7 +197,7 @@ pub static COMMANDS: &[Command] = &[
         items::range_by_score,
     ),
     all("zrank", 3, false, Kind::Sorted, items::rank),
-    one("zrem", -3, true, sorted::delete),
+    one("zrem", -3, true, sorted_sets::delete),
     all(
         "zremrangebylex",
         4,
@@ -243,7 +242,7 @@ pub static COMMANDS: &[Command] = &[
     ),
     all("zrevrank", 3, false, Kind::Sorted, items::rank_descending),
     all("zscan", -3, false, Kind::Sorted, items::scan),
-    one("zscore", 3, false, sorted::score),
+    one("zscore", 3, false, sorted_sets::score),
 ];
 
 /// The words that a core handles for a command that cannot be split. A longer one runs on another thread.

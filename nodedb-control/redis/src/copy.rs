@@ -3,13 +3,13 @@
 use bytes::Bytes;
 
 use super::connection::Client;
+use super::data_types::streams::{self, Range, decode_id, fields};
 use super::database::DATABASES;
 use super::groups::stream::Stream;
 use super::keys::{Answer, fail};
 use super::large_streams::id_word;
 use super::parts::ITEMS_MAX;
 use super::reply::{OK, Reply};
-use super::streams::{self, Range, decode_id, fields};
 use super::together::{ask, ask_all};
 use super::words::{integer, is, syntax};
 

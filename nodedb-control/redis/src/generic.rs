@@ -5,11 +5,11 @@ use bytes::Bytes;
 use nodedb_types::Value;
 
 use super::connection::Client;
+use super::data_types::strings::moment;
 use super::keys::{Answer, Entry, Halt, Keys, Kind, fail};
 use super::query::{Query, Table};
 use super::reply::Reply;
 use super::server::check_subcommand;
-use super::strings::moment;
 use super::together::ask_all;
 use super::words::{Call, exact_integer, integer, is, syntax};
 

@@ -6,7 +6,7 @@
 //! |---|---|
 //! | `key` | |
 //! | `type` | `string`, `hash`, `list`, `set`, `zset` or `stream` |
-//! | `value` | of a string; of a stream its [state](super::streams::State) |
+//! | `value` | of a string; of a stream its [state](super::data_types::streams::State) |
 //! | `id`, `length` | of the others: the name and the number of their items |
 //! | `first` | where a list begins; of a sorted set the members whose names are shortened |
 //! | `expires_at` | |

@@ -13,9 +13,9 @@ use nodedb_types::{Failure, Result, Value};
 
 use super::command::{Run, named};
 use super::connection::Client;
+use super::data_types::lists::Search;
 use super::items::Item;
 use super::keys::{Halt, Kind};
-use super::lists::Search;
 use super::multi_key::{Answer, ask_for};
 use super::parts::ITEMS_MAX;
 use super::query::{Query, Table};

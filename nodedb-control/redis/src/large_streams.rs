@@ -6,12 +6,12 @@ use futures::FutureExt;
 use nodedb_types::{Result, Value};
 
 use super::connection::Client;
+use super::data_types::streams::{Options, Range, decode_id, discard, id_text, shown};
 use super::items::Item;
 use super::keys::{Entry, Halt, Kind};
 use super::parts::ITEMS_MAX;
 use super::query::Query;
 use super::reply::Reply;
-use super::streams::{Options, Range, decode_id, discard, id_text, shown};
 use super::together;
 use super::words::is;
 

@@ -10,14 +10,13 @@
 //! | [`command`] | the table of commands on keys |
 //! | [`definition`] | the definitions of all commands, and `COMMAND` |
 //! | [`keys`] | the tables behind them, as commands see them |
-//! | `strings`, `hashes`, `lists`, `sets`, `sorted`, `streams`, `generic` | what these commands do, each as a key operation on a core |
+//! | `data_types`, `generic` | what these commands do, each as a key operation on a core |
 //! | `items` | commands on all items of a value |
 //! | `large` | the same where there are many, and long lists |
 //! | `pages` | scans and random items of a large value |
 //! | `ranks` | the same for sorted sets, by an index |
 //! | `large_streams` | the same for streams, by that index too |
 //! | [`groups`] | consumer groups of streams |
-//! | `bitmaps`, `hyperloglog`, `geo` | structures that are stored in strings and sorted sets |
 //! | [`script`] | Lua scripts |
 //! | `blocking`, [`waiters`] | commands that wait for a key |
 //! | [`pubsub`] | publish and subscribe |
@@ -32,25 +31,21 @@
 //! | [`connection`], `clients`, `server` | commands about the connection and the server |
 
 mod algebra;
-mod bitmaps;
 mod blocking;
 mod clients;
 pub mod collect;
 mod command;
 mod connection;
 mod copy;
+mod data_types;
 mod database;
 mod definition;
 mod generic;
-mod geo;
 mod groups;
-mod hashes;
-mod hyperloglog;
 mod items;
 mod keys;
 mod large;
 mod large_streams;
-mod lists;
 mod memory;
 pub mod multi_key;
 mod notify;
@@ -65,12 +60,8 @@ mod request;
 pub mod scan;
 mod script;
 mod server;
-mod sets;
 mod shared;
 mod sort;
-mod sorted;
-mod streams;
-mod strings;
 mod subsequence;
 mod together;
 pub mod waiters;

@@ -8,12 +8,11 @@ use nodedb_types::Result;
 use super::algebra::Operation;
 use super::command::number;
 use super::connection::Client;
+use super::data_types::{bitmaps, geo, hyperloglog};
 use super::reply::{Reply, header};
 use super::together::{Steps, steps};
 use super::words::is;
-use super::{
-    algebra, bitmaps, copy, generic, geo, groups, hyperloglog, payload, sort, subsequence,
-};
+use super::{algebra, copy, generic, groups, payload, sort, subsequence};
 
 /// The definition of a multi-key command: its name, its arity, whether it writes, and its implementation.
 pub type MultiKeyCommand = (&'static str, i32, bool, Steps);

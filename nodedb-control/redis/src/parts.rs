@@ -7,8 +7,9 @@ use nodedb_types::{Failure, Result};
 
 use super::command::number;
 use super::connection::Client;
+use super::data_types::sorted_sets;
 use super::reply::{Reply, joined};
-use super::{sorted, together};
+use super::together;
 
 /// The maximum number of items per part when a long Redis command is split into parts.
 pub const ITEMS_MAX: usize = 512;
@@ -34,7 +35,7 @@ fn form(words: &[Bytes]) -> Option<(usize, usize, Whole)> {
         b"hmset" => (2, 2, Whole::Last),
         b"hmget" | b"smismember" | b"zmscore" => (2, 1, Whole::Array),
         b"lpush" | b"lpushx" | b"rpush" | b"rpushx" => (2, 1, Whole::Last),
-        b"zadd" => (2 + sorted::options_of(&words[2..]), 2, Whole::Sum),
+        b"zadd" => (2 + sorted_sets::options_of(&words[2..]), 2, Whole::Sum),
         _ => return None,
     })
 }

@@ -93,8 +93,8 @@ pub(super) async fn begin_at_commit(session: &mut Session) -> Result<()> {
     Ok(())
 }
 
-/// Whether the next autocommit write must be wrapped in a transaction, so that [`Session::before_commit`] runs the `ON
-/// COMMIT` actions.
+/// Whether the next autocommit write must be wrapped in a transaction, so that [`before_commit`] runs the `ON COMMIT`
+/// actions.
 pub(super) fn watches_commits(session: &Session) -> bool {
     session.at_commit && !session.is_in_transaction()
 }

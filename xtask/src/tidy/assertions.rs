@@ -10,7 +10,7 @@ use super::tree::Tree;
 /// where much of the code handles input from clients or other nodes, which must not be asserted on.
 const FOLDERS: &[(&str, usize)] = &[
     ("nodedb-cluster/src/", 5),
-    ("nodedb-cluster/src/log/", 8),
+    ("nodedb-cluster/src/raft_log/", 8),
     ("nodedb-control/transaction/src/transaction/", 3),
     ("nodedb-data/src/backup/", 8),
     ("nodedb-data/src/core/replica/", 8),

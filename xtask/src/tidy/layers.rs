@@ -31,7 +31,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cluster",
-        "lag version link watch types catch_up identity log wire pool staging raft check driver transport \
+        "lag version link watch types catch_up identity raft_log wire pool staging raft check driver transport \
          monitor serve node admin",
     ),
     ("nodedb-control", "session worker"),
@@ -49,7 +49,7 @@ const ORDERS: &[(&str, &str)] = &[
         "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
          shard backup salvage emit set core",
     ),
-    ("nodedb-control/dispatch", "collect route quota"),
+    ("nodedb-control/dispatch", "collect route disk_quota"),
     (
         "nodedb-event",
         "bus log retry schedule scheduler webhook watch shared feed live stream plane",

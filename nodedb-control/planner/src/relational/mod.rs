@@ -7,7 +7,7 @@
 //!    is refused for its shape. [`guards`] keep excluded rows from expressions that can fail.
 //! 3. [`set_operations`]: set operations and `DISTINCT ON` in terms of other operators; [`operands`]: what
 //!    groupings and windows evaluate for which rows.
-//! 4. [`pushdown`]: conditions move down, inner joins get their [`order`] by [`size`]. A graph pattern's
+//! 4. [`pushdown`]: conditions move down, inner joins get their [`join_order`] by [`size`]. A graph pattern's
 //!    [`walk`] gets the vertices to start from.
 //! 5. [`calls`]: calls of routines move into projections and filters.
 //!
@@ -27,11 +27,11 @@ pub mod fail_closed;
 mod flatten;
 mod graph;
 mod guards;
+mod join_order;
 mod late;
 mod limits;
 pub mod membership;
 mod operands;
-mod order;
 mod pull;
 pub mod pushdown;
 mod raising;

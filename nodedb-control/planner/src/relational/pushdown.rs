@@ -7,7 +7,7 @@
 //! security barrier. A condition that can raise a data error stays in the join of its subquery, or above a guard
 //! ([`super::guards`]).
 //!
-//! Neighbouring inner joins are taken apart and put together by [`super::order`].
+//! Neighbouring inner joins are taken apart and put together by [`super::join_order`].
 
 use std::slice::from_ref;
 
@@ -17,7 +17,7 @@ use nodedb_expr::rel::{JoinKind, Rel};
 use super::fail_closed::reads_safe_columns;
 use super::graph::{Columns, Graph, Named, column, filter, join, one_row, substituted, visible};
 use super::raising::raises_on;
-use super::{buckets, constants, order, walk};
+use super::{buckets, constants, join_order, walk};
 
 pub(super) fn conditions(graph: &mut Graph) {
     for part in 0..graph.parts.len() {
@@ -417,7 +417,7 @@ fn inner(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
         placed.push(push_down(graph, relation, own));
     }
     let placed = walk::seed(graph, placed, &mut terms);
-    filter(order::joins(graph, placed, terms), volatile)
+    filter(join_order::joins(graph, placed, terms), volatile)
 }
 
 /// What an OR over several relations says of one: `(a AND x) OR (b AND y)` implies `a OR b`. Terms that may

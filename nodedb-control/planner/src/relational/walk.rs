@@ -15,7 +15,7 @@ use nodedb_expr::rel::walk::{Seed, Walk, WalkEnd};
 use nodedb_expr::rel::{JoinKind, Rel};
 
 use super::graph::{Graph, Named, any_scan, filter, join, kept, one_row, visible};
-use super::{Wanted, of_inputs, order};
+use super::{Wanted, join_order, of_inputs};
 
 /// The second end is read first, too, if it has no more rows than this, or than [`SECOND_END_FACTOR`] times the first.
 const SECOND_END_ROWS: f64 = 1000.0;
@@ -165,7 +165,7 @@ impl Joins<'_> {
         let terms = terms.filter(|(_, of)| of.is_subset(&members));
         let terms = terms.map(|(term, _)| term.clone()).collect();
         let copies = members.iter().map(|at| self.relations[*at].clone());
-        let joined = order::joins(self.graph, copies.collect(), terms);
+        let joined = join_order::joins(self.graph, copies.collect(), terms);
         let mut rows = self.graph.size(&joined);
         if rows > 2.0 * size(&own) {
             (members, rows) = (BTreeSet::from([own]), size(&own));
@@ -199,7 +199,7 @@ impl Joins<'_> {
         let members = candidate.members.iter().rev();
         let members: Vec<Rel> = members.map(|at| self.relations.remove(*at)).collect();
         let terms = self.terms_of(&members);
-        let joined = order::joins(self.graph, members, terms);
+        let joined = join_order::joins(self.graph, members, terms);
         let part = self.graph.share_planned(joined);
         let rows = self.graph.read(part);
         let (mut keys, mut expressions) = ([Vec::new(), Vec::new()], Vec::new());

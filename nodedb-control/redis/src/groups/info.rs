@@ -8,10 +8,10 @@ use super::no_group;
 use super::records::{Consumer, Group, Pending, starting_with};
 use super::stream::{ALL, Stream};
 use crate::connection::Client;
+use crate::data_types::streams::{Id, Range, id_text, shown, shown_entry};
 use crate::keys::{Answer, Halt, fail};
 use crate::reply::Reply;
 use crate::server::{check_subcommand, unknown_part};
-use crate::streams::{Id, Range, id_text, shown, shown_entry};
 use crate::words::{integer, is};
 
 /// The entries that `XINFO STREAM … FULL` shows of each list, unless it has a `COUNT`.

@@ -24,8 +24,8 @@ use super::keys::{Answer, Halt, fail, fail_with};
 use super::parts::ITEMS_MAX;
 use super::reply::{OK, Reply};
 use super::server::{check_subcommand, unknown_part};
-use super::streams::{self, Id, Range, Reading, State, decode_id, id_text, parse_id};
 use super::words::{integer, is, syntax};
+use crate::data_types::streams::{self, Id, Range, Reading, State, decode_id, id_text, parse_id};
 
 fn no_group<T>(key: &[u8], group: &[u8]) -> Answer<T> {
     let [key, group] = [key, group].map(String::from_utf8_lossy);

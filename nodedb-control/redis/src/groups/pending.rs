@@ -8,10 +8,10 @@ use super::open;
 use super::records::{Group, Pending};
 use super::stream::{ALL, Stream};
 use crate::connection::Client;
+use crate::data_types::streams::{Id, id_text, parse_end, parse_id, parse_start, shown_entry};
 use crate::items::Item;
 use crate::keys::{Answer, fail, fail_with};
 use crate::reply::Reply;
-use crate::streams::{Id, id_text, parse_end, parse_id, parse_start, shown_entry};
 use crate::words::{exact_integer, integer, is, syntax};
 
 /// Pending entries that one query reads while they are filtered.

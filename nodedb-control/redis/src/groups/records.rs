@@ -16,9 +16,9 @@ use std::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 
+use crate::data_types::streams::{Id, decode_id, field, parse_id};
 use crate::keys::{Answer, ITEMS, Keys, Kind};
 use crate::reply::{OK, Reply};
-use crate::streams::{Id, decode_id, field, parse_id};
 use crate::words::Call;
 
 /// A range of the names of records.

@@ -12,12 +12,12 @@ use nodedb_types::Value;
 
 use super::records::{self, Consumer, Group, Names, Pending, starting_with};
 use crate::connection::Client;
+use crate::data_types::streams::{self, Id, Range, State, decode_id};
 use crate::items::Item;
 use crate::keys::{Answer, Entry, Halt, Kind, wrong_type};
 use crate::large_streams;
 use crate::parts::ITEMS_MAX;
 use crate::query::{Query, Table};
-use crate::streams::{self, Id, Range, State, decode_id};
 
 /// All ids of entries.
 pub const ALL: RangeInclusive<Id> = 0..=Id::MAX;

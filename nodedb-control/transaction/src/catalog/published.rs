@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Snapshot;
-use nodedb_dispatch::quota::{Limit, Quota};
+use nodedb_dispatch::disk_quota::{Limit, Quota};
 
 /// The newest catalog snapshot of one database.
 #[derive(Debug)]

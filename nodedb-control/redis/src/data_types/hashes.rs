@@ -1,9 +1,9 @@
 //! Commands on the fields of a hash.
 
-use super::keys::{Answer, Entry, ITEMS, Keys, Kind, SCORES, fail, is_shortened};
-use super::reply::{OK, Reply};
-use super::strings::sum;
-use super::words::Call;
+use crate::data_types::strings::sum;
+use crate::keys::{Answer, Entry, ITEMS, Keys, Kind, SCORES, fail, is_shortened};
+use crate::reply::{OK, Reply};
+use crate::words::Call;
 
 /// The hash, or a new one.
 fn make(keys: &mut Keys<'_>, call: &Call) -> Answer<Entry> {
@@ -16,7 +16,7 @@ fn put_all(keys: &mut Keys<'_>, call: &Call) -> Answer<i64> {
     if !call.len().is_multiple_of(2) {
         let name = String::from_utf8_lossy(call.word(0)).to_lowercase();
         let text = format!("ERR wrong number of arguments for '{name}' command");
-        return Err(super::keys::Halt::Error(Reply::error(text)));
+        return Err(crate::keys::Halt::Error(Reply::error(text)));
     }
     let mut entry = make(keys, call)?;
     let name = call.word(1);
@@ -129,7 +129,7 @@ pub fn increment(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let by = call.integer(3)?;
     let entry = make(keys, call)?;
     let value = keys.item(call.word(1), entry.id, call.word(2))?;
-    let value = match value.as_deref().map(super::words::exact_integer) {
+    let value = match value.as_deref().map(crate::words::exact_integer) {
         None => 0,
         Some(Some(value)) => value,
         Some(None) => return fail("ERR hash value is not an integer"),
@@ -146,7 +146,7 @@ pub fn increment_by_float(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let entry = make(keys, call)?;
     let value = keys.item(call.word(1), entry.id, call.word(2))?;
     let value = value.unwrap_or_else(|| b"0".to_vec());
-    if super::words::float(&value).is_none() {
+    if crate::words::float(&value).is_none() {
         return fail("ERR hash value is not a float");
     }
     let sum = sum(&value, call.word(3))?;

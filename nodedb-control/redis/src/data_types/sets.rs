@@ -1,9 +1,9 @@
 //! Commands on single members of a set.
 
-use super::hashes::remove;
-use super::keys::{Answer, ITEMS, Keys, Kind};
-use super::reply::Reply;
-use super::words::Call;
+use crate::data_types::hashes::remove;
+use crate::keys::{Answer, ITEMS, Keys, Kind};
+use crate::reply::Reply;
+use crate::words::Call;
 
 pub fn add(keys: &mut Keys<'_>, call: &Call) -> Answer {
     let name = call.word(1);

@@ -6,10 +6,10 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::keys::{Answer, Entry, Halt, ITEMS, Keys, Kind, fail, position};
-use super::parts::ITEMS_MAX;
-use super::reply::{OK, Reply};
-use super::words::{Call, exact_integer, integer, is, range, syntax};
+use crate::keys::{Answer, Entry, Halt, ITEMS, Keys, Kind, fail, position};
+use crate::parts::ITEMS_MAX;
+use crate::reply::{OK, Reply};
+use crate::words::{Call, exact_integer, integer, is, range, syntax};
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum End {

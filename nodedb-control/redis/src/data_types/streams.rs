@@ -2,18 +2,18 @@
 //!
 //! An entry is an item. Its name is its id in 16 big-endian bytes, so items are ordered by id. Its value is its fields
 //! and values as a RESP array. The key's row holds the [`State`], and stays when the stream is empty.
-//! Ranges and trimming list the items of a short stream. For a long one they are left to [`super::large_streams`].
+//! Ranges and trimming list the items of a short stream. For a long one they are left to [`crate::large_streams`].
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::items::Item;
-use super::keys::{Answer, Entry, Halt, Keys, Kind, SCORES, fail, fail_with};
-use super::multi_key;
-use super::reply::{OK, Reply, Version};
-use super::words::{Call, exact_integer, integer, is, syntax};
+use crate::items::Item;
+use crate::keys::{Answer, Entry, Halt, Keys, Kind, SCORES, fail, fail_with};
+use crate::multi_key;
+use crate::reply::{OK, Reply, Version};
+use crate::words::{Call, exact_integer, integer, is, syntax};
 
 /// The id of a stream entry: milliseconds in the high 64 bits, and the sequence number in the low 64 bits.
 pub type Id = u128;

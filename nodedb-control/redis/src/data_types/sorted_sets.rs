@@ -2,10 +2,10 @@
 
 use bytes::Bytes;
 
-use super::hashes::remove;
-use super::keys::{Answer, Entry, Keys, Kind, SCORES, fail, is_shortened};
-use super::reply::Reply;
-use super::words::{Call, float, is, syntax};
+use crate::data_types::hashes::remove;
+use crate::keys::{Answer, Entry, Keys, Kind, SCORES, fail, is_shortened};
+use crate::reply::Reply;
+use crate::words::{Call, float, is, syntax};
 
 /// What `ZADD` does with a member that is there, or not there.
 #[derive(Default)]

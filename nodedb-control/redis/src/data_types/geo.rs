@@ -8,12 +8,12 @@ use std::f64::consts::FRAC_PI_2;
 use bytes::Bytes;
 use nodedb_types::budget;
 
-use super::algebra::{Scored, scored, store};
-use super::connection::Client;
-use super::keys::{Answer, fail, fail_with};
-use super::reply::{Reply, Version};
-use super::together::{ask, ask_all};
-use super::words::{exact_integer, float, integer, is, syntax};
+use crate::algebra::{Scored, scored, store};
+use crate::connection::Client;
+use crate::keys::{Answer, fail, fail_with};
+use crate::reply::{Reply, Version};
+use crate::together::{ask, ask_all};
+use crate::words::{exact_integer, float, integer, is, syntax};
 
 const BITS: u32 = 26;
 /// The limit of the Web Mercator projection, in degrees.

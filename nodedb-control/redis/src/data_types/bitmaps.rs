@@ -5,12 +5,12 @@ use std::ops::Range;
 use bytes::Bytes;
 use nodedb_types::budget;
 
-use super::connection::Client;
-use super::keys::{Answer, Entry, Keys, Kind, fail};
-use super::reply::Reply;
-use super::strings::{OFFSET_MAX, grow};
-use super::together::{ask, ask_all};
-use super::words::{Call, exact_integer, integer, is, syntax};
+use crate::connection::Client;
+use crate::data_types::strings::{OFFSET_MAX, grow};
+use crate::keys::{Answer, Entry, Keys, Kind, fail};
+use crate::reply::Reply;
+use crate::together::{ask, ask_all};
+use crate::words::{Call, exact_integer, integer, is, syntax};
 
 /// The bits of `value` that the words `start [end [BYTE|BIT]]` select.
 fn selected(value: &[u8], words: &[Bytes]) -> Answer<Range<usize>> {

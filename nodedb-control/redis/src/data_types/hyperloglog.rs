@@ -14,11 +14,11 @@
 use bytes::Bytes;
 use nodedb_types::budget;
 
-use super::connection::Client;
-use super::keys::{Answer, Entry, Keys, Kind, fail};
-use super::reply::{OK, Reply};
-use super::together::{ask, ask_all};
-use super::words::Call;
+use crate::connection::Client;
+use crate::keys::{Answer, Entry, Keys, Kind, fail};
+use crate::reply::{OK, Reply};
+use crate::together::{ask, ask_all};
+use crate::words::Call;
 
 const INDEX_BITS: u32 = 14;
 const REGISTERS: usize = 1 << INDEX_BITS;

@@ -1,8 +1,8 @@
 //! Commands on strings.
 
-use super::keys::{Answer, Entry, Keys, Kind, fail, wrong_type};
-use super::reply::{OK, Reply, put_integer, shown};
-use super::words::{Call, float, integer, is, syntax};
+use crate::keys::{Answer, Entry, Keys, Kind, fail, wrong_type};
+use crate::reply::{OK, Reply, put_integer, shown};
+use crate::words::{Call, float, integer, is, syntax};
 
 /// Bits and bytes beyond this are in no value: a value fits a row.
 pub const OFFSET_MAX: i64 = 512 << 20;
@@ -30,7 +30,7 @@ pub fn moment(call: &Call, at: usize, unit: i64, now_ms: Option<i64>) -> Answer<
 fn invalid_expiry<T>(call: &Call) -> Answer<T> {
     let name = String::from_utf8_lossy(call.word(0)).to_lowercase();
     let text = format!("ERR invalid expire time in '{name}' command");
-    Err(super::keys::Halt::Error(Reply::error(text)))
+    Err(crate::keys::Halt::Error(Reply::error(text)))
 }
 
 /// Reads `EX`, `PX`, `EXAT` or `PXAT` with its value; `None` for another word.
