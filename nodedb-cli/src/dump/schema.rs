@@ -381,16 +381,22 @@ impl Definitions {
             |row: &Row, tables: &[usize]| tables.iter().all(|at| !left.contains(row.text(*at)));
         self.constraints.retain(|c| is_kept(c, &[0, 5]));
         let is_btree = |index: &Row| index.text(2).contains(" USING btree ");
-        // There a field of a document is no name.
-        let engines = self.engines.iter().filter(|e| e.text(1) == "document");
-        let documents: BTreeSet<&str> = engines.map(|e| e.text(0)).collect();
-        let tables = self.tables.iter();
-        let tables = tables.filter(|table| documents.contains(table.text(1)));
-        let documents: BTreeSet<&str> = tables.map(|table| table.text(0)).collect();
-        let is_of_fields =
-            |index: &Row| documents.contains(index.text(0)) && index.text(2).contains("((");
+        // PostgreSQL would take the name of a document's field for that of a column.
+        let engines = self.engines.iter();
+        let documents = engines.filter(|e| e.text(1).contains("engine = 'document'"));
+        let documents: BTreeSet<&str> = documents.map(|e| e.text(0)).collect();
+        let may_name_fields = |index: &Row| {
+            documents.contains(index.text(0))
+                && index
+                    .text(2)
+                    .rsplit_once(" USING btree (")
+                    .is_some_and(|(_, keys)| keys.contains('(') || keys.contains(" WHERE "))
+        };
         self.indexes.retain(|index| {
-            is_kept(index, &[0]) && is_btree(index) && !is_of_fields(index) && !is_over_tiles(index)
+            is_kept(index, &[0])
+                && is_btree(index)
+                && !may_name_fields(index)
+                && !is_over_tiles(index)
         });
         self.sequences
             .retain(|s| s.text(10) != "i" || is_kept(s, &[8]));

@@ -103,6 +103,34 @@ pub fn ndb(server: &Server, command: &str, file: &Path) -> Output {
 }
 
 #[tokio::test]
+async fn a_dump_for_postgres_has_no_index_on_the_fields_of_documents() {
+    let folder = Folder::new("dump-fields");
+    let server = Server::start(
+        folder.path(),
+        Start {
+            cores: 1,
+            io: "auto",
+        },
+    );
+    let sql = "CREATE TABLE d (id int PRIMARY KEY, n int) WITH (engine = 'document');
+        CREATE INDEX of_column ON d (n);
+        CREATE INDEX of_field ON d (n, year);
+        CREATE INDEX of_field_in_call ON d (lower(title));
+        CREATE TABLE strict (n int);
+        CREATE INDEX of_expression ON strict ((n + 1))";
+    server.connect().await.batch_execute(sql).await.expect(sql);
+    let url = format!("postgres://test@{}/nodedb", server.pg);
+    let mut ndb = Command::new(env!("CARGO_BIN_EXE_ndb"));
+    let dump = ndb.args(["dump", "--postgres", "--url", &url]).output();
+    let dump = text(&dump.expect("it runs").stdout);
+    assert!(
+        dump.contains("of_column") && dump.contains("of_expression"),
+        "{dump}"
+    );
+    assert!(!dump.contains("of_field"), "{dump}");
+}
+
+#[tokio::test]
 async fn a_dump_is_loaded_to_the_last_byte() {
     let folder = Folder::new("dump");
     let start = |name: &str, cores| {
