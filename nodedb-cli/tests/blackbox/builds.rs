@@ -9,8 +9,7 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 
 use crate::server::{Folder, Server, Start};
 
-/// So many rows of so many words that their index takes a while.
-const ROWS: u32 = 8_000;
+/// The words of a row. There are so many that the index takes a while.
 const WORDS: u32 = 300;
 const CREATE: &str = "CREATE INDEX v_s ON v USING fulltext (s) WITH (analyzer = 'english')";
 const FIND: &str = "SELECT id FROM v WHERE text_match(v, 'memory w9')";
@@ -135,7 +134,8 @@ fn a_build_that_is_stopped_leaves_nothing() {
             .expect("creates");
         builder
             .batch_execute(&format!(
-                "INSERT INTO v SELECT x, repeat('memories of w' || x || ' ', {WORDS}) FROM generate_series(1, {ROWS}) AS g (x)"
+                "INSERT INTO v SELECT x, repeat('memories of w' || x || ' ', {WORDS}) FROM generate_series(1, {}) AS g (x)",
+                nodedb_testing::by_level(2_000, 8_000)
             ))
             .await
             .expect("inserts");

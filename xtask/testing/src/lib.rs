@@ -1,7 +1,7 @@
 //! The test level, the suites of other projects, and the record of skipped tests. Only a dev-dependency.
 //!
 //! `cargo test --workspace` runs the quick level: every kind of test, with fewer random cases,
-//! crash points and kills. `NODEDB_TEST_LEVEL=full` runs everything, and `.ci/run` sets it.
+//! crash points and kills. `NODEDB_TEST_LEVEL=full` runs everything, and `.ci/run all` sets it.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -24,6 +24,11 @@ pub fn by_level<T>(quick: T, full: T) -> T {
 /// Returns how many random test cases to run. A full test run uses `full` cases, and a quick run uses an eighth.
 pub fn cases(full: u32) -> u32 {
     by_level(full.div_ceil(8), full)
+}
+
+/// Returns the cases that a slow test runs: all in a full test run, and every fourth in a quick one, from the first on.
+pub fn sample<T>(cases: impl IntoIterator<Item = T>) -> impl Iterator<Item = T> {
+    cases.into_iter().step_by(by_level(4, 1))
 }
 
 /// Returns the numbers of data plane cores to run a slow test with: 2 in a quick test run, and 1, 2 and 4 in a full

@@ -166,7 +166,7 @@ fn what_an_snapshot_shared_is_freed_after_it() {
 /// A large row that is half inserted or half deleted at the snapshot is neither lost nor left over.
 #[test]
 fn a_large_row_may_be_under_way() {
-    for steps in [0u32, 1, 5, 40, 200] {
+    for steps in nodedb_testing::sample([5u32, 0, 1, 40, 200]) {
         for removes in [false, true] {
             let mut index = open(true, Limits::default());
             let mut model = Model::new();

@@ -144,7 +144,7 @@ impl Model {
 
 #[test]
 fn walks_find_the_nearest_rows_by_every_metric() {
-    for metric in Metric::ALL {
+    for metric in nodedb_testing::sample(Metric::ALL) {
         let mut model = Model::new(metric, testing::resident_pages());
         model.fill(1700);
         model.check();

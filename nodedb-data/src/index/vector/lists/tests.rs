@@ -208,23 +208,30 @@ fn estimates_have_the_expected_error() {
     }
 }
 
+/// Each distribution under each metric, or at the quick level a sample of these pairs.
+fn with_metrics(distributions: &[Distribution]) -> impl Iterator<Item = (Metric, Distribution)> {
+    let metrics = [Metric::L2, Metric::Cosine, Metric::NegativeInner];
+    let pairs = distributions
+        .iter()
+        .flat_map(move |own| metrics.map(|metric| (metric, *own)));
+    nodedb_testing::sample(pairs)
+}
+
 #[test]
 fn searches_find_the_nearest_rows_of_hard_distributions() {
     let distributions: [Distribution; 5] = [uniform, clustered, far, duplicated, extreme];
-    for metric in [Metric::L2, Metric::Cosine, Metric::NegativeInner] {
-        for (at, distribution) in distributions.into_iter().enumerate() {
-            let model = Model::new(metric, testing::resident_pages(), distribution);
-            assert!(model.is_consistent());
-            // The second filter leaves out whole clusters.
-            for modulus in [1, 31, 29] {
-                let allowed = model.all().iter().filter(|id| id % modulus < 9).collect();
-                for (search, least) in [(Search::with_ef(40), 0.93), (Search::Sample, 1.0)] {
-                    let recall = model.recall(distribution, &allowed, &search);
-                    assert!(
-                        recall >= least,
-                        "{metric:?} {at} {modulus} {search:?}: {recall}"
-                    );
-                }
+    for (at, (metric, distribution)) in with_metrics(&distributions).enumerate() {
+        let model = Model::new(metric, testing::resident_pages(), distribution);
+        assert!(model.is_consistent());
+        // The second filter leaves out whole clusters.
+        for modulus in [1, 31, 29] {
+            let allowed = model.all().iter().filter(|id| id % modulus < 9).collect();
+            for (search, least) in [(Search::with_ef(40), 0.93), (Search::Sample, 1.0)] {
+                let recall = model.recall(distribution, &allowed, &search);
+                assert!(
+                    recall >= least,
+                    "{metric:?} {at} {modulus} {search:?}: {recall}"
+                );
             }
         }
     }
@@ -329,10 +336,7 @@ fn a_load_that_outruns_the_training_gets_lists_for_all_its_rows() {
 #[test]
 fn deferred_scores_enclose_the_nearest_rows() {
     let distributions: [Distribution; 4] = [clustered, far, duplicated, extreme];
-    for (metric, distribution) in [Metric::L2, Metric::Cosine, Metric::NegativeInner]
-        .into_iter()
-        .flat_map(|metric| distributions.map(|own| (metric, own)))
-    {
+    for (metric, distribution) in with_metrics(&distributions) {
         let (model, query) = (
             Model::new(metric, testing::resident_pages(), distribution),
             distribution(100_010),
