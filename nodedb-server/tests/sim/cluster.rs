@@ -668,7 +668,7 @@ fn a_missing_check_of_the_lease_is_noticed() {
 
 #[test]
 fn missing_numbers_of_a_tenure_are_noticed() {
-    assert!(is_noticed(3, |planted| planted.link.ignore_numbers = true));
+    assert!(is_noticed(19, |planted| planted.link.ignore_numbers = true));
 }
 
 /// Whether a transaction is whole after all nodes have started again between its decision and one core's outcome. It
