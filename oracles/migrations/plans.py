@@ -102,6 +102,12 @@ def check(node, _):
             database.schema("apply", wanted)
         losses = sorted(step["loss"] for step in database.schema("plan", table) if step["loss"])
         expect(losses, ["public.p", "public.p", "public.p.phone"], "lost protections")
+        permissive = protected.replace("AS RESTRICTIVE ", "").replace("owner = auth.uid()", "phone <> ' AS RESTRICTIVE '")
+        expect(any(step["loss"] for step in database.schema("plan", permissive)), True, "a policy becomes permissive")
+    with Database(node) as database:
+        database.must("CREATE TABLE t (a int)")
+        plan = database.schema("plan", 'CREATE TABLE t (a int, "see ndb_migrations.x" int)')
+        expect(len(plan), 1, "a column whose name mentions the ledger")
 
 
 def check_owner(node, _):

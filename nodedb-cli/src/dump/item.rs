@@ -115,9 +115,13 @@ impl Item {
     /// Whether roles would see more without it: row-level security, a restrictive policy or a mask.
     pub fn hides_data(&self) -> bool {
         let removal = self.removal.as_deref().unwrap_or_default();
+        let after_as = crate::split::words(&self.sql)
+            .skip_while(|word| !word.is("AS"))
+            .nth(1);
         removal.ends_with(" ROW LEVEL SECURITY")
             || removal.ends_with(" DROP MASK")
-            || removal.starts_with("DROP POLICY ") && self.sql.contains(" AS RESTRICTIVE ")
+            || removal.starts_with("DROP POLICY ")
+                && after_as.is_some_and(|word| word.is("RESTRICTIVE"))
     }
 
     pub fn new(kind: Kind, key: &str, sql: &str) -> Item {

@@ -92,6 +92,8 @@ impl<'a> Counter<'a> {
         }
         let mut routines =
             BTreeSet::from_iter(catalog.of_kind(Kind::Routine).map(|own| bare(&own.name)));
+        // These run a text as a query.
+        routines.extend(["ts_rewrite", "ts_stat", "ts_stat_vectors"].map(String::from));
         if catalog
             .of_kind(Kind::DomainRule)
             .any(|rule| !identifiers(&rule.body).is_disjoint(&routines))

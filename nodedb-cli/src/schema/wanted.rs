@@ -45,14 +45,15 @@ async fn check_readable(client: &Client) -> Result<()> {
 /// Keeps the items that a plan may change. The ledger of migrations is not among them, and the owner of `public` comes with
 /// the database. The privileges and the comment of `public` count only for its owner, who can change them.
 fn comparable(all: Catalog, owns_public: bool) -> Catalog {
-    let (schema, inside) = (
-        format!("SCHEMA {}", ledger::SCHEMA),
-        format!("{}.", ledger::SCHEMA),
-    );
     let is_of_ledger = |key: &str| {
-        key.ends_with(&schema)
-            || key.contains(&format!("{schema} "))
-            || key.split(' ').any(|name| name.starts_with(&inside))
+        let words = Vec::from_iter(
+            [""].into_iter()
+                .chain(crate::split::words(key).map(|own| own.text))
+                .chain([""]),
+        );
+        words.windows(3).any(|own| {
+            own[1] == ledger::SCHEMA && (own[0] == "SCHEMA" || own[0] != "." && own[2] == ".")
+        })
     };
     let mut items = all.items;
     items.retain(|item| !is_of_ledger(&item.key) && item.key != "OWNER ON SCHEMA public");
