@@ -4,6 +4,8 @@
 //! Otherwise `REVOKE ALL` takes a default privilege away, and `GRANT` adds one. The removal of an item revokes its grants. If
 //! a default was taken, that leaves an item with only the `REVOKE`, whose removal gives the default back.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context, Result};
 use nodedb_types::access::{Access, Grant, ObjectKind, Privileges};
 use nodedb_types::acl::{self, AclItem};
@@ -56,9 +58,9 @@ const GUARDED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.rel
 const MASKS: &str = "SELECT quote_ident(m.schema_name) || '.' || quote_ident(m.table_name), quote_ident(m.column_name), \
      m.expression FROM ndb_masks m JOIN pg_class c ON c.oid = m.relid \
      WHERE NOT m.is_derived AND NOT c.relispartition AND c.relpersistence <> 't' ORDER BY c.oid, 2";
-/// Tables with row-level security or masks.
-const PROTECTED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
-     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+/// Tables with row-level security or masks, whether it is enabled, and whether it is forced.
+const PROTECTED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relrowsecurity, \
+     c.relforcerowsecurity FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
      WHERE c.relrowsecurity OR c.oid IN (SELECT relid FROM ndb_masks)";
 /// Tables whose writes are in the audit log.
 const AUDITED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname) \
@@ -178,28 +180,52 @@ fn for_target(query: &str, dump: &Dump) -> String {
 /// Writes the owners and privileges of schemas and tables once more, for the part of the dump before the rows. During a load,
 /// the routines of a table's constraints, generated columns and indexes run as its owner (S3).
 ///
-/// Policies and masks follow the rows, so a table that has them gets no privileges yet (S1).
+/// Policies and masks follow the rows, so a table that has them gets no privileges yet (S1). If another role has tables too,
+/// it gets row-level security, which without policies hides all rows from that role's routines. Returns the statements that
+/// undo this for tables with only masks.
 pub async fn write_early(
     client: &Client,
     dump: &Dump,
     has: impl Fn(&str) -> bool,
     out: &mut Script,
-) -> Result<()> {
+) -> Result<Script> {
+    let mut later: Script = Script::default();
     let relations = ask(client, &for_target(RELATIONS, dump)).await?;
     let is_table = |r: &&Row| matches!(r.text(0), "r" | "p") && has(r.text(1));
-    let mut tables: Vec<&Row> = relations.iter().filter(is_table).collect();
-    if dump.no_owner || tables.iter().all(|table| table.text(2) == OWNER) {
-        return Ok(());
+    let tables: Vec<&Row> = relations.iter().filter(is_table).collect();
+    let owners = BTreeSet::from_iter(
+        tables
+            .iter()
+            .map(|own| own.text(2))
+            .filter(|own| *own != OWNER),
+    );
+    if dump.no_owner || owners.is_empty() {
+        return Ok(later);
     }
     let schemas = ask(client, SCHEMAS).await?;
     write_owners(&schemas, &tables, dump, out)?;
-    if dump.no_privileges {
-        return Ok(());
+    let (protected, mut open) = (ask(client, PROTECTED).await?, Vec::new());
+    for table in tables {
+        let name = table.text(1);
+        let alter = |verb| format!("ALTER TABLE {name} {verb} ROW LEVEL SECURITY");
+        match protected.iter().find(|own| own.text(0) == name) {
+            None => open.push(table),
+            Some(_) if owners.iter().all(|own| *own == table.text(2)) => {}
+            Some(security) => {
+                out.command(Gap::Before, &alter("ENABLE"))?;
+                if security.text(1) != "t" {
+                    later.command(Gap::Before, &alter("DISABLE"))?;
+                } else if security.text(2) == "t" {
+                    out.command(Gap::Before, &alter("FORCE"))?;
+                }
+            }
+        }
     }
-    write_schemas(&schemas, out)?;
-    let protected = ask(client, PROTECTED).await?;
-    tables.retain(|table| protected.iter().all(|own| own.text(0) != table.text(1)));
-    write_relations(&tables, out)
+    if !dump.no_privileges {
+        write_schemas(&schemas, out)?;
+        write_relations(&open, out)?;
+    }
+    Ok(later)
 }
 
 fn write_relations(relations: &[&Row], out: &mut Script) -> Result<()> {

@@ -36,8 +36,9 @@ pub struct Routines {
 /// Whether SQL may call a routine. It is enough that its name stands before a parenthesis, or ends a string such as
 /// `'f'::regproc`.
 fn may_call(sql: &str, routine: &Row) -> bool {
-    let name = routine.text(2).trim_matches('"').to_lowercase();
-    let sql = sql.to_lowercase();
+    // `str::to_lowercase` would depend on what follows a sigma.
+    let lower = |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase));
+    let (name, sql) = (lower(routine.text(2).trim_matches('"')), lower(sql));
     sql.match_indices(&name).any(|(at, _)| {
         let is_in_word = sql[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
         let after = sql[at + name.len()..].trim_start_matches(['"', ' ']);
@@ -85,11 +86,6 @@ impl Routines {
     /// Whether an expression may call a routine that has not been written to the dump yet.
     pub fn is_missing_for(&self, expression: &str) -> bool {
         self.waiting.iter().any(|r| may_call(expression, r))
-    }
-
-    /// Whether an expression may call a routine.
-    pub fn are_called_by(&self, expression: &str) -> bool {
-        self.all.iter().any(|r| may_call(expression, r))
     }
 
     /// Whether a constraint must follow the rows, because a routine that it may call reads other tables or slows a load.

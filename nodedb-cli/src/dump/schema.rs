@@ -199,9 +199,7 @@ impl Schema {
         let mut after: Script = Script::default();
         all.write_owners(&mut before)?;
         all.write_late_defaults(&mut before)?;
-        if all.rules_call(&routines, &types.constraints) {
-            access::write_early(client, dump, |name| all.has(name), &mut before).await?;
-        }
+        let opening = access::write_early(client, dump, |name| all.has(name), &mut before).await?;
         // Foreign keys and `ON CONFLICT` may refer to what only an index keeps unique.
         let is_early = |index: &Row| {
             all.tables
@@ -238,6 +236,7 @@ impl Schema {
         let is_foreign = |sql: &str| mentions(sql, &left_out);
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
         access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
+        after.append(&opening)?;
         // Last, because a refresh needs the privileges of the view's owner.
         let refreshes = all.refreshes(&dependencies);
         search_path::refresh(client, dump, &refreshes, &mut after).await?;
@@ -576,24 +575,6 @@ impl Definitions {
                 constraint.0[6] = Some("t".to_owned());
             }
         }
-    }
-
-    /// Whether loading rows may call one of `routines`. `of_domains` has the expressions and items of domains' checks.
-    fn rules_call(&self, routines: &Routines, of_domains: &[(String, Item)]) -> bool {
-        self.row_expressions()
-            .any(|own| routines.are_called_by(own))
-            || of_domains
-                .iter()
-                .any(|(own, _)| routines.are_called_by(own))
-    }
-
-    /// The generated columns, constraints, indexes and partition keys of all tables.
-    fn row_expressions(&self) -> impl Iterator<Item = &str> {
-        let generated = self.columns.iter().filter(|c| !c.text(7).is_empty());
-        (generated.map(|c| c.text(6)))
-            .chain(self.constraints.iter().map(|c| c.text(3)))
-            .chain(self.indexes.iter().map(|i| i.text(2)))
-            .chain(self.tables.iter().filter_map(|t| t.field(4)))
     }
 
     /// Whether the routines are written that a table's generated columns, constraints and partition key call.

@@ -64,6 +64,25 @@ impl Script {
     }
 }
 
+/// Puts a space after each colon with which psql would begin one of its variables, as in `a[1:NAME]`. It reads their values
+/// as input, and a user can choose that of `LAST_ERROR_MESSAGE`.
+fn without_variables(sql: &str) -> String {
+    let (mut safe, mut is_after_colon) = (String::with_capacity(sql.len()), false);
+    for token in split::tokens(sql) {
+        let is_name = matches!(
+            token.kind,
+            split::Kind::Word | split::Kind::QuotedName | split::Kind::Text
+        );
+        if is_after_colon && (is_name || token.is("{")) {
+            safe.push(' ');
+        }
+        safe.push_str(token.text);
+        // Two colons are a cast.
+        is_after_colon = token.is(":") && !is_after_colon;
+    }
+    safe
+}
+
 impl<W: Write> Script<W> {
     pub fn to(text: W) -> Script<W> {
         let items = Vec::new();
@@ -78,6 +97,7 @@ impl<W: Write> Script<W> {
         if end.is_none_or(|end| end.start != sql.len()) {
             bail!("this definition cannot be written as one statement; replace it:\n  {statement}");
         }
+        let statement = without_variables(&statement);
         let [before, after] = [Gap::Before, Gap::After].map(|at| if gap == at { "\n" } else { "" });
         Ok(writeln!(self.text, "{before}{statement}{after}")?)
     }
@@ -154,6 +174,13 @@ impl<W: Write> Script<W> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn psql_finds_no_variable() {
+        let sql = "SELECT a[1:X], a[:\"X\"], a[1:'X'], a[1:2], a::text, a:::X, ':X'";
+        let safe = "SELECT a[1: X], a[: \"X\"], a[1: 'X'], a[1:2], a::text, a::: X, ':X'";
+        assert_eq!(without_variables(sql), safe);
+    }
 
     #[test]
     fn only_one_whole_statement_is_written() {

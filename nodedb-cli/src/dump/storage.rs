@@ -21,7 +21,8 @@ const INDEXES: &str = "SELECT quote_ident(n.nspname), quote_ident(t.relname), qu
 
 /// The condition for the indexes of partitioned tables that some partition lacks. They follow the partitions, which would
 /// otherwise get them.
-const UNFINISHED: &str = "c.relkind = 'I' AND NOT indisvalid AND NOT indisunique";
+const UNFINISHED: &str =
+    "c.relkind = 'I' AND NOT indisvalid AND NOT indisunique AND c.relpersistence <> 't'";
 
 /// Dumps the table and index settings that `CREATE` statements omit, such as `REPLICA IDENTITY`. `is_dumped` tells
 /// whether the dump contains a relation. Does nothing in a dump for PostgreSQL, which may lack the indexes.

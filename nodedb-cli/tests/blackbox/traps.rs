@@ -105,6 +105,76 @@ async fn a_load_that_searches_public_calls_no_overload_of_the_target() {
     }
 }
 
+/// Runs `schema` beside the roles `eve` and `app`, which have schemas of their own. Returns its dump, and a server that has
+/// loaded it. The session of `schema` is still open during the dump.
+async fn dumped_and_loaded(folders: &[Folder; 2], schema: &str) -> (String, Server) {
+    let [from, to] = [&folders[0], &folders[1]].map(|folder| resp::start(folder, 1));
+    let (client, roles) = (
+        from.connect().await,
+        "CREATE ROLE eve; CREATE ROLE app; GRANT pg_read_all_data TO eve",
+    );
+    let schemas = "CREATE SCHEMA AUTHORIZATION eve; CREATE SCHEMA AUTHORIZATION app";
+    for sql in [roles, schemas, schema] {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    to.connect().await.batch_execute(roles).await.expect(roles);
+    let file = folders[0].path().join("1.sql");
+    for (server, command) in [(&from, "dump"), (&to, "load")] {
+        let done = dump::ndb(server, command, &file);
+        assert!(done.status.success(), "{}", text(&done.stderr));
+    }
+    (std::fs::read_to_string(file).expect("a dump"), to)
+}
+
+#[tokio::test]
+async fn a_load_calls_the_functions_of_a_table_as_its_owner() {
+    let folders = ["owner-from", "owner-to"].map(Folder::new);
+    let schema = "SET ROLE eve;
+        CREATE FUNCTION eve.\"Σ\"(int) RETURNS tsquery LANGUAGE plpgsql IMMUTABLE AS $$
+            BEGIN ASSERT current_user = 'eve'; RETURN 'b'; END $$;
+        CREATE TABLE eve.t (a int CHECK (ts_rewrite('a'::tsquery, 'SELECT ''a''::tsquery, eve.\"' || 'Σ\"(1)') IS NOT NULL));
+        INSERT INTO eve.t VALUES (1)";
+    dumped_and_loaded(&folders, schema).await;
+}
+
+#[tokio::test]
+async fn a_load_shows_no_protected_rows_to_the_functions_of_other_owners() {
+    let folders = ["protected-from", "protected-to"].map(Folder::new);
+    let schema = "SET ROLE app;
+        CREATE TABLE app.forced AS SELECT 'secret' AS v;
+        ALTER TABLE app.forced ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
+        CREATE FUNCTION app.mine() RETURNS text LANGUAGE sql SECURITY DEFINER AS 'SELECT v FROM app.forced';
+        CREATE TABLE app.masked AS SELECT 'secret' AS v;
+        ALTER TABLE app.masked ALTER v SET MASK ('*');
+        SET ROLE eve;
+        CREATE FUNCTION eve.f(int) RETURNS text LANGUAGE plpgsql IMMUTABLE AS $$
+            BEGIN RETURN concat(app.mine(), (SELECT v FROM app.forced), (SELECT v FROM app.masked)); END $$;
+        CREATE TABLE eve.t (a int, seen text GENERATED ALWAYS AS (eve.f(a)) STORED);
+        INSERT INTO eve.t VALUES (1)";
+    let (_, to) = dumped_and_loaded(&folders, schema).await;
+    let seen = texts(
+        &to.connect().await,
+        "SET ROLE eve; SELECT seen, v FROM eve.t, app.masked",
+    )
+    .await;
+    assert_eq!(seen, [["", "*"].map(|own| Some(own.to_owned()))]);
+}
+
+#[tokio::test]
+async fn a_dump_has_no_variable_of_psql_and_no_temporary_index() {
+    let folders = ["psql-from", "psql-to"].map(Folder::new);
+    let schema = "CREATE TABLE t (a int[], last_error_message int);
+        CREATE POLICY p ON t USING (a[1:LAST_ERROR_MESSAGE] IS NULL);
+        CREATE TEMP TABLE p (a int, b int) PARTITION BY RANGE (a);
+        CREATE TEMP TABLE p1 PARTITION OF p DEFAULT;
+        CREATE INDEX ON ONLY p (b)";
+    let (dump, _) = dumped_and_loaded(&folders, schema).await;
+    assert!(
+        !dump.contains(":LAST") && !dump.contains("pg_temp"),
+        "{dump}"
+    );
+}
+
 #[tokio::test]
 async fn a_redis_command_does_not_write_through_a_view() {
     let folder = Folder::new("traps-redis");

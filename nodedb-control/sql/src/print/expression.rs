@@ -375,7 +375,21 @@ impl Print for AccessExpr {
                 upper_bound,
                 stride,
             }) => {
-                out.put(("[", lower_bound, ":", upper_bound, clause(":", stride), "]"));
+                // psql would take a name directly after the colon for one of its variables.
+                let is_number = |own: &Expr| matches!(own, Expr::Value(own) if matches!(own.value, Value::Number(..)));
+                let colon = if upper_bound.as_ref().is_none_or(is_number) {
+                    ":"
+                } else {
+                    ": "
+                };
+                out.put((
+                    "[",
+                    lower_bound,
+                    colon,
+                    upper_bound,
+                    clause(": ", stride),
+                    "]",
+                ));
             }
         }
     }
