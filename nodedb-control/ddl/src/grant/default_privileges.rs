@@ -60,6 +60,12 @@ pub(super) async fn defaults(
                 "permission denied to change default privileges",
             ));
         }
+        if !passing.is_grant && !passing.option && schemas.is_empty() && to.contains(&maker.id) {
+            return Err(Failure::unsupported(
+                "revoking default privileges from the role that creates the objects",
+            )
+            .with_hint("Revoke them on each object after it is created."));
+        }
         let maker = role::held(ddl, &maker.name, |_| Ok(()), stop).await?;
         let mut changed = maker.clone();
         for schema in &places {
