@@ -363,3 +363,58 @@ async fn a_proxy_is_no_client_of_this_machine() {
     let reply = request(&server, "POST /v1/query", headers, b"SELECT 1").await;
     reply.refused(403, "28000");
 }
+
+/// The SQLSTATE with which a statement fails.
+async fn refusal(client: &Client, sql: &str) -> String {
+    let failure = client.batch_execute(sql).await.expect_err(sql);
+    failure.code().expect("a code").code().to_owned()
+}
+
+#[tokio::test]
+async fn a_session_gains_nothing_from_the_next_role_with_its_name() {
+    let folder = Folder::new("renamed-role");
+    let server = start(&folder);
+    let admin = server.connect().await;
+    let setup = "ALTER ROLE nodedb PASSWORD 'p'; CREATE USER eve PASSWORD 'p'; CREATE ROLE staff; GRANT staff TO eve;
+        CREATE TABLE secret (v text)";
+    admin.batch_execute(setup).await.expect(setup);
+    let eve = postgres(server.pg, "eve", "p").await.expect("a login");
+    eve.batch_execute("SET ROLE staff").await.expect("a member");
+    let renamed = "ALTER ROLE staff RENAME TO interns; CREATE USER staff SUPERUSER PASSWORD 'p';
+        CREATE FUNCTION one() RETURNS int LANGUAGE sql SECURITY DEFINER AS 'SELECT 1'; ALTER FUNCTION one OWNER TO staff";
+    admin.batch_execute(renamed).await.expect(renamed);
+    // Each worker caches a plan at its second use.
+    for _ in 0..8 {
+        let staff = postgres(server.pg, "staff", "p").await.expect("a login");
+        for _ in 0..3 {
+            staff.batch_execute("TABLE secret").await.expect("rows");
+        }
+    }
+    assert_eq!(refusal(&eve, "TABLE secret").await, "42501");
+    eve.batch_execute("SELECT one()").await.expect("a call");
+    assert_eq!(refusal(&eve, "ALTER ROLE eve SUPERUSER").await, "42501");
+    assert_eq!(
+        crate::streams::texts(&eve, "SELECT current_user").await,
+        [[Some("interns".to_owned())]]
+    );
+}
+
+#[tokio::test]
+async fn the_rows_of_a_schema_change_count_against_the_budget() {
+    let folder = Folder::new("schema-budget");
+    let server = start(&folder);
+    let setup = "CREATE USER eve PASSWORD 'p'; CREATE SCHEMA AUTHORIZATION eve;
+        ALTER ROLE eve BUDGET (written_bytes_per_day = '100kB')";
+    server
+        .connect()
+        .await
+        .batch_execute(setup)
+        .await
+        .expect(setup);
+    let eve = postgres(server.pg, "eve", "p").await.expect("a login");
+    for kind in ["TEMP TABLE", "TABLE", "MATERIALIZED VIEW"] {
+        let sql =
+            format!("CREATE {kind} t AS SELECT repeat('x', 1000) FROM generate_series(1, 200)");
+        assert_eq!(refusal(&eve, &sql).await, "53N01");
+    }
+}

@@ -218,7 +218,22 @@ impl Prepared {
     /// Whether the statement has transactional side effects, such as writes, locks or notifications. The effects of
     /// called functions are included.
     pub fn acts(&self) -> bool {
-        matches!(&self.kind, Kind::Bound(bound) if bound.has_effects()) || self.parsed.acts()
+        self.executed().is_some_and(Bound::has_effects) || self.parsed.acts()
+    }
+
+    /// Whether the statement is an `INSERT`, `UPDATE`, `DELETE` or `MERGE`, has one in its `WITH`, or runs one for `EXPLAIN
+    /// ANALYZE`.
+    pub fn writes_rows(&self) -> bool {
+        self.executed().is_some_and(|own| own.procedure().is_none()) && self.writes()
+    }
+
+    /// The query or write that the statement runs, if it is one or explains one with `ANALYZE`.
+    fn executed(&self) -> Option<&Bound> {
+        match &self.kind {
+            Kind::Bound(bound) => Some(bound),
+            Kind::Explain { bound, options } if options.analyze => Some(bound),
+            _ => None,
+        }
     }
 
     /// Whether the statement is a `COPY FROM` or a `COPY TO`.
@@ -247,7 +262,7 @@ struct Key {
     text: Arc<str>,
     hints: Vec<Option<DataType>>,
     variables: Option<Arc<Variables>>,
-    user: Arc<str>,
+    role: RoleId,
     inputs: PlanInputs,
     /// Whether `text` is the key of a [`shared`] statement.
     is_shared: bool,
@@ -258,7 +273,6 @@ impl Key {
         database: DatabaseId,
         text: Arc<str>,
         declared: Declared<'_>,
-        user: &Arc<str>,
         session: &SessionInfo,
     ) -> Key {
         Key {
@@ -266,7 +280,7 @@ impl Key {
             text,
             hints: declared.hints.to_vec(),
             variables: declared.variables.cloned(),
-            user: user.clone(),
+            role: session.role,
             inputs: session.inputs.clone(),
             is_shared: false,
         }
@@ -334,12 +348,11 @@ impl PlanCache {
         &self,
         text: &Arc<str>,
         declared: Declared<'_>,
-        user: &Arc<str>,
         session: &SessionInfo,
         (database, catalog_version): (DatabaseId, u64),
     ) -> Option<Rc<Prepared>> {
         self.find(
-            &Key::new(database, text.clone(), declared, user, session),
+            &Key::new(database, text.clone(), declared, session),
             catalog_version,
         )
     }
@@ -356,19 +369,13 @@ impl PlanCache {
 
     /// Offers a prepared statement to the plan cache. It is cached only if the same statement was offered before, so that
     /// one-off statements do not fill the cache. A statement that is too large is never cached.
-    pub fn put(
-        &self,
-        database: DatabaseId,
-        text: Arc<str>,
-        user: Arc<str>,
-        prepared: &Rc<Prepared>,
-    ) {
+    pub fn put(&self, database: DatabaseId, text: Arc<str>, prepared: &Rc<Prepared>) {
         let key = Key {
             database,
             text,
             hints: prepared.hints.clone(),
             variables: prepared.declared().variables.cloned(),
-            user,
+            role: prepared.role,
             inputs: prepared.inputs.clone(),
             is_shared: false,
         };
@@ -440,12 +447,7 @@ mod tests {
             memory: None,
             query_id: Default::default(),
         };
-        cache.put(
-            DatabaseId::DEFAULT,
-            text.into(),
-            "u".into(),
-            &Rc::new(prepared),
-        );
+        cache.put(DatabaseId::DEFAULT, text.into(), &Rc::new(prepared));
     }
 
     fn has(cache: &PlanCache, text: &str) -> bool {
@@ -459,7 +461,6 @@ mod tests {
             .get(
                 &text.into(),
                 Declared::types(&[]),
-                &"u".into(),
                 &session,
                 (DatabaseId::DEFAULT, 1),
             )

@@ -186,24 +186,36 @@ impl Session {
             self.login.name = name.as_str().into();
             Arc::make_mut(&mut self.info).session_user = name;
         }
-        let (id, name) = match self.settings.role() {
-            _ if let Some(definer) = &self.definer => definer.clone(),
-            None => (self.login.id, self.login.name.clone()),
-            Some(name) if *name == *self.role && self.info.role != self.login.id => {
-                (self.info.role, self.role.clone())
-            }
+        let name = self.settings.role();
+        self.taken_role.take_if(|(_, own)| Some(&**own) != name);
+        if let Some(name) = name.filter(|_| self.taken_role.is_none()) {
             // The name may come from the client's first message, or be another role's by now.
-            Some(name) => match self.may_take(name) {
-                Ok(role) => (role.id, role.name.clone()),
-                Err(_) => (NOBODY, name.into()),
-            },
-        };
+            let id = self.may_take(name).map_or(NOBODY, |role| role.id);
+            self.taken_role = Some((id, name.into()));
+        }
+        let current = self.definer.as_ref().or(self.taken_role.as_ref());
+        let id = current.map_or(self.login.id, |(id, _)| *id);
         let who = catalog.authority(id);
         self.settings.show_superuser(who.is_superuser);
-        if self.info.role != id {
+        let name = self.name_of(id);
+        if self.info.role != id || self.info.inputs.user != name {
             let info = Arc::make_mut(&mut self.info);
-            (info.role, info.user) = (id, name.to_string());
-            self.role = name;
+            (info.role, info.user, info.inputs.user) = (id, name.to_string(), name);
+        }
+    }
+
+    /// The present name of a role. That of a dropped role is empty, because policies compare it and another role may get it.
+    fn name_of(&self, role: RoleId) -> Arc<str> {
+        let found = self.catalog().role_by_id(role);
+        found.map(|own| own.name.clone()).unwrap_or_default()
+    }
+
+    /// Takes the new name of the current role, if it was renamed. A session ends if the role of its login is renamed.
+    pub(super) fn follow_rename(&mut self) {
+        if self.info.role != self.activity().role
+            && self.info.inputs.user != self.name_of(self.info.role)
+        {
+            self.settings_changed();
         }
     }
 
@@ -304,7 +316,7 @@ impl Session {
         if self.info.text != *self.settings.text() {
             Arc::make_mut(&mut self.info).text = self.settings.text().clone();
         }
-        if self.info.inputs.path.schemas != self.settings.path(&self.role).schemas {
+        if self.info.inputs.path.schemas != self.settings.path(&self.info.inputs.user).schemas {
             self.look_up_in(self.info.inputs.path.temporary.clone());
         }
         let application = self.settings.get("application_name").unwrap_or_default();
@@ -339,7 +351,7 @@ impl Session {
         let role = self.definer.as_ref().map_or(self.info.role, |(id, _)| *id);
         check_may_set(name, || self.catalog().authority(role).is_superuser)?;
         if name.eq_ignore_ascii_case("role") && value != "none" {
-            self.may_take(value)?;
+            self.taken_role = Some((self.may_take(value)?.id, value.into()));
         }
         if name.eq_ignore_ascii_case(SESSION_USER) {
             self.may_become(value)?;

@@ -182,7 +182,6 @@ impl Session {
         Client {
             database: self.worker.database(),
             catalog_version: self.catalog_version(),
-            user: &self.role,
             session: &self.info,
         }
     }

@@ -481,14 +481,15 @@ impl Session {
                         "DECLARE CURSOR must not contain data-modifying statements in WITH";
                     return Err(Failure::new(SqlState::FeatureNotSupported, message));
                 }
-                self.declare(
-                    (fold(name)?, prepared.parsed.text.clone()),
-                    (*scrolls, *is_held),
-                    &query,
-                    parameters,
-                    deadline,
-                )
-                .await
+                let named = (fold(name)?, prepared.parsed.text.clone());
+                let declare = async |session: &mut Session| {
+                    let kind = (*scrolls, *is_held);
+                    session
+                        .declare(named, kind, &query, parameters, deadline)
+                        .await
+                };
+                self.atomically(*is_held && query.acts(), deadline, declare)
+                    .await
             }
             CursorStatement::Fetch {
                 name,

@@ -180,6 +180,7 @@ impl Session {
             server_version: nodedb_query::settings::SERVER_VERSION.to_owned(),
             process_id: registered.id.0 as i32,
             inputs: PlanInputs {
+                user: role.name.clone(),
                 style: settings.style().clone(),
                 path: Arc::new(settings.path(&role.name)),
                 ..PlanInputs::default()
@@ -196,7 +197,7 @@ impl Session {
             settings,
             settings_version: 0,
             info: Arc::new(info),
-            role: role.name.clone(),
+            taken_role: None,
             definer: None,
             login: authority::Login {
                 id: role.id,

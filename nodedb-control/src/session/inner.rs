@@ -248,6 +248,26 @@ impl Session {
         }
     }
 
+    /// Runs a statement that runs another one as a part. If the part `has_effects`, they commit only with the whole.
+    pub(super) async fn atomically(
+        &mut self,
+        has_effects: bool,
+        deadline: &Deadline,
+        work: impl AsyncFnOnce(&mut Session) -> Result<Execution>,
+    ) -> Result<Execution> {
+        if !has_effects || self.is_in_transaction() {
+            return work(self).await;
+        }
+        let whole = async |session: &mut Session, _| {
+            let mut execution = work(session).await?;
+            execution
+                .buffer(deadline.account(&session.worker.node))
+                .await?;
+            Ok(execution.with_cursor(None))
+        };
+        Box::pin(self.in_transaction(deadline, whole)).await
+    }
+
     /// Prepares a statement of a routine. The plan usually comes from the worker's plan cache.
     pub(super) async fn prepare_inner(
         &self,

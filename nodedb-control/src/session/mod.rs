@@ -100,7 +100,7 @@ use nodedb_transaction::transaction::{
 use nodedb_transaction::write::{self, word};
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::text::Style;
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
 use sqlparser::ast;
 
 use authority::redacted;
@@ -118,9 +118,9 @@ pub struct Session {
     /// A copy of them for internal statements.
     shared_settings: ShownSettings,
     pub(crate) info: Arc<SessionInfo>,
-    /// Whose rights count: that of the login, or the one that `SET ROLE` has named.
-    role: Arc<str>,
-    /// Overrides that role while a `SECURITY DEFINER` routine runs.
+    /// The role that `SET ROLE` has checked, and the name under which it did so.
+    taken_role: Option<(RoleId, Arc<str>)>,
+    /// Overrides that role and that of the login while a `SECURITY DEFINER` routine runs.
     definer: routine::Definer,
     login: authority::Login,
     registered: Registered,
@@ -154,7 +154,10 @@ struct Preparing {
 impl Session {
     /// Looks names up where the settings say, and before that among these temporary tables.
     fn look_up_in(&mut self, temporary: Option<Arc<str>>) {
-        let path = self.settings.path(&self.role).with_temporary(temporary);
+        let path = self
+            .settings
+            .path(&self.info.inputs.user)
+            .with_temporary(temporary);
         Arc::make_mut(&mut self.info).inputs.path = Arc::new(path);
     }
 
@@ -215,7 +218,6 @@ impl Session {
         if let Some(found) = plans.get(
             &key,
             declared,
-            &self.role,
             &self.info,
             (self.worker.database(), version),
         ) {
@@ -236,7 +238,7 @@ impl Session {
         let version = (self.worker.database(), version);
         // A job has more rights on its tables than a client of the same role, so they share no plans.
         if !self.login.is_of_node
-            && let Some(found) = plans.get(text, declared, &self.role, &self.info, version)
+            && let Some(found) = plans.get(text, declared, &self.info, version)
         {
             return Ok(found);
         }
@@ -254,7 +256,7 @@ impl Session {
         if self.shares_plans() && prepared.is_cacheable() {
             self.worker
                 .plans
-                .put(self.worker.database(), text, self.role.clone(), prepared);
+                .put(self.worker.database(), text, prepared);
         }
     }
 
@@ -354,14 +356,13 @@ impl Session {
         prepared: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
     ) -> Result<Execution> {
+        self.follow_rename();
         let commits = self.commits.count();
         let answer = |session: &Session, mut execution: Execution| {
             execution.is_committed = session.commits.count() > commits;
             execution
         };
-        if temporary::watches_commits(self)
-            && matches!(prepared.kind, Kind::Bound(_))
-            && prepared.writes()
+        if temporary::watches_commits(self) && prepared.writes_rows()
             || budget::needs_transaction(self, prepared)
         {
             self.begin_implicit();

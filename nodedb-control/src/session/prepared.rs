@@ -188,21 +188,27 @@ impl Session {
                         Arc::new(Parsed::new(text, Statement::Explain { options, statement }));
                     prepared = self.prepare(&parsed, &prepared.hints).await?;
                 }
-                let values = self.arguments(name, &prepared, arguments, deadline).await?;
-                let run = self.run_counted(&prepared, &values, deadline.clone());
-                run.await
+                let arguments = self.prepare_arguments(name, &prepared, arguments).await?;
+                let has_effects = arguments.as_ref().is_some_and(|own| own.acts())
+                    || super::temporary::watches_commits(self) && prepared.writes_rows();
+                let execute = async |session: &mut Session| {
+                    let values = session.arguments(arguments, deadline).await?;
+                    session
+                        .run_counted(&prepared, &values, deadline.clone())
+                        .await
+                };
+                self.atomically(has_effects, deadline, execute).await
             }
         }
     }
 
-    /// The values of an EXECUTE, as the statement takes them.
-    pub(super) async fn arguments(
-        &mut self,
+    /// Prepares the query that computes the arguments of an `EXECUTE`, as the statement takes them. `None` without any.
+    pub(super) async fn prepare_arguments(
+        &self,
         name: &Ident,
         prepared: &Prepared,
         arguments: &[ast::Expr],
-        deadline: &Deadline,
-    ) -> Result<Arc<[Value]>> {
+    ) -> Result<Option<Rc<Prepared>>> {
         let (wanted, given) = (prepared.parameters.len(), arguments.len());
         if wanted != given {
             let name = fold(name)?;
@@ -211,7 +217,7 @@ impl Session {
                 .with_detail(format!("Expected {wanted} parameters but got {given}.")));
         }
         if arguments.is_empty() {
-            return Ok(Arc::default());
+            return Ok(None);
         }
         let types = prepared.parameters.iter();
         let types: Vec<_> = types.map(|of| self.present_type(*of)).collect();
@@ -226,14 +232,32 @@ impl Session {
             "SELECT {}",
             Sql::list(arguments.iter().zip(&types).map(cast))
         );
-        let query = self.prepare(&Arc::new(query.statement()?), &[]).await?;
+        self.prepare(&Arc::new(query.statement()?), &[])
+            .await
+            .map(Some)
+    }
+
+    /// Runs the query of [`Session::prepare_arguments`].
+    pub(super) async fn arguments(
+        &mut self,
+        query: Option<Rc<Prepared>>,
+        deadline: &Deadline,
+    ) -> Result<Arc<[Value]>> {
+        let Some(query) = query else {
+            return Ok(Arc::default());
+        };
         let none = Arc::default();
         let run = self.run_counted(&query, &none, deadline.clone());
         let rows = run.await?.collect().await?;
         let row = rows.first().filter(|row| row.num_rows() == 1);
         let row: &RecordBatch = row.ok_or_else(|| Failure::internal("values without a row"))?;
-        let values = types.iter().enumerate();
-        let values = values.map(|(at, data_type)| value_at(row.column(at), 0, data_type));
+        let columns = query
+            .columns
+            .as_deref()
+            .unwrap_or_default()
+            .iter()
+            .enumerate();
+        let values = columns.map(|(at, column)| value_at(row.column(at), 0, &column.data_type));
         Ok(values.collect::<Result<Vec<_>>>()?.into())
     }
 }

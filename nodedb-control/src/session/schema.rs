@@ -324,10 +324,9 @@ impl Session {
                 return Err(Failure::new(SqlState::WrongObjectType, message));
             }
         };
-        let values = self
-            .arguments(&name, &prepared, &arguments, deadline)
-            .await?;
+        let arguments = self.prepare_arguments(&name, &prepared, &arguments).await?;
         let create = async |session: &mut Session, _| {
+            let values = session.arguments(arguments, deadline).await?;
             let created = session.create_table_of_variables(plain, &prepared, &values);
             Box::pin(created).await
         };

@@ -1,5 +1,6 @@
 //! `SELECT set_config(name, value, is_local)`.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -24,7 +25,20 @@ pub(super) async fn set_config(
     let shape = nodedb_sql::build::cache_key(&set.arguments);
     let query = Parsed::new(&shape, Statement::Sql(Box::new(set.arguments.clone())));
     let query = session.prepare_part(&Arc::new(query), prepared).await?;
-    let given = session.run_counted(&query, parameters, deadline.clone());
+    let apply =
+        async |session: &mut Session| apply(session, set, &query, parameters, deadline).await;
+    session.atomically(query.acts(), deadline, apply).await
+}
+
+/// `query` computes the arguments.
+async fn apply(
+    session: &mut Session,
+    set: &SetConfig,
+    query: &Rc<Prepared>,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    let given = session.run_counted(query, parameters, deadline.clone());
     let given = given.await?.collect().await?;
     let given = given.first().filter(|row| row.num_rows() == 1);
     let given = given.ok_or_else(|| Failure::internal("arguments without a row"))?;

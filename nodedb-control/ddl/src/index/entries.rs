@@ -17,6 +17,7 @@ use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, Sq
 
 use crate::change::DdlContext;
 use nodedb_dispatch::collect::{broken_off, unexpected};
+use nodedb_dispatch::disk_quota;
 use nodedb_dispatch::route::Pace;
 
 /// Fills a new unique index with an entry for each row that the transaction sees. No other transaction writes the
@@ -122,6 +123,10 @@ pub async fn autocommit(
     let large: Vec<RowWrite> = writes.extract_if(.., is_large).collect();
     for write in large {
         Box::pin(commit_large(context, collection, write)).await?;
+    }
+    // The requests below are the system's, so the dispatcher charges nobody.
+    if let Some(meter) = context.deadline.write_meter() {
+        meter.take(writes.iter().map(disk_quota::write_bytes).sum(), 0)?;
     }
     let (worker, dispatcher) = (&context.worker, &context.worker.dispatcher);
     let statement = &worker.system_statement(worker.node.clock.now());

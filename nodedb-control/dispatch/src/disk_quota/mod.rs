@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use nodedb_bridge::plan::{CommandNumber, RowAction};
+use nodedb_bridge::plan::{CommandNumber, RowAction, RowWrite};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::space::SpaceReport;
@@ -253,16 +253,18 @@ fn row_bytes(key: &[u8], row: &[u8]) -> u64 {
     (key.len() + row.len() + ROW_OVERHEAD_BYTES) as u64
 }
 
+/// Returns the bytes that the new row of a write counts as. It is 0 if a core computes the row.
+pub fn write_bytes(write: &RowWrite) -> u64 {
+    match &write.action {
+        RowAction::Insert { row, .. } | RowAction::Put { row } => row_bytes(&write.key, row),
+        RowAction::Rewrite(_) => 0,
+    }
+}
+
 /// If a request writes rows, returns their collection and the bytes of the new rows that it carries.
 fn written_by(op: &Op) -> Option<(CollectionId, u64)> {
     Some(match op {
-        Op::Write(batch) => {
-            let sizes = batch.rows.iter().map(|own| match &own.action {
-                RowAction::Insert { row, .. } | RowAction::Put { row } => row_bytes(&own.key, row),
-                RowAction::Rewrite(_) => 0,
-            });
-            (batch.collection, sizes.sum())
-        }
+        Op::Write(batch) => (batch.collection, batch.rows.iter().map(write_bytes).sum()),
         Op::Stage(staged) => {
             let sizes = staged
                 .rows

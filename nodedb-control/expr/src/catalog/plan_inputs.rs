@@ -1,4 +1,4 @@
-//! What a bound statement depends on in its session, besides the role and the catalog.
+//! What a bound statement depends on in its session, besides the role's id and the catalog.
 
 use std::sync::Arc;
 
@@ -12,6 +12,8 @@ use nodedb_types::text::Style;
 /// binder must read such a fact nowhere else, unless it marks the statement as belonging to its session.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct PlanInputs {
+    /// The name of the current role. A renamed role keeps its id, and another role may then get its name.
+    pub user: Arc<str>,
     /// The session's settings for converting values to and from text, such as its time zone.
     pub style: Style,
     /// The search path, in which names without a schema are looked up.
@@ -41,6 +43,7 @@ pub struct PlanInputs {
 impl Default for PlanInputs {
     fn default() -> PlanInputs {
         PlanInputs {
+            user: Arc::default(),
             style: Style::default(),
             path: Arc::default(),
             row_security: true,

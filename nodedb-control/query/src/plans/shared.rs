@@ -47,8 +47,6 @@ pub struct Instance {
 pub struct Client<'a> {
     pub database: DatabaseId,
     pub catalog_version: u64,
-    /// The name of the session's current role.
-    pub user: &'a Arc<str>,
     pub session: &'a SessionInfo,
 }
 
@@ -104,13 +102,7 @@ impl Split {
         let text = self.key.as_str().into();
         Key {
             is_shared: true,
-            ..Key::new(
-                client.database,
-                text,
-                Declared::types(&[]),
-                client.user,
-                client.session,
-            )
+            ..Key::new(client.database, text, Declared::types(&[]), client.session)
         }
     }
 
@@ -185,7 +177,7 @@ impl PlanCache {
     fn shape_of<'t>(&self, text: &'t str, client: Client<'_>) -> Option<(Scanned<'t>, u64)> {
         let scanned = (text.len() <= TEXT_BYTES_MAX).then(|| scan(text))??;
         let (mut hasher, mut from) = (self.shapes.borrow().hasher().build_hasher(), 0);
-        (client.database, client.user).hash(&mut hasher);
+        (client.database, client.session.role).hash(&mut hasher);
         for bytes in &scanned.literals {
             scanned.text[from..bytes.start].hash(&mut hasher);
             from = bytes.end;

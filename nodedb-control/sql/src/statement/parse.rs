@@ -91,13 +91,14 @@ impl Parsed {
     }
 
     /// Whether it matters which transaction the statement runs in. True for writes, queries that lock rows, `LISTEN` and
-    /// `NOTIFY`, transaction control, and statements such as `EXECUTE` that may run a write.
+    /// `NOTIFY`, transaction control, and statements such as `EXECUTE` and `COPY` of a query that may run a write.
     pub fn acts(&self) -> bool {
         let locks = matches!(&self.statement, Statement::Sql(statement)
             if matches!(&**statement, ast::Statement::Query(query) if !query.locks.is_empty()));
         locks
             || self.writes()
             || matches!(self.statement, Statement::Notification(_))
+            || matches!(&self.statement, Statement::CopyTo(copy) if copy.table.is_none())
             || matches!(self.syntax.class, Class::Transaction | Class::Prepared)
     }
 
@@ -117,7 +118,7 @@ impl Parsed {
                     | Control::SetConstraints { .. }
             ),
             Statement::Cursor(cursor) => {
-                matches!(**cursor, CursorStatement::Declare { is_held: false, .. })
+                matches!(**cursor, CursorStatement::Declare { .. })
             }
             Statement::SetConfig(_) => true,
             _ => false,

@@ -1,10 +1,12 @@
 //! `COPY … TO 'file'`: the server writes a file, on a thread of its own.
 
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::schedule;
-use nodedb_expr::catalog::FileWriter;
+use nodedb_expr::catalog::{FileWriter, Files};
+use nodedb_query::plans::Prepared;
 use nodedb_sql::statement::copy::{CopyTo, CopyValue};
 use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::{mpsc, oneshot};
@@ -31,8 +33,21 @@ pub(in crate::session) async fn copy_to_file(
     let files = session.worker.node.files.get().cloned();
     let files = files.ok_or_else(|| Failure::unsupported("COPY to a file on this server"))?;
     let prepared = session.prepare_copy_query(copy, text).await?;
+    let write =
+        async |session: &mut Session| write(session, &prepared, files, path, deadline).await;
+    session.atomically(prepared.acts(), deadline, write).await
+}
+
+/// Runs the query, and returns when the file with its rows is durable.
+async fn write(
+    session: &mut Session,
+    query: &Rc<Prepared>,
+    files: Arc<dyn Files>,
+    path: &str,
+    deadline: &Deadline,
+) -> Result<Execution> {
     let parameters = Arc::default();
-    let run = session.run_counted(&prepared, &parameters, deadline.clone());
+    let run = session.run_counted(query, &parameters, deadline.clone());
     let mut execution = run.await?;
     let columns = execution.columns.clone().unwrap_or_else(|| [].into());
     let is_remote = path.starts_with("s3://");

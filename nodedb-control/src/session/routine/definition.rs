@@ -37,7 +37,7 @@ pub(in crate::session) async fn change_routine(
     if let (true, RoutineStatement::Create(new)) = (checks_body, &statement) {
         budget::scope(|| check_shadowing(session, new))?;
     }
-    let path = settings.path(&session.role);
+    let path = settings.path(&session.info.inputs.user);
     let path = checks_body.then(|| {
         path.with_temporary(session.info.inputs.path.temporary.clone())
             .into()

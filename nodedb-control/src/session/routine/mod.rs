@@ -249,7 +249,14 @@ impl<'s> Scope<'s> {
             scope.of_client = Some(Box::new(session.settings.clone()));
             session.settings.compute_like(defaults);
         }
-        for (name, value) in &routine.attributes.settings {
+        // The path comes first, because the name of a text search configuration is looked up in it.
+        let clauses = routine.attributes.settings.iter();
+        let is_path = |(name, _): &&(String, String)| name.eq_ignore_ascii_case("search_path");
+        for (name, value) in clauses
+            .clone()
+            .filter(is_path)
+            .chain(clauses.filter(|own| !is_path(own)))
+        {
             // As a local change, so that a plain SET inside of the routine can be told from it.
             scope.settings.push(Saved {
                 name: name.clone(),

@@ -193,14 +193,13 @@ impl RunAs {
         let transaction = &context.require_command()?.transaction;
         let (catalog, is_published) = (transaction.catalog(), transaction.schema.is_empty());
         self.check_owned(&catalog)?;
-        let key: Arc<str> = statement.cache_key().into();
+        let key = self.cache_key(statement);
         let info = self.session_info(&catalog, context);
-        let (cache, rights) = (&context.worker.nested_plans, self.cache_key());
+        let cache = &context.worker.nested_plans;
         let hints = hints(&parameters);
         let cached = cache.get(
             &key,
             Declared::types(&hints),
-            &rights,
             &info,
             (catalog.database_id(), catalog.version()),
         );
@@ -233,7 +232,7 @@ impl RunAs {
                 memory: None,
                 query_id: Default::default(),
             };
-            cache.put(catalog.database_id(), key, rights, &Rc::new(prepared));
+            cache.put(catalog.database_id(), key, &Rc::new(prepared));
         }
         self.instantiate(catalog, context, &bound, &parameters)
     }
@@ -282,10 +281,10 @@ impl RunAs {
         }
     }
 
-    /// Identifies these rights in the plan cache. Binding checks privileges and adds row policies.
-    fn cache_key(&self) -> Arc<str> {
+    /// Identifies a statement and these rights in the plan cache. Binding checks privileges and adds row policies.
+    fn cache_key(&self, statement: &Sql) -> Arc<str> {
         let tables: Vec<String> = self.tables.iter().map(RelationName::spelling).collect();
-        format!("{} {tables:?}", self.role.0).into()
+        format!("{} {tables:?} {}", self.role.0, statement.cache_key()).into()
     }
 
     fn bind(
@@ -389,7 +388,7 @@ impl RunAs {
         if let Some(role) = catalog.role_by_id(self.role).filter(|r| r.id != info.role) {
             let info = Arc::make_mut(&mut info);
             let before = std::mem::replace(&mut info.user, role.name.to_string());
-            info.role = role.id;
+            (info.role, info.inputs.user) = (role.id, role.name.clone());
             if std::mem::take(&mut info.inputs.is_restricted) {
                 info.inputs.style = info.inputs.default_style.clone().unwrap_or_default();
                 info.text = info.end_user.default_text.clone();
@@ -474,7 +473,10 @@ mod tests {
             role(1).with_table(&RelationName::new("a", "t")),
             role(1).with_table(&RelationName::new("b", "t")),
         ];
-        let keys: std::collections::BTreeSet<_> = all.iter().map(RunAs::cache_key).collect();
+        let keys: std::collections::BTreeSet<_> = all
+            .iter()
+            .map(|own| own.cache_key(&nodedb_sql::sql!("SELECT 1")))
+            .collect();
         assert_eq!(keys.len(), all.len());
     }
 }

@@ -131,9 +131,8 @@ impl Registry {
     pub fn end_revoked(&self, catalog: &Snapshot) {
         self.end_those(|session| {
             let has_role = match session.origin.client {
-                Some(_) if session.needs_login => {
-                    (catalog.role(&session.user)).is_some_and(|role| role.has(Right::Login))
-                }
+                Some(_) if session.needs_login => (catalog.role(&session.user))
+                    .is_some_and(|role| role.id == session.role && role.has(Right::Login)),
                 _ => catalog.role_by_id(session.role).is_some(),
             };
             !has_role || catalog.database_by_id(session.database).is_none()
