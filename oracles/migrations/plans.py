@@ -102,7 +102,9 @@ def check(node, _):
             database.schema("apply", wanted)
         losses = sorted(step["loss"] for step in database.schema("plan", table) if step["loss"])
         expect(losses, ["public.p", "public.p", "public.p.phone"], "lost protections")
-        permissive = protected.replace("AS RESTRICTIVE ", "").replace("owner = auth.uid()", "phone <> ' AS RESTRICTIVE '")
+        permissive = protected.replace(
+            "AS RESTRICTIVE USING (owner = auth.uid())", "USING (phone = ' AS RESTRICTIVE ')"
+        )
         expect(any(step["loss"] for step in database.schema("plan", permissive)), True, "a policy becomes permissive")
     with Database(node) as database:
         database.must("CREATE TABLE t (a int)")
