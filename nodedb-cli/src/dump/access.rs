@@ -209,6 +209,8 @@ pub async fn write_early(
         let name = table.text(1);
         let alter = |verb| format!("ALTER TABLE {name} {verb} ROW LEVEL SECURITY");
         match protected.iter().find(|own| own.text(0) == name) {
+            // Without its own privileges, an owner could not load the rows.
+            None if lacks_own_privileges(table)? => {}
             None => open.push(table),
             Some(_) if owners.iter().all(|own| *own == table.text(2)) => {}
             Some(security) => {
@@ -226,6 +228,13 @@ pub async fn write_early(
         write_relations(&open, out)?;
     }
     Ok(later)
+}
+
+/// Whether a privilege was revoked from the owner of a table.
+fn lacks_own_privileges(table: &Row) -> Result<bool> {
+    let own = named(&Access::default().whole(ObjectKind::Table), table.text(2));
+    let items = table.field(3).map(read).transpose()?;
+    Ok(items.is_some_and(|items| own.iter().any(|item| !items.contains(item))))
 }
 
 fn write_relations(relations: &[&Row], out: &mut Script) -> Result<()> {
