@@ -7,6 +7,9 @@ use super::UNBOUNDED;
 use super::estimate::WEAK_ROWS;
 use crate::access::selectivity::{Basis, Estimator};
 
+/// An estimate of one row would make the read count as unique.
+const ROWS_MIN: f64 = 2.0;
+
 /// Estimates the rows that indexes return for the conditions at the positions `served`. `guessed` is the estimate from the
 /// schema. The sample does not change whether a read counts as unique or as unrestricted.
 pub(super) fn rows(scan: &Scan, conditions: &[Expr], served: &[usize], guessed: f64) -> f64 {
@@ -27,5 +30,5 @@ pub(super) fn rows(scan: &Scan, conditions: &[Expr], served: &[usize], guessed: 
         Basis::Average if guessed < WEAK_ROWS => rows / (1.0 + rows / WEAK_ROWS),
         Basis::Average | Basis::Guess => rows.min(guessed),
     };
-    rows.max(2.0)
+    rows.max(ROWS_MIN)
 }
