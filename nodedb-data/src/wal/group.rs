@@ -75,6 +75,10 @@ impl<T> OpenFrame<T> {
     }
 }
 
+fn encoded_bytes(records: &[Record<'_>]) -> usize {
+    records.iter().map(Record::encoded_bytes).sum()
+}
+
 /// The open commit group: the WAL frames that are waiting to be flushed, oldest first.
 pub(super) struct Group<T> {
     frames: VecDeque<OpenFrame<T>>,
@@ -102,7 +106,7 @@ impl<T> Group<T> {
 
     /// Returns the size of a frame that holds only `records`, including the frame header.
     pub(super) fn frame_bytes_of(records: &[Record<'_>]) -> usize {
-        FRAME_HEADER_BYTES + records.iter().map(Record::encoded_bytes).sum::<usize>()
+        FRAME_HEADER_BYTES + encoded_bytes(records)
     }
 
     /// Whether the commit group has room for another statement's records. `bytes` is the size of a WAL frame that would
@@ -113,7 +117,7 @@ impl<T> Group<T> {
 
     /// Adds the records of one statement to the commit group, all in the same WAL frame. The group must have room for them.
     pub(super) fn add(&mut self, io: &IoHandle, records: &[Record<'_>], value: Option<T>) {
-        let bytes = Self::frame_bytes_of(records) - FRAME_HEADER_BYTES;
+        let bytes = encoded_bytes(records);
         let fits = |frame: &OpenFrame<T>| frame.used + bytes <= self.frame_bytes_max;
         if !self.frames.back().is_some_and(fits) {
             self.frames.push_back(OpenFrame::new(io));
