@@ -44,7 +44,7 @@ def why_required(step, entry, checkout, changes):
     if step.when != "changed":
         return None
     if entry:
-        return "its paths changed since it last passed" if entry.fingerprint != checkout.fingerprint(step) else None
+        return "its paths have changed" if entry.fingerprint != checkout.fingerprint(step) else None
     return next((f"{path} changed" for path in sorted(changes) if step.is_about(path)), None)
 
 

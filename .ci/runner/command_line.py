@@ -107,6 +107,9 @@ def main(root, arguments):
         if options.install:
             print(f"cannot install {', '.join(missing)}" if missing else "everything is installed")
             return int(bool(missing))
+        if not options.words:
+            unaffected = [step for step in steps.values() if step.when == "changed" and step.name not in plan.required]
+            record.watch(unaffected, checkout)
         if options.fresh:
             record.forget_tree()
         with file_times(places):

@@ -9,6 +9,7 @@ import time
 @dataclasses.dataclass
 class Entry:
     has_passed: bool
+    # 0 for a step that has never run.
     time: float
     # The hashes of all files, and of those that the step is about.
     tree: str
@@ -49,6 +50,13 @@ class Record:
             seconds = max(1, round(result.seconds)) if has_passed and own is step else self.measured(own)
             hashes = checkout.tree, checkout.fingerprint(own)
             self.entries[own.name] = Entry(has_passed, time.time(), *hashes, seconds, result.passed, result.skips)
+        self.save()
+
+    def watch(self, steps, checkout):
+        """Saves the files of the steps that have never run, so that a later gate sees every change of them."""
+        self.entries = self.read()
+        for step in steps:
+            self.entries.setdefault(step.name, Entry(True, 0, "", checkout.fingerprint(step), None, 0, []))
         self.save()
 
     def forget_tree(self):

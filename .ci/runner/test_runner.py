@@ -171,6 +171,13 @@ class Runs(InClone):
         with contextlib.suppress(FileNotFoundError):
             self.assertIn(") Z ", Path(f"/proc/{pid}/stat").read_text())
 
+    def test_a_step_that_has_never_run_notices_a_change_before_the_last_commit(self):
+        text = row("lint", when="always") + row("wal", "echo wal >>$TRACE", seconds=9999, paths=["wal/"])
+        self.assertEqual(self.run_table(text)[2], [])
+        self.commit({"wal/a": "changed"})
+        self.commit({"other": "changed"})
+        self.assertEqual(self.run_table(text)[2], ["wal"])
+
     def test_all_resumes_on_the_same_tree(self):
         text = row("a", "echo a >>$TRACE; skip listed why") + row("part", part_of="a")
         text += row("b", "echo b >>$TRACE; echo words; [ -e $TRACE.fixed ]")
