@@ -500,14 +500,20 @@ def limits(server):
     before = server.cpu_seconds()
     time.sleep(0.5)
     yield "stopped scripts use no processor", server.cpu_seconds() - before < 0.15, True
-    # Each comparison reads both strings, one zero byte at a time. All of them take about 20 seconds.
-    slow = "local a = string.rep('\\0', 2^23) local b = a .. 'x' while true do " + "if b < a then end " * 300 + "end"
+    # Each comparison reads both strings, one zero byte at a time.
+    strings, comparison = "local a = string.rep('\\0', 2^23) local b = a .. 'x' ", "if b < a then end "
+    before = server.cpu_seconds()
+    owner("EVAL", strings + comparison * 4, 0)
+    after = server.cpu_seconds()
+    # Up to 32 comparisons may run before the next check. This is the time of 80 on this machine, and the loop has 300.
+    limit = after + 20 * (after - before)
+    slow = f"{strings}while true do {comparison * 300}end"
     yield "instructions on huge strings", worker(*marked(slow)), "ERR the script was stopped because it ran too long"
     last = 0
-    while server.cpu_seconds() - last > 0.08 and last < before + 6:
+    while server.cpu_seconds() - last > 0.08 and last < limit:
         last = server.cpu_seconds()
         time.sleep(0.5)
-    yield "instructions on huge strings end soon", last < before + 6, True
+    yield "instructions on huge strings end soon", last < limit, True
 
 
 def main():
