@@ -18,6 +18,10 @@ struct Machine {
     appended: Rc<RefCell<Vec<u64>>>,
     outcome: Rc<RefCell<Outcome>>,
     next_number: u64,
+    /// Whether a run appends all its statements before the first flush.
+    is_burst: bool,
+    /// What the last run has written.
+    stats: WalStats,
 }
 
 impl Machine {
@@ -28,6 +32,8 @@ impl Machine {
             appended: Rc::default(),
             outcome: Rc::default(),
             next_number: 0,
+            is_burst: false,
+            stats: WalStats::default(),
         }
     }
 
@@ -51,7 +57,8 @@ impl Machine {
                     break;
                 }
                 appended.borrow_mut().push(number);
-                for _ in 0..rng.below(6) * rng.below(3) {
+                let pauses = rng.below(6) * rng.below(3);
+                for _ in 0..if self.is_burst { 0 } else { pauses } {
                     pause().await;
                 }
             }
@@ -64,7 +71,9 @@ impl Machine {
                 pause().await;
             }
         };
-        drive::run_with(&io, script, tasks(&wal, &self.outcome))
+        let ended = drive::run_with(&io, script, tasks(&wal, &self.outcome));
+        self.stats = wal.stats();
+        ended
     }
 
     /// What a recovery has read: everything that earlier ones read, then a prefix of what was
@@ -150,6 +159,35 @@ fn every_crash_point_in_every_variant() {
         torn_in_flight > 10,
         "unacknowledged frames were found and kept: {torn_in_flight}"
     );
+}
+
+/// A single frame is synced by its own write. Several are written side by side, and one sync follows.
+#[test]
+fn every_crash_point_of_a_group_with_several_frames() {
+    let with_bursts = |seed| Machine {
+        is_burst: true,
+        ..Machine::new(seed)
+    };
+    for seed in 0..4 {
+        let mut whole = with_bursts(seed);
+        whole.run(seed).unwrap();
+        assert!(
+            whole.stats.frames > whole.stats.flushes,
+            "{:?}",
+            whole.stats
+        );
+        for crash_at in 1..=whole.disk.operations() {
+            for variant in TearVariant::ALL {
+                let mut machine = with_bursts(seed);
+                machine.disk.crash_at(crash_at);
+                assert!(machine.run(seed).is_none());
+                machine.restart(variant);
+                machine.run(seed).unwrap();
+                machine.disk.crash_now();
+                machine.restart(variant);
+            }
+        }
+    }
 }
 
 #[test]
