@@ -293,29 +293,31 @@ impl<T> Wal<T> {
     ///
     /// Only one task may flush. Panics if another flush is in flight.
     pub async fn flush(&self) -> Result<Vec<Durable<T>>, FlushFailed<T>> {
-        assert!(
-            !self.flushing.replace(true),
-            "one flush is in flight at a time"
-        );
+        self.start_flush();
         let result = self.flush_alone().await;
+        self.end_flush();
+        result
+    }
+
+    fn start_flush(&self) {
+        let was_flushing = self.flushing.replace(true);
+        assert!(!was_flushing, "one flush is in flight at a time");
+    }
+
+    fn end_flush(&self) {
         self.flushing.set(false);
         self.changed.notify();
-        result
     }
 
     /// Tries again to create the WAL's first segment file, if the disk was too full for it when the server started. Only
     /// the task that flushes the WAL may call it.
     pub async fn try_begin(&self) {
-        assert!(
-            !self.flushing.replace(true),
-            "one flush is in flight at a time"
-        );
+        self.start_flush();
         if !self.has_begun() {
             // The next flush meets a full disk again. Any other error has marked the log as failed.
             let _ = self.begin().await;
         }
-        self.flushing.set(false);
-        self.changed.notify();
+        self.end_flush();
     }
 
     /// Whether [`Wal::seal`] should be called to record how far the WAL is durable. This is needed once after the last
