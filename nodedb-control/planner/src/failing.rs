@@ -104,11 +104,10 @@ pub(crate) fn can_fail_on_cores(e: &Expr) -> bool {
             Geometry(_) | Geography(_) | Record(_)
         )
     };
+    let can_grow =
+        |name: &str| name.contains("json") || matches!(name, "||" | "concat" | "concat_ws");
     let is_doubtful = match e {
-        Expr::Call { function, .. } if function.name.contains("json") => true,
-        Expr::Call { function, .. } if matches!(function.name, "||" | "concat" | "concat_ws") => {
-            true
-        }
+        Expr::Call { function, .. } if can_grow(function.name) => true,
         Expr::Call { .. }
         | Expr::Compare(..)
         | Expr::Same(..)
