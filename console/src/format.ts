@@ -22,7 +22,8 @@ export function duration(ms: number): string {
 }
 
 export function bytes(n: number): string {
-  const power = Math.min(4, Math.max(0, Math.floor(Math.log10(n) / 3)));
+  // From 999.5 kB on, three digits round up to 1,000, which is shown as "1 MB".
+  const power = Math.min(4, Math.max(0, Math.floor(Math.log10(n / 0.9995) / 3)));
   return `${short.format(n / 1000 ** power)} ${["B", "kB", "MB", "GB", "TB"][power]}`;
 }
 
