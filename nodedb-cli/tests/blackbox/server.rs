@@ -190,6 +190,11 @@ impl Server {
         self.status_bytes("VmRSS:")
     }
 
+    /// The resident memory of heaps and stacks, bytes. It leaves out the binary's pages, which come and go by megabytes.
+    pub fn anonymous_bytes(&self) -> u64 {
+        self.status_bytes("RssAnon:")
+    }
+
     /// The most resident memory so far, bytes.
     pub fn peak_bytes(&self) -> u64 {
         self.status_bytes("VmHWM:")

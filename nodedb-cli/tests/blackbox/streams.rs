@@ -388,19 +388,19 @@ async fn a_reader_that_stalls_or_goes_costs_no_memory_and_misses_nothing() {
     }
     // Until the server has the memory that such writes take.
     let alone = count_up(&server, events.max(20_000)).await;
-    let warm = server.resident_bytes();
+    let warm = server.anonymous_bytes();
     let mut counted = Counted::default();
     let mut stalled = Pushed::open(&server, None).await;
     counted.take(&stalled.next().await);
     let beside_stalled = count_up(&server, events).await;
-    let grown_stalled = server.resident_bytes().saturating_sub(warm);
+    let grown_stalled = server.anonymous_bytes().saturating_sub(warm);
     // It reads on: up to the middle of what was written meanwhile.
     while counted.events < events.max(20_000) + events / 2 {
         counted.take(&stalled.next().await);
     }
     drop(stalled);
     let beside_gone = count_up(&server, events).await;
-    let grown_gone = server.resident_bytes().saturating_sub(warm);
+    let grown_gone = server.anonymous_bytes().saturating_sub(warm);
     // What is known of the last commit comes again.
     let (last, resumed) = (counted.commit_ts, counted.events);
     let mut back = Pushed::open(&server, Some(last)).await;

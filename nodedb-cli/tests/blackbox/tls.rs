@@ -520,19 +520,21 @@ async fn garbage_in_place_of_a_handshake_does_no_harm() {
 
 #[tokio::test]
 async fn idle_encrypted_connections_take_little_memory() {
-    const WARM: u64 = 100;
-    const COUNTED: u64 = 200;
+    const BATCHES: usize = 7;
+    const BATCH_CONNECTIONS: u64 = 40;
     let (folder, server) = start("tls-idle");
     let own = certificate(&folder);
     let mut idle = Vec::new();
-    let mut before = 0;
-    for number in 0..WARM + COUNTED {
-        if number == WARM {
-            before = server.resident_bytes();
+    let mut each = [0; BATCHES];
+    for bytes in &mut each {
+        let before = server.anonymous_bytes();
+        for _ in 0..BATCH_CONNECTIONS {
+            let stream = encrypt(connect(server.pg).await, &own, POSTGRES).await;
+            idle.push(postgres(stream.expect("a handshake")).await);
         }
-        let stream = encrypt(connect(server.pg).await, &own, POSTGRES).await;
-        idle.push(postgres(stream.expect("a handshake")).await);
+        *bytes = server.anonymous_bytes().saturating_sub(before) / BATCH_CONNECTIONS;
     }
-    let each = server.resident_bytes().saturating_sub(before) / COUNTED;
-    assert!(each < IDLE_BYTES_MAX, "{each} bytes");
+    // The median leaves out what the first connections and background jobs allocate once.
+    each.sort_unstable();
+    assert!(each[BATCHES / 2] < IDLE_BYTES_MAX, "{each:?} bytes");
 }
