@@ -11,7 +11,7 @@ import migrations
 from combinations.connection import Difference
 from combinations.node import ConnectedServer
 
-from . import changes, from_sqlite, pairs, plans, runners, templates
+from . import changes, from_sqlite, losses, pairs, plans, runners, templates
 
 PARTS = {
     "ledger": runners.check_ledger,
@@ -20,6 +20,7 @@ PARTS = {
     "templates": templates.check,
     "sqlite": from_sqlite.check,
     "plans": plans.check,
+    "losses": losses.check,
     "owner": plans.check_owner,
     "changes": changes.check,
     "indirect": changes.check_indirect,

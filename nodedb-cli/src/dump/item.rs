@@ -8,7 +8,8 @@ use std::collections::HashMap;
 use crate::words::list;
 
 /// What an item is, as far as that decides how it changes. A new kind of object can use `Replaceable`, and `Setting` for
-/// its properties. It needs a kind of its own only if it holds data, or must be altered in place.
+/// its properties. It needs a kind of its own only if it holds data, or must be altered in place. `schema/verdict.rs`
+/// says for each kind which of its changes are harmless.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Kind {
     /// A schema or a text search configuration, which has no definition besides its parts.
@@ -40,6 +41,7 @@ pub enum Kind {
     Constraint,
     Period,
     Index,
+    /// An option of a table or a topic.
     TableOption,
     Versioning,
     /// The attachment of a partition to its parent.

@@ -81,9 +81,14 @@ impl Object {
 
     /// The items of a relation's options. `list` is like `a = '1', b = '2'`.
     pub fn options(&self, list: &str) -> Vec<Item> {
+        let kind = if self.word == "INDEX" {
+            Kind::Setting
+        } else {
+            Kind::TableOption
+        };
         let item = |(name, value)| {
             let (set, reset) = (format!("SET ({name} = {value})"), format!("RESET ({name})"));
-            let item = self.property(Kind::TableOption, name, [&set, &reset]);
+            let item = self.property(kind, name, [&set, &reset]);
             item.named(name).compared_by(value).in_table(&self.name)
         };
         pairs(list).map(item).collect()

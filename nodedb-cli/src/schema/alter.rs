@@ -1,10 +1,10 @@
 //! The ways to change an item that both schemas have, without dropping it.
 
 use anyhow::{Result, bail};
-use nodedb_types::datetime::parse_interval;
 use nodedb_types::quote::quoted;
 
 use super::step::{Rows, Step, named_by, type_of};
+use super::verdict::{INTEGERS, Verdict, is_exact};
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::literal;
 use crate::words::{Words, bare, identifiers, list, qualifier};
@@ -12,13 +12,15 @@ use crate::words::{Words, bare, identifiers, list, qualifier};
 /// Steps that succeed or fail together.
 pub type Way = Vec<Step>;
 
-/// The types to and from which a conversion of numbers is exact, or fails.
-const INTEGERS: [&str; 3] = ["smallint", "integer", "bigint"];
-
 /// Returns the ways to turn `old` into `new`, the best first. Without any, the item must be dropped and created again.
 pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Result<Vec<Way>> {
     let (name, body, table) = (&new.name, &new.body, new.table());
-    let creating = Step::creating(new, wanted);
+    let verdict = Verdict::altering(old, new, current, wanted);
+    let creating = Step {
+        verdict: verdict.clone(),
+        ..Step::creating(new, current, wanted)
+    };
+    let removing = || Step::removing(old, current, wanted);
     let by = |sql: String| {
         vec![Step {
             sql,
@@ -30,7 +32,7 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
         _ if old.kind != new.kind && is_type(old) => vec![set_aside(old)],
         _ if old.kind != new.kind || old.sources != new.sources => Vec::new(),
         Kind::Setting | Kind::Expression => vec![vec![creating]],
-        Kind::Privileges => vec![Step::removing(old).into_iter().chain([creating]).collect()],
+        Kind::Privileges => vec![removing().into_iter().chain([creating]).collect()],
         Kind::Routine | Kind::View | Kind::Trigger | Kind::Schedule => {
             let definition = new
                 .sql
@@ -38,7 +40,7 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
                 .trim_start_matches("OR REPLACE ");
             vec![
                 by(format!("CREATE OR REPLACE {definition}")),
-                Vec::from_iter(Step::removing(old)),
+                Vec::from_iter(removing()),
             ]
         }
         Kind::Extension => vec![by(format!("ALTER EXTENSION {name} SET SCHEMA {body}"))],
@@ -56,14 +58,14 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
         Kind::Collation | Kind::Domain => vec![set_aside(old)],
         Kind::Enum => vec![add_labels(old, new).unwrap_or_else(|| set_aside(old))],
         Kind::Composite => change_attributes(old, new)?,
-        Kind::Column => change_type(old, new, current, wanted),
-        Kind::Identity => Vec::from_iter(change_identity(old, new)),
+        Kind::Column => change_type(old, new, &verdict, current, wanted),
+        Kind::Identity => Vec::from_iter(change_identity(old, new, &verdict)),
         Kind::PrimaryKey => vec![
             by(format!(
                 "ALTER TABLE {table} DROP CONSTRAINT {}, ADD CONSTRAINT {name} {body}",
                 old.name
             )),
-            Vec::from_iter(Step::removing(old)),
+            Vec::from_iter(removing()),
         ],
         Kind::Constraint if old.body.strip_suffix(" NOT VALID") == Some(body.as_str()) => {
             vec![by(format!(
@@ -72,36 +74,12 @@ pub fn ways(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Resu
         }
         Kind::TableOption if name == "tile_index" => {
             let (schema, from, to) = (qualifier(table), named_by(&old.body), named_by(body));
-            vec![by(format!("ALTER INDEX {schema}.{from} RENAME TO {to}"))]
-        }
-        Kind::TableOption if keeps_longer(old, new) => vec![vec![Step {
-            loss: None,
-            ..creating
-        }]],
-        Kind::TableOption if name == "sync_retention" => {
-            vec![vec![creating.losing(
-                "the older conflicts and tombstones",
-                table,
-                None,
-            )]]
+            let sql = format!("ALTER INDEX {schema}.{from} RENAME TO {to}");
+            vec![vec![Step::on(new, sql, Verdict::RENAME)]]
         }
         Kind::TableOption => vec![vec![creating]],
         _ => Vec::new(),
     })
-}
-
-/// Whether an option is a retention that grows.
-fn keeps_longer(old: &Item, new: &Item) -> bool {
-    let amount = |item: &Item| match item.name.as_str() {
-        "retention_bytes" => item.body.trim_matches('\'').parse::<i128>().ok(),
-        "retention" | "history_retention" | "sync_retention" => {
-            Some(parse_interval(item.body.trim_matches('\'')).ok()?.span())
-        }
-        _ => None,
-    };
-    amount(old)
-        .zip(amount(new))
-        .is_some_and(|(old, new)| old <= new)
 }
 
 /// Renames a type or a collation that cannot be altered. The next comparison then finds that the new one is missing, that
@@ -116,6 +94,7 @@ fn set_aside(old: &Item) -> Way {
     vec![Step::on(
         old,
         format!("ALTER {word} {} RENAME TO {to}", old.name),
+        Verdict::RENAME,
     )]
 }
 
@@ -131,6 +110,7 @@ fn add_labels(old: &Item, new: &Item) -> Option<Way> {
             steps.push(Step::on(
                 new,
                 format!("ALTER TYPE {} ADD VALUE {label}{place}", new.name),
+                Verdict::NEW_MEMBER,
             ));
         }
     }
@@ -156,21 +136,21 @@ fn change_attributes(old: &Item, new: &Item) -> Result<Vec<Way>> {
              -- rename: ALTER TYPE {of} RENAME ATTRIBUTE old TO new"
         );
     }
-    let step = |action: String| {
-        Step::on(new, format!("ALTER TYPE {of} {action}"))
+    let step = |action: String, verdict| {
+        Step::on(new, format!("ALTER TYPE {of} {action}"), verdict)
             .slow()
             .rejecting(Rows::Unknown)
     };
     let mut steps = Vec::new();
     for (name, _) in dropped {
-        steps.push(step(format!("DROP ATTRIBUTE {name}")).losing(
-            "the values",
-            &format!("{of}.{name}"),
-            None,
-        ));
+        let verdict = Verdict::losing("the values", &format!("{of}.{name}"), None);
+        steps.push(step(format!("DROP ATTRIBUTE {name}"), verdict));
     }
     for (name, data_type) in &after[kept.len()..] {
-        steps.push(step(format!("ADD ATTRIBUTE {name} {data_type}")));
+        steps.push(step(
+            format!("ADD ATTRIBUTE {name} {data_type}"),
+            Verdict::NEW_MEMBER,
+        ));
     }
     // Only types of attributes differ. Columns are then converted through their text.
     Ok(vec![if steps.is_empty() {
@@ -180,18 +160,19 @@ fn change_attributes(old: &Item, new: &Item) -> Result<Vec<Way>> {
     }])
 }
 
-fn change_type(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> Vec<Way> {
+fn change_type(
+    old: &Item,
+    new: &Item,
+    verdict: &Verdict,
+    current: &Catalog,
+    wanted: &Catalog,
+) -> Vec<Way> {
     let (column, table, from, to) = (&new.name, new.table(), type_of(old), type_of(new));
     let target = Words::printed(to).name().and_then(|name| wanted.get(&name));
     let labels = target
         .filter(|own| own.kind == Kind::Enum)
         .map(|own| &own.body);
-    let is_exact = from == to
-        || labels.is_some()
-        || ["text", "character varying"].contains(&to) && !from.starts_with("character(")
-        || INTEGERS.contains(&from)
-            && (INTEGERS.contains(&to) || to.starts_with("numeric") && !to.contains('-'))
-        || ["real", "smallint", "integer"].contains(&from) && to == "double precision";
+    let is_exact = is_exact(from, to, current, wanted);
     // Checks and foreign keys may be verified again, even without a rewrite.
     let mut constraints = current.of_kind(Kind::Constraint);
     let is_constrained = constraints
@@ -208,12 +189,23 @@ fn change_type(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> V
         } else {
             String::new()
         };
+        // Not every type has an equality. The text of a numeric shows its scale, which is not its value, and a cast of
+        // `character` to text would drop the blanks on both sides.
+        let [before, after] = [column.clone(), format!("{value}{via}::{from}")].map(|own| {
+            if from.starts_with("numeric") {
+                own
+            } else {
+                format!("concat({own})")
+            }
+        });
+        let changed = Rows::Where(format!("{before} IS DISTINCT FROM {after}"));
         let mut step = Step::on(
             new,
             format!(
                 "ALTER TABLE {table} ALTER COLUMN {column} TYPE {}{using}",
                 new.body
             ),
+            verdict.clone().changing(changed),
         );
         step.is_slow = is_constrained || target.is_some();
         // The count covers neither old versions, nor the rules that changed values may violate.
@@ -232,29 +224,6 @@ fn change_type(old: &Item, new: &Item, current: &Catalog, wanted: &Catalog) -> V
                 casts: if has_using { casts } else { String::new() },
             },
         });
-        if !is_exact {
-            // Not every type has an equality. The text of a numeric shows its scale, which is not its value.
-            let form = if from.starts_with("numeric") {
-                ""
-            } else {
-                "::text"
-            };
-            let changed = Rows::Where(format!(
-                "{column}{form} IS DISTINCT FROM {value}{via}::{from}{form}"
-            ));
-            step = step.losing("the exact values", &new.key, Some(changed));
-            step.loss
-                .iter_mut()
-                .for_each(|loss| loss.needs_rewrite = true);
-        }
-        let is_expiry = |of: &str| of.starts_with("timestamp") && of.ends_with(" with time zone");
-        if column == "expires_at"
-            && wanted.has_engine(table, "kv")
-            && is_expiry(to)
-            && !is_expiry(from)
-        {
-            step = step.losing("the expiring rows", table, Some(Rows::with_value(column)));
-        }
         step.assignment = Some((column.clone(), value));
         vec![step]
     };
@@ -300,10 +269,10 @@ pub fn numbering(item: &Item, original: &Catalog, wanted: &Catalog) -> Option<St
         start?, end?
     );
     (INTEGERS.contains(&type_of(column)) && !increment?.starts_with('-'))
-        .then(|| Step::on(column, sql).slow())
+        .then(|| Step::on(column, sql, Verdict::NUMBERING).slow())
 }
 
-fn change_identity(old: &Item, new: &Item) -> Option<Way> {
+fn change_identity(old: &Item, new: &Item, verdict: &Verdict) -> Option<Way> {
     let (before, (when, sequence, options)) = (identity(old)?, identity(new)?);
     let all = [
         (
@@ -328,5 +297,9 @@ fn change_identity(old: &Item, new: &Item) -> Option<Way> {
         ),
     ];
     let needed = all.into_iter().filter(|(differs, _)| *differs);
-    Some(needed.map(|(_, sql)| Step::on(new, sql)).collect())
+    Some(
+        needed
+            .map(|(_, sql)| Step::on(new, sql, verdict.clone()))
+            .collect(),
+    )
 }

@@ -46,7 +46,7 @@ pub fn check(plan: &Plan, allowed: &[String]) -> Result<()> {
     };
     let lost = plan
         .steps()
-        .filter_map(|own| Some(own.step.loss.as_ref()?.name.as_str()));
+        .filter_map(|own| Some(own.step.verdict.loss()?.name.as_str()));
     let missing = Vec::from_iter(BTreeSet::from_iter(lost.filter(|name| !is_allowed(name))));
     if !missing.is_empty() {
         let mut list = missing.join(",");

@@ -8,6 +8,7 @@ use nodedb_types::quote::quoted;
 use super::alter::{self, Way};
 use super::replace;
 use super::step::{Moved, Step};
+use super::verdict::Verdict;
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::words::bare;
 
@@ -86,7 +87,7 @@ fn renames<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Vec<Change<'a>> {
             }
             _ => continue,
         };
-        let ways = vec![vec![Step::on(item, sql)]];
+        let ways = vec![vec![Step::on(item, sql, Verdict::RENAME)]];
         found.push(Change {
             item,
             old: Some(old),
@@ -133,14 +134,7 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
                 continue;
             }
         }
-        if let Some(mut step) = Step::removing(old) {
-            if old.hides_data() && !wanted.get(&old.key).is_some_and(Item::hides_data) {
-                step = step.losing(
-                    "the protection",
-                    old.parent.as_deref().unwrap_or(old.table()),
-                    None,
-                );
-            }
+        if let Some(mut step) = Step::removing(old, current, wanted) {
             step.moved = Moved::by(old, current);
             let way = [step].into_iter().chain(replace::clearing(old, wanted));
             gone.insert(&old.key);
@@ -167,8 +161,12 @@ pub fn compare<'a>(current: &'a Catalog, wanted: &'a Catalog) -> Result<Diff<'a>
             diff.builds.extend(altered.remove(&item.key));
         } else {
             created.insert(&item.key);
-            let placeholder = item.placeholder.clone().map(|sql| Step::on(item, sql));
-            let way = vec![Step::creating(item, wanted)];
+            let way = vec![Step::creating(item, current, wanted)];
+            let verdict = || way[0].verdict.clone();
+            let placeholder = item
+                .placeholder
+                .clone()
+                .map(|sql| Step::on(item, sql, verdict()));
             diff.builds.push(Change {
                 item,
                 old: None,

@@ -4,7 +4,7 @@
 //! 2. Both schemas are dumped, which gives their [items](dump::item).
 //! 3. The [`planner`] tries what [`diff`] proposes in a [`rehearsal`], until no difference is left. Then the steps are
 //!    replayed in their transactions.
-//! 4. [`report`] grades each [`step`], with the rows that [`count`] finds in the real database.
+//! 4. [`report`] grades each [`step`] by its [`verdict`], with the rows that [`count`] finds in the real database.
 //! 5. [`apply`] runs the steps.
 
 mod alter;
@@ -18,6 +18,7 @@ mod replace;
 mod report;
 mod scratch;
 mod step;
+mod verdict;
 mod wanted;
 
 use std::io::Write;

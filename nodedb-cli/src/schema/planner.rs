@@ -15,7 +15,8 @@ use anyhow::{Result, bail};
 use super::alter;
 use super::diff::{self, Change, Diff};
 use super::rehearsal::{NO_PLAN, Rehearsal};
-use super::step::{Rows, Stage, Step};
+use super::step::{Stage, Step};
+use super::verdict::Verdict;
 use super::wanted::Wanted;
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::{ask, told};
@@ -72,7 +73,8 @@ pub async fn rename(
             at += 1;
             continue;
         };
-        let step = renaming(renames.remove(at), &current, &after);
+        let mut step = Step::new(renames.remove(at), Verdict::renaming(&current, &after));
+        step.table = step.verdict.loss().map(|loss| loss.name.clone());
         if let Some(refusal) = rehearsal.run(&[step]).await? {
             bail!("a declared rename fails:\n  {refusal}");
         }
@@ -82,28 +84,8 @@ pub async fn rename(
     Ok(current)
 }
 
-/// The step for a declared rename. It loses data if it gives a key-value table the column by which its rows expire.
-fn renaming(sql: String, before: &Catalog, after: &Catalog) -> Step {
-    let expiry = after.of_kind(Kind::Column).find(|own| {
-        own.name == "expires_at"
-            && before.has_engine(own.table(), "kv")
-            && before.get(&own.key).is_none()
-    });
-    match expiry {
-        Some(own) => Step::on(own, sql).losing(
-            "the expiring rows",
-            own.table(),
-            Some(Rows::with_value(&own.name)),
-        ),
-        None => Step {
-            sql,
-            ..Step::default()
-        },
-    }
-}
-
 /// The removals of the items that may depend on `subject`, dependents first. The names in their definitions decide.
-fn suspects(subject: &Item, current: &Catalog) -> Vec<Step> {
+fn suspects(subject: &Item, current: &Catalog, wanted: &Catalog) -> Vec<Step> {
     let mut names = BTreeSet::from([bare(subject.table.as_ref().unwrap_or(&subject.name))]);
     let tables = current.of_kind(Kind::Table).map(|own| &own.key);
     names.extend(
@@ -135,8 +117,10 @@ fn suspects(subject: &Item, current: &Catalog) -> Vec<Step> {
         );
         if names.len() == count {
             let removal = |item: &Item| match item.kind {
-                Kind::Generated => Step::removing(current.get(item.parent.as_ref()?)?),
-                _ => Step::removing(item),
+                Kind::Generated => {
+                    Step::removing(current.get(item.parent.as_ref()?)?, current, wanted)
+                }
+                _ => Step::removing(item, current, wanted),
             };
             return found.into_iter().rev().filter_map(removal).collect();
         }
@@ -345,7 +329,7 @@ impl<'a> Planner<'a> {
             .and_then(|all| all.get(change.item.table()))
             .filter(|_| change.item.kind == Kind::Column);
         if let (None, Some(subject), Some(current)) = (taken, change.old.or(table), current) {
-            let suspects = suspects(subject, current);
+            let suspects = suspects(subject, current, &self.wanted.catalog);
             for way in &ways {
                 if self.force(way, &suspects).await? {
                     taken = Some(way);

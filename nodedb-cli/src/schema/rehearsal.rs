@@ -127,17 +127,31 @@ impl Rehearsal {
         ask(&self.client, "BEGIN").await?;
         let mut job = self.last_job().await?;
         for step in steps {
+            let step = self.explained(step.clone()).await?;
             if let Some(refusal) = self.refusal(&step.sql).await? {
                 ask(&self.client, "ROLLBACK").await?;
                 self.new_tables = new_tables;
                 return Ok(Some(refusal));
             }
             let earlier = std::mem::replace(&mut job, self.last_job().await?);
-            done.push(self.observed(step.clone(), job > earlier).await?);
+            done.push(self.observed(step, job > earlier).await?);
         }
         ask(&self.client, "COMMIT").await?;
         self.steps.extend(done);
         Ok(None)
+    }
+
+    /// Asks the server what a step would delete, if that decides its verdict. Without an answer it remains a loss.
+    async fn explained(&self, mut step: Step) -> Result<Step> {
+        if step.verdict.asks_server() {
+            ask(&self.client, "SAVEPOINT explained").await?;
+            if let Ok(lines) = ask(&self.client, &format!("EXPLAIN {}", step.sql)).await {
+                step.verdict
+                    .follow_server(lines.iter().map(|line| line.text(0)));
+            }
+            ask(&self.client, "ROLLBACK TO explained; RELEASE explained").await?;
+        }
+        Ok(step)
     }
 
     /// Completes a step that has just run. `has_job`: it has rewritten a table or built an index.
@@ -163,9 +177,8 @@ impl Rehearsal {
         if !has_rows || !has_job && matches!(step.rejected, Some(Rows::Unconvertible { .. })) {
             step.rejected = None;
         }
-        let is_empty = step.table.is_some() && !has_rows;
-        step.loss
-            .take_if(|loss| is_empty || loss.needs_rewrite && !has_job);
+        step.verdict
+            .observe(step.table.is_some() && !has_rows, has_job);
         Ok(step)
     }
 

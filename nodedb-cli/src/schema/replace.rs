@@ -5,6 +5,7 @@
 use nodedb_types::quote::quoted;
 
 use super::step::{Rows, Step};
+use super::verdict::Verdict;
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::words::{Words, identifiers, list};
 
@@ -77,7 +78,7 @@ fn is_detached(attachment: &Item, current: &Catalog, wanted: &Catalog) -> bool {
 }
 
 /// The table that a foreign key refers to.
-fn referenced(constraint: &Item) -> Option<String> {
+pub fn referenced(constraint: &Item) -> Option<String> {
     let mut words = Words::printed(&constraint.body);
     words.through("REFERENCES")?;
     words.name()
@@ -98,11 +99,9 @@ pub fn clearing(old: &Item, wanted: &Catalog) -> Option<Step> {
         .get(&old.key)
         .filter(|_| old.kind == Kind::Embedding)?;
     let (table, name) = (old.table(), &old.name);
-    let mut step = Step::on(old, format!("UPDATE {table} SET {name} = NULL")).slow();
+    let (key, rows) = (format!("{table}.{name}"), Rows::with_value(name));
+    let verdict = Verdict::losing("the vectors", &key, Some(rows));
+    let mut step = Step::on(old, format!("UPDATE {table} SET {name} = NULL"), verdict).slow();
     step.assignment = Some((name.clone(), "NULL".to_owned()));
-    Some(step.losing(
-        "the vectors",
-        &format!("{table}.{name}"),
-        Some(Rows::with_value(name)),
-    ))
+    Some(step)
 }

@@ -85,7 +85,7 @@ impl Plan {
                 is_locked |= step.blocks_writers;
                 let blocks =
                     step.is_slow && is_locked || step.blocks_writers && Some(at) < last_slow;
-                let grade = match (&step.loss, blocks, step.is_slow) {
+                let grade = match (step.verdict.loss(), blocks, step.is_slow) {
                     (Some(_), ..) => Grade::LosesData,
                     (None, true, _) => Grade::BlocksWriters,
                     (None, false, true) => Grade::Scans,
@@ -95,7 +95,7 @@ impl Plan {
                     Some(rows) => counter.rejected(&step, rows).await?,
                     None => Some(0),
                 };
-                let lost = match step.loss.as_ref().map(|loss| &loss.rows) {
+                let lost = match step.verdict.loss().map(|loss| &loss.rows) {
                     Some(Some(rows)) => counter.lost(&step, rows).await?,
                     Some(None) => None,
                     None => Some(0),
@@ -151,7 +151,7 @@ impl Plan {
                 "grade": own.grade.name(),
                 "rejected_rows": own.rejected,
                 "lost_rows": own.lost,
-                "loss": own.step.loss.as_ref().map(|loss| &loss.name),
+                "loss": own.step.verdict.loss().map(|loss| &loss.name),
             })
         };
         numbered.map(object).collect()
@@ -170,7 +170,7 @@ impl Graded {
     /// The grade and the counts, on one line.
     fn remark(&self) -> String {
         let mut text = self.grade.name().to_owned();
-        if let Some(loss) = &self.step.loss {
+        if let Some(loss) = self.step.verdict.loss() {
             text += &format!(": {} of {}", loss.what, loss.name);
             if loss.rows.is_some() {
                 text += &format!(

@@ -1,25 +1,14 @@
-//! The steps of a plan, and what creating or removing an item does to the rows.
+//! The steps of a plan, and the rows that each would reject.
 
+use super::verdict::Verdict;
 use crate::dump::item::{Catalog, Item, Kind};
 use crate::dump::literal;
 use crate::words::{Words, bare, list};
 
-/// The options that make the server delete or merge data.
-const DELETING_OPTIONS: [&str; 5] = [
-    "retention",
-    "retention_bytes",
-    "history_retention",
-    "time_column",
-    "merge_points",
-];
-/// The types that hold a field of a document unchanged. An integer would turn "007" into 7.
-const EXACT_TYPES: [&str; 2] = ["text", "jsonb"];
-
 /// When a step runs, relative to the transaction that has most of the plan.
-#[derive(Clone, Copy, PartialEq, Eq, Default)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     Before,
-    #[default]
     Main,
     After,
 }
@@ -128,19 +117,6 @@ impl Rows {
     }
 }
 
-/// The data that a step deletes or changes.
-#[derive(Clone)]
-pub struct Loss {
-    /// The object that has the data, as `--allow-loss` names it.
-    pub name: String,
-    /// Which of its data, as in "the rows".
-    pub what: &'static str,
-    /// The rows that are affected, if the data is in rows.
-    pub rows: Option<Rows>,
-    /// Whether nothing is lost unless the table is rewritten.
-    pub needs_rewrite: bool,
-}
-
 /// A partition whose rows enter or leave the tables above it.
 #[derive(Clone)]
 pub struct Moved {
@@ -165,7 +141,7 @@ impl Moved {
     }
 }
 
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Step {
     pub sql: String,
     pub stage: Stage,
@@ -183,7 +159,7 @@ pub struct Step {
     /// Whether it can also fail for other rows than those of `rejected`.
     pub may_reject_more: bool,
     pub moved: Option<Moved>,
-    pub loss: Option<Loss>,
+    pub verdict: Verdict,
     /// A column that gets new values, and their expression.
     pub assignment: Option<(String, String)>,
     /// Whether it takes the exclusive lock of a table that exists before the plan. The rehearsal fills this in.
@@ -196,13 +172,30 @@ pub fn type_of(column: &Item) -> &str {
 }
 
 impl Step {
-    /// A step that changes an item by this statement.
-    pub fn on(item: &Item, sql: String) -> Step {
+    pub fn new(sql: String, verdict: Verdict) -> Step {
         Step {
             sql,
+            stage: Stage::Main,
+            table: None,
+            is_slow: false,
+            is_refresh: false,
+            is_alone: false,
+            creates_table: false,
+            rejected: None,
+            may_reject_more: false,
+            moved: None,
+            verdict,
+            assignment: None,
+            blocks_writers: false,
+        }
+    }
+
+    /// A step that changes an item by this statement.
+    pub fn on(item: &Item, sql: String, verdict: Verdict) -> Step {
+        Step {
             table: item.table.clone(),
             is_alone: item.kind == Kind::Stream,
-            ..Step::default()
+            ..Step::new(sql, verdict)
         }
     }
 
@@ -220,22 +213,10 @@ impl Step {
         }
     }
 
-    pub fn losing(self, what: &'static str, name: &str, rows: Option<Rows>) -> Step {
-        let loss = Loss {
-            name: name.to_owned(),
-            what,
-            rows,
-            needs_rewrite: false,
-        };
-        Step {
-            loss: Some(loss),
-            ..self
-        }
-    }
-
     /// The step that creates an item of the schema `wanted`.
-    pub fn creating(item: &Item, wanted: &Catalog) -> Step {
-        let step = Step::on(item, item.sql.clone());
+    pub fn creating(item: &Item, current: &Catalog, wanted: &Catalog) -> Step {
+        let verdict = Verdict::creating(item, current, wanted);
+        let step = Step::on(item, item.sql.clone(), verdict);
         let violating = || Rows::violating(&item.body).unwrap_or(Rows::Unknown);
         match item.kind {
             Kind::Table | Kind::Topic | Kind::MaterializedView => Step {
@@ -263,19 +244,6 @@ impl Step {
                 is_refresh: true,
                 ..step
             },
-            Kind::TableOption if DELETING_OPTIONS.contains(&item.name.as_str()) => {
-                let time = wanted
-                    .property("time_column", item.table())
-                    .filter(|_| item.name == "retention");
-                let old = time.map(|own| {
-                    Rows::Where(format!(
-                        "{} < now() - {}::interval",
-                        named_by(&own.body),
-                        item.body
-                    ))
-                });
-                step.losing("the expired or merged rows", item.table(), old)
-            }
             _ => step,
         }
     }
@@ -310,27 +278,11 @@ impl Step {
             value = format!("coalesce({field}::{of}, {value})");
             without_value = Rows::Where(format!("{field} IS NULL"));
             self = self.slow().rejecting(Rows::Unknown);
-            if wanted
-                .property("MASK", &format!("{table}.document"))
-                .is_some()
-                && property("MASK").is_none()
-            {
-                self = self.losing("the protection", &column.key, None);
-            } else if !EXACT_TYPES.contains(&of) || property("EXPRESSION").is_some() {
-                self = self.losing(
-                    "the exact field values",
-                    &column.key,
-                    Some(Rows::with_value(&field)),
-                );
-            }
         }
         if !has_default
             && (property("NOT NULL").is_some() || wanted.property("NOT NULL", &domain).is_some())
         {
             self = self.rejecting(without_value);
-        }
-        if has_default && name == "expires_at" && wanted.has_engine(table, "kv") {
-            self = self.losing("the expiring rows", table, Some(Rows::all()));
         }
         let is_known = default.is_some() || is_numbered || !has_default;
         // An expression that cannot be bound leaves the later counts open.
@@ -346,8 +298,10 @@ impl Step {
     }
 
     /// The step that removes an item, if one does.
-    pub fn removing(item: &Item) -> Option<Step> {
-        let mut step = Step::on(item, item.removal.clone()?);
+    pub fn removing(item: &Item, current: &Catalog, wanted: &Catalog) -> Option<Step> {
+        let verdict = Verdict::removing(item, current, wanted);
+        let mut step = Step::on(item, item.removal.clone()?, verdict);
+        step.is_slow = item.kind == Kind::Attachment;
         if item.kind == Kind::Stream
             || item
                 .sources
@@ -356,23 +310,7 @@ impl Step {
         {
             step.stage = Stage::Before;
         }
-        let (name, parent) = (&item.name, item.parent.as_deref().unwrap_or_default());
-        Some(match item.kind {
-            Kind::Table | Kind::Topic | Kind::MaterializedView => {
-                step.losing("the rows", name, Some(Rows::all()))
-            }
-            Kind::Column => step.losing("the values", &item.key, Some(Rows::with_value(name))),
-            Kind::Sequence | Kind::ConsumerGroup => step.losing("the position", name, None),
-            Kind::Identity => step.losing("the next number", parent, None),
-            Kind::Versioning => step.losing("the history", parent, None),
-            Kind::Stream | Kind::Webhook => step.losing("the unread events", name, None),
-            Kind::Trigger if item.sql.contains(" ASYNC ") => {
-                step.losing("the events that wait for a trigger", parent, None)
-            }
-            Kind::TableOption if name == "sync" => step.losing("the state of sync", parent, None),
-            Kind::Attachment => step.slow(),
-            _ => step,
-        })
+        Some(step)
     }
 }
 

@@ -31,6 +31,29 @@ impl Interval {
         days * i128::from(DAY_US) + i128::from(self.micros)
     }
 
+    /// Returns a length in microseconds that the interval reaches from every date in UTC. Months have 28 to 31 days.
+    pub fn span_min(self) -> i128 {
+        self.span_with(self.months < 0)
+    }
+
+    /// Returns a length in microseconds that the interval exceeds from no date in UTC. A fixed retention uses it, so that
+    /// `1 year` keeps data for a whole year, and not for 360 days.
+    pub fn span_max(self) -> i128 {
+        self.span_with(self.months > 0)
+    }
+
+    fn span_with(self, has_long_months: bool) -> i128 {
+        let count = i128::from(self.months).abs();
+        let (years, months) = (count / 12, count % 12);
+        let days = if has_long_months {
+            years * 365 + (years + 3) / 4 + months * 31
+        } else {
+            years * 365 + months * 28
+        };
+        let days = days * i128::from(self.months.signum()) + i128::from(self.days);
+        days * i128::from(DAY_US) + i128::from(self.micros)
+    }
+
     /// Splits a length in microseconds into an interval of 30-day months, days and remaining microseconds.
     /// [`Interval::span`] converts it back. `None` if the length is out of range.
     pub fn of_span(span: i128) -> Option<Interval> {

@@ -495,8 +495,8 @@ pub(super) fn set_retention(
     );
     let versioning = table.properties.versioning.as_mut().ok_or(refusal)?;
     let parsed = |written: String| match text::parse(&written, &DataType::Interval)? {
-        Value::Interval(span) if (1..=i128::from(now_us)).contains(&span.span()) => {
-            Ok((written, span.span() as i64))
+        Value::Interval(span) if (1..=i128::from(now_us)).contains(&span.span_max()) => {
+            Ok((written, span.span_max() as i64))
         }
         _ => {
             let message = format!(

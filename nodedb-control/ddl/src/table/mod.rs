@@ -6,6 +6,7 @@ pub mod columns;
 pub mod constraint;
 pub mod create;
 pub mod definition;
+mod deletion;
 pub mod derived;
 pub mod embedding;
 pub mod exclusion;

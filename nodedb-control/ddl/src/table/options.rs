@@ -149,6 +149,16 @@ fn read<'a>(
     Ok(given)
 }
 
+/// Returns the definition that a table has after `SET (…)` or `RESET (…)`.
+pub(super) fn applied(ddl: &DdlContext, table: &Collection, given: Given) -> Result<Collection> {
+    let retention = given.history_retention.clone();
+    let mut changed = definition::with_options(table, given)?;
+    if let Some(retention) = retention {
+        history::set_retention(ddl, &mut changed, retention)?;
+    }
+    Ok(changed)
+}
+
 /// Runs `ALTER TABLE … SET (…)` or `RESET (…)`. A new key or a new placement of the rows rewrites the table.
 pub(super) async fn alter(
     ddl: &DdlContext,
@@ -156,11 +166,7 @@ pub(super) async fn alter(
     given: Given,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let retention = given.history_retention.clone();
-    let mut changed = definition::with_options(collection, given)?;
-    if let Some(retention) = retention {
-        history::set_retention(ddl, &mut changed, retention)?;
-    }
+    let changed = applied(ddl, collection, given)?;
     Box::pin(super::incremental::keep_frozen(ddl, collection, &changed)).await?;
     if changed.key != collection.key || changed.columns != collection.columns {
         ddl.check_definitions(&changed)?;

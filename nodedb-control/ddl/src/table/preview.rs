@@ -1,4 +1,4 @@
-//! `EXPLAIN ALTER TABLE`: what each operation would do to the rows, and for how many it would fail.
+//! `EXPLAIN ALTER TABLE`: what each operation would do to the rows, for how many it would fail, and what it would delete.
 //!
 //! Nothing is changed and nobody waits. Each operation is looked at by itself, against the table as it is. Its
 //! expressions pass the same checks as in the real statement, and run with the same rights.
@@ -23,7 +23,7 @@ use sqlparser::ast::{DataType as SqlType, Expr};
 
 use super::alter::orphans;
 use super::columns::{require, violates_not_null};
-use super::{constraint, create, definition, options};
+use super::{constraint, create, definition, deletion, options, topic};
 use crate::change::DdlContext;
 
 /// What becomes of the rows.
@@ -55,8 +55,11 @@ pub fn preview<'a>(
     Box::pin(async move {
         let catalog = ddl.catalog();
         let collection = catalog.require(table)?;
-        collection.require_table()?;
-        collection.refuse_partitioned("EXPLAIN ALTER TABLE")?;
+        let has_only_options = operations.iter().all(|own| option_names(own).is_some());
+        if !has_only_options || collection.materialized.is_some() {
+            collection.require_table()?;
+            collection.refuse_partitioned("EXPLAIN ALTER TABLE")?;
+        }
         let from = Sql::relation(table);
         let total = count(
             ddl,
@@ -87,9 +90,20 @@ pub fn preview<'a>(
             if let lost @ 1.. = of.lost_values(operation).await? {
                 lines.push(format!("        Values lost: {lost}"));
             }
+            let deletions = of.deletions(operation).await?;
+            lines.extend(deletions.iter().map(|line| format!("        {line}")));
         }
         Ok(lines)
     })
+}
+
+/// The options that an operation sets or resets. `None` for other operations.
+fn option_names(operation: &Operation) -> Option<Vec<&str>> {
+    match operation {
+        Operation::SetOptions(given) => Some(given.iter().map(|(name, _)| &**name).collect()),
+        Operation::ResetOptions(names) => Some(names.iter().map(String::as_str).collect()),
+        _ => None,
+    }
 }
 
 /// The rights of the preview's queries.
@@ -125,11 +139,6 @@ impl Subject<'_> {
                 Effect::Untouched
             }))
         };
-        let by_options = |given| {
-            let new = definition::with_options(collection, given)?;
-            new.check_sharding()?;
-            by_key(new.key != collection.key || new.placement() != collection.placement())
-        };
         match operation {
             Operation::AddColumn { column, .. } => self.added(column).await,
             Operation::AddConstraint(constraint) => self.constraint(constraint).await,
@@ -153,8 +162,11 @@ impl Subject<'_> {
                     _ => Ok(Prediction::of(Effect::Untouched)),
                 }
             }
-            Operation::SetOptions(given) => by_options(options::set(given, collection.engine)?),
-            Operation::ResetOptions(names) => by_options(options::reset(names, collection.engine)?),
+            Operation::SetOptions(_) | Operation::ResetOptions(_) => {
+                let new = self.with_options(operation)?;
+                new.check_sharding()?;
+                by_key(new.key != collection.key || new.placement() != collection.placement())
+            }
             Operation::Temporal(TemporalChange::AddVersioning(_)) => {
                 Ok(Prediction::of(Effect::Written))
             }
@@ -180,6 +192,45 @@ impl Subject<'_> {
             | Operation::OfType(_)
             | Operation::RowSecurity(_) => Ok(Prediction::of(Effect::Untouched)),
         }
+    }
+
+    /// The table's definition after `SET (…)` or `RESET (…)`.
+    fn with_options(&self, operation: &Operation) -> Result<Collection> {
+        let table = self.collection;
+        let given = match operation {
+            Operation::SetOptions(given) if !table.is_topic() => options::set(given, table.engine)?,
+            Operation::ResetOptions(names) if !table.is_topic() => {
+                options::reset(names, table.engine)?
+            }
+            _ => return topic::with_options(table, operation),
+        };
+        options::applied(self.ddl, table, given)
+    }
+
+    /// The lines that say what a change of options deletes.
+    async fn deletions(&self, operation: &Operation) -> Result<Vec<String>> {
+        let Some(names) = option_names(operation) else {
+            return Ok(Vec::new());
+        };
+        let (new, mut lines) = (self.with_options(operation)?, Vec::new());
+        for name in names {
+            let Some(deleted) = deletion::by_option(name, self.collection, &new)? else {
+                continue;
+            };
+            let line = format!("Deletes: {}", deleted.what);
+            if lines.contains(&line) {
+                continue;
+            }
+            lines.push(line);
+            if let Some(condition) = deleted.condition {
+                lines.push(format!("Condition: {}", print::text(&condition.expr()?)));
+                lines.push(format!("Rows lost: {}", self.rows_where(condition).await?));
+            }
+        }
+        if lines.is_empty() {
+            lines.push("Deletes: nothing".to_owned());
+        }
+        Ok(lines)
     }
 
     /// The values other than NULL in a column that the operation drops.

@@ -45,7 +45,7 @@ fn counters(table: &Collection, list: &str) -> Result<Vec<usize>> {
 fn retention_seconds(value: &str) -> Result<u64> {
     match budget::scope(|| text::parse(value, &DataType::Interval))? {
         Value::Interval(time) if time.span() >= 1_000_000 => {
-            Ok((time.span() / 1_000_000).min(RETENTION_SECONDS_MAX) as u64)
+            Ok((time.span_max() / 1_000_000).min(RETENTION_SECONDS_MAX) as u64)
         }
         _ => Err(invalid("sync_retention must be at least one second".into())),
     }

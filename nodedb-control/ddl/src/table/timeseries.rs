@@ -1,6 +1,8 @@
 //! Options of tables with the engine `timeseries`: which column has the time, how long rows are kept, and whether
 //! points are merged.
 
+use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::datetime::Interval;
 use nodedb_types::schema::POINT_ID;
 use nodedb_types::{Collection, Column, DataType, Engine, Failure, Result, SqlState, Value, text};
@@ -47,6 +49,28 @@ pub fn period(collection: &Collection) -> Result<Option<Interval>> {
         }
         period => Ok(period),
     }
+}
+
+/// Returns an expression for the oldest time that a time series keeps now, in the type of its time column. It does not
+/// depend on the session's time zone. `None` if the table has no retention.
+pub fn oldest_kept(collection: &Collection) -> Result<Option<Sql>> {
+    let (Some(time), Some(retention)) = (time_column(collection), retention(collection)?) else {
+        return Ok(None);
+    };
+    let literal = |interval| {
+        let mut shown = String::new();
+        text::format(&Value::Interval(interval), &mut shown);
+        sql!("{}::interval", Sql::string(&shown))
+    };
+    let mut oldest = sql!("(now() AT TIME ZONE 'UTC') - {}", literal(retention));
+    if let Some(period) = period(collection)? {
+        oldest = sql!("time_bucket({}, {})", literal(period), oldest);
+    }
+    Ok(Some(match collection.columns[time].data_type.unrounded() {
+        DataType::TimestampTz => sql!("(({}) AT TIME ZONE 'UTC')", oldest),
+        DataType::Date => sql!("({})::date", oldest),
+        _ => oldest,
+    }))
 }
 
 fn interval(collection: &Collection, name: &str) -> Result<Option<Interval>> {

@@ -186,9 +186,15 @@ pub(super) async fn change_options(
     topic: &Collection,
     operation: Operation,
 ) -> Result<Outcome> {
+    ddl.replace(with_options(topic, &operation)?).await?;
+    Ok(Outcome::Done)
+}
+
+/// Returns the definition that a topic has after `SET (…)` or `RESET (…)`.
+pub(super) fn with_options(topic: &Collection, operation: &Operation) -> Result<Collection> {
     let mut options = topic.options.clone();
     match operation {
-        Operation::SetOptions(given) => options.extend(given),
+        Operation::SetOptions(given) => options.extend_from_slice(given),
         Operation::ResetOptions(names) => {
             let probe = |name: &String| (name.clone(), "1".to_owned());
             Topic::read(&names.iter().map(probe).collect::<Vec<_>>())?;
@@ -203,10 +209,8 @@ pub(super) async fn change_options(
                 .with_hint("Create another topic."),
         );
     }
-    ddl.replace(Collection {
+    Ok(Collection {
         options: changed.options(),
         ..topic.clone()
     })
-    .await?;
-    Ok(Outcome::Done)
 }

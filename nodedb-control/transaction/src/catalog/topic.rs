@@ -15,7 +15,8 @@ use nodedb_types::{
 use super::system::{corrupt, integer, part_key};
 
 const RETENTION: &str = "retention";
-const RETENTION_BYTES: &str = "retention_bytes";
+/// The name of the option that limits the bytes of each partition.
+pub const RETENTION_BYTES: &str = "retention_bytes";
 
 pub const COLUMNS: [(&str, DataType, bool); 5] = [
     ("partition", DataType::Int4, true),

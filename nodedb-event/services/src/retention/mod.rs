@@ -33,7 +33,6 @@ use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::datetime::Interval;
 use nodedb_types::limits::RETENTION_FAILURES_MAX;
 use nodedb_types::schema::ReferenceAction;
 use nodedb_types::{Collection, CollectionId, Engine, Failure, Result, RoleId, SqlState, Value};
@@ -147,7 +146,7 @@ impl Pass {
         if self.spans.is_empty() {
             let pause = (retention.span() / 100).clamp(i128::from(LEAST_US), i128::from(MOST_US));
             (self.due, self.kept, self.failure) = (now + pause as i64, 0, None);
-            let end = self.oldest(&mut session, time, retention).await?;
+            let end = self.oldest(&mut session).await?;
             self.spans.push(Span::before(self.table.clone(), time, end));
         }
         let mut failures = 0;
@@ -164,15 +163,11 @@ impl Pass {
     }
 
     /// The oldest time that stays: one moment for all statements, and for rows that come meanwhile.
-    async fn oldest(&self, session: &mut Session, time: usize, kept: Interval) -> Result<Value> {
-        let (mut oldest, mut intervals) = (sql!("now() - $1"), vec![Value::Interval(kept)]);
-        if let Some(period) = timeseries::period(&self.table)? {
-            oldest = sql!("time_bucket($2, {})", oldest);
-            intervals.push(Value::Interval(period));
-        }
-        let data_type = Sql::data_type(&self.table.columns[time].data_type.unrounded());
-        let oldest = sql!("SELECT ({})::{}", oldest, data_type);
-        let oldest = ask(session, oldest, &intervals).await?.pop();
+    async fn oldest(&self, session: &mut Session) -> Result<Value> {
+        let oldest = match timeseries::oldest_kept(&self.table)? {
+            Some(oldest) => ask(session, sql!("SELECT {}", oldest), &[]).await?.pop(),
+            None => None,
+        };
         oldest.ok_or_else(|| Failure::internal("an expression without a value"))
     }
 

@@ -90,9 +90,9 @@ async fn trim_all(
 ) -> Result<()> {
     let worker = &context.worker;
     let is_old = |message: &Message| {
-        topic
-            .retention
-            .is_some_and(|time| i128::from(now_us) - i128::from(message.published_us) > time.span())
+        topic.retention.is_some_and(|time| {
+            i128::from(now_us) - i128::from(message.published_us) > time.span_max()
+        })
     };
     for (
         partition,
