@@ -11,6 +11,9 @@ RETENTIONS = [
     ("retention = '20 years'", "retention = '20 years', period = '1 day'", None),
     ("retention = '20 years'", "fillfactor = 50", None),
 ]
+TIMED = """FUNCTION {0}_end(t timestamptz) RETURNS timestamptz IMMUTABLE LANGUAGE sql RETURN %s;
+    CREATE TABLE {0} (k int PRIMARY KEY, made timestamptz, expires_at timestamptz GENERATED ALWAYS AS ({0}_end(made)) STORED)
+    WITH (engine = 'kv')"""
 # A relation's definition before and after, and whether the change needs consent.
 CHANGES = [
     ("TOPIC {} WITH (retention = '1 year')", "TOPIC {} WITH (retention = '360 days')", True),
@@ -39,6 +42,7 @@ CHANGES = [
         "TABLE {} (k int PRIMARY KEY, field text) WITH (engine = 'document')",
         True,
     ),
+    (TIMED % "NULL::timestamptz", TIMED % "t", True),
 ]
 # Values that a careless conversion to text would change.
 VALUES = {

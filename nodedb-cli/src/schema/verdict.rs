@@ -174,6 +174,9 @@ impl Verdict {
             Column => Verdict::converting(old, new, current, wanted),
             TableOption => Verdict::of_option(new),
             Trigger if is_async(old) && !is_async(new) => Verdict::removing(old, current, wanted),
+            Routine if let Some(table) = timed_by(old, current) => {
+                Verdict::losing("the expiring rows", table, None)
+            }
             // A constraint is only validated. A new key's effects on history and sync are steps of their own.
             Extension | Sequence | Routine | Model | AuthProvider | Identity | Expression
             | PrimaryKey | Constraint | View | Trigger | Webhook | Schedule | Privileges
@@ -309,6 +312,42 @@ fn is_expiry(column: &Item, schema: &Catalog) -> bool {
     column.name == EXPIRES_AT
         && schema.has_engine(column.table(), "kv")
         && (plain(of) == "timestamp with time zone" || schema.get(of).is_some())
+}
+
+/// A table whose rows expire by a generated column that may call a routine. A new body computes that column again.
+fn timed_by<'c>(routine: &Item, schema: &'c Catalog) -> Option<&'c str> {
+    let is_time = |column: &&Item| {
+        is_expiry(column, schema)
+            || schema.property("retention", column.table()).is_some()
+                && ["date", "timestamp"]
+                    .iter()
+                    .any(|of| type_of(column).starts_with(of))
+    };
+    let times = schema.of_kind(Kind::Column).filter(is_time);
+    let times = Vec::from_iter(
+        times.filter_map(|own| Some((own.table(), schema.property("EXPRESSION", &own.key)?))),
+    );
+    let (mut names, mut at) = (vec![bare(&routine.name).to_lowercase()], 0);
+    while !times.is_empty()
+        && let Some(name) = names.get(at).cloned()
+    {
+        // A body may be a string, so any occurrence of the name counts.
+        let has_name = |text: &str| text.to_lowercase().contains(&name);
+        if let Some((table, _)) = times.iter().find(|(_, own)| has_name(&own.body)) {
+            return Some(*table);
+        }
+        for caller in schema
+            .of_kind(Kind::Routine)
+            .filter(|own| has_name(&own.sql))
+        {
+            let caller = bare(&caller.name).to_lowercase();
+            if !names.contains(&caller) {
+                names.push(caller);
+            }
+        }
+        at += 1;
+    }
+    None
 }
 
 fn is_async(trigger: &Item) -> bool {
