@@ -90,6 +90,14 @@ pub struct SpaceReport {
 }
 
 impl SpaceReport {
+    /// The rows and the keys of a collection.
+    pub fn collection(&self, id: CollectionId) -> Size {
+        [&self.rows, &self.keys]
+            .iter()
+            .filter_map(|all| all.get(&id).copied())
+            .sum()
+    }
+
     /// Adds the report of another core.
     pub fn merge(&mut self, other: SpaceReport) {
         fn add<K: Ord>(all: &mut BTreeMap<K, Size>, more: BTreeMap<K, Size>) {

@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 use std::thread::{self, Thread};
 use std::time::{Duration, Instant};
 
+use nodedb_server::{heap_limit, process_memory};
 use nodedb_types::heap;
 
 /// What one thread allocates another frees here, request by request: glibc's allocator pays for that
@@ -91,29 +92,45 @@ pub fn limit_free_memory() {
     }
 }
 
-/// Starts a thread that returns freed memory to the operating system, so that it does not pile up in the allocator's arenas.
+/// Starts a thread that keeps the process within `limit`, the node's memory limit in bytes.
 ///
-/// `limit` is the node's memory limit in bytes. After a large allocation or a statement's memory peak, the thread acts if
-/// resident memory exceeds half of the limit. Without such a cause, it acts above seven eighths.
-pub fn start_trimmer(limit: u64) {
+/// The thread returns freed memory to the operating system, so that it does not pile up in the allocator's arenas. After a
+/// large allocation or a statement's memory peak, it does that if resident memory exceeds half of the limit. Without such a
+/// cause, it acts above seven eighths. If more than fifteen sixteenths remain, it terminates the largest sessions.
+pub fn watch_memory(limit: u64) {
     /// Trimming locks the arenas, so it is followed by a pause that is this many times as long.
     const PAUSE_FACTOR: u32 = 10;
-    /// The interval between two measurements, above and below half of the limit.
-    const INTERVALS: [Duration; 2] = [Duration::from_millis(100), Duration::from_secs(2)];
+    /// The interval between two measurements: while sessions hold much, and above and below half of the limit.
+    const INTERVALS: [Duration; 3] = [
+        Duration::from_millis(20),
+        Duration::from_millis(100),
+        Duration::from_secs(2),
+    ];
+    let limit = usize::try_from(limit).unwrap_or(usize::MAX);
+    process_memory::set_limit(limit);
     let watch = move || {
-        let mut interval = INTERVALS[0];
+        let (mut interval, mut trim_due, mut has_cause) = (INTERVALS[1], Instant::now(), false);
+        let last_resort = limit / 16 * 15;
         loop {
             let parked = Instant::now();
             thread::park_timeout(interval);
             let start = Instant::now();
-            let was_woken = start - parked < interval;
-            let resident = resident_bytes().unwrap_or(0);
-            if resident > if was_woken { limit / 2 } else { limit / 8 * 7 } {
+            has_cause |= start - parked < interval;
+            let [resident, anonymous] = resident_bytes();
+            let is_tight = anonymous > limit / 4 * 3 && heap_limit::holds_much();
+            let is_urgent = is_tight && anonymous > last_resort;
+            let trimmed_from = if has_cause { limit / 2 } else { limit / 8 * 7 };
+            if is_urgent || resident > trimmed_from && start >= trim_due {
                 trim();
+                (trim_due, has_cause) = (start + start.elapsed() * (1 + PAUSE_FACTOR), false);
             }
-            interval = INTERVALS[usize::from(resident <= limit / 2)];
-            // reason: the pause limits the share of time in which other threads may wait for an arena.
-            thread::sleep(start.elapsed() * PAUSE_FACTOR);
+            has_cause &= resident > limit / 2;
+            if is_urgent {
+                heap_limit::end_largest(resident_bytes()[1].saturating_sub(last_resort));
+                // reason: other threads must get at the arenas between two trims, however often this one is woken.
+                thread::sleep(start.elapsed());
+            }
+            interval = INTERVALS[usize::from(!is_tight) + usize::from(resident <= limit / 2)];
         }
     };
     // The server also works without it.
@@ -122,12 +139,14 @@ pub fn start_trimmer(limit: u64) {
     }
 }
 
-fn resident_bytes() -> Option<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").ok()?;
-    let line = status
-        .lines()
-        .find_map(|line| line.strip_prefix("VmRSS:"))?;
-    Some(line.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+/// Returns all resident memory, and its part without the pages of the program's file. Both are 0 if they are unknown.
+fn resident_bytes() -> [usize; 2] {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    ["VmRSS:", "RssAnon:"].map(|name| {
+        let line = status.lines().find_map(|line| line.strip_prefix(name));
+        let kilobytes = line.and_then(|line| line.split_whitespace().next()?.parse::<usize>().ok());
+        kilobytes.unwrap_or(0) << 10
+    })
 }
 
 /// Returns the allocator's free pages to the operating system. By itself, jemalloc keeps them for up to ten seconds.

@@ -92,7 +92,7 @@ pub fn run(settings: &Settings) -> Result<()> {
     };
     log::start(&config.log).map_err(|failure| explained(&failure))?;
     crate::ffi::raise_open_files();
-    crate::allocator::start_trimmer(nodedb_server::memory::of_node(&config));
+    crate::allocator::watch_memory(nodedb_server::memory::of_node(&config));
     let served = serve(&config);
     log::flush();
     served

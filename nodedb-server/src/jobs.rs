@@ -23,6 +23,7 @@ use nodedb_services::topic::retention::TopicRetention;
 use nodedb_transaction::background::{
     BackgroundJob, HeldAfterRestore, InEachDatabase, JobRunner, Spawn,
 };
+use nodedb_transaction::persist::census::Census;
 
 use crate::Config;
 
@@ -90,6 +91,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "sync_cleanup",
             Cadence::pausing(5 * SECOND).throttled(100),
             Box::new(SyncCleanup::default()),
+        ),
+        (
+            "census",
+            Cadence::pausing(SECOND).throttled(20),
+            Box::new(Census::default()),
         ),
         (
             "reply_cleanup",

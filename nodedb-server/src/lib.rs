@@ -29,6 +29,7 @@ mod unix_socket;
 pub use config::Config;
 pub use node::Node;
 pub use nodedb_bridge::budget::account::unpark_after_peaks;
+pub use nodedb_bridge::budget::{heap_limit, process as process_memory};
 pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_protocol::client_schema;

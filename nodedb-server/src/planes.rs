@@ -29,6 +29,7 @@ use nodedb_protocol::shared::Listening;
 use nodedb_protocol::tls::Tls;
 use nodedb_protocol::{login, outbound};
 use nodedb_transaction::node::consumers::LogHold;
+use nodedb_transaction::node::space;
 use nodedb_transaction::node::{NodeConfig, Worker};
 use nodedb_transaction::persist::boot;
 use nodedb_types::{CoreId, Failure, Result, SqlState, limits, threshold};
@@ -177,6 +178,8 @@ impl Planes {
         let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
         let _ = node.audit.row_ids.set(row_ids);
         let _ = node.space.data_dir.set(data_dir.path.clone());
+        space::divide_disk(&node, |folder| temporary::space(folder).ok());
+        node.ids.set_hurried(crate::planted::has_few_ids());
         connect_consumers(&node, config, log_hold);
         let traces = crate::traces::start(&config.traces, &node)?;
         let files = FileTables::new(bucket::for_files::open);

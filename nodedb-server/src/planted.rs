@@ -32,6 +32,11 @@ pub fn has_no_room() -> bool {
     is_planted("no_room")
 }
 
+/// Whether the test fault `few_ids` is active. It moves the counters of ids to just before they wrap around.
+pub fn has_few_ids() -> bool {
+    is_planted("few_ids")
+}
+
 /// Returns a fake processor count if the test fault `eight_processors` is active.
 pub fn processors() -> Option<u16> {
     is_planted("eight_processors").then_some(8)

@@ -7,6 +7,7 @@ use std::io::{ErrorKind, Result};
 use std::path::Path;
 
 use nodedb_executor::{TemporaryFiles, TemporaryFilesConfig};
+use nodedb_transaction::node::space::DiskSize;
 
 use crate::config::Config;
 
@@ -33,17 +34,10 @@ pub(crate) fn files(config: &Config, cores: u16) -> Result<Option<TemporaryFiles
     Ok((bytes_max > 0).then(|| TemporaryFiles::new(files)))
 }
 
-/// Size and free space of a disk, bytes.
-struct Space {
-    total: u64,
-    /// What processes without privileges may take.
-    free: u64,
-}
-
-/// Of the disk on which a folder lies.
-fn space(folder: &Path) -> Result<Space> {
+/// Returns the size of the disk on which a folder lies.
+pub(crate) fn space(folder: &Path) -> Result<DiskSize> {
     let found = rustix::fs::statvfs(folder)?;
-    Ok(Space {
+    Ok(DiskSize {
         total: found.f_blocks.saturating_mul(found.f_frsize),
         free: found.f_bavail.saturating_mul(found.f_frsize),
     })

@@ -271,6 +271,18 @@ pub fn held() -> usize {
     })
 }
 
+/// Runs `work`, and also returns the bytes that it has allocated and not freed. They are 0 in a program whose global
+/// allocator does not report to [`crate::heap`].
+pub fn measure<T>(work: impl FnOnce() -> T) -> (T, usize) {
+    let allocated = || STATE.with(|state| state.allocated.get());
+    let before = allocated();
+    let result = work();
+    (
+        result,
+        allocated().wrapping_sub(before).max(0).unsigned_abs(),
+    )
+}
+
 /// Aborts the running computation by unwinding the stack, so that the outermost [`scope`] call returns `failure`. It is
 /// for code that cannot return a `Result`. Outside of a scope and of [`supervise`] it does nothing.
 pub fn fail(failure: Failure) {

@@ -52,10 +52,18 @@ impl CollectionId {
     /// The lowest id of a user's collection. Lower ids belong to system collections, whose schemas are compiled in.
     pub const FIRST_USER: CollectionId = CollectionId(1024);
 
+    /// The ids of all existing tables and objects differ modulo this number, so that OIDs can be computed from that rest.
+    pub const SLOTS: u32 = 1 << 20;
+
     /// Whether this is a system collection of the catalog. System collections emit no write events.
     pub fn is_system(self) -> bool {
         self < Self::FIRST_USER
     }
+}
+
+impl IndexId {
+    /// Like [`CollectionId::SLOTS`], for indexes.
+    pub const SLOTS: u32 = 1 << 24;
 }
 
 impl DatabaseId {
@@ -104,7 +112,7 @@ impl ActorId {
     /// Identifies the server itself, rather than a role, as the writer of a row.
     pub const SYSTEM: ActorId = ActorId(0);
     /// The low bits are the role. The high bits count the async triggers that have led to the write.
-    const ROLE_BITS: u32 = 27;
+    pub const ROLE_BITS: u32 = 27;
 
     pub fn new(role: crate::RoleId, depth: u8) -> ActorId {
         ActorId(ActorId(role.0).role().0 | (u32::from(depth) << Self::ROLE_BITS))

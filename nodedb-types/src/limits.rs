@@ -145,6 +145,9 @@ pub const INVERTED_BYTES_MAX: usize = 8 << 10;
 pub const INVERTED_LOOKUPS_MAX: usize = 128;
 /// The maximum number of columns in a collection, as in PostgreSQL.
 pub const COLUMNS_MAX: usize = 1600;
+/// The maximum number of check constraints of a table or a domain. The same limit applies to the foreign keys and to the row
+/// policies of a table. Each has an OID that is computed from its position.
+pub const CONSTRAINTS_MAX: usize = 1024;
 /// The maximum number of entries in a select list, as in PostgreSQL. Without a limit, nested subqueries that use `*` could
 /// double the number at each level.
 pub const SELECT_LIST_MAX: usize = 1664;
@@ -587,6 +590,17 @@ pub const PLAN_CACHE_ENTRIES: usize = 1024;
 pub const PLAN_CACHE_SEEN_MAX: usize = 8 * PLAN_CACHE_ENTRIES;
 /// The approximate memory limit for all statements in a plan cache, in bytes.
 pub const PLAN_CACHE_BYTES: usize = 64 << 20;
+/// A plan cache, the cache of Lua scripts and the texts of `pg_stat_statements` each take at most the memory limit of the
+/// process divided by this number.
+pub const CACHE_SHARE_OF_PROCESS: usize = 32;
+/// Parsed bodies of routines and the rows of `pg_catalog` together take at most the memory limit of the process divided by this
+/// number.
+pub const CACHED_SHARE_OF_PROCESS: usize = 16;
+/// The bytes that they may take in any case. The built-in rows of `pg_catalog` must fit.
+pub const CACHED_BYTES_MIN: usize = 8 << 20;
+/// Unread notifications, and unsent messages of Redis channels, each take at most the memory limit of the process divided by
+/// this number.
+pub const BACKLOG_SHARE_OF_PROCESS: usize = 8;
 /// The maximum size of one statement in the plan cache, in bytes. The limit keeps a large one-off `INSERT … VALUES` from
 /// evicting other plans.
 pub const PLAN_CACHE_ENTRY_BYTES_MAX: usize = 4 << 20;

@@ -155,6 +155,11 @@ impl Role {
         }
     }
 
+    /// Returns the role whose budget and fair shares this role uses. So creating roles multiplies nothing (B2).
+    pub fn payer(&self) -> RoleId {
+        self.budget.payer.unwrap_or(self.id)
+    }
+
     pub fn has(&self, right: Right) -> bool {
         self.rights.contains(&right)
     }

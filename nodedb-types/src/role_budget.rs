@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::{Failure, Result, SqlState};
+use crate::{Failure, Result, RoleId, SqlState};
 
 /// One of the limits of a budget. Times are in milliseconds, and sizes in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -26,6 +26,8 @@ pub enum Limit {
     WrittenBytesPerDay,
     SystemBytesPerDay,
     LogLinesPerMinute,
+    StoredBytes,
+    DefinitionBytes,
 }
 
 /// The suffixes that a value can have, each with its factor, in ascending order.
@@ -41,9 +43,10 @@ const TIME: Units = &[
 ];
 const SIZE: Units = &[("", 1), ("kB", 1 << 10), ("MB", 1 << 20), ("GB", 1 << 30)];
 
-/// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`].
+/// Each limit with its name, its units and its default in a restricted session, in the order of [`Limit`]. The last two
+/// hold for a whole role, and their default is its fair share.
 #[rustfmt::skip]
-const LIMITS: [(Limit, &str, Units, u64); 17] = [
+const LIMITS: [(Limit, &str, Units, u64); 19] = [
     (Limit::StatementTimeout, "statement_timeout", TIME, 10_000),
     (Limit::TransactionTimeout, "transaction_timeout", TIME, 60_000),
     (Limit::RowsReturned, "rows_returned", COUNT, 100_000),
@@ -61,6 +64,8 @@ const LIMITS: [(Limit, &str, Units, u64); 17] = [
     (Limit::WrittenBytesPerDay, "written_bytes_per_day", SIZE, 1 << 30),
     (Limit::SystemBytesPerDay, "system_bytes_per_day", SIZE, 16 << 20),
     (Limit::LogLinesPerMinute, "log_lines_per_minute", COUNT, 60),
+    (Limit::StoredBytes, "stored_bytes", SIZE, UNLIMITED),
+    (Limit::DefinitionBytes, "definition_bytes", SIZE, UNLIMITED),
 ];
 
 /// The stored value of a limit that is lifted.
@@ -106,7 +111,11 @@ impl Limit {
                 let message = format!("invalid value for limit \"{name}\": \"{text}\"");
                 let hint = format!(
                     "Use a positive value such as '{}', or 'unlimited'.",
-                    self.show(default)
+                    self.show(if default == UNLIMITED {
+                        1 << 30
+                    } else {
+                        default
+                    })
                 );
                 Failure::new(SqlState::InvalidParameterValue, message).with_hint(hint)
             })
@@ -144,6 +153,8 @@ pub struct Budget {
     pub each: Limits,
     /// The limits for all sessions of the role together.
     pub total: Limits,
+    /// The role whose budget this role uses instead of its own. A role has one if no superuser has created it.
+    pub payer: Option<RoleId>,
 }
 
 impl Budget {
@@ -156,6 +167,13 @@ impl Budget {
         let default = is_restricted.then_some(LIMITS[limit as usize].3);
         let value = self.each.get(&limit).copied().or(default);
         value.filter(|value| *value != UNLIMITED)
+    }
+
+    /// Returns the lower of the values that were set for a limit, or `None` if there is none. `unlimited` is the largest number.
+    pub fn set_value(&self, limit: Limit) -> Option<u64> {
+        let values = [&self.each, &self.total].map(|limits| limits.get(&limit).copied());
+        let lifted = |value| if value == UNLIMITED { u64::MAX } else { value };
+        values.into_iter().flatten().map(lifted).min()
     }
 
     /// Returns the value of a limit for the whole role, or `None` if it is unlimited.

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::thread::Thread;
 
+use nodedb_types::limits::SUPERUSER_SHARE;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::heap_limit::HeapLimit;
@@ -30,9 +31,16 @@ const KEPT_BYTES: usize = 1 << 20;
 static AFTER_PEAK: OnceLock<Thread> = OnceLock::new();
 
 /// Registers a thread to wake after each memory peak, so that it can release free memory. A peak ends when a pool's
-/// use falls from over 1/4 of its limit to under 1/8. Only the first call has an effect.
+/// use falls from over 1/4 of its limit to under 1/8. It is also woken while sessions grow. Only the first call has an effect.
 pub fn unpark_after_peaks(thread: Thread) {
     AFTER_PEAK.get_or_init(|| thread);
+}
+
+/// Wakes the thread of [`unpark_after_peaks`].
+pub(super) fn wake_watcher() {
+    if let Some(thread) = AFTER_PEAK.get() {
+        thread.unpark();
+    }
 }
 
 /// The memory budget that all statements of a node share.
@@ -45,6 +53,8 @@ pub struct MemoryPool {
     /// The pool that this one is a part of.
     parent: Option<Arc<MemoryPool>>,
     claimant: Claimant,
+    /// See [`MemoryPool::grant`].
+    is_granted: bool,
     /// The most bytes of temporary files for one query that uses this pool.
     temporary_bytes_max: Option<u64>,
     /// Limits the CPU time of the statements that use this pool.
@@ -76,6 +86,7 @@ impl MemoryPool {
                 .unwrap_or_default(),
             parent,
             claimant,
+            is_granted: false,
             shares: Mutex::default(),
         })
     }
@@ -101,9 +112,9 @@ impl MemoryPool {
     }
 
     /// Creates a sub-pool of the same size. What threads allocate for its statements counts against `limit`.
-    pub fn with_heap_limit(self: &Arc<Self>, limit: &Arc<HeapLimit>) -> Arc<MemoryPool> {
+    pub(super) fn with_heap_limit(self: &Arc<Self>, limit: Weak<HeapLimit>) -> Arc<MemoryPool> {
         let mut part = self.part(self.limit);
-        Arc::get_mut(&mut part).expect("it is new").heap_limit = Arc::downgrade(limit);
+        Arc::get_mut(&mut part).expect("it is new").heap_limit = limit;
         part
     }
 
@@ -144,6 +155,18 @@ impl MemoryPool {
             })
     }
 
+    /// Creates a sub-pool for a role whose budget is above its fair share. It leaves only the part of the superusers.
+    pub(super) fn grant(self: &Arc<Self>, claimant: Claimant, limit: usize) -> Arc<MemoryPool> {
+        let mut part = MemoryPool::within(Some(self.clone()), claimant, limit);
+        Arc::get_mut(&mut part).expect("it is new").is_granted = true;
+        part
+    }
+
+    /// The part of the limit that is not kept for superusers.
+    pub(super) fn limit_of_roles(&self) -> usize {
+        self.limit - self.limit / SUPERUSER_SHARE
+    }
+
     pub fn claimant(&self) -> Claimant {
         self.claimant
     }
@@ -155,6 +178,10 @@ impl MemoryPool {
     /// What this pool may lend besides `used`, if its parent has that much.
     fn room(&self, used: usize) -> usize {
         match &self.parent {
+            Some(all) if self.is_granted => {
+                let free = all.limit_of_roles().saturating_sub(all.used());
+                free.min(self.limit.saturating_sub(used))
+            }
             Some(all) if all.claimant != self.claimant => {
                 allowance(self.claimant, all.limit, all.used(), used)
             }
@@ -207,9 +234,8 @@ impl MemoryPool {
         if before - bytes < self.limit / 8
             && self.is_at_peak.load(Ordering::Relaxed)
             && self.is_at_peak.swap(false, Ordering::Relaxed)
-            && let Some(thread) = AFTER_PEAK.get()
         {
-            thread.unpark();
+            wake_watcher();
         }
     }
 }

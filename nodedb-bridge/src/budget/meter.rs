@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, Weak};
 use nodedb_types::limits::BUDGET_REFUSAL_PAUSE_MS;
 use nodedb_types::role::{Role, Subject};
 use nodedb_types::role_budget::Limit;
-use nodedb_types::{Failure, Result, RoleId};
+use nodedb_types::{Result, RoleId};
 
 use super::account::MemoryPool;
-use super::heap_limit::{self, HeapLimit};
+use super::heap_limit::Group;
 use super::rate::Rate;
 use super::share::{Claimant, lock};
 use super::throttle::{CpuLimit, Throttle};
@@ -50,6 +50,8 @@ pub enum Scope {
     Total,
     /// One subject, or all logins that have none.
     Each(Option<Subject>),
+    /// The logins that are not restricted and have no budget. They take nothing from the restricted ones without a subject.
+    Defaults,
 }
 
 /// What one meter has counted.
@@ -58,7 +60,9 @@ pub struct Use {
     /// For a rate, the time at which all of it is available again. For any other limit, the units that are held.
     counts: BTreeMap<Limit, u64>,
     memory: Weak<MemoryPool>,
-    heaps: heap_limit::Sessions,
+    /// Replaces `memory` if the budget is above the role's fair share.
+    granted: Weak<MemoryPool>,
+    pub measured: Arc<Group>,
     /// See [`CpuLimit::reserved_ns`].
     cpu_reserved_ns: Arc<AtomicU64>,
     written: Arc<Written>,
@@ -78,7 +82,8 @@ impl Use {
     }
 
     pub fn memory_bytes(&self) -> usize {
-        self.memory.upgrade().map_or(0, |pool| pool.used())
+        let pools = [&self.memory, &self.granted].map(Weak::upgrade);
+        pools.iter().flatten().map(|pool| pool.used()).sum()
     }
 
     /// Returns the part of `parent` that the sessions of this meter share.
@@ -107,7 +112,7 @@ struct Table {
 }
 
 impl Meters {
-    /// Returns the allowance of a login. `now_ns` is from the monotonic clock.
+    /// Returns the allowance of a login. `role` has its budget. `now_ns` is from the monotonic clock.
     pub fn allowance(
         &self,
         role: &Arc<Role>,
@@ -126,11 +131,23 @@ impl Meters {
                 is_shared || now_ns < full_ns.max(own.used_ns + MINUTE_NS)
             });
         }
-        let scopes = [Scope::Each(subject.cloned()), Scope::Total];
+        let own = if is_restricted || !role.budget.is_empty() {
+            Scope::Each(subject.cloned())
+        } else {
+            Scope::Defaults
+        };
+        let scopes = [own, Scope::Total];
         Allowance {
-            meters: scopes.map(|scope| table.meters.entry((role.id, scope)).or_default().clone()),
+            meters: scopes.map(|scope| {
+                table
+                    .meters
+                    .entry((role.payer(), scope))
+                    .or_default()
+                    .clone()
+            }),
             role: role.clone(),
             is_restricted,
+            limits_writes: true,
         }
     }
 
@@ -152,6 +169,7 @@ impl Meters {
 pub struct Allowance {
     role: Arc<Role>,
     is_restricted: bool,
+    limits_writes: bool,
     meters: [Meter; 2],
 }
 
@@ -225,6 +243,21 @@ impl Drop for CommitPermit {
 }
 
 impl Allowance {
+    /// Lifts the limits on how much and how fast the login writes.
+    #[must_use]
+    pub fn writing_freely(self) -> Allowance {
+        Allowance {
+            limits_writes: false,
+            ..self
+        }
+    }
+
+    /// Whether each statement and request must be counted. The defaults of a login that is not restricted bound only what
+    /// it holds, so its everyday statements take no lock of the meters.
+    pub fn counts_requests(&self) -> bool {
+        self.is_restricted || !self.role.budget.is_empty()
+    }
+
     /// Returns the time of the monotonic clock before which no large commit is permitted, in nanoseconds.
     pub fn commit_due_ns(&self) -> u64 {
         let limit = Limit::CommitTimePerSecond;
@@ -273,6 +306,20 @@ impl Allowance {
     }
 
     fn values(&self, limit: Limit) -> [Option<u64>; 2] {
+        use Limit::{
+            CommitTimePerSecond, ModelCallsPerMinute, SystemBytesPerDay, TransactionBytes,
+            WrittenBytesPerDay,
+        };
+        const OF_WRITES: [Limit; 5] = [
+            TransactionBytes,
+            CommitTimePerSecond,
+            WrittenBytesPerDay,
+            SystemBytesPerDay,
+            ModelCallsPerMinute,
+        ];
+        if !self.limits_writes && OF_WRITES.contains(&limit) {
+            return [None; 2];
+        }
         let budget = &self.role.budget;
         [
             budget.of_each(limit, self.is_restricted),
@@ -391,35 +438,39 @@ impl Allowance {
         })
     }
 
-    /// Returns the limit on the measured memory of a new session, if it is restricted. `pool` is from
-    /// [`Allowance::memory`]. Any thread may call `terminate` to end the session.
-    pub fn heap_limit(
-        &self,
-        pool: &MemoryPool,
-        terminate: impl Fn(Failure) + Send + Sync + 'static,
-    ) -> Option<Arc<HeapLimit>> {
-        self.is_restricted
-            .then(|| HeapLimit::new(&lock(&self.meters[0]).heaps, pool.limit(), terminate))
+    /// Returns the sessions whose measured memory is added to that of this login.
+    pub fn group(&self) -> Arc<Group> {
+        lock(&self.meters[0]).measured.clone()
+    }
+
+    /// Returns the pool of a login that is not restricted, if its budget gives it more than `share`.
+    fn granted(&self, node: &Arc<MemoryPool>, share: &MemoryPool) -> Option<Arc<MemoryPool>> {
+        let set = self.role.budget.set_value(Limit::Memory)? as usize;
+        let limit = set.min(node.limit_of_roles());
+        (!self.is_restricted && limit > share.limit()).then(|| {
+            let mut own = lock(&self.meters[0]);
+            let known = own.granted.upgrade().filter(|pool| pool.limit() == limit);
+            let pool = known.unwrap_or_else(|| node.grant(share.claimant(), limit));
+            own.granted = Arc::downgrade(&pool);
+            pool
+        })
     }
 
     /// Returns the pool for the statements of the login. `node` is the pool of all statements. A subject gets a fair
-    /// share of what its role has. The limits on written bytes apply only with `has_client`, because a job that is refused
-    /// would give up its work.
+    /// share of what its role has.
     pub fn memory(
         &self,
         node: &Arc<MemoryPool>,
         claimant: Claimant,
         time: &Arc<dyn TimeSource>,
-        has_client: bool,
     ) -> Arc<MemoryPool> {
         let ([own, all], [each, total]) = (&self.meters, self.values(Limit::Memory));
-        let of_role = lock(all).pool(&node.share_of(Claimant::of_role(&self.role)), total);
-        let pool = lock(own).pool(&of_role.share_of(claimant), each);
+        let share = node.share_of(claimant.group());
+        let pool = self.granted(node, &share).unwrap_or_else(|| {
+            let of_role = lock(all).pool(&share, total);
+            lock(own).pool(&of_role.share_of(claimant), each)
+        });
         let temporary_bytes = self.limit(Limit::TemporaryBytes);
-        pool.with_limits(
-            temporary_bytes,
-            self.throttle(time),
-            self.write_meter(time).filter(|_| has_client),
-        )
+        pool.with_limits(temporary_bytes, self.throttle(time), self.write_meter(time))
     }
 }

@@ -7,7 +7,10 @@
 //! |---|---|---|---|---|
 //! | memory that a statement holds | [`account::MemoryAccount`], in a [`account::MemoryPool`] | the operator, core or session that keeps the data | each charge | 53200 |
 //! | memory of synchronous code | the thread's count, `nodedb_types::budget` | the allocator | the review of the scope | 53200 |
-//! | all memory of a query or a restricted session | the sampled heap, `nodedb_types::heap` | the allocator, for the task that [`payer`] names | the query's thread; [`heap_limit`] | 53200; 57P01 ends the session |
+//! | all memory of a query or a session | the sampled heap, `nodedb_types::heap` | the allocator, for the task that [`payer`] names | the query's thread; [`heap_limit`] | 53200, which may end the session |
+//! | what definitions keep in order to be used faster | [`cache::Cached`] | the allocator | each new value | unused values are evicted |
+//! | other caches and queues | their own, with a limit from [`process`] | their owner | each new entry | eviction or disconnection |
+//! | disk space | `nodedb_dispatch::disk_quota` | dispatch and the cores | each write | 53100 |
 //! | CPU time | [`throttle::Throttle`] | query threads, cores and [`payer`] | each charge; each new request | a pause; 53N01 |
 //! | written bytes | [`write_meter::WriteMeter`] | dispatch and the cores | each charge | 53N01 |
 //! | requests, model calls, system bytes, time for large commits | [`meter::Allowance`] | the listener, session or commit | each charge | 53N01 |
@@ -23,11 +26,13 @@
 //! limit on memory uses one of these.
 
 pub mod account;
+pub mod cache;
 pub mod descriptors;
 pub mod fairness;
 pub mod heap_limit;
 pub mod meter;
 pub mod payer;
+pub mod process;
 mod rate;
 pub mod share;
 pub mod throttle;

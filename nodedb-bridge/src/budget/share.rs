@@ -27,7 +27,7 @@ pub enum Claimant {
     /// All superusers and the node's internal work. Together they have one share.
     Superuser,
     /// A role's fair share of resources. A session uses the share of its login role, even after `SET ROLE`. A background
-    /// job uses the share of its owner.
+    /// job uses the share of its owner. The id is that of [`Role::payer`].
     Role(RoleId),
     /// One end user of a role, by a hash of the subject.
     Subject(RoleId, u64),
@@ -40,7 +40,7 @@ impl Claimant {
         if role.has(Right::Superuser) {
             Claimant::Superuser
         } else {
-            Claimant::Role(role.id)
+            Claimant::Role(role.payer())
         }
     }
 

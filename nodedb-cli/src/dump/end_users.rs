@@ -10,7 +10,7 @@ use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
 const OPENED: &str = "SELECT kind, object FROM pg_catalog.ndb_restricted_access ORDER BY 1, 2";
 const BUDGETS: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name) \
-     FROM pg_catalog.ndb_budgets WHERE role_name IN (SELECT unnest(roles) FROM pg_catalog.ndb_auth_providers) \
+     FROM pg_catalog.ndb_budgets WHERE NOT is_default AND role_name IN (SELECT unnest(roles) FROM pg_catalog.ndb_auth_providers) \
      AND role_name NOT IN (SELECT rolname FROM pg_catalog.pg_roles WHERE rolsuper) GROUP BY 1, 2 ORDER BY 1, 2";
 const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secret, \
      string_agg(quote_ident(r), ', ' ORDER BY n) FILTER (WHERE NOT rolsuper), min(n) FILTER (WHERE rolsuper) \

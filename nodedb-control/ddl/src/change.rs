@@ -21,9 +21,10 @@ use nodedb_transaction::catalog::dependency::{Address, Part, edges_to};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, database, key_value, system, type_use};
 use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::node::job::Job;
 use nodedb_transaction::persist::cores::everywhere;
-use nodedb_transaction::persist::{boot, parts, store};
+use nodedb_transaction::persist::{ids, parts, store};
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{Command, StatementContext};
 use nodedb_transaction::write::write_system;
@@ -121,6 +122,15 @@ pub struct DdlContext {
 impl DdlContext {
     pub fn worker(&self) -> &Rc<Worker> {
         &self.context.worker
+    }
+
+    /// Allocates `count` consecutive ids for new objects, and returns the first.
+    pub(super) async fn draw(&self, counter: Counter, count: u32) -> Result<u32> {
+        let drawn = ids::draw(self.worker(), counter, count).await?;
+        let (first, command) = (drawn.first, self.command.transaction_ref.command);
+        let reserved = &self.command.transaction.deferred.ids;
+        reserved.borrow_mut().push((command, drawn));
+        Ok(first)
     }
 
     pub fn database(&self) -> DatabaseId {
@@ -498,7 +508,7 @@ async fn draw_and_build(
         everywhere(worker, &SchemaStep::CreateCollection(Arc::new(entries))).await?;
     }
     index.properties.history = history_index_id(ddl, collection).await?;
-    index.id = IndexId(boot::next_id(worker, "index", 1).await?);
+    index.id = IndexId(ddl.draw(Counter::Index, 1).await?);
     let mut public = index.clone();
     public.state = IndexState::Public;
     ddl.note(Change::MakeIndex(Arc::new(public)));
@@ -515,7 +525,7 @@ pub(super) async fn history_index_id(
     if table.properties.versioning.is_none() {
         return Ok(None);
     }
-    let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
+    let id = IndexId(ddl.draw(Counter::Index, 1).await?);
     ddl.note(Change::MakeHiddenIndex(id));
     Ok(Some(id))
 }
@@ -549,9 +559,11 @@ async fn build(
     let filled = backfill(worker, index.id, snapshot.snapshot(), job);
     stop.unless(filled).await??;
     let statement = worker.system_statement(snapshot.snapshot());
-    let charged = worker
-        .dispatcher
-        .charge_index(&statement, ddl.command.transaction.id, &index);
+    let charged = worker.dispatcher.charge_index(
+        &statement,
+        (ddl.context.deadline.claimant(), ddl.command.transaction.id),
+        &index,
+    );
     stop.unless(Box::pin(charged)).await??;
     drop(snapshot);
     // The cores write a large index into a checkpoint first. One that is stopped here may log this

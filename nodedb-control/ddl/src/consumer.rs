@@ -11,9 +11,10 @@ use nodedb_bridge::plan::RowWrite;
 use nodedb_transaction::catalog::consumer::{self, AT_COMMIT, Position};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, stream_history, system};
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::persist::consumer::{Edit, Row, key, letter_keys};
 use nodedb_transaction::persist::cores::{emit_step, everywhere};
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::persist::store;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_types::limits::{CONSUMER_FEEDS_MAX, STREAM_RETENTION_BYTES};
 use nodedb_types::schema::Stream;
@@ -62,7 +63,7 @@ pub async fn create(
             return Err(Failure::unsupported("a consumer of a temporary table"));
         }
 
-        let stream = StreamId(boot::next_id(worker, "stream", 1).await?);
+        let stream = StreamId(ddl.draw(Counter::Stream, 1).await?);
 
         let feed = Arc::new(Stream {
             id: stream,

@@ -11,7 +11,8 @@ use nodedb_transaction::catalog::dependency::contents;
 use nodedb_transaction::catalog::namespace::row;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::system;
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::persist::store;
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::comment::{Comments, Described};
 use nodedb_types::name::PUBLIC;
@@ -260,7 +261,7 @@ async fn move_defaults(
 /// An id that no schema of this database has. There are few ids, so the counter wraps around and skips those in use.
 async fn free_id(ddl: &DdlContext, stop: &mut Stop) -> Result<NamespaceId> {
     let count = NamespaceId::MADE_MAX - 1;
-    let drawn = boot::next_id(ddl.worker(), "schema", 1).await? - 1;
+    let drawn = ddl.draw(Counter::Schema, 1).await? - 1;
     let used = || BTreeSet::from_iter(ddl.catalog().all_namespaces().iter().map(|own| own.id.0));
     let before = used();
     let mut ids = (0..count).map(|step| (drawn % count + step) % count + 1);

@@ -1,8 +1,9 @@
 //! Limits the memory that the definitions of roles take (B2).
 //!
 //! An uncommitted definition is charged to its transaction, like rows that a statement holds. Committed definitions of all
-//! databases share a limit, which is divided among their owners. It is checked by the statement that adds to them, never
-//! when the catalog is loaded (N1). Statements of superusers are not limited, so a dump always loads.
+//! databases share a limit, which is divided among their owners, unless a budget has `definition_bytes`. They also count against
+//! the quota of their database. These limits are checked by the statement that adds definitions, never when the catalog is
+//! loaded (N1). Statements of superusers are not limited, so a dump always loads.
 //!
 //! A count visits all definitions. It leaves a credit of bytes that any owner may add without another count.
 
@@ -11,31 +12,39 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::share::{Claimant, allowance};
+use nodedb_expr::user_type::Body;
 use nodedb_planner::plan::Cost;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, footprint};
 use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::limits::{
-    CATALOG_SHARE_OF_NODE, DEFINITION_BYTES_MAX, DEFINITION_BYTES_MIN, DEFINITION_COPIES,
+    CATALOG_SHARE_OF_NODE, CONSTRAINTS_MAX, DEFINITION_BYTES_MAX, DEFINITION_BYTES_MIN,
+    DEFINITION_COPIES,
 };
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 
 use super::change::DdlContext;
 
-const HINT: &str = "Drop objects that are not needed, or start the server with more --memory.";
+const HINT: &str = "Drop objects that are not needed, raise definition_bytes, or start the server with more --memory.";
 /// All definitions are counted again at the latest when this fraction of the limit was added.
 const RECOUNT_SHARE: usize = 64;
+/// A definition may grow by so many bytes in a database that is full. `TRUNCATE` adds an id to it.
+const FREE_GROWTH_BYTES: usize = 64;
 
 /// Returns how many more objects of one kind the owner `own` may have, given its fair share of `capacity`. `owners` yields
 /// the owner of each existing object.
-pub(super) fn room<T: PartialEq>(
+pub(super) fn room<T: Into<Option<RoleId>>>(
     ddl: &DdlContext,
     capacity: usize,
     owners: impl Iterator<Item = T>,
     own: T,
 ) -> usize {
+    let catalog = ddl.catalog();
+    let payer = |owner: T| owner.into().map(|id| catalog.claimant(id));
+    let own = payer(own);
     let (total, held) = owners.fold((0, 0), |(total, held), owner| {
-        (total + 1, held + usize::from(owner == own))
+        (total + 1, held + usize::from(payer(owner) == own))
     });
     allowance(ddl.context.deadline.claimant(), capacity, total, held)
 }
@@ -65,6 +74,7 @@ pub fn check_statement<'a>(
             ddl.command.transaction_ref.command,
         );
         let changes = transaction.schema.since(number);
+        changes.iter().try_for_each(check_constraints)?;
         if !is_loading {
             changes
                 .iter()
@@ -86,6 +96,29 @@ pub fn check_statement<'a>(
     })
 }
 
+/// Fails with 54000 if a definition has more constraints than OIDs for them.
+fn check_constraints(change: &Change) -> Result<()> {
+    let count = match change {
+        Change::MakeCollection(new) | Change::ChangeCollection(new) => new
+            .checks
+            .len()
+            .max(new.references.len())
+            .max(new.policies.all.len()),
+        Change::PutObject(new) => match new.as_type().map(|own| &own.body) {
+            Some(Body::Domain(domain)) => domain.checks.len(),
+            _ => 0,
+        },
+        _ => 0,
+    };
+    if count <= CONSTRAINTS_MAX {
+        return Ok(());
+    }
+    let message = format!(
+        "a definition can have at most {CONSTRAINTS_MAX} checks, foreign keys and policies of each kind"
+    );
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+}
+
 /// Fails with 54000 if a change makes a definition that leaves no room in its row for a dump and a load (C1). A load may
 /// have made it that large, so it may keep the size that it has in `before`.
 fn check_size(ddl: &DdlContext, before: &Snapshot, change: &Change) -> Result<()> {
@@ -104,8 +137,30 @@ fn check_size(ddl: &DdlContext, before: &Snapshot, change: &Change) -> Result<()
     Err(Failure::new(SqlState::ProgramLimitExceeded, message))
 }
 
-/// Fails with 54000 if `changes` grow an owner's definitions beyond that owner's share of the memory limit. `before` and
-/// `after` are the catalog without and with the changes.
+/// Fails with 53100 if the definitions of `after` have grown by more than the quota of their database has room for.
+async fn check_database(
+    context: &StatementContext,
+    [before, after]: [Arc<Snapshot>; 2],
+    changes: usize,
+) -> Result<()> {
+    let (worker, footprints) = (&context.worker, context.worker.node.footprints.clone());
+    let growth = move || {
+        let now = footprints.of_database(&after)?;
+        Ok(now.saturating_sub(footprints.of_database(&before)?))
+    };
+    let bytes = context.computer().run(Cost::Unknown, growth).await?;
+    if bytes <= changes * FREE_GROWTH_BYTES {
+        return Ok(());
+    }
+    let statement = worker.statement_for(context.deadline.claimant(), worker.node.clock.now());
+    worker
+        .dispatcher
+        .admit_definitions(&statement, bytes as u64)
+        .await
+}
+
+/// Fails with 54000 if `changes` grow an owner's definitions beyond that owner's limit, and as [`check_database`] does.
+/// `before` and `after` are the catalog without and with the changes.
 pub(super) async fn check(
     context: &StatementContext,
     before: Arc<Snapshot>,
@@ -113,13 +168,23 @@ pub(super) async fn check(
     changes: &[Change],
 ) -> Result<()> {
     let owners = changes.iter();
-    let owners: BTreeSet<_> = (owners.filter_map(|new| footprint::owner(&after, new))).collect();
+    let owners: BTreeSet<_> = (owners.filter_map(|new| footprint::payer(&after, new))).collect();
     if owners.is_empty() || context.deadline.claimant() == Claimant::Superuser {
         return Ok(());
     }
     let node = &context.worker.node;
+    if context.worker.dispatcher.quota().is_set() {
+        check_database(context, [before.clone(), after.clone()], changes.len()).await?;
+    }
+    let budget = |payer| {
+        after
+            .budget_of(payer)?
+            .budget
+            .set_value(Limit::DefinitionBytes)
+    };
+    let budgets = BTreeMap::from_iter(owners.iter().filter_map(|own| Some((*own, budget(*own)?))));
     let added = changes.iter().map(|new| node.footprints.of_change(new));
-    if (node.footprints).spend_credit(added.sum::<Result<usize>>()?) {
+    if (node.footprints).spend_credit(added.sum::<Result<usize>>()?) && budgets.is_empty() {
         return Ok(());
     }
     let (footprints, mut others) = (node.footprints.clone(), node.catalogs.snapshots());
@@ -127,22 +192,35 @@ pub(super) async fn check(
     let capacity = node.memory.limit() / CATALOG_SHARE_OF_NODE;
     let check = move || {
         let with = |own: &Arc<Snapshot>| {
-            footprints.by_owner(&[&others[..], std::slice::from_ref(own)].concat())
+            footprints.by_payer(&[&others[..], std::slice::from_ref(own)].concat())
         };
         let of = |all: &BTreeMap<RoleId, usize>, owner| all.get(&owner).copied().unwrap_or(0);
         let now = with(&after)?;
-        let total = now.values().sum();
-        let largest = now.iter().max_by_key(|(_, own)| **own);
+        // What a budget has granted does not shrink the shares of the others.
+        let has_budget = |payer: RoleId| {
+            (after.budget_of(payer))
+                .is_some_and(|own| own.budget.set_value(Limit::DefinitionBytes).is_some())
+        };
+        let sharing = || now.iter().filter(|(payer, _)| !has_budget(**payer));
+        let total = sharing().map(|(_, own)| own).sum();
+        let largest = sharing().max_by_key(|(_, own)| **own);
         let least = largest.map_or(0, |(owner, own)| {
             allowance(Claimant::Role(*owner), capacity, total, *own)
         });
         footprints.set_credit(least.min(capacity / RECOUNT_SHARE));
         for &owner in &owners {
             let own = of(&now, owner);
-            if allowance(Claimant::Role(owner), capacity, total, own) == 0
-                && own > of(&with(&before)?, owner)
-            {
-                return Err(exceeded(&after, owner, own, capacity));
+            let most = budgets.get(&owner).map(|most| *most as usize);
+            let is_beyond = most.map_or_else(
+                || allowance(Claimant::Role(owner), capacity, total, own) == 0,
+                |most| own > most,
+            );
+            if is_beyond && own > of(&with(&before)?, owner) {
+                let limit = most.map_or_else(
+                    || format!("its share of {capacity} bytes"),
+                    |most| format!("its budget of {most} bytes"),
+                );
+                return Err(exceeded(&after, owner, own, &limit));
             }
         }
         Ok(())
@@ -150,13 +228,13 @@ pub(super) async fn check(
     context.computer().run(Cost::Unknown, check).await
 }
 
-fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, capacity: usize) -> Failure {
+fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, limit: &str) -> Failure {
     let role = catalog.role_by_id(owner);
     let name = role.as_ref().map_or("", |role| &role.name);
     let message = format!("the definitions of role \"{name}\" take too much memory");
     Failure::new(SqlState::ProgramLimitExceeded, message)
         .with_detail(format!(
-            "They would take {bytes} bytes, which is more than its share of {capacity} bytes."
+            "They would take {bytes} bytes, which is more than {limit}."
         ))
         .with_hint(HINT)
 }

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_sql::statement::database::StoredSetting;
 use nodedb_sql::statement::role::Options;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::role::row;
 use nodedb_transaction::catalog::system;
 use nodedb_transaction::execute::compute::offload;
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::persist::store;
 use nodedb_transaction::random::random;
 use nodedb_types::datetime::parse_timestamptz_in;
 use nodedb_types::limits::{ROW_BYTES_MAX, SETTINGS_BYTES_MAX};
@@ -269,12 +271,15 @@ pub async fn create(
         Some(&options),
         "permission denied to create role",
     )?;
+    if let Claimant::Role(payer) = ddl.catalog().claimant(ddl.who().role) {
+        role.budget.payer = Some(payer);
+    }
     role.member_of = grant::entered(ddl, &options.in_roles)?;
     let notices = apply(ddl, &mut role, options).await?;
     for membership in &role.member_of {
         ddl.keep_role(membership.of, stop).await?;
     }
-    role.id = RoleId(boot::next_id(ddl.worker(), "role", RoleId::MADE_MIN).await?);
+    role.id = RoleId(ddl.draw(Counter::Role, 1).await?);
     insert(ddl, role, stop).await?;
     Ok(Outcome::noted(notices))
 }
@@ -326,7 +331,7 @@ pub async fn set(
         .transpose()?;
     super::database::store_setting(ddl, role.settings.entry(database).or_default(), setting)?;
     role.settings.retain(|_, own| !own.is_empty());
-    // Roles have no owner, so the quota of the catalog does not count them (B2).
+    // The quota of the catalog does not count a role that a superuser has created (B2).
     let all = role.settings.values().flatten();
     let bytes: usize = all.map(|(name, value)| name.len() + value.len()).sum();
     let is_limited = matches!(setting, StoredSetting::Set { .. }) && !ddl.who().is_superuser;
@@ -380,6 +385,21 @@ async fn remove(ddl: &DdlContext, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Fails with 42501 if dropping `role` would lift the budget of the roles that it has created.
+fn check_pays_for_none(ddl: &DdlContext, role: &Role) -> Result<()> {
+    let is_paid = |other: &Arc<Role>| other.budget.payer == Some(role.id);
+    if role.budget.is_empty()
+        || ddl.who().is_superuser
+        || !ddl.catalog().all_roles().iter().any(is_paid)
+    {
+        return Ok(());
+    }
+    Err(
+        refused("must be superuser to drop a role whose budget other roles use")
+            .with_hint("Drop the roles that it has created first."),
+    )
+}
+
 pub async fn drop_roles(
     ddl: &DdlContext,
     names: &[String],
@@ -414,6 +434,7 @@ pub async fn drop_roles(
         if role.id == RoleId::OWNER {
             return Err(required(name));
         }
+        check_pays_for_none(ddl, &role)?;
         ddl.end_role(role.id, stop).await?;
         let dependents = owner::dependents(ddl, role.id);
         if !dependents.is_empty() {

@@ -13,7 +13,8 @@ use nodedb_transaction::catalog::sequence::Values;
 use nodedb_transaction::catalog::sequence::sequence_row;
 use nodedb_transaction::catalog::snapshot::NodeSequence;
 use nodedb_transaction::catalog::{Snapshot, system};
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::persist::store;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::comment::Described;
 use nodedb_types::sequence::{Owner, Sequence};
@@ -31,12 +32,9 @@ fn key(id: SequenceId) -> Value {
     Value::Int8(i64::from(id.0))
 }
 
-/// Numbers that no sequence and no values ever had; the first of `count`.
+/// Allocates `count` ids for sequences or their values, and returns the first.
 async fn draw(ddl: &DdlContext, count: u32, stop: &mut Stop) -> Result<u32> {
-    let last = stop
-        .unless(boot::next_ids(ddl.worker(), "sequence", 1, count))
-        .await??;
-    Ok(last - (count - 1))
+    stop.unless(ddl.draw(Counter::Sequence, count)).await?
 }
 
 /// Makes sequences whose names nobody has yet; their ids are drawn here.

@@ -18,8 +18,9 @@ use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::snapshot::SessionCatalog;
 use nodedb_transaction::catalog::stream::options_row;
 use nodedb_transaction::catalog::{Snapshot, system, type_use};
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::persist::cores::{emit_step, everywhere, sweep};
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::persist::{ids, store};
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
 use nodedb_transaction::write::audit::By;
@@ -326,7 +327,8 @@ pub fn create<'a>(
 /// Makes the cores log what the streams show, gives them their ids, and writes their rows.
 async fn start(by: &By, now: &Snapshot, streams: &mut [Stream]) -> Result<()> {
     let (worker, count) = (&by.context.worker, streams.len() as u32);
-    let first = boot::next_ids(worker, "stream", 1, count).await? + 1 - count;
+    let drawn = ids::draw(worker, Counter::Stream, count).await?;
+    let first = drawn.first;
     for stream in streams.iter() {
         let bytes = now
             .retention_of(stream.collection)

@@ -32,7 +32,7 @@ use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_types::{CoreId, limits};
 
 use self::collect::Gathered;
-use self::disk_quota::{Payments, Quota};
+use self::disk_quota::{Disk, Payments, Quota};
 
 /// How long a sender waits before it looks at a full ring again without having been told,
 /// nanoseconds.
@@ -58,6 +58,7 @@ struct Inner {
     /// By core: the processor on which a broadcast wakes it.
     processors: OnceCell<Vec<usize>>,
     payments: Payments,
+    disk: OnceCell<Arc<Disk>>,
     runtime: Rc<dyn Runtime>,
 }
 
@@ -122,6 +123,7 @@ impl Dispatcher {
             news: Cell::new(0),
             processors: OnceCell::new(),
             payments: Payments::default(),
+            disk: OnceCell::new(),
             runtime,
         });
         inner.runtime.spawn(Box::pin(ring(Rc::downgrade(&inner))));
@@ -131,6 +133,11 @@ impl Dispatcher {
     /// Returns a handle to this dispatcher whose writes are charged to `quota`.
     pub fn with_quota(&self, quota: Arc<Quota>) -> Dispatcher {
         Dispatcher(self.0.clone(), quota)
+    }
+
+    /// Makes this dispatcher charge the writes of roles to `disk`. Only the first call has an effect.
+    pub fn share_disk(&self, disk: Arc<Disk>) {
+        self.0.disk.get_or_init(|| disk);
     }
 
     pub fn quota(&self) -> &Arc<Quota> {
@@ -170,7 +177,7 @@ impl Dispatcher {
 
     /// Sends a request and opens its reply stream. Waits while the core's ring is full.
     pub async fn send(&self, core: CoreId, statement: &Arc<Statement>, mut op: Op) -> ReplyReader {
-        if (self.quota().is_set() || statement.account.write_meter().is_some())
+        if !self.admits_at_once(statement, &mut op)
             && let Err(failure) = Box::pin(self.admit(statement, &mut op)).await
         {
             let wake = self.0.channels[core.0 as usize].wake.clone();

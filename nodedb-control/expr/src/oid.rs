@@ -1,9 +1,12 @@
 //! The OIDs of catalog objects. Each kind has a range, in which an OID is computed from the id of the object.
+//!
+//! Ids are larger than most ranges, so only their rest counts. The node gives out no id whose rest an existing object has
+//! ([`CollectionId::SLOTS`]). So no two rows of a catalog table have the same OID.
 
-use nodedb_types::limits::COLUMNS_MAX;
+use nodedb_types::limits::{COLUMNS_MAX, CONSTRAINTS_MAX, ENUM_LABELS_MAX};
 use nodedb_types::schema::Namespace;
 use nodedb_types::sequence::Sequence;
-use nodedb_types::{Collection, CollectionId, Index, NamespaceId, SequenceId};
+use nodedb_types::{Collection, CollectionId, Index, IndexId, NamespaceId, SequenceId};
 
 /// First OID of sequences; above those of everything else.
 const SEQUENCE_OIDS: i64 = 1 << 30;
@@ -30,9 +33,35 @@ const DEFAULT_OIDS: i64 = 6 << 28;
 const RULE_OIDS: i64 = 13 << 28;
 const REFERENCE_OIDS: i64 = 1 << 31;
 const POLICY_OIDS: i64 = 3 << 30;
+const LABEL_OIDS: i64 = 7 << 28;
 
-/// Check constraints, foreign keys and policies of a collection that have OIDs of their own.
-const CHECKS_MAX: i64 = 64;
+/// The size of a range that has one OID for each object.
+const RANGE: u32 = IndexId::SLOTS;
+/// The size of a range that has OIDs for the constraints of one kind of each object.
+const CONSTRAINT_RANGE: i64 = CollectionId::SLOTS as i64 * CONSTRAINTS_MAX as i64;
+const _: () = assert!(
+    RANGE.is_multiple_of(CollectionId::SLOTS) && COLLECTION_OIDS + RANGE as i64 <= INDEX_OIDS
+);
+const _: () = assert!(
+    CHECK_OIDS + CONSTRAINT_RANGE <= UNIQUE_OIDS && POLICY_OIDS + CONSTRAINT_RANGE <= 1 << 32
+);
+const _: () = assert!(DEFAULT_OIDS + CollectionId::SLOTS as i64 * COLUMNS_MAX as i64 <= 1 << 32);
+const _: () = assert!(CollectionId::SLOTS as i64 * ENUM_LABELS_MAX as i64 <= 1 << 32);
+
+fn in_range(first: i64, id: u32) -> i64 {
+    first + i64::from(id % RANGE)
+}
+
+/// Returns the OID of the part at position `at` of an object that can have `parts_max` of them.
+fn of_part(first: i64, id: CollectionId, at: usize, parts_max: usize) -> i64 {
+    first + i64::from(id.0 % CollectionId::SLOTS) * parts_max as i64 + at as i64
+}
+
+/// Returns the OID of an enum's label at position `at`. Their range is all numbers, so it wraps around.
+pub fn label_oid(of: CollectionId, at: usize) -> i64 {
+    of_part(LABEL_OIDS, of, at, ENUM_LABELS_MAX) % (1 << 32)
+}
+
 pub const PG_CATALOG_OID: i64 = 11;
 pub const PUBLIC_OID: i64 = 2200;
 pub const INFORMATION_SCHEMA_OID: i64 = 13_000;
@@ -41,7 +70,7 @@ pub const INFORMATION_SCHEMA_OID: i64 = 13_000;
 pub const OWNER_OID: i64 = 10;
 
 pub fn collection_oid(id: CollectionId) -> i64 {
-    COLLECTION_OIDS + i64::from(id.0)
+    in_range(COLLECTION_OIDS, id.0)
 }
 
 /// Returns the OID of a table. It stays the same when the table is rewritten.
@@ -51,7 +80,7 @@ pub fn table_oid(table: &Collection) -> i64 {
 
 /// Returns the OID of a column's default.
 pub fn default_oid(table: &Collection, column: usize) -> i64 {
-    DEFAULT_OIDS + (i64::from(table.first_id().0) * COLUMNS_MAX as i64 + column as i64) % (1 << 28)
+    of_part(DEFAULT_OIDS, table.first_id(), column, COLUMNS_MAX)
 }
 
 /// Returns the OID of a view's rewrite rule. PostgreSQL implements each view as such a rule. NodeDB has no rules, so it
@@ -61,40 +90,40 @@ pub fn rule_oid(view: i64) -> i64 {
 }
 
 pub fn index_oid(index: &Index) -> i64 {
-    INDEX_OIDS + i64::from(index.id.0)
+    in_range(INDEX_OIDS, index.id.0)
 }
 
 /// Returns the OID of the index that PostgreSQL would have for a table's primary key.
 pub fn key_index_oid(collection: &Collection) -> i64 {
-    KEY_OIDS + i64::from(collection.first_id().0)
+    in_range(KEY_OIDS, collection.first_id().0)
 }
 
 pub fn domain_check_oid(domain: CollectionId, at: usize) -> i64 {
-    CHECK_OIDS + i64::from(domain.0) * CHECKS_MAX + at as i64
+    of_part(CHECK_OIDS, domain, at, CONSTRAINTS_MAX)
 }
 
 pub fn constraint_oid(collection: &Collection) -> i64 {
-    CONSTRAINT_OIDS + i64::from(collection.first_id().0)
+    in_range(CONSTRAINT_OIDS, collection.first_id().0)
 }
 
 /// Returns the OID of the collection's check constraint at position `at`.
 pub fn check_oid(collection: &Collection, at: usize) -> i64 {
-    CHECK_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
+    of_part(CHECK_OIDS, collection.first_id(), at, CONSTRAINTS_MAX)
 }
 
 /// Returns the OID of the constraint that created a unique index.
 pub fn unique_oid(index: &Index) -> i64 {
-    UNIQUE_OIDS + i64::from(index.id.0)
+    in_range(UNIQUE_OIDS, index.id.0)
 }
 
 /// Returns the OID of the collection's foreign key at position `at`.
 pub fn reference_oid(collection: &Collection, at: usize) -> i64 {
-    REFERENCE_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
+    of_part(REFERENCE_OIDS, collection.first_id(), at, CONSTRAINTS_MAX)
 }
 
 /// Returns the OID of the collection's row policy at position `at`.
 pub fn policy_oid(collection: &Collection, at: usize) -> i64 {
-    POLICY_OIDS + i64::from(collection.first_id().0) * CHECKS_MAX + at as i64
+    of_part(POLICY_OIDS, collection.first_id(), at, CONSTRAINTS_MAX)
 }
 
 pub fn namespace_oid(namespace: &Namespace) -> i64 {

@@ -14,11 +14,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::budget::process;
 use nodedb_expr::catalog::{PlanInputs, ResultColumn, SessionInfo};
 use nodedb_sql::parse::{Parsed, Statement};
 use nodedb_sql::statement::ExplainOptions;
 use nodedb_types::limits::{
-    PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX, PLAN_CACHE_SEEN_MAX,
+    CACHE_SHARE_OF_PROCESS, PLAN_CACHE_BYTES, PLAN_CACHE_ENTRIES, PLAN_CACHE_ENTRY_BYTES_MAX,
+    PLAN_CACHE_SEEN_MAX,
 };
 use nodedb_types::{DataType, DatabaseId, Failure, Result, RoleId, SqlState, Value, budget};
 
@@ -256,6 +258,14 @@ impl Prepared {
     }
 }
 
+/// The memory limit of each of a worker's caches of plans, in bytes.
+pub fn cache_bytes_max() -> usize {
+    process::part(
+        CACHE_SHARE_OF_PROCESS,
+        PLAN_CACHE_ENTRY_BYTES_MAX..=PLAN_CACHE_BYTES,
+    )
+}
+
 #[derive(PartialEq, Eq, Hash)]
 struct Key {
     database: DatabaseId,
@@ -319,7 +329,7 @@ impl Entries {
 
     /// Drops what was used longest ago until one more of this weight has room.
     fn make_room(&mut self, weight: usize) {
-        while self.by_key.len() >= PLAN_CACHE_ENTRIES || self.weight + weight > PLAN_CACHE_BYTES {
+        while self.by_key.len() >= PLAN_CACHE_ENTRIES || self.weight + weight > cache_bytes_max() {
             let Some(oldest) = self.by_key.values().map(|e| e.used.get()).min() else {
                 return;
             };

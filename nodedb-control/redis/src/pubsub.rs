@@ -9,7 +9,9 @@ use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::budget::process;
 use nodedb_types::Result;
+use nodedb_types::limits::BACKLOG_SHARE_OF_PROCESS;
 use tokio::sync::Notify;
 
 use super::connection::Client;
@@ -34,7 +36,7 @@ pub const COMMANDS: &[(&str, i32)] = &[
 
 /// Unsent bytes of one subscriber, as in Redis. Beyond it the subscriber is disconnected.
 const BACKLOG_BYTES_MAX: usize = 32 << 20;
-/// Unsent bytes of all subscribers. Beyond it the limit of each is [`SMALL_BACKLOG_BYTES_MAX`].
+/// Unsent bytes of all subscribers, if the server has much memory. Beyond it the limit of each is [`SMALL_BACKLOG_BYTES_MAX`].
 const BACKLOGS_BYTES_MAX: usize = 256 << 20;
 const SMALL_BACKLOG_BYTES_MAX: usize = 256 << 10;
 /// Bytes of a channel or pattern. This bounds the time of one match.
@@ -113,7 +115,11 @@ impl Broker {
     pub fn deliver(&self, deliveries: Vec<Delivery>) {
         for Delivery(mailbox, message) in deliveries {
             let mut backlog = locked(&mailbox.backlog);
-            let most = if self.backlog_bytes.load(Ordering::Relaxed) > BACKLOGS_BYTES_MAX {
+            let of_all = process::part(
+                BACKLOG_SHARE_OF_PROCESS,
+                BACKLOG_BYTES_MAX..=BACKLOGS_BYTES_MAX,
+            );
+            let most = if self.backlog_bytes.load(Ordering::Relaxed) > of_all {
                 SMALL_BACKLOG_BYTES_MAX
             } else {
                 BACKLOG_BYTES_MAX

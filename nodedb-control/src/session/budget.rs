@@ -1,13 +1,14 @@
 //! Holds a session to the budget of its login. [`nodedb_bridge::budget::meter`] counts.
 //!
 //! Time and memory are part of every statement's deadline. [`Session::run`] takes a [`StatementSlot`], which also counts the rows.
-//! Listeners count their requests. The session of a background job is limited only through its deadlines.
+//! Listeners count their requests. The session of a background job is limited only through its deadlines and its writes.
 
 use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::heap_limit;
 use nodedb_bridge::budget::meter::{Allowance, Held};
 use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::runtime::Runtime;
@@ -56,11 +57,6 @@ impl Spending {
         }))
     }
 
-    /// Whether a client uses the session, and not a background job.
-    pub fn has_client(&self) -> bool {
-        self.place.is_some()
-    }
-
     /// Turns a timeout or a lack of memory into 53N01, if the budget limits that.
     fn explain(&self, failure: Failure) -> Failure {
         let limit = match failure.code() {
@@ -69,7 +65,7 @@ impl Spending {
             {
                 Limit::StatementTimeout
             }
-            SqlState::OutOfMemory => Limit::Memory,
+            SqlState::OutOfMemory if !heap_limit::has_terminated(&failure) => Limit::Memory,
             _ => return failure,
         };
         match (self.allowance.limit(limit), failure.detail()) {
@@ -124,12 +120,13 @@ impl StatementSlot {
     }
 }
 
+/// Returns the budget of a client whose statements and requests are counted.
 fn of_client(session: &Session) -> Option<&Rc<Spending>> {
     session
         .kept
         .spending
         .as_ref()
-        .filter(|own| own.place.is_some())
+        .filter(|own| own.place.is_some() && own.allowance.counts_requests())
 }
 
 /// Returns the value of a limit for the session of a client, or `None` if it is unlimited.

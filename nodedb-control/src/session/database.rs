@@ -19,8 +19,9 @@ use nodedb_transaction::catalog::object::Kind;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::{Activity, Origin, Recipients};
 use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::node::principal::{Basis, Principal};
-use nodedb_transaction::persist::boot;
+use nodedb_transaction::persist::ids;
 use nodedb_transaction::transaction::locks::advisory::SessionLocks;
 use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
@@ -117,14 +118,22 @@ impl Session {
     }
 
     /// Creates a session without checking the role's `CONNECT` privilege. Used for a table's background work, such as
-    /// async triggers.
+    /// async triggers. Work that `is_derived` only follows the rows of a table, so the limits on writes do not stop it.
     pub fn without_connect_check<'a>(
         worker: &Rc<Worker>,
         role: &Role,
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+        is_derived: bool,
     ) -> Result<Session> {
         let principal = Principal::unrestricted(Arc::new(role.clone()));
         let allowance = principal.allowance(&worker.node);
+        let allowance = allowance.map(|own| {
+            if is_derived {
+                own.writing_freely()
+            } else {
+                own
+            }
+        });
         let origin = Origin::default();
         Session::start(
             worker,
@@ -146,10 +155,8 @@ impl Session {
         secret: Vec<u8>,
     ) -> Result<Session> {
         let role = &*principal.role;
-        let of_client = allowance.clone().filter(|_| origin.client.is_some());
-        let spending = allowance
-            .map(|own| Spending::new(own, origin))
-            .transpose()?;
+        let spending = allowance.clone().map(|own| Spending::new(own, origin));
+        let spending = spending.transpose()?;
         let mut settings = Settings::new(&role.name, parameters)?;
         if let Some(server) = origin.server {
             settings.show_connection(server.port(), origin.encryption.is_some());
@@ -163,7 +170,7 @@ impl Session {
             let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
             let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
             activity.needs_login = principal.needs_login();
-            activity.allowance = of_client;
+            activity.allowance = allowance;
             activity.restricted = principal.is_restricted().then(|| principal.id());
             activity
         })?;
@@ -212,7 +219,7 @@ impl Session {
                 is_confined: false,
                 event_depth: 0,
             },
-            kept: kept::Kept::new(node, claimant, counted, spending, registered.cancel.clone()),
+            kept: kept::Kept::new(node, claimant, counted, spending, &registered),
             registered,
             timeout_ns: None,
             block: transaction::Block::default(),
@@ -447,6 +454,7 @@ impl Session {
             &self.worker.node,
             self.statement_context([].into(), deadline),
         );
+        let mut drawn = None;
         context.worker = match of.action {
             Action::Drop { if_exists, .. } => match self.worker.in_database(&fold(&of.name)?) {
                 Ok(worker) if worker.database() == self.worker.database() => {
@@ -465,7 +473,9 @@ impl Session {
                 found => found?,
             },
             _ => {
-                let id = boot::next_id(&self.worker, "database", DatabaseId::CREATED_MIN).await?;
+                let id = drawn
+                    .insert(ids::draw(&self.worker, Counter::Database, 1).await?)
+                    .first;
                 self.worker
                     .with_catalog(node.catalogs.unlisted(DatabaseId(id)))
             }

@@ -18,7 +18,7 @@ use nodedb_bridge::offload::Delegate;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_query::plans::Prepared;
 use nodedb_transaction::node::Node;
-use nodedb_transaction::node::cancel::Cancel;
+use nodedb_transaction::node::registry::Registered;
 use nodedb_types::limits::{
     CURSOR_SHARE_OF_SESSION, CURSORS_PER_SESSION_MAX, KEPT_SHARE_OF_SESSION, KEPT_SHARE_OF_TREES,
     PAUSED_QUERY_BYTES, SETTINGS_BYTES_MAX,
@@ -105,30 +105,45 @@ impl KeptStatement {
     }
 }
 
+/// Returns the function that terminates a session for its memory, and logs that.
+fn terminator(registered: &Registered) -> impl Fn(Failure) + Send + Sync + use<> {
+    let (cancel, activity) = (registered.cancel.clone(), registered.activity.clone());
+    move |reason| {
+        tracing::warn!(
+            session = activity.session.0,
+            user = &*activity.user,
+            code = reason.sqlstate(),
+            error = reason.message(),
+            detail = reason.detail(),
+            "a session was terminated to free its memory"
+        );
+        cancel.terminate_for(reason);
+    }
+}
+
 impl Kept {
     pub fn new(
         node: &Node,
         claimant: Claimant,
         counted: Counted,
         spending: Option<Rc<Spending>>,
-        cancel: Arc<Cancel>,
+        registered: &Registered,
     ) -> Kept {
         let all = node.memory.limit();
         let statements = match &spending {
-            Some(own) => {
-                own.allowance
-                    .memory(&node.memory, claimant, node.clock.time(), own.has_client())
-            }
+            Some(own) => (own.allowance).memory(&node.memory, claimant, node.clock.time()),
             None => node.memory.share_of(claimant),
         };
-        let terminate = move |reason| cancel.terminate_for(reason);
-        let heap = spending
-            .as_ref()
-            .and_then(|own| own.allowance.heap_limit(&statements, terminate));
-        let statements = heap
-            .as_ref()
-            .map(|own| statements.with_heap_limit(own))
-            .unwrap_or(statements);
+        let heap = (claimant != Claimant::Superuser).then(|| {
+            // The node's own work for an owner has no budget, so it is measured by itself.
+            let group = spending.as_ref().map(|own| own.allowance.group());
+            HeapLimit::new(
+                group.unwrap_or_default(),
+                &statements,
+                terminator(registered),
+            )
+        });
+        let statements = heap.as_ref().map_or(statements, |own| own.pool.clone());
         let cursors = statements.part(all / CURSOR_SHARE_OF_SESSION);
         let is_limited = spending
             .as_ref()

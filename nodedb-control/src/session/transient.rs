@@ -5,6 +5,7 @@
 
 use nodedb_bridge::budget::account;
 use nodedb_ddl::quota;
+use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, SqlState};
 
 /// Whether an error is transient, so that the same work can succeed later. An error that a routine raises is never
@@ -23,6 +24,13 @@ pub fn is_transient(failure: &Failure) -> bool {
         | S::IoError
         | S::DataCorrupted => true,
         S::OutOfMemory => account::is_pool_exhausted(failure),
+        S::BudgetExceeded => [
+            Limit::WrittenBytesPerDay,
+            Limit::SystemBytesPerDay,
+            Limit::ModelCallsPerMinute,
+        ]
+        .iter()
+        .any(|rate| rate.has_caused(failure)),
         S::ProgramLimitExceeded => quota::is_exceeded(failure),
         S::ObjectNotInPrerequisiteState => is_invalid_index(failure),
         _ => false,

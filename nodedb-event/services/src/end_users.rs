@@ -3,13 +3,17 @@
 use std::collections::BTreeSet;
 
 use nodedb_bridge::budget::meter::Scope;
+use nodedb_bridge::budget::share::{Claimant, allowance};
 use nodedb_control::session::utility::text;
 use nodedb_expr::name::qualified;
 use nodedb_expr::routine::Declared;
 use nodedb_sql::statement::end_user::Keys;
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::node::Node;
 use nodedb_types::access::{Access, Part};
+use nodedb_types::limits::CATALOG_SHARE_OF_NODE;
 use nodedb_types::quote::quoted;
+use nodedb_types::role::Right;
 use nodedb_types::role_budget::Limit;
 use nodedb_types::{RelationName, RoleId, Value};
 
@@ -107,18 +111,54 @@ pub(crate) fn opened(catalog: &Snapshot) -> Rows {
     rows
 }
 
-pub(crate) fn budgets(catalog: &Snapshot) -> Rows {
-    let mut rows = Vec::new();
+/// The most that a role may hold if its budget says nothing: its fair share while no other role holds anything.
+fn defaults(node: &Node) -> Vec<(Limit, u64)> {
+    let memory = node.memory.limit() as u64;
+    let files = node.executor.as_ref().and_then(|own| own.temporary_files());
+    let capacities = [
+        (Limit::Memory, Some(memory)),
+        (Limit::TemporaryBytes, files.map(|own| own.bytes_max())),
+        (
+            Limit::StoredBytes,
+            node.catalogs.disk.size().map(|own| own.total),
+        ),
+        (
+            Limit::DefinitionBytes,
+            Some(memory / CATALOG_SHARE_OF_NODE as u64),
+        ),
+    ];
+    let share = |(limit, capacity): (Limit, Option<u64>)| {
+        let bytes = allowance(Claimant::Role(RoleId(0)), capacity? as usize, 0, 0) as u64;
+        Some((limit, (bytes >> 10).max(1) << 10))
+    };
+    capacities.into_iter().filter_map(share).collect()
+}
+
+pub(crate) fn budgets(catalog: &Snapshot, node: &Node) -> Rows {
+    let (mut rows, defaults) = (Vec::new(), defaults(node));
     for role in catalog.all_roles() {
-        for (is_total, limits) in [(false, &role.budget.each), (true, &role.budget.total)] {
-            rows.extend(limits.iter().map(|(limit, value)| {
-                vec![
-                    text(&*role.name),
-                    Value::Bool(is_total),
-                    text(limit.name()),
-                    text(limit.show(*value)),
-                ]
-            }));
+        let payer = role.budget.payer.and_then(|id| catalog.budget_of(id));
+        let budget = &payer.as_ref().unwrap_or(&role).budget;
+        let mut add = |is_total, limit: Limit, value, is_default| {
+            rows.push(vec![
+                text(&*role.name),
+                Value::Bool(is_total),
+                text(limit.name()),
+                text(limit.show(value)),
+                Value::Bool(is_default),
+            ]);
+        };
+        for (is_total, limits) in [(false, &budget.each), (true, &budget.total)] {
+            for (limit, value) in limits {
+                add(is_total, *limit, *value, payer.is_some());
+            }
+        }
+        let is_limited = !role.has(Right::Superuser) && !role.id.is_predefined();
+        for (limit, value) in defaults
+            .iter()
+            .filter(|(limit, _)| is_limited && budget.set_value(*limit).is_none())
+        {
+            add(true, *limit, *value, true);
         }
     }
     rows
@@ -130,9 +170,11 @@ pub(crate) fn budget_use(listing: &Listing<'_>) -> Rows {
         Scope::Each(listing.principal.subject().cloned()),
     );
     let sees_all = who.reads_all_stats() && !who.is_restricted;
+    let payer = listing.catalog.role_by_id(who.role).map(|own| own.payer());
     let (meters, mut rows) = (&listing.worker.node.sessions.meters, Vec::new());
+    let is_own = |scope: &Scope| *scope == own || *scope == Scope::Defaults && !who.is_restricted;
     for (role, scope, used) in
-        meters.uses(|role, scope| sees_all || role == who.role && *scope == own)
+        meters.uses(|role, scope| sees_all || Some(role) == payer && is_own(scope))
     {
         let Some(role) = role_name(&listing.catalog, role) else {
             continue;
@@ -152,6 +194,8 @@ pub(crate) fn budget_use(listing: &Listing<'_>) -> Rows {
                 .chain([used.memory_bytes() as u64, used.requests, used.refusals]);
         let mut row = vec![text(role), subject, Value::Bool(scope == Scope::Total)];
         row.extend(numbers.map(|number| Value::Int8(number.cast_signed())));
+        let measured = (scope != Scope::Total).then(|| used.measured.bytes() as i64);
+        row.push(measured.into());
         rows.push(row);
     }
     rows

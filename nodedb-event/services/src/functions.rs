@@ -140,7 +140,7 @@ async fn list(
         EventFunction::AuthProviders => Ok(end_users::providers(&listing.catalog)),
         EventFunction::AuthSecrets => Ok(end_users::secrets(&listing)),
         EventFunction::RestrictedAccess => Ok(end_users::opened(&listing.catalog)),
-        EventFunction::Budgets => Ok(end_users::budgets(&listing.catalog)),
+        EventFunction::Budgets => Ok(end_users::budgets(&listing.catalog, &listing.worker.node)),
         EventFunction::BudgetUse => Ok(end_users::budget_use(&listing)),
         EventFunction::SyncedTables => Ok(sync::listing::synced_tables(&listing)),
         EventFunction::SyncConflicts => sync::listing::conflicts(&listing).await,

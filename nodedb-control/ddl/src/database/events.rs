@@ -14,9 +14,10 @@ use nodedb_transaction::catalog::object::Object;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::stream::options_row;
 use nodedb_transaction::catalog::{Snapshot, system};
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::persist::consumer::{Row, key};
 use nodedb_transaction::persist::cores::{emit_step, everywhere};
-use nodedb_transaction::persist::{boot, parts, store};
+use nodedb_transaction::persist::{parts, store};
 use nodedb_types::access::{Access, Part};
 use nodedb_types::schema::Stream;
 use nodedb_types::{Collection, CollectionId, Result, RoleId, StreamId};
@@ -51,8 +52,11 @@ impl<'a> Events<'a> {
         }
         // In ascending order, which is that of the tables within one stream.
         let mut streams = BTreeMap::from_iter(template.all_streams().map(|old| (old.id, old.id)));
-        for new in streams.values_mut() {
-            *new = StreamId(boot::next_id(ddl.worker(), "stream", 1).await?);
+        if !streams.is_empty() {
+            let first = ddl.draw(Counter::Stream, streams.len() as u32).await?;
+            for (id, new) in (first..).zip(streams.values_mut()) {
+                *new = StreamId(id);
+            }
         }
         Ok(Events {
             ddl,

@@ -125,11 +125,13 @@ pub async fn autocommit(
         Box::pin(commit_large(context, collection, write)).await?;
     }
     // The requests below are the system's, so the dispatcher charges nobody.
+    let bytes = writes.iter().map(disk_quota::write_bytes).sum();
     if let Some(meter) = context.deadline.write_meter() {
-        meter.take(writes.iter().map(disk_quota::write_bytes).sum(), 0)?;
+        meter.take(bytes, 0)?;
     }
     let (worker, dispatcher) = (&context.worker, &context.worker.dispatcher);
     let statement = &worker.system_statement(worker.node.clock.now());
+    (dispatcher.admit_rows(statement, context.deadline.claimant(), collection, bytes)).await?;
     let all = dispatcher
         .scatter(writes)
         .run(Pace::Parallel, async |core, rows| {

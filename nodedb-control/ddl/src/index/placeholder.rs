@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use nodedb_bridge::plan::SchemaStep;
-use nodedb_transaction::persist::boot;
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::persist::cores::everywhere;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, Failure, Index, IndexId, Result, SqlState};
@@ -28,7 +28,7 @@ pub(crate) async fn during(
         // The build leaves out the columns of a condition if they do not fit.
         let index = index.declared().into_owned();
         if index.columns.iter().any(can_move) {
-            let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
+            let id = IndexId(ddl.draw(Counter::Index, 1).await?);
             let placeholder = Index {
                 id,
                 collection: target.id,

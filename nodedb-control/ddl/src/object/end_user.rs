@@ -166,7 +166,9 @@ fn check_key_set(text: &str) -> Result<()> {
     }
 }
 
+/// The role pays for itself from now on, even if another role has created it.
 fn set_budget(role: &mut Role, is_total: bool, given: &[(String, String)]) -> Result<()> {
+    role.budget.payer = None;
     let limits = if is_total {
         &mut role.budget.total
     } else {

@@ -25,7 +25,8 @@ use nodedb_transaction::catalog::dependency::Address;
 use nodedb_transaction::catalog::object::{Kind, Namespace, Object, OnDrop};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, system};
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::persist::store;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::attempt::Definition;
@@ -99,9 +100,9 @@ async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Resu
     new_id(ddl, stop).await
 }
 
-/// Allocates an id that no collection, object or trigger has had before.
+/// Allocates an id that no collection, object or trigger has.
 pub(super) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
-    let drawn = boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0);
+    let drawn = ddl.draw(Counter::Collection, 1);
     stop.unless(drawn).await?.map(CollectionId)
 }
 

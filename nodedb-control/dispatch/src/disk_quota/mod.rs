@@ -7,15 +7,19 @@
 //! 2. The size is measured again before a request is refused, and when a part of the free room has been written. So
 //!    deleted rows count no longer, and indexes count soon.
 //!
-//! A database without a quota pays one atomic load for each request. The same rows count against the [`budget`] of a login.
+//! A database without a quota pays one atomic load for each request. The same rows count against the [`budget`] of a login,
+//! and against the disk space of their table's owner ([`roles`]). The rows that a client leaves in system tables, and its
+//! definitions, count too ([`Dispatcher::admit_system`]).
 
 mod budget;
 mod metered;
+mod roles;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::plan::{CommandNumber, RowAction, RowWrite};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
@@ -24,6 +28,8 @@ use nodedb_types::{CollectionId, Failure, Index, IndexId, Result, SqlState, TxnI
 
 pub(super) use self::budget::Payments;
 use self::metered::{Allowance, Payer};
+use self::roles::Target;
+pub use self::roles::{Disk, DiskSize, DiskSource, Owners};
 use super::Dispatcher;
 use super::collect::unexpected;
 
@@ -35,6 +41,31 @@ const ROOM_PARTS: u64 = 8;
 const UNMEASURED_BYTES_MIN: u64 = 16 << 10;
 /// How long a measurement of a full database holds for requests that may only delete, and for all if nothing has changed.
 const FULL_RECHECK_NS: u64 = 100_000_000;
+
+/// A write of a transaction with fewer bytes stays in memory until the commit, so the limits on memory bound it.
+const LARGE_WRITE_BYTES: u64 = 16 << 10;
+/// The indexes of an owner that holds fewer bytes are not measured when they are built.
+const SMALL_OWNER_BYTES: u64 = 1 << 20;
+
+/// The small rows that a role has added to system tables beyond a limit. It needs some in order to free space or to lock
+/// another role out.
+#[derive(Debug, Default)]
+struct Overdraft(AtomicU64);
+
+impl Overdraft {
+    const ROW_BYTES_MAX: u64 = 8 << 10;
+    const BYTES_MAX: u64 = 256 << 10;
+
+    /// Returns whether the bytes are allowed.
+    fn take(&self, bytes: u64) -> bool {
+        let next = |sum: u64| Some(sum + bytes).filter(|sum| *sum <= Self::BYTES_MAX);
+        bytes <= Self::ROW_BYTES_MAX && self.0.fetch_update(Relaxed, Relaxed, next).is_ok()
+    }
+
+    fn clear(&self) {
+        self.0.store(0, Relaxed);
+    }
+}
 
 /// The quota of a database, and what counts against it.
 #[derive(Debug, Default, PartialEq)]
@@ -78,6 +109,10 @@ pub struct Quota {
     is_full: AtomicBool,
     /// The size of the database's dead letters. They count, but are never refused: that would stop their consumer.
     letter_bytes: AtomicU64,
+    /// The size of what the database's clients have left in other system tables.
+    system_bytes: AtomicU64,
+    /// The size of the definitions that roles own in it.
+    definition_bytes: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -93,6 +128,7 @@ struct State {
     inverted: BTreeSet<CollectionId>,
     /// Counts the events that can change the size.
     changes: u64,
+    overdrafts: BTreeMap<Claimant, Overdraft>,
 }
 
 /// The bytes that an open transaction has written.
@@ -117,7 +153,7 @@ impl Quota {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn is_set(&self) -> bool {
+    pub fn is_set(&self) -> bool {
         self.is_set.load(Relaxed)
     }
 
@@ -157,6 +193,33 @@ impl Quota {
         }
     }
 
+    /// The bytes beside its tables and dead letters that count against the quota.
+    pub fn other_bytes(&self) -> u64 {
+        self.system_bytes.load(Relaxed) + self.definition_bytes.load(Relaxed)
+    }
+
+    pub fn set_system_bytes(&self, bytes: u64) {
+        self.system_bytes.store(bytes, Relaxed);
+    }
+
+    pub fn set_definition_bytes(&self, bytes: u64) {
+        self.definition_bytes.store(bytes, Relaxed);
+    }
+
+    /// Adds `bytes` that `by` stores outside of tables to `counter`. Fails with 53100 if they do not fit.
+    fn charge_other(&self, counter: &AtomicU64, by: Claimant, bytes: u64) -> Result<()> {
+        let mut state = self.lock();
+        let room = self.room(&state);
+        if room >= UNMEASURED_BYTES_MIN {
+            state.overdrafts.clear();
+        }
+        if self.is_set() && bytes > room && !state.overdrafts.entry(by).or_default().take(bytes) {
+            return Err(state.limit.exceeded());
+        }
+        counter.fetch_add(bytes, Relaxed);
+        Ok(())
+    }
+
     /// Notes that a transaction has ended. Its bytes count until the next measurement, also after a rollback.
     fn end(&self, txn: TxnId) {
         if !self.is_set() {
@@ -192,7 +255,7 @@ impl Quota {
         let stored = state.measured.map_or(0, |own| {
             own.bytes + (self.written.load(Relaxed) - own.written)
         });
-        let used = stored + open + self.letter_bytes();
+        let used = stored + open + self.letter_bytes() + self.other_bytes();
         state.limit.bytes_max.saturating_sub(used)
     }
 
@@ -284,18 +347,143 @@ fn written_by(op: &Op) -> Option<(CollectionId, u64)> {
     })
 }
 
+/// The transaction of a write. No measurement sees staged rows, so an autocommit statement that has some counts as one too.
+fn transaction_of(statement: &Statement, op: &Op) -> Option<TxnId> {
+    match op {
+        Op::Stage(staged) => Some(staged.txn),
+        _ => statement.transaction_ref.as_ref().map(|own| own.txn),
+    }
+}
+
 impl Dispatcher {
-    /// Charges a request to the budget of its login, and to the quota of the dispatcher's database. Fails with 53N01 or
-    /// 53100 if its rows do not fit.
+    /// Charges a request to the disk space of its table's owner. With `now_ns`, returns `None` and charges nothing if the
+    /// disk must be measured first.
+    pub(super) fn charge_owner(
+        &self,
+        statement: &Statement,
+        op: &mut Op,
+        now_ns: Option<u64>,
+    ) -> Option<Result<()>> {
+        let written = written_by(op).filter(|(id, _)| !id.is_system());
+        let (Some((collection, bytes)), Some(disk)) = (written, self.disk()) else {
+            return Some(Ok(()));
+        };
+        let target = Target::Rows(collection, statement.account.claimant().group());
+        let Some((holder, account)) = disk.account(target, bytes, now_ns)? else {
+            return Some(Ok(()));
+        };
+        Some(account.take(bytes).map(|()| {
+            let is_large = bytes >= LARGE_WRITE_BYTES || matches!(op, Op::Load(_));
+            if let Some(txn) = transaction_of(statement, op).filter(|_| is_large) {
+                disk.note_open(txn, holder, bytes);
+            }
+            metered::wrap(op, &(account as _));
+        }))
+    }
+
+    /// Whether a request can be sent as it is, or has been charged here for all that limits it. Most requests end here.
+    pub(super) fn admits_at_once(&self, statement: &Statement, op: &mut Op) -> bool {
+        if self.quota().is_set() || statement.account.write_meter().is_some() {
+            return false;
+        }
+        statement.account.claimant() == Claimant::Superuser
+            || !matches!(op, Op::Write(_) | Op::Stage(_) | Op::Load(_) | Op::Run(_))
+            || matches!(
+                self.charge_owner(statement, op, Some(self.runtime().now_ns())),
+                Some(Ok(()))
+            )
+    }
+
+    fn disk(&self) -> Option<&Disk> {
+        self.0.disk.get().map(Arc::as_ref).filter(|own| own.is_on())
+    }
+
+    /// Returns the account that pays for `bytes`, after a measurement if one is due. `None` if they are free.
+    async fn account(
+        &self,
+        statement: &Statement,
+        target: Target,
+        bytes: u64,
+    ) -> Result<Option<(Claimant, Arc<roles::Account>)>> {
+        let (Target::Rows(_, by) | Target::Holder(by)) = target;
+        let Some(disk) = self.disk().filter(|_| by != Claimant::Superuser) else {
+            return Ok(None);
+        };
+        if let Some(known) = disk.account(target, bytes, Some(self.runtime().now_ns())) {
+            return Ok(known);
+        }
+        self.measure_disk(statement).await?;
+        Ok(disk.account(target, bytes, None).flatten())
+    }
+
+    /// Charges the owner of a collection for `bytes` that the server writes to it for `by`. Fails with 53100 if they do not fit.
+    pub async fn admit_rows(
+        &self,
+        statement: &Statement,
+        by: Claimant,
+        collection: CollectionId,
+        bytes: u64,
+    ) -> Result<()> {
+        let found = self
+            .account(statement, Target::Rows(collection, by.group()), bytes)
+            .await?;
+        found.map_or(Ok(()), |(_, account)| account.take(bytes))
+    }
+
+    /// Charges `by` and the dispatcher's database for `bytes` in a system table. Fails with 53100 if they do not fit.
+    pub async fn admit_system(
+        &self,
+        statement: &Statement,
+        by: Claimant,
+        bytes: u64,
+    ) -> Result<()> {
+        if let Some((_, account)) = self
+            .account(statement, Target::Holder(by.group()), bytes)
+            .await?
+        {
+            account.take_system(bytes)?;
+        }
+        self.admit_other(statement, &self.quota().system_bytes, by, bytes)
+            .await
+    }
+
+    /// Charges the dispatcher's database for `bytes` more of definitions. Fails with 53100 if they do not fit.
+    pub async fn admit_definitions(&self, statement: &Statement, bytes: u64) -> Result<()> {
+        let (counter, by) = (&self.quota().definition_bytes, statement.account.claimant());
+        self.admit_other(statement, counter, by, bytes).await
+    }
+
+    async fn admit_other(
+        &self,
+        statement: &Statement,
+        counter: &AtomicU64,
+        by: Claimant,
+        bytes: u64,
+    ) -> Result<()> {
+        if !self.quota().is_set() {
+            return Ok(());
+        }
+        if self.quota().is_stale(bytes, self.runtime().now_ns()) {
+            self.measure(statement).await?;
+        }
+        self.quota().charge_other(counter, by.group(), bytes)
+    }
+
+    /// Charges a request to the owner of its table, to the budget of its login, and to the quota of the dispatcher's
+    /// database. Fails with 53N01 or 53100 if its rows do not fit.
     pub(super) async fn admit(&self, statement: &Arc<Statement>, op: &mut Op) -> Result<()> {
         let Some((collection, bytes)) = written_by(op).filter(|(id, _)| !id.is_system()) else {
             return Ok(());
         };
-        // No measurement sees staged rows, so those of an autocommit statement count as a transaction too.
-        let txn = match &*op {
-            Op::Stage(staged) => Some(staged.txn),
-            _ => statement.transaction_ref.as_ref().map(|own| own.txn),
-        };
+        if statement.account.claimant() != Claimant::Superuser {
+            let mut charged = self.charge_owner(statement, op, Some(self.runtime().now_ns()));
+            if charged.is_none() {
+                self.measure_disk(statement).await?;
+                charged = self.charge_owner(statement, op, None);
+            }
+            charged.transpose()?;
+        }
+        let txn = transaction_of(statement, op);
         let meter = statement.account.write_meter();
         let command = statement.transaction_ref.as_ref().map(|own| own.command);
         let by = txn.map(|txn| (txn, command.unwrap_or(0)));
@@ -345,40 +533,46 @@ impl Dispatcher {
     pub fn end_writes(&self, txn: TxnId) {
         self.0.payments.refund(txn, 0);
         self.quota().end(txn);
+        self.disk().inspect(|disk| disk.end(txn));
     }
 
-    /// Charges a transaction for an index that it has built. Fails with 53100 if the index does not fit. That of an empty
-    /// table always fits, because `TRUNCATE` builds one.
+    /// Charges a transaction of `by` for an index that it has built. Fails with 53100 if the index does not fit. That of an
+    /// empty table always fits, because `TRUNCATE` builds one.
     pub async fn charge_index(
         &self,
         statement: &Arc<Statement>,
-        txn: TxnId,
+        (by, txn): (Claimant, TxnId),
         index: &Index,
     ) -> Result<()> {
+        let size_in = |report: &SpaceReport| {
+            let has_rows =
+                (report.rows.get(&index.collection)).is_some_and(|size| size.total() > 0);
+            let size = report.indexes.get(&index.id).filter(|_| has_rows);
+            size.map_or(0, |size| size.total())
+        };
+        let found = self
+            .account(statement, Target::Rows(index.collection, by.group()), 0)
+            .await?;
+        if let (Some((holder, account)), Some(disk)) = (found, self.disk())
+            && disk.held_bytes(holder) >= SMALL_OWNER_BYTES
+        {
+            let bytes = size_in(&self.measure_disk(statement).await?);
+            account.take(bytes)?;
+            disk.note_open(txn, holder, bytes);
+        }
         if !self.quota().is_set() {
             return Ok(());
         }
-        let report = self.measure(statement).await?;
-        let has_rows = report
-            .rows
-            .get(&index.collection)
-            .is_some_and(|size| size.total() > 0);
-        let size = report.indexes.get(&index.id).filter(|_| has_rows);
-        let command = statement
-            .transaction_ref
-            .as_ref()
-            .map_or(0, |own| own.command);
-        self.quota()
-            .charge(
-                Some((txn, command)),
-                index.collection,
-                size.map_or(0, |size| size.total()),
-            )
-            .map(drop)
+        let bytes = size_in(&self.measure(statement).await?);
+        let command = (statement.transaction_ref.as_ref()).map_or(0, |own| own.command);
+        let charged = self
+            .quota()
+            .charge(Some((txn, command)), index.collection, bytes);
+        charged.map(drop)
     }
 
-    /// Asks all cores for their sizes, and gives the size of the database to its quota.
-    async fn measure(&self, statement: &Statement) -> Result<SpaceReport> {
+    /// Asks all cores for their sizes.
+    async fn sizes(&self, statement: &Statement) -> Result<SpaceReport> {
         let statement = Arc::new(Statement {
             trace: None,
             schema_versions: [].into(),
@@ -386,8 +580,6 @@ impl Dispatcher {
             transaction_ref: None,
             ..*statement
         });
-        let quota = self.quota();
-        let (changes, written) = (quota.lock().changes, quota.written.load(Relaxed));
         let mut report = SpaceReport::default();
         let mut take = |frame| match frame {
             Frame::Space(own) => {
@@ -403,6 +595,26 @@ impl Dispatcher {
         for reader in readers {
             self.drain(reader, &mut take).await?;
         }
+        Ok(report)
+    }
+
+    /// Measures what each owner holds.
+    async fn measure_disk(&self, statement: &Statement) -> Result<SpaceReport> {
+        let begun = self
+            .disk()
+            .map(|disk| (disk, disk.begin_measuring(self.runtime().now_ns())));
+        let report = self.sizes(statement).await?;
+        if let Some((disk, begun)) = begun {
+            disk.end_measuring(begun, &report, self.runtime().now_ns());
+        }
+        Ok(report)
+    }
+
+    /// Measures the size of the database, and gives it to its quota.
+    async fn measure(&self, statement: &Statement) -> Result<SpaceReport> {
+        let quota = self.quota();
+        let (changes, written) = (quota.lock().changes, quota.written.load(Relaxed));
+        let report = self.sizes(statement).await?;
         let mut state = quota.lock();
         if state.changes == changes {
             state.unlisted.retain(|id| report.rows.contains_key(id));

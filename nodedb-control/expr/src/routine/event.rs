@@ -76,10 +76,10 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 20] = [
         "name text, issuer text, audience text, jwks text, roles text[], role_claim text"),
     ("ndb_auth_secrets", EventFunction::AuthSecrets, "", 0, "name text, secret text"),
     ("ndb_restricted_access", EventFunction::RestrictedAccess, "", 0, "kind text, schema_name text, name text, object text"),
-    ("ndb_budgets", EventFunction::Budgets, "", 0, "role_name text, is_total bool, name text, value text"),
+    ("ndb_budgets", EventFunction::Budgets, "", 0, "role_name text, is_total bool, name text, value text, is_default bool"),
     ("ndb_budget_use", EventFunction::BudgetUse, "", 0,
         "role_name text, subject text, is_total bool, sessions int8, concurrent_statements int8, live_queries int8, \
-         memory int8, requests int8, refusals int8"),
+         memory int8, requests int8, refusals int8, measured_memory int8"),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {

@@ -18,6 +18,7 @@ use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use nodedb_bridge::budget::cache::Cached;
 use nodedb_sql::parse::{self, Parsed};
 use nodedb_types::access::Access;
 use nodedb_types::comment::Comments;
@@ -53,7 +54,8 @@ pub struct Routine {
     pub requires: Requires,
     pub access: Access,
     pub comments: Comments,
-    pub compiled: Compiled,
+    /// The parsed body, which all sessions share.
+    pub compiled: Cached,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -225,8 +227,7 @@ pub struct Requires {
     pub routines: Vec<CollectionId>,
 }
 
-/// A cache of a routine's parsed body, shared by all sessions. A copy of a routine starts with an empty cache, because the
-/// copy may be changed.
+/// What the binder has derived for a [`Callee`]. It lasts as long as the plan. A copy starts empty, because it may be changed.
 #[derive(Default)]
 pub struct Compiled(OnceLock<Arc<dyn Any + Send + Sync>>);
 

@@ -133,7 +133,8 @@ pub(super) async fn within_budget(
     principal: &Principal,
     answer: impl Future<Output = Response>,
 ) -> Response {
-    let Some(allowance) = principal.allowance(node) else {
+    let allowance = principal.allowance(node);
+    let Some(allowance) = allowance.filter(|own| own.counts_requests()) else {
         return answer.await;
     };
     let spent = allowance.spend(Limit::RequestsPerSecond, node.clock.time().monotonic_ns());

@@ -8,7 +8,8 @@
 //! So the reply is stored if and only if the writes are committed, even after a crash. A failed request stores nothing,
 //! and runs again when it is repeated. [`ReplyCleanup`] deletes old replies.
 //!
-//! A reply that does not fit the budget of its client fails the request. No reply is deleted early to make room.
+//! A reply that does not fit the budget of its client or the quota of its database fails the request.
+//! No reply is deleted early to make room.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +27,7 @@ use nodedb_transaction::node::space::charge_reserve;
 use nodedb_transaction::node::{Counters, Worker};
 use nodedb_transaction::persist::store;
 use nodedb_transaction::shutdown::{Stage, stopping};
-use nodedb_transaction::transaction::payments::pay_for_rows;
+use nodedb_transaction::transaction::payments::pay_for_new_row;
 use nodedb_types::limits::{REPLY_BYTES_MAX, REPLY_KEY_BYTES_MAX};
 use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
@@ -88,12 +89,14 @@ impl Key {
         })
     }
 
-    fn row(&self, now_ms: i64, reply: Value) -> Vec<Value> {
+    fn row(&self, session: &Session, reply: Value) -> Vec<Value> {
         vec![
             self.name.clone(),
-            Value::Int8(now_ms),
+            Value::Int8(now_ms(session.worker())),
             self.request.clone(),
             reply,
+            Value::Int8(session.worker().database().0.into()),
+            Value::Int8(session.principal().role.id.0.into()),
         ]
     }
 }
@@ -160,11 +163,11 @@ async fn run(
         session.claimant(),
         Some(body.text.len()),
     )?;
-    pay_for_rows(
-        &session.statement_context([].into(), &session.deadline()),
-        [system::text(&key.name)?.len() + body.text.len()],
-    )?;
-    let row = key.row(now_ms(session.worker()), Value::Text(body.text.clone()));
+    let context = session.statement_context([].into(), &session.deadline());
+    let bytes = system::text(&key.name)?.len() + body.text.len();
+    pay_for_new_row(&context, system::REPLIES, bytes).await?;
+    drop(context);
+    let row = key.row(session, Value::Text(body.text.clone()));
     let row = store::row_replace(system::REPLIES, &row)?;
     session.write_system(system::REPLIES, vec![row]).await?;
     Ok(session.commit_block().await?)
@@ -175,7 +178,7 @@ async fn lock_key(session: &mut Session, key: &Key) -> Result<Found, Refusal> {
     loop {
         session.begin_block(Modes::default())?;
         let worker = session.worker().clone();
-        let row = store::row_write(system::REPLIES, &key.row(now_ms(&worker), Value::Null))?;
+        let row = store::row_write(system::REPLIES, &key.row(session, Value::Null))?;
         match session.write_system(system::REPLIES, vec![row]).await {
             Ok(_) => return Ok(Found::Nothing),
             Err(failure) if failure.code() == SqlState::UniqueViolation => {}
@@ -186,7 +189,7 @@ async fn lock_key(session: &mut Session, key: &Key) -> Result<Found, Refusal> {
             // Its time was over.
             continue;
         };
-        let [_, Value::Int8(created_ms), request, reply] = &row[..] else {
+        let [_, Value::Int8(created_ms), request, reply, ..] = &row[..] else {
             return Err(Failure::internal("a reply is not as it was written").into());
         };
         if *created_ms < oldest_ms(&worker, key.kept) {

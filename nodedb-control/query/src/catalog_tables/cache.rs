@@ -1,17 +1,19 @@
 //! Keeps what was computed from one catalog snapshot: the rows of its larger tables, and the maps of its functions.
 //!
 //! The snapshot owns the cache, so nothing is ever invalidated. What a reader sees also depends on its rights, its
-//! search path and its output settings, so each such combination has an entry.
+//! search path and its output settings, so each such combination has an entry. An entry is measured as it grows, and can be
+//! evicted (B1).
 
 use std::collections::{HashMap, VecDeque};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 
 use arrow::array::RecordBatch;
+use nodedb_bridge::budget::cache::Cached;
 use nodedb_expr::catalog::CatalogCache;
-use nodedb_types::Result;
 use nodedb_types::access::Authority;
 use nodedb_types::name::SearchPath;
 use nodedb_types::text::Style;
+use nodedb_types::{Result, budget};
 
 use super::Snapshot;
 use super::names::Maps;
@@ -31,7 +33,7 @@ const KEPT: &str = "columns key_column_usage pg_attrdef pg_attribute pg_class pg
 
 /// The entries of one snapshot, newest first.
 #[derive(Default)]
-struct Entries(Mutex<VecDeque<(Reader, Arc<Computed>)>>);
+struct Entries(Mutex<VecDeque<(Reader, Arc<Cached>)>>);
 
 #[derive(PartialEq)]
 struct Reader {
@@ -52,6 +54,8 @@ pub(super) struct Computed {
     pub relations: OnceLock<Relations>,
     pub maps: Maps,
     pub grouped: Grouped,
+    /// Where this is kept, if anywhere.
+    home: Weak<Cached>,
 }
 
 impl Computed {
@@ -73,13 +77,33 @@ impl Computed {
             shows_stored_definitions: snapshot.session.shows_stored_definitions,
         };
         let mut all = cache.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((_, known)) = all.iter().find(|(own, _)| *own == reader) {
-            return known.clone();
-        }
-        let new = Arc::<Computed>::default();
-        all.truncate(READERS_MAX - 1);
-        all.push_front((reader, new.clone()));
-        new
+        let known = all.iter().find(|(own, _)| *own == reader);
+        let home = known.map(|(_, home)| home.clone()).unwrap_or_else(|| {
+            let new = Arc::<Cached>::default();
+            all.truncate(READERS_MAX - 1);
+            all.push_front((reader, new.clone()));
+            new
+        });
+        drop(all);
+        let new = || {
+            Ok(Computed {
+                home: Arc::downgrade(&home),
+                ..Computed::default()
+            })
+        };
+        home.get_or_try(new).unwrap_or_default()
+    }
+
+    /// Runs `make`, whose result the caller adds to this cache, and counts its memory.
+    pub fn adding<T>(&self, make: impl FnOnce() -> T) -> T {
+        let (made, bytes) = budget::measure(make);
+        self.home.upgrade().inspect(|home| home.grow(bytes));
+        made
+    }
+
+    /// Returns a part of this cache, which `make` computes at its first use.
+    pub fn part<'a, T>(&self, part: &'a OnceLock<T>, make: impl FnOnce() -> T) -> &'a T {
+        part.get_or_init(|| self.adding(make))
     }
 }
 
@@ -124,7 +148,7 @@ pub(super) fn rows(
     if let Some(known) = tables().get(name) {
         return Ok(known.clone());
     }
-    let rows = compute()?;
+    let rows = computed.adding(compute)?;
     tables().insert(name, rows.clone());
     Ok(rows)
 }

@@ -241,8 +241,10 @@ fn with_visibility(
 
 impl Lookup {
     fn names(&self, registry: Registry) -> &Names {
-        self.computed.maps.names[registry as usize]
-            .get_or_init(|| Names::of(&self.snapshot, registry))
+        self.computed
+            .part(&self.computed.maps.names[registry as usize], || {
+                Names::of(&self.snapshot, registry)
+            })
     }
 
     /// Works like [`NameLookup::oid_of`], but needs no `USAGE` on the schema. It is for the names in stored definitions.
@@ -329,7 +331,9 @@ impl Lookup {
                 .map(|own| (nodedb_expr::oid::table_oid(&own), own))
                 .collect()
         };
-        self.computed.maps.tables.get_or_init(all).get(&oid)
+        self.computed
+            .part(&self.computed.maps.tables, all)
+            .get(&oid)
     }
 
     pub(super) fn index(&self, oid: i64) -> Option<&Listed> {
@@ -337,7 +341,9 @@ impl Lookup {
             let all = index::all(&self.snapshot.catalog).into_iter();
             all.map(|own| (own.oid, own)).collect()
         };
-        self.computed.maps.indexes.get_or_init(all).get(&oid)
+        self.computed
+            .part(&self.computed.maps.indexes, all)
+            .get(&oid)
     }
 
     pub(super) fn constraint(&self, oid: i64) -> Option<&Constraint> {
@@ -345,7 +351,9 @@ impl Lookup {
             let all = constraint::all(&self.snapshot.catalog).into_iter();
             all.map(|own| (own.oid, own)).collect()
         };
-        self.computed.maps.constraints.get_or_init(all).get(&oid)
+        self.computed
+            .part(&self.computed.maps.constraints, all)
+            .get(&oid)
     }
 
     pub(super) fn routine_of(&self, oid: i64) -> Option<&Arc<Routine>> {
@@ -353,7 +361,9 @@ impl Lookup {
             let all = self.snapshot.catalog.routines().into_iter();
             all.map(|own| (routine_oid(&own), own)).collect()
         };
-        self.computed.maps.routines.get_or_init(all).get(&oid)
+        self.computed
+            .part(&self.computed.maps.routines, all)
+            .get(&oid)
     }
 
     pub(super) fn view(&self, oid: i64) -> Option<&Arc<View>> {
@@ -362,7 +372,7 @@ impl Lookup {
                 .into_iter()
                 .collect()
         };
-        self.computed.maps.views.get_or_init(all).get(&oid)
+        self.computed.part(&self.computed.maps.views, all).get(&oid)
     }
 
     fn trigger(&self, oid: i64) -> Option<&TableTrigger> {
@@ -370,7 +380,9 @@ impl Lookup {
             let all = super::trigger::all(&self.snapshot.catalog).into_iter();
             all.map(|own| (collection_oid(own.1.id), own)).collect()
         };
-        self.computed.maps.triggers.get_or_init(all).get(&oid)
+        self.computed
+            .part(&self.computed.maps.triggers, all)
+            .get(&oid)
     }
 }
 
@@ -450,7 +462,7 @@ impl NameLookup for Lookup {
     }
 
     fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str> {
-        let all = self.computed.maps.comments.get_or_init(|| {
+        let all = self.computed.part(&self.computed.maps.comments, || {
             let mut all: HashMap<i64, Comments> = HashMap::new();
             for one in descriptions(&self.snapshot.catalog) {
                 all.entry(one.object)

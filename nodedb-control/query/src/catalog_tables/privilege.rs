@@ -112,7 +112,7 @@ impl Lookup {
     }
 
     fn relations(&self) -> &Relations {
-        self.computed.relations.get_or_init(|| {
+        self.computed.part(&self.computed.relations, || {
             let all = relations(&self.snapshot.catalog);
             let names = all.iter().map(|(oid, one)| (one.name.clone(), *oid));
             Relations {

@@ -41,12 +41,14 @@ impl RowLookup for Lookup {
         let found = known().get(&(table, column)).cloned();
         // The rows are computed without the lock, because that can bind views, which may call such functions.
         let by_key = found.unwrap_or_else(|| {
-            let mut all: HashMap<String, Vec<CatalogRow>> = HashMap::new();
-            for row in rows_of(table, &self.snapshot) {
-                let row = CatalogRow(Arc::new(row));
-                all.entry(row.text(column)).or_default().push(row);
-            }
-            let all = Arc::new(all);
+            let all = self.computed.adding(|| {
+                let mut all: HashMap<String, Vec<CatalogRow>> = HashMap::new();
+                for row in rows_of(table, &self.snapshot) {
+                    let row = CatalogRow(Arc::new(row));
+                    all.entry(row.text(column)).or_default().push(row);
+                }
+                Arc::new(all)
+            });
             known().insert((table, column), all.clone());
             all
         });

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Catalog;
+use nodedb_expr::oid::label_oid;
 use nodedb_expr::user_type::Body;
 use nodedb_types::datatype::oid::of_type;
-use nodedb_types::limits::ENUM_LABELS_MAX;
 use nodedb_types::{RelationName, Value};
 
 use super::{Snapshot, Table, Values, oid, table_of, text};
@@ -15,9 +15,6 @@ pub(super) static TABLES: &[Table] = &[table_of(
     "oid, enumtypid, enumsortorder, enumlabel",
     labels,
 )];
-
-/// The first OID of labels.
-const LABEL_OIDS: i64 = 7 << 28;
 
 /// Returns the OID and name of every user-defined type, including the row types of tables and views.
 pub(crate) fn named_types(catalog: &Arc<dyn Catalog>) -> Vec<(i64, RelationName)> {
@@ -38,11 +35,10 @@ fn labels(snapshot: &Snapshot) -> Vec<Values> {
         let Body::Enum(labels) = &own.body else {
             continue;
         };
-        let first = LABEL_OIDS + i64::from(own.id.0) * ENUM_LABELS_MAX as i64 % LABEL_OIDS;
         rows.extend(labels.labels().iter().zip(0i16..).map(|(label, at)| {
             let order = Value::Float4(f32::from(at + 1));
             vec![
-                oid(first + i64::from(at)),
+                oid(label_oid(own.id, at as usize)),
                 oid(own.oid().into()),
                 order,
                 text(&*label.text),

@@ -5,16 +5,18 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
+use nodedb_bridge::budget::process;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::offload::Stop;
 use nodedb_bridge::threads::{Config, Place, Threads, Ticket};
 use nodedb_transaction::node::cancel::Cancel;
 use nodedb_types::access::Authority;
+use nodedb_types::limits::CACHE_SHARE_OF_PROCESS;
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 
 use crate::shared::locked;
 
-/// The memory of all cached scripts. Beyond it the role with the most loses its oldest.
+/// The memory of all cached scripts, if the server has much. Beyond it the role with the most loses its oldest.
 const CACHE_BYTES_MAX: usize = 32 << 20;
 /// The memory of a cached script besides its text.
 const ENTRY_BYTES: usize = 256;
@@ -76,7 +78,11 @@ impl Scripts {
             .insert(digest.to_owned(), Bytes::copy_from_slice(source));
         own.order.push_back(digest.to_owned());
         own.bytes += source.len() + ENTRY_BYTES;
-        while caches.values().map(|cache| cache.bytes).sum::<usize>() > CACHE_BYTES_MAX
+        let bytes_max = process::part(
+            CACHE_SHARE_OF_PROCESS,
+            CACHE_BYTES_MAX / 8..=CACHE_BYTES_MAX,
+        );
+        while caches.values().map(|cache| cache.bytes).sum::<usize>() > bytes_max
             && let Some(largest) = caches.values_mut().max_by_key(|cache| cache.bytes)
             && let Some(oldest) = largest.order.pop_front()
         {

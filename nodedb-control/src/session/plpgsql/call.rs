@@ -1,14 +1,15 @@
 //! Calls of functions, procedures and trigger functions: their arguments, and the cache of compiled bodies.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_expr::routine::{Callee, Declared, Routine, plpgsql};
+use nodedb_query::plans::cache_bytes_max;
 use nodedb_sql::plpgsql::Body;
+use nodedb_transaction::node::Worker;
 use nodedb_transaction::transaction::routine_calls::{Invocation, Returned, TriggerData};
-use nodedb_types::limits::PLAN_CACHE_BYTES;
 use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, DataType, Failure, Result, RoleId, budget};
 
@@ -20,7 +21,34 @@ use crate::session::Session;
 
 /// The compiled bodies of one worker, by routine and by the table of a trigger.
 #[derive(Default)]
-struct Cache(RefCell<HashMap<Key, Vec<Entry>>>);
+pub(super) struct Cache {
+    entries: RefCell<HashMap<Key, Vec<Entry>>>,
+    /// The bytes that were added since all entries were counted.
+    added_bytes: Cell<usize>,
+}
+
+impl Cache {
+    pub(super) fn of(worker: &Worker) -> Result<&Cache> {
+        let cache = worker.routines.get_or_init(|| Box::new(Cache::default()));
+        (cache.downcast_ref()).ok_or_else(|| Failure::internal("another cache of routines"))
+    }
+
+    /// Notes a new body, or a plan that a running body has added. Empties the cache if it has become too large.
+    pub(super) fn grow(&self, bytes: usize) {
+        self.added_bytes.update(|sum| sum + bytes);
+        if self.added_bytes.get() > cache_bytes_max() / 8 {
+            self.added_bytes.set(0);
+            let mut entries = self.entries.borrow_mut();
+            let sizes = entries
+                .values()
+                .flatten()
+                .map(|own| own.body_bytes + own.code.bytes());
+            if sizes.sum::<usize>() > cache_bytes_max() {
+                entries.clear();
+            }
+        }
+    }
+}
 
 type Key = (CollectionId, Option<CollectionId>);
 
@@ -30,6 +58,8 @@ const VARIANTS_MAX: usize = 16;
 /// A compiled body, and what it is valid for.
 struct Entry {
     code: Rc<Compiled>,
+    /// The memory of the syntax tree, which the entry keeps from being evicted.
+    body_bytes: usize,
     parameters: Vec<DataType>,
     returns: DataType,
     collation: Option<String>,
@@ -96,13 +126,7 @@ fn compiled(
     body: Arc<Body>,
     trigger: Option<&TriggerData>,
 ) -> Result<Rc<Compiled>> {
-    let cache = session
-        .worker
-        .routines
-        .get_or_init(|| Box::new(Cache::default()));
-    let Cache(cache) = cache
-        .downcast_ref()
-        .ok_or_else(|| Failure::internal("another cache of routines"))?;
+    let cache = Cache::of(&session.worker)?;
     let key = (callee.routine.id, trigger.map(|data| data.table.id));
     let (catalog_version, info) = (session.catalog_version(), &session.info);
     let tables = || {
@@ -120,7 +144,7 @@ fn compiled(
             && entry.path == info.inputs.path
             && entry.code.tables.iter().map(|table| &table.0).eq(tables())
     };
-    if let Some(entry) = cache
+    if let Some(entry) = (cache.entries)
         .borrow()
         .get(&key)
         .and_then(|all| all.iter().find(fits))
@@ -128,23 +152,15 @@ fn compiled(
         return Ok(entry.code.clone());
     }
     let code = Rc::new(compile(session, callee, body, trigger)?);
-    let mut cache = cache.borrow_mut();
-    // Plans are added while a body runs, so the size is found anew.
-    if cache
-        .values()
-        .flatten()
-        .map(|entry| entry.code.bytes())
-        .sum::<usize>()
-        > PLAN_CACHE_BYTES
-    {
-        cache.clear();
-    }
-    let variants = cache.entry(key).or_default();
+    let body_bytes = callee.routine.compiled.bytes();
+    let mut entries = cache.entries.borrow_mut();
+    let variants = entries.entry(key).or_default();
     if variants.len() >= VARIANTS_MAX {
         variants.remove(0);
     }
     variants.push(Entry {
         code: code.clone(),
+        body_bytes,
         parameters: callee.parameters.clone(),
         returns: callee.returns,
         collation: callee.collation.clone(),
@@ -152,6 +168,8 @@ fn compiled(
         role: info.role,
         path: info.inputs.path.clone(),
     });
+    drop(entries);
+    cache.grow(body_bytes + code.bytes());
     Ok(code)
 }
 

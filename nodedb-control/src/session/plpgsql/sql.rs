@@ -142,6 +142,7 @@ impl Machine<'_> {
             prepared: prepared.clone(),
         });
         code.plans[id].replace(Some(plan.clone()));
+        super::call::Cache::of(&self.session.worker)?.grow(prepared.kept_bytes());
         self.work += HEAVY_WORK;
         Ok(plan)
     }

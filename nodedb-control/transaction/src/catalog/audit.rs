@@ -39,6 +39,7 @@ pub const COLUMNS: [(&str, DataType, bool); 11] = [
     ("hash", DataType::Bytea, false),
 ];
 pub(crate) const NUMBER: usize = 0;
+const LOGIN: usize = 3;
 const COMMAND: usize = 6;
 const OBJECTS: usize = 7;
 pub const HASH: usize = COLUMNS.len() - 1;
@@ -49,6 +50,17 @@ const BEFORE_HASH: &str = ", ending with hash ";
 /// The SQL predicate that selects the sealed audit rows, which have been numbered and added to the hash chain. Statements
 /// see only these rows.
 pub const SEALED: &str = "number > 0";
+
+/// Precedes the name of the database in `objects`, unless that is the default database.
+pub const IN_DATABASE: &str = "in database ";
+
+/// Returns the login of a row, and the name of its database unless that is the default one.
+pub fn origin(row: &[Value]) -> Option<(&str, Option<&str>)> {
+    let text = |at: usize| system::text(row.get(at)?).ok();
+    let named = text(OBJECTS)?.strip_prefix(IN_DATABASE);
+    let database = named.and_then(|rest| Some(rest.split_once(": ")?.0));
+    Some((text(LOGIN)?, database))
+}
 
 /// Returns the definition of the audit log table, as queries see it. It has no primary key: audit rows are not sharded
 /// by key, so a lookup by key would not work.

@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_types::limits::{DEFINITION_BYTES_MIN, DEFINITION_COPIES};
-use nodedb_types::role::Right;
 use nodedb_types::{Collection, CollectionId, DatabaseId, Index, Result, RoleId, Value, budget};
 
 use super::pending::Change;
@@ -93,25 +93,41 @@ impl Footprints {
         }
     }
 
-    /// Returns, for each role, the estimated bytes of memory used by the definitions that it owns in `catalogs`. Superusers
-    /// are left out.
-    pub fn by_owner(&self, catalogs: &[Arc<Snapshot>]) -> Result<BTreeMap<RoleId, usize>> {
-        let (mut all, mut is_counted) = (BTreeMap::new(), BTreeMap::new());
+    /// Returns, for each payer, the estimated bytes of memory used by its definitions in `catalogs`. Roles and databases are
+    /// taken from the last of them. Superusers are left out.
+    pub fn by_payer(&self, catalogs: &[Arc<Snapshot>]) -> Result<BTreeMap<RoleId, usize>> {
+        let mut all = BTreeMap::new();
         for catalog in catalogs {
-            for change in definitions(catalog) {
-                budget::tick();
-                let counts = |owner: &RoleId| {
-                    *is_counted.entry(*owner).or_insert_with(|| {
-                        let role = catalog.role_by_id(*owner);
-                        role.is_some_and(|role| !role.has(Right::Superuser))
-                    })
-                };
-                if let Some(owner) = owner(catalog, &change).filter(counts) {
-                    *all.entry(owner).or_default() += self.of_change(&change)?;
-                }
-            }
+            self.add(catalog, definitions(catalog), &mut all)?;
+        }
+        if let Some(last) = catalogs.last() {
+            let roles = last.all_roles().into_iter().map(Change::MakeRole);
+            let databases = last.all_databases().cloned().map(Change::PutDatabase);
+            self.add(last, roles.chain(databases), &mut all)?;
         }
         Ok(all)
+    }
+
+    /// Returns the estimated bytes of the definitions in one database. Those of superusers are left out.
+    pub fn of_database(&self, catalog: &Snapshot) -> Result<usize> {
+        let mut all = BTreeMap::new();
+        self.add(catalog, definitions(catalog), &mut all)?;
+        Ok(all.values().sum())
+    }
+
+    fn add(
+        &self,
+        catalog: &Snapshot,
+        changes: impl Iterator<Item = Change>,
+        to: &mut BTreeMap<RoleId, usize>,
+    ) -> Result<()> {
+        for change in changes {
+            budget::tick();
+            if let Some(payer) = payer(catalog, &change) {
+                *to.entry(payer).or_default() += self.of_change(&change)?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -176,9 +192,20 @@ pub fn as_dumped(change: &Change) -> Change {
     }
 }
 
+/// Returns the role that pays for the object that a schema change creates or alters. `None` if that is a superuser's.
+pub fn payer(catalog: &Snapshot, change: &Change) -> Option<RoleId> {
+    if let Change::MakeRole(new) = change {
+        return new.budget.payer;
+    }
+    match catalog.claimant(owner(catalog, change)?) {
+        Claimant::Role(payer) => Some(payer),
+        _ => None,
+    }
+}
+
 /// Returns the owner of the object that a schema change creates or alters. For an index or a change stream, it returns
 /// the owner of the table.
-pub fn owner(catalog: &Snapshot, change: &Change) -> Option<RoleId> {
+fn owner(catalog: &Snapshot, change: &Change) -> Option<RoleId> {
     let of_table = |id| Some(catalog.collection_by_id(id)?.access.owner);
     match change {
         Change::MakeCollection(new) | Change::ChangeCollection(new) => Some(new.access.owner),
@@ -189,6 +216,7 @@ pub fn owner(catalog: &Snapshot, change: &Change) -> Option<RoleId> {
         Change::MakeNamespace(new) => Some(new.access.owner),
         Change::PutObject(new) => Some(new.header().access.owner),
         Change::ChangeStream(new) => of_table(new.collection),
+        Change::PutDatabase(new) => Some(new.access.owner),
         _ => None,
     }
 }

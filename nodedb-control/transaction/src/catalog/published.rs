@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
 use super::Snapshot;
-use nodedb_dispatch::disk_quota::{Limit, Quota};
+use nodedb_dispatch::disk_quota::{Disk, Limit, Quota};
 
 /// The newest catalog snapshot of one database.
 #[derive(Debug)]
@@ -103,6 +103,8 @@ pub struct Catalogs {
     default: Arc<Published>,
     all: Mutex<All>,
     changed: Notify,
+    /// The disk space of the owners in these catalogs.
+    pub disk: Arc<Disk>,
 }
 
 #[derive(Debug)]
@@ -146,6 +148,7 @@ impl Default for Catalogs {
                 invalid_indexes: Arc::default(),
             }),
             changed: Notify::new(),
+            disk: Arc::default(),
         }
     }
 }
@@ -199,6 +202,7 @@ impl Catalogs {
         // A catalog that is not listed has missed the changes of roles.
         let next = all.numbered(next(Snapshot::clone(&of.load()).sharing_with(&shared)));
         of.store(next.clone());
+        self.disk.note_change(!next.shares_with(&shared));
         if !next.shares_with(&shared) {
             all.by_id.entry(of.database).or_insert_with(|| of.clone());
             all.follow(&next);

@@ -29,6 +29,7 @@ pub fn row(role: &Role) -> Result<Vec<Value>> {
         "tokens": tokens_json(&role.tokens),
         "budget": limits_json(&role.budget.each),
         "total_budget": limits_json(&role.budget.total),
+        "payer": role.budget.payer.map(|id| id.0),
         "comment": role.comment,
         "settings": settings.collect::<Json>(),
     });
@@ -79,6 +80,7 @@ pub fn read(row: &[Value]) -> Result<Role> {
         budget: Budget {
             each: read_limits(&definition["budget"]).ok_or_else(bad)?,
             total: read_limits(&definition["total_budget"]).ok_or_else(bad)?,
+            payer: definition["payer"].as_u64().map(|id| RoleId(id as u32)),
         },
         comment: definition["comment"].as_str().map(str::to_owned),
     })

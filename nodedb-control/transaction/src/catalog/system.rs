@@ -5,7 +5,7 @@
 //! | 1 | sys.collections | id | name, engine, version, key column, columns and more as jsonb |
 //! | 2 | sys.indexes | id | name, collection, method, columns as jsonb, operator class, options as jsonb |
 //! | 3 | sys.streams | id | name, collection, created, retention in bytes |
-//! | 4 | sys.counters | name | value: the last id given |
+//! | 4 | sys.counters | name | value: how many ids were given or skipped (`persist::ids`) |
 //! | 5 | sys.names | name of a relation | id of the collection, index or sequence |
 //! | 6 | sys.sequences | id | name, definition as jsonb ([`super::sequence`]) |
 //! | 7 | sys.sequence_values | as the definition names it | position that no value given so far is behind |
@@ -16,7 +16,7 @@
 //! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |
 //! | 13 | sys.consumers | id | position, whether it is paused, counts of dead letters (`persist::consumer`) |
 //! | 14 | sys.dead_letters | consumer and number | the failure and the event |
-//! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply |
+//! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply, and the database and role that it counts for |
 //! | 17 | sys.partitions | topic and partition | first and next offset, bytes ([`super::topic`]) |
 //! | 18 | sys.group_positions | consumer group and partition | position, and when it moved ([`super::group`]) |
 //! | 19 | sys.schedule_runs | schedule and due time | start, duration, result ([`super::schedule`]) |
@@ -233,6 +233,8 @@ fn of_activity() -> Vec<Arc<Collection>> {
                 ("created_ms", Int8, true),
                 ("request", Uuid, true),
                 ("reply", text, false),
+                ("database", Int8, true),
+                ("role", Int8, true),
             ],
         ),
         table(
@@ -719,14 +721,6 @@ pub fn read_stream(row: &[Value]) -> Result<Stream> {
         retention_bytes: integer(retention)? as u64,
         options: Default::default(),
     })
-}
-
-/// Decodes a row of `sys.counters` into the counter's name and value.
-pub fn read_counter(row: &[Value]) -> Result<(&str, u32)> {
-    match row {
-        [name, value] => Ok((text(name)?, integer(value)? as u32)),
-        _ => Err(corrupt("sys.counters")),
-    }
 }
 
 /// Positions of columns; `None` where something else is among them.

@@ -94,12 +94,17 @@ fn decode(json: &Json) -> Option<Arc<Trigger>> {
 }
 
 /// Returns the catalog without the triggers whose function no longer exists. A crash leaves such triggers behind if their
-/// function was temporary. They can safely stay in the stored rows, because function ids are never reused.
-pub(crate) fn without_orphans(catalog: Snapshot) -> Snapshot {
+/// function was temporary. They stay in the stored rows, so `retire` gets the id of each such function, which must not be
+/// given out again.
+pub(crate) fn without_orphans(catalog: Snapshot, retire: &dyn Fn(CollectionId)) -> Snapshot {
     let built_in = nodedb_expr::routine::library().map(|routine| routine.id);
     let mut routines: BTreeSet<_> = built_in.collect();
     routines.extend(catalog.all_routines().map(|routine| routine.id));
     let kept = |all: &Triggers| {
+        let functions = all.iter().map(|trigger| trigger.routine);
+        functions
+            .filter(|id| !routines.contains(id))
+            .for_each(retire);
         let mut kept = all.clone();
         kept.retain(|trigger| routines.contains(&trigger.routine));
         (kept.len() < all.len()).then_some(kept)

@@ -123,7 +123,7 @@ pub struct Activity {
     pub origin: Origin,
     /// Whether a client's session ends when its role loses `LOGIN`. That of an end user does not.
     pub needs_login: bool,
-    /// The budget of the session's client. `None` without a budget or without a client.
+    /// The budget of the session's login. `None` for a superuser and for the node's own work.
     pub allowance: Option<Allowance>,
     /// The login of a restricted session. `None` for any other session.
     pub restricted: Option<PrincipalId>,

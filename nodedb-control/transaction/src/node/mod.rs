@@ -9,6 +9,7 @@ pub mod batches;
 pub mod cancel;
 pub mod cluster;
 pub mod consumers;
+pub mod ids;
 pub mod job;
 pub mod listed;
 pub mod live;
@@ -100,8 +101,7 @@ pub struct Node {
     pub clock: Arc<Clock>,
     pub catalogs: Catalogs,
     pub footprints: Footprints,
-    /// Serialises the allocation of ids for new catalog objects, such as tables and indexes.
-    pub ids: futures::lock::Mutex<()>,
+    pub ids: ids::Ids,
     pub jobs: Jobs,
     pub audit: audit::Log,
     pub space: space::State,
@@ -204,7 +204,7 @@ impl Node {
             config,
             catalogs: Catalogs::default(),
             footprints: Footprints::default(),
-            ids: futures::lock::Mutex::new(()),
+            ids: ids::Ids::default(),
             jobs: Jobs::default(),
             audit: audit::Log::default(),
             space: space::State::default(),
@@ -382,6 +382,7 @@ impl Worker {
     /// Creates the state of one control-plane worker thread. The returned handle uses the catalog of the default database.
     pub fn new(node: Arc<Node>, dispatcher: Dispatcher, slot: SnapshotSlot) -> Rc<Worker> {
         let catalog = node.catalogs.default_database().clone();
+        dispatcher.share_disk(node.catalogs.disk.clone());
         let state = Rc::new(WorkerState {
             runtime: dispatcher.runtime().clone(),
             node,

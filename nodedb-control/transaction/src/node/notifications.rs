@@ -5,7 +5,7 @@
 //! when it is committed and first in that order. So listeners get notifications in commit order, and commits still run
 //! concurrently.
 //!
-//! Nothing is durable. Unread notifications are limited to [`NOTIFY_QUEUE_BYTES_MAX`] (B1). At the limit the listener
+//! Nothing is durable. Unread notifications are limited to a part of the memory (B1). At the limit the listener
 //! with the largest backlog is disconnected, so a stalled client never delays or fails a commit (P5), and no client
 //! misses a notification without knowing it.
 
@@ -17,12 +17,20 @@ use std::task::Poll;
 
 use futures::channel::oneshot;
 use futures::task::AtomicWaker;
+use nodedb_bridge::budget::process;
 use nodedb_bridge::clock::Clock;
 use nodedb_types::DatabaseId;
-use nodedb_types::limits::NOTIFY_QUEUE_BYTES_MAX;
+use nodedb_types::limits::{
+    BACKLOG_SHARE_OF_PROCESS, NOTIFY_QUEUE_BYTES_MAX, NOTIFY_TRANSACTION_BYTES_MAX,
+};
 use nodedb_types::{CommitTs, Failure, SessionId, SqlState};
 
 use super::cancel::Cancel;
+
+fn queue_bytes_max() -> usize {
+    let bounds = NOTIFY_TRANSACTION_BYTES_MAX..=NOTIFY_QUEUE_BYTES_MAX;
+    process::part(BACKLOG_SHARE_OF_PROCESS, bounds)
+}
 
 /// What a notification takes beside its texts, in all collections that hold it.
 const OVERHEAD_BYTES: usize = 128;
@@ -235,7 +243,7 @@ impl Queue {
 
     /// The fraction of the notification queue's size limit that is in use.
     pub fn usage(&self) -> f64 {
-        self.used.load(Ordering::Relaxed) as f64 / NOTIFY_QUEUE_BYTES_MAX as f64
+        self.used.load(Ordering::Relaxed) as f64 / queue_bytes_max() as f64
     }
 
     pub fn channels(&self, session: SessionId) -> Vec<String> {
@@ -302,7 +310,7 @@ impl Queue {
             }
         }
         drop(batch);
-        while self.used.load(Ordering::Relaxed) > NOTIFY_QUEUE_BYTES_MAX {
+        while self.used.load(Ordering::Relaxed) > queue_bytes_max() {
             let backlog = |listener: &&Arc<Listener>| locked(&listener.inbox).backlog_bytes;
             let Some(slowest) = state.listeners.values().max_by_key(backlog).cloned() else {
                 return;

@@ -92,20 +92,21 @@ impl Principal {
     /// Returns whose fair share of the node the client uses (B2).
     pub fn claimant(&self) -> Claimant {
         match self.subject() {
-            Some(subject) => Claimant::Subject(self.role.id, subject.id as u64),
+            Some(subject) => Claimant::Subject(self.role.payer(), subject.id as u64),
             None => Claimant::of_role(&self.role),
         }
     }
 
-    /// Returns the client's budget, or `None` if it has none.
+    /// Returns the client's budget. Only a superuser has none.
     pub fn allowance(&self, node: &Node) -> Option<Allowance> {
-        let (role, is_restricted) = (&self.role, self.is_restricted());
-        (is_restricted || !role.budget.is_empty() && !role.has(Right::Superuser)).then(|| {
-            let now_ns = node.clock.time().monotonic_ns();
-            node.sessions
-                .meters
-                .allowance(role, self.subject(), is_restricted, now_ns)
-        })
+        let is_restricted = self.is_restricted();
+        if !is_restricted && self.role.has(Right::Superuser) {
+            return None;
+        }
+        let payer = (self.role.budget.payer).and_then(|id| node.catalogs.shared().budget_of(id));
+        let role = payer.as_ref().unwrap_or(&self.role);
+        let (meters, now_ns) = (&node.sessions.meters, node.clock.time().monotonic_ns());
+        Some(meters.allowance(role, self.subject(), is_restricted, now_ns))
     }
 
     /// Returns the time of the monotonic clock at which a restricted login has expired.

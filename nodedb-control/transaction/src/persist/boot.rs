@@ -14,7 +14,6 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::report::CoreReport;
 use nodedb_bridge::request::Op;
-use nodedb_bridge::runtime;
 use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::Stream;
 use nodedb_types::{
@@ -30,7 +29,6 @@ use crate::catalog::object::Object;
 use crate::catalog::snapshot::Snapshot;
 use crate::catalog::{database, namespace, role, serial, stream, system, trigger};
 use crate::node::Worker;
-use crate::shutdown;
 
 /// Loads and publishes the catalog at startup. Also drops orphans: objects that exist on the cores but not in the
 /// catalog.
@@ -155,7 +153,10 @@ pub(super) async fn read(worker: &Worker, scope: &Scope) -> Result<Vec<Snapshot>
         return Ok(vec![Snapshot::clone(&published).sharing_with(&shared)]);
     }
     let catalogs = all.0.into_values();
-    Ok(catalogs.map(trigger::without_orphans).collect())
+    let retire = |function| worker.node.ids.retire(function);
+    Ok(catalogs
+        .map(|own| trigger::without_orphans(own, &retire))
+        .collect())
 }
 
 /// The catalogs while they are read.
@@ -415,47 +416,4 @@ async fn reconcile_names(worker: &Worker, catalogs: &[Snapshot]) -> Result<()> {
         }
     }
     Ok(())
-}
-
-/// Allocates the next id from the counter named `kind`. The counter is made durable before the id is used, so no id is ever
-/// given to two objects.
-pub async fn next_id(worker: &Rc<Worker>, kind: &'static str, first: u32) -> Result<u32> {
-    next_ids(worker, kind, first, 1).await
-}
-
-/// Durably allocates `count` consecutive ids from the counter named `kind`, and returns the last of them.
-pub fn next_ids<'a>(
-    worker: &'a Rc<Worker>,
-    kind: &'static str,
-    first: u32,
-    count: u32,
-) -> LocalBoxFuture<'a, Result<u32>> {
-    Box::pin(async move {
-        let own = worker.clone();
-        // In its own task: the caller may be dropped, and the lock must last until the core has written the counter.
-        let task = async move { advance_counter(&own, kind, first, count).await };
-        let drawn = runtime::spawn(&*worker.runtime, task).await;
-        drawn.unwrap_or_else(|| Err(shutdown::terminated()))
-    })
-}
-
-async fn advance_counter(worker: &Worker, kind: &str, first: u32, count: u32) -> Result<u32> {
-    let _lock = worker.node.ids.lock().await;
-    let rows = store::scan(worker, system::COUNTERS).await?;
-    let mut last = first - 1;
-    for row in &rows {
-        let (name, value) = system::read_counter(row)?;
-        if name == kind {
-            last = value;
-        }
-    }
-    let id = last.checked_add(count).ok_or_else(|| {
-        Failure::new(
-            SqlState::ProgramLimitExceeded,
-            format!("no {kind} id is left"),
-        )
-    })?;
-    let row = vec![Value::Text(kind.to_owned()), Value::Int8(i64::from(id))];
-    store::put(worker, system::COUNTERS, row).await?;
-    Ok(id)
 }

@@ -5,9 +5,11 @@
 
 pub mod audit;
 pub mod boot;
+pub mod census;
 pub mod consumer;
 pub mod cores;
 pub mod follower;
+pub mod ids;
 pub mod parts;
 pub mod restored;
 mod scope;

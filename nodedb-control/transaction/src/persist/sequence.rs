@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::runtime;
 use nodedb_types::sequence::Position;
 use nodedb_types::{CollectionId, DatabaseId, Result, Value};
@@ -113,7 +112,8 @@ async fn reserve(worker: &Worker, sequence: &NodeSequence, call: Option<u64>) ->
         && let Some(next) = values.plan(definition, call, worker.runtime.now_ns())
     {
         // One reservation serves all callers, so the owner is charged.
-        charge_bookkeeping(&worker.node, Claimant::Role(definition.access.owner), 0)?;
+        let owner = worker.catalog.load().claimant(definition.access.owner);
+        charge_bookkeeping(&worker.node, owner, 0)?;
         *row = Row::Written;
         store::put(
             worker,

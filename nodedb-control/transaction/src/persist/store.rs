@@ -7,7 +7,9 @@ use nodedb_bridge::plan::{
     Direction, KeyList, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr,
     SetQuery, Source, WriteBatch,
 };
+use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
+use nodedb_dispatch::collect::unexpected;
 use nodedb_types::{CollectionId, DataType, Failure, Result, ShardId, Value, arrow_map, key, row};
 
 use crate::catalog::system;
@@ -150,6 +152,11 @@ pub async fn write_to(
     mut rows: Vec<RowWrite>,
 ) -> Result<()> {
     rows.iter_mut().for_each(|row| row.shard = shard);
+    worker
+        .node
+        .space
+        .system_rows
+        .note_write(collection, rows.len());
     let statement = worker.system_statement(worker.node.clock.now());
     let op = Op::Write(WriteBatch {
         collection,
@@ -244,7 +251,39 @@ async fn read_in(
     columns: &[(OutputColumn, DataType)],
     limit: Option<u64>,
 ) -> Result<Vec<Vec<Value>>> {
+    let mut rows = Vec::new();
+    let mut take = |row| {
+        rows.push(row);
+        Ok(())
+    };
+    let query = query(id, condition, columns, limit);
+    run(worker, statement, query, columns, &mut take).await?;
+    Ok(rows)
+}
+
+/// Passes each row that a system collection has on one shard to `take`, at a new snapshot. It holds few of them at a time.
+pub(super) async fn visit(
+    worker: &Worker,
+    id: CollectionId,
+    shard: ShardId,
+    mut take: impl FnMut(Vec<Value>) -> Result<()>,
+) -> Result<()> {
+    let (snapshot, columns) = (worker.slot.acquire(), first_columns(id, usize::MAX));
     let query = SetQuery {
+        shard: Some(shard),
+        ..query(id, None, &columns, None)
+    };
+    let statement = worker.system_statement(snapshot.snapshot());
+    run(worker, &statement, query, &columns, &mut take).await
+}
+
+fn query(
+    id: CollectionId,
+    condition: Option<Source>,
+    columns: &[(OutputColumn, DataType)],
+    limit: Option<u64>,
+) -> SetQuery {
+    SetQuery {
         collection: id,
         shard: Some(ShardId::CATALOG),
         set: condition
@@ -256,26 +295,35 @@ async fn read_in(
         output: Output::Rows(columns.iter().map(|(column, _)| column.clone()).collect()),
         explain: false,
         hints: Default::default(),
-    };
-    let op = Op::Query(Arc::new(query));
-    let reader = worker
-        .dispatcher
-        .send_to(ShardId::CATALOG, statement, op)
+    }
+}
+
+async fn run(
+    worker: &Worker,
+    statement: &Arc<Statement>,
+    query: SetQuery,
+    columns: &[(OutputColumn, DataType)],
+    take: &mut dyn FnMut(Vec<Value>) -> Result<()>,
+) -> Result<()> {
+    let (dispatcher, shard) = (&worker.dispatcher, query.shard.unwrap_or(ShardId::CATALOG));
+    let reader = dispatcher
+        .send_to(shard, statement, Op::Query(Arc::new(query)))
         .await;
-    let mut rows = Vec::new();
-    for batch in worker.dispatcher.batches(reader).await? {
+    let take_frame = |frame| {
+        let Frame::Batch(batch) = frame else {
+            return Err(unexpected(&frame));
+        };
         if batch.num_columns() != columns.len() {
             return Err(Failure::internal(
                 "a scan gave other columns than asked for",
             ));
         }
-        for row in 0..batch.num_rows() {
+        (0..batch.num_rows()).try_for_each(|row| {
             let cells = columns.iter().zip(batch.columns());
-            let values = cells
-                .map(|((_, data_type), array)| arrow_map::value_at(array, row, data_type))
-                .collect::<Result<Vec<_>>>()?;
-            rows.push(values);
-        }
-    }
-    Ok(rows)
+            let values =
+                cells.map(|((_, data_type), array)| arrow_map::value_at(array, row, data_type));
+            take(values.collect::<Result<_>>()?)
+        })
+    };
+    dispatcher.drain(reader, take_frame).await.map(drop)
 }

@@ -105,6 +105,8 @@ pub struct Deferred {
     pub(super) payments: RefCell<Vec<(CommandNumber, Payment)>>,
     /// Set once the commit is admitted.
     pub(super) admission: RefCell<Option<super::admission::Admission>>,
+    /// The ids that each statement has drawn for new objects. They stay reserved until it is undone or the transaction ends.
+    pub ids: RefCell<Vec<(CommandNumber, crate::node::ids::Drawn)>>,
 }
 
 impl Deferred {
@@ -207,6 +209,7 @@ impl Deferred {
             .retain(|(command, _)| *command < from);
         let mut payments = self.payments.borrow_mut();
         while payments.pop_if(|(command, _)| *command >= from).is_some() {}
+        self.ids.borrow_mut().retain(|(command, _)| *command < from);
         self.messages.undo(from);
         self.replay.undo(from);
     }

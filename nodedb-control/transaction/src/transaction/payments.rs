@@ -3,18 +3,18 @@
 //! A statement pays at once, so concurrent transactions cannot exceed a limit together. A rollback refunds the payment.
 //! Otherwise a client that repeats a refused transaction would never have enough for it.
 
-use nodedb_types::Result;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_types::role_budget::Limit;
+use nodedb_types::{CollectionId, Result};
 
 use super::StatementContext;
-
-/// What a stored row counts beside its data, in bytes.
-const ROW_BYTES: usize = 128;
+use crate::node::space::system_rows::{self, ROW_BYTES};
 
 /// Counts `units` against a rate, unless the statement is rolled back. Fails with 53N01 if fewer are available.
 pub(crate) fn pay(context: &StatementContext, limit: Limit, units: u64) -> Result<()> {
     let worker = &context.worker;
     if units > 0
+        && context.deadline.claimant() != Claimant::Superuser
         && let Some(activity) = worker.node.sessions.activity(context.session)
         && let Some(allowance) = &activity.allowance
         && allowance.limit(limit).is_some()
@@ -39,4 +39,21 @@ pub fn pay_for_rows(
         tried.update(|sum| sum + bytes as u64);
     }
     pay(context, Limit::SystemBytesPerDay, bytes as u64)
+}
+
+/// Like [`pay_for_rows`], for a row of `table` that the client could add without end. It must also fit the quota of the
+/// database and the disk space of the role, or this fails with 53100.
+pub async fn pay_for_new_row(
+    context: &StatementContext,
+    table: CollectionId,
+    bytes: usize,
+) -> Result<()> {
+    pay_for_rows(context, [bytes])?;
+    system_rows::admit(
+        &context.worker,
+        context.deadline.claimant(),
+        table,
+        ROW_BYTES + bytes,
+    )
+    .await
 }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::plan::RowWrite;
 use nodedb_planner::plan;
 use nodedb_sql::statement::transaction::Isolation;
@@ -10,9 +11,11 @@ use nodedb_types::{Collection, CollectionId, DatabaseId, RelationName, Result, V
 
 use super::{word, write_system};
 use crate::catalog::Snapshot;
+use crate::catalog::audit::IN_DATABASE;
 use crate::catalog::pending::Change;
 use crate::catalog::system::AUDIT;
 use crate::node::activity::{Activity, cut};
+use crate::node::space::system_rows::{self, ROW_BYTES};
 use crate::node::space::{charge_bookkeeping, charge_reserve};
 use crate::persist::store;
 use crate::shutdown;
@@ -21,6 +24,8 @@ use crate::transaction::{Command, StatementContext, Transaction};
 
 /// Most bytes of the list of objects.
 const OBJECTS_BYTES_MAX: usize = 1 << 10;
+/// The least that the deletion of a row frees, in bytes.
+const DELETED_ROW_BYTES_MIN: u64 = 16;
 
 /// The command tag of `TRUNCATE`, which changes rows but is executed as a schema change.
 pub const TRUNCATE: &str = "TRUNCATE TABLE";
@@ -64,9 +69,21 @@ impl By {
         let objects = match self.context.worker.database() {
             DatabaseId::DEFAULT => objects.to_owned(),
             _ if command.ends_with(" DATABASE") => objects.to_owned(),
-            _ => format!("in database {}: {objects}", info.database),
+            _ => format!("{IN_DATABASE}{}: {objects}", info.database),
         };
         let objects_end = objects.floor_char_boundary(OBJECTS_BYTES_MAX);
+        let (by, bytes) = (
+            self.context.deadline.claimant(),
+            ROW_BYTES + objects_end + cut(statement).len(),
+        );
+        // A statement that frees more than its row takes must work at the limit too.
+        let frees = match command {
+            "DELETE" => row_count.is_some_and(|rows| rows * DELETED_ROW_BYTES_MIN >= bytes as u64),
+            _ => command.starts_with("DROP") || command.starts_with("DISCARD"),
+        };
+        if by != Claimant::Superuser && !frees {
+            system_rows::admit(&self.context.worker, by, AUDIT, bytes).await?;
+        }
         let row = [
             Value::Int8(i64::MIN + timestamp.0 as i64),
             Value::TimestampTz(self.executed_us),

@@ -332,6 +332,7 @@ pub fn write_system<'a>(
 ) -> LocalBoxFuture<'a, Result<u64>> {
     Box::pin(async move {
         charge_recurring(context, collection, &rows)?;
+        (context.worker.node.space.system_rows).note_write(collection, rows.len());
         if collection != SYNC {
             return write_system_part(context, command, collection, rows).await;
         }

@@ -159,7 +159,8 @@ pub(crate) fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<S
     if consumer.kind == Kind::Webhook {
         nodedb_control::session::may_connect(&catalog, &owner)?;
     }
-    let mut session = Session::without_connect_check(worker, &owner, settings)?;
+    let is_derived = consumer.kind != Kind::Trigger;
+    let mut session = Session::without_connect_check(worker, &owner, settings, is_derived)?;
     session.set_background();
     session.set_timeout_ns(Some(CONSUMER_CALL_MS_MAX * 1_000_000));
     Ok(session)

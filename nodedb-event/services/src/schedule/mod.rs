@@ -21,6 +21,7 @@ use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::{Origin, cut};
 use nodedb_transaction::node::consumers::State;
 use nodedb_transaction::node::space::charge_bookkeeping;
+use nodedb_transaction::node::space::system_rows::{self, ROW_BYTES};
 use nodedb_transaction::persist::{consumer, parts, store};
 use nodedb_types::datetime::format_timestamptz;
 use nodedb_types::{CommitTs, Failure, Result, RoleId, SqlState, Value};
@@ -94,8 +95,7 @@ impl Database for JobDatabase {
     }
 
     fn claimant(&self, role: RoleId) -> Claimant {
-        let found = self.0.worker.catalog.load().role_by_id(role);
-        found.map_or(Claimant::Role(role), |role| Claimant::of_role(&role))
+        self.0.worker.catalog.load().claimant(role)
     }
 
     async fn last_run(&self, schedule: &Schedule) -> Result<Option<Run>> {
@@ -127,11 +127,9 @@ impl Database for JobDatabase {
         // The row would outlive a dropped database.
         check_not_dropped(&self.0.worker)?;
         let bytes = run.result.as_deref().map_or(0, |result| cut(result).len());
-        charge_bookkeeping(
-            &self.0.worker.node,
-            self.claimant(schedule.access.owner),
-            bytes,
-        )?;
+        let owner = self.claimant(schedule.access.owner);
+        charge_bookkeeping(&self.0.worker.node, owner, bytes)?;
+        system_rows::admit(&self.0.worker, owner, SCHEDULE_RUNS, ROW_BYTES + bytes).await?;
         store::put(&self.0.worker, SCHEDULE_RUNS, row(schedule, run.clone())).await
     }
 
@@ -172,6 +170,7 @@ async fn attempt(
     let parsed = only_one(session.parse_inner(&schedule.statement).await?)?;
     let parsed = parsed.ok_or_else(|| Failure::internal("a schedule without a statement"))?;
     let claim = store::row_write(SCHEDULE_RUNS, &row(schedule, started.clone()))?;
+    system_rows::admit(worker, session.claimant(), SCHEDULE_RUNS, ROW_BYTES).await?;
     session.begin_block(Modes::default())?;
     let done = async {
         match session

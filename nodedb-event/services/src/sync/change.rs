@@ -17,11 +17,12 @@ use nodedb_sql::sql;
 use nodedb_sync::merge::{Action, Outcome, Stamp, Stamps};
 use nodedb_sync::{Change, Op, to_json};
 use nodedb_transaction::catalog::sync::{Conflict, Kind, stamps_key};
+use nodedb_transaction::catalog::system::SYNC;
 use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::persist::sync::{self, Data, Entry, now_us};
 use nodedb_transaction::transaction::locks::table;
-use nodedb_transaction::transaction::payments::pay_for_rows;
+use nodedb_transaction::transaction::payments::pay_for_new_row;
 use nodedb_transaction::write;
 use nodedb_types::limits::ROW_BYTES_MAX;
 use nodedb_types::role_budget::Limit;
@@ -524,7 +525,7 @@ async fn conflict(
         conflict.reason = OMITTED.to_owned();
         bytes = to_json(&conflict).len();
     }
-    pay_for_rows(&context, [bytes])?;
+    pay_for_new_row(&context, SYNC, bytes).await?;
     conflict_row(session, table, &conflict)
 }
 

@@ -23,7 +23,7 @@ use nodedb_transaction::catalog::sync::Kind;
 use nodedb_transaction::catalog::system::SYNC;
 use nodedb_transaction::persist::store;
 use nodedb_transaction::persist::sync::{self, Data, Entry, now_us};
-use nodedb_transaction::transaction::payments::pay_for_rows;
+use nodedb_transaction::transaction::payments::{pay_for_new_row, pay_for_rows};
 use nodedb_transaction::write;
 use nodedb_types::limits::INVERTED_WRITE_FACTOR;
 use nodedb_types::role_budget::Limit;
@@ -63,6 +63,14 @@ pub(super) struct Account {
 struct Part<'a> {
     is_text: bool,
     changes: Cow<'a, [Change]>,
+}
+
+/// A part as it is stored until its transaction is complete. It counts against the disk space of `role`.
+#[derive(Serialize)]
+struct HeldPart<'a> {
+    role: u32,
+    #[serde(flatten)]
+    part: &'a Part<'a>,
 }
 
 impl Part<'_> {
@@ -232,7 +240,7 @@ async fn merge_all(session: &mut Session, request: &PushRequest) -> Result<Accou
         .len()
         .checked_sub(FREE_LEDGER_BYTES)
     {
-        pay_for_rows(&next_command(session), [bytes])?;
+        pay_for_new_row(&next_command(session), SYNC, bytes).await?;
     }
     if account.ledger.parts() == 0 {
         discard_parts(session, replica, stored).await?;
@@ -258,7 +266,7 @@ async fn open_account(session: &Session, replica: &str, account: &mut Account) -
     let mut entry = account_entry(session, replica, account);
     let bytes = entry.key.len() + entry.data.len();
     if account.subject.is_empty() {
-        return pay_for_rows(&next_command(session), [bytes]);
+        return pay_for_new_row(&next_command(session), SYNC, bytes).await;
     }
     if let Some(most) = budget::limit(session, Limit::Replicas) {
         let (statement, _snapshot) = next_command(session).snapshot();
@@ -278,7 +286,10 @@ async fn open_account(session: &Session, replica: &str, account: &mut Account) -
             return Err(Limit::Replicas.exceeded(most));
         }
     }
-    pay_for_rows(&next_command(session), [bytes; 2])?;
+    // The record, and the one that names its first subject.
+    for _ in 0..2 {
+        pay_for_new_row(&next_command(session), SYNC, bytes).await?;
+    }
     // A replica whose changes were all refused has a past too, which must not be taken for that of another subject.
     account.has_merged = true;
     entry.key = first_use_key(session, replica);
@@ -349,7 +360,7 @@ async fn take_part(
             // A ledger shortens the texts.
             let mut sample = Ledger::default();
             sample.refuse(refusal.clone());
-            pay_for_rows(&next_command(session), [to_json(&sample).len()])?;
+            pay_for_new_row(&next_command(session), SYNC, to_json(&sample).len()).await?;
             ledger.refuse(refusal);
         }
         Ok(()) if last.ends_transaction() => {
@@ -361,9 +372,17 @@ async fn take_part(
                 part_key(session, replica, held),
                 now_us(session.worker()),
                 true,
-                part,
+                &HeldPart {
+                    role: account.role,
+                    part,
+                },
             );
-            pay_for_rows(&next_command(session), [entry.key.len() + entry.data.len()])?;
+            pay_for_new_row(
+                &next_command(session),
+                SYNC,
+                entry.key.len() + entry.data.len(),
+            )
+            .await?;
             ledger.hold(last);
             account.has_merged = true;
             return session

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_types::access::Authority;
 use nodedb_types::database::Database;
 use nodedb_types::role::{Membership, OWNER, Right, Role};
@@ -81,6 +82,17 @@ impl Snapshot {
             RoleId::OWNER => Some(self.owner()),
             id => self.role(self.shared.role_names.get(&id)?),
         }
+    }
+
+    /// Returns the role whose budget applies to the payer `id`. If there is none, because the role was dropped or has become a
+    /// superuser, the defaults apply.
+    pub fn budget_of(&self, id: RoleId) -> Option<Arc<Role>> {
+        self.role_by_id(id).filter(|own| !own.has(Right::Superuser))
+    }
+
+    /// Returns who is charged for what a role owns or does.
+    pub fn claimant(&self, id: RoleId) -> Claimant {
+        (self.role_by_id(id)).map_or(Claimant::Role(id), |own| Claimant::of_role(&own))
     }
 
     /// Returns a role and all roles that it is a member of. If `inherited` is set, it includes only the roles whose

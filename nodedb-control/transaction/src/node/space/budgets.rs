@@ -13,7 +13,8 @@ const COLUMNS: [(&str, DataType); 3] = [
     ("used_bytes", DataType::Int8),
 ];
 
-/// The view, for the reader of a [`SpaceTable`]. `used_bytes` is the result of `pg_database_size` for that reader.
+/// The view, for the reader of a [`SpaceTable`]. `used_bytes` is the result of `pg_database_size` for that reader, plus
+/// what counts beside the tables.
 pub(in crate::node) struct BudgetTable(pub SpaceTable);
 
 impl VirtualTable for BudgetTable {
@@ -29,17 +30,17 @@ impl VirtualTable for BudgetTable {
         } = &self.0;
         let rows = catalog.all_databases().filter_map(|own| {
             let quota = Value::Int8(own.bytes_max? as i64);
-            let all = sizes(
-                &*node.upgrade()?,
-                Counted::Database(own.id),
-                catalog,
-                reader,
-            );
+            let node = node.upgrade()?;
+            let other = node.catalogs.get(own.id)?.quota.other_bytes() as i64;
+            let all = sizes(&node, Counted::Database(own.id), catalog, reader);
             let used = all.into_iter().find(|(name, _)| *name == "relation");
             Some([
                 Value::Text(own.name.to_string()),
                 quota,
-                used.map_or(Value::Null, |(_, bytes)| bytes),
+                match used {
+                    Some((_, Value::Int8(bytes))) => Value::Int8(bytes + other),
+                    _ => Value::Null,
+                },
             ])
         });
         batch_of(&COLUMNS, rows)

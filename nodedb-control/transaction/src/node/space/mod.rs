@@ -4,7 +4,9 @@
 //! exist, so a role sees it only if it may read all of them (S1).
 
 mod budgets;
+mod owners;
 mod pace;
+pub mod system_rows;
 mod view;
 
 use std::collections::BTreeMap;
@@ -23,6 +25,8 @@ use super::statistics::hides_totals;
 use crate::catalog::Snapshot;
 
 pub(super) use budgets::BudgetTable;
+pub use nodedb_dispatch::disk_quota::DiskSize;
+pub use owners::divide_disk;
 pub(super) use view::SpaceTable;
 pub use view::log_readers;
 
@@ -41,6 +45,7 @@ pub struct State {
     /// The lock is held while this node of a cluster runs `VACUUM FULL`.
     pub vacuuming: futures::lock::Mutex<VacuumProgress>,
     pub vacuum_pace: pace::VacuumPace,
+    pub system_rows: system_rows::SystemRows,
     vacuum_turns: Mutex<BTreeMap<Claimant, Arc<futures::lock::Mutex<()>>>>,
     reserve_used: Mutex<ReserveUsed>,
     latest: Mutex<Arc<Measurement>>,
@@ -173,7 +178,7 @@ impl Measurement {
 
     /// The rows and the keys of a collection.
     fn collection(&self, id: CollectionId) -> Size {
-        self.cores.rows.get(&id).copied().unwrap_or_default() + self.keys(id)
+        self.cores.collection(id)
     }
 
     fn primary_key(&self, table: &Collection) -> Size {

@@ -6,10 +6,11 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
 
+use nodedb_bridge::budget::process;
 use nodedb_bridge::examined::Examined;
 use nodedb_expr::catalog::Fields;
 use nodedb_types::access::Authority;
-use nodedb_types::limits::STATEMENT_STATISTICS_MAX;
+use nodedb_types::limits::{CACHE_SHARE_OF_PROCESS, STATEMENT_STATISTICS_MAX};
 use nodedb_types::{DatabaseId, RoleId, Value};
 
 use super::{Counter, has_hidden_data, lock};
@@ -17,6 +18,14 @@ use crate::catalog::Snapshot;
 
 const PARTS: usize = 8;
 const PART_ENTRIES_MAX: usize = STATEMENT_STATISTICS_MAX / PARTS;
+/// The bytes of a statement's text that are kept even by a server with little memory.
+const TEXT_BYTES_MIN: usize = 1 << 10;
+
+/// Cuts a text so that the texts of all entries fit their part of the memory.
+fn shortened(text: &str) -> &str {
+    let entries = CACHE_SHARE_OF_PROCESS * STATEMENT_STATISTICS_MAX;
+    &text[..text.floor_char_boundary(process::part(entries, TEXT_BYTES_MIN..=usize::MAX))]
+}
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Key {
@@ -69,7 +78,7 @@ impl Statements {
             self.evictions.add(1);
         }
         let entry = part.entry(key).or_insert_with(|| Entry {
-            text: text().into(),
+            text: shortened(&text()).into(),
             least: ms,
             ..Entry::default()
         });
