@@ -254,13 +254,16 @@ impl State {
             };
             self.note_written();
             let after = checkpoint.stats.get();
-            self.upcall(Upcall::Checkpointed {
-                core: self.config.core,
-                outcome: ended
-                    .clone()
-                    .map(|()| (after.ended - before.ended, after.bytes - before.bytes)),
-                took_ns: self.timers.now_ns().saturating_sub(began_ns),
-            });
+            // A former leader leaves its files as a crash would. That is no failure to report.
+            if ended.is_ok() || !self.read_only.is_closed() {
+                self.upcall(Upcall::Checkpointed {
+                    core: self.config.core,
+                    outcome: ended
+                        .clone()
+                        .map(|()| (after.ended - before.ended, after.bytes - before.bytes)),
+                    took_ns: self.timers.now_ns().saturating_sub(began_ns),
+                });
+            }
             checkpoint.is_running.set(false);
             if ended.is_err() {
                 checkpoint

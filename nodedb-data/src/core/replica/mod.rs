@@ -223,7 +223,7 @@ impl State {
         let proposed = replication.proposed.borrow();
         // Transactions that fail from now on are forgotten without a record, so no checkpoint may follow.
         if !proposed.is_empty() || !self.transactions.borrow().is_empty() {
-            self.read_only.set(not_leading());
+            self.read_only.close(not_leading());
         }
         // Their write intents stay, so that nobody reads past them.
         for work in proposed.iter() {
