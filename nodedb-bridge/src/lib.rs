@@ -50,7 +50,7 @@ pub mod upcall;
 pub mod wake;
 pub mod wiring;
 
-pub use wiring::replica;
+pub use wiring::{flow, replica};
 
 /// The atomics of [`flag`], which its tests replace.
 mod atomic {

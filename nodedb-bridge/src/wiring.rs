@@ -3,6 +3,7 @@
 //! There is one bounded request ring per (control worker, core), one doorbell ring per (core,
 //! worker), and one upcall ring and one event ring per core. No end is shared.
 
+pub mod flow;
 pub mod replica;
 
 use std::io;

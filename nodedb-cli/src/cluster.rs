@@ -4,7 +4,7 @@ pub mod local;
 mod status;
 
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::Result;
 use clap::{Args, Subcommand};
@@ -47,6 +47,8 @@ enum Action {
         /// The node's number
         node: u64,
     },
+    /// Replace the certificates and the join token, so that removed nodes stay out, and print the new token
+    RotateKeys,
     /// Transfer leadership to another node
     Transfer {
         /// The new leader's number; by default the most suitable node
@@ -76,13 +78,36 @@ pub fn run(arguments: Cluster) -> Result<()> {
         Action::Remove { node } => {
             cluster::remove(dir, node)?;
             writeln!(out, "node {node} is removed")?;
+            writeln!(
+                std::io::stderr(),
+                "Its data directory still has the cluster's keys. Run ndb cluster rotate-keys to replace them."
+            )?;
         }
+        Action::RotateKeys => rotate_keys(dir)?,
         Action::Transfer { node } => writeln!(out, "node {} leads", cluster::transfer(dir, node)?)?,
         Action::Passwd => {
             cluster::set_password(dir, login::new_password(OWNER)?)?;
             writeln!(out, "the password of {OWNER} is set")?;
         }
         Action::Recover { .. } => print_token(&cluster::recover(dir)?)?,
+    }
+    Ok(())
+}
+
+/// The standard output has only the new token, for scripts.
+fn rotate_keys(data_dir: &Path) -> Result<()> {
+    let (rotation, mut notes) = (cluster::rotate_keys(data_dir)?, std::io::stderr());
+    writeln!(std::io::stdout(), "{}", rotation.token)?;
+    writeln!(
+        notes,
+        "The cluster has keys of generation {}. This is the new join token, and the old one no longer works.",
+        rotation.generation
+    )?;
+    for node in rotation.waiting {
+        writeln!(
+            notes,
+            "Node {node} has not taken the new keys yet. It does so when it has caught up."
+        )?;
     }
     Ok(())
 }

@@ -22,6 +22,7 @@ const NOT_TRANSACTIONAL: &[&str] = &[
     "BACKUP",
     "RESUME JOBS",
     "REMOVE AUDIT",
+    "ROTATE CLUSTER",
     "DISCARD TEMP",
     "DISCARD TEMPORARY",
 ];

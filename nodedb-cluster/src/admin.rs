@@ -14,15 +14,19 @@ use nodedb_bridge::replica::NodeInfo;
 use nodedb_types::{Failure, Result, SqlState};
 use openraft::{EntryPayload, Membership};
 
-use crate::FOLDER;
 use crate::identity::{self, ADDRESS_FILE, Identity, Token, read_file, server_name};
+use crate::keyring::Keyring;
 use crate::node::{describe, failure, open_log};
-use crate::raft_log::{self, RaftLog};
+use crate::raft_log;
 use crate::serve::replicas_unsupported;
-use crate::staging::create_folder;
+use crate::staging::{self, create_folder};
 use crate::types::{Entry, LeaderId, LogId, Members, NodeId, Position, Vote};
 use crate::version::{NodeRecord, OLDEST, READ_REPLICAS};
-use crate::wire::{self, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, within};
+use crate::wire::{
+    self, GREETING_BYTES_MAX, Hello, MESSAGE_BYTES_MAX, Purpose, Request, Response, Rotation,
+    within,
+};
+use crate::{FOLDER, LOG_END_FILE, ancestry};
 
 /// How long a request waits for a leader.
 const PATIENCE: Duration = Duration::from_secs(15);
@@ -41,6 +45,10 @@ fn refused(message: impl Into<String>) -> Failure {
 }
 
 fn identity(data_dir: &Path) -> Result<Identity> {
+    Ok(keyring(data_dir)?.newest)
+}
+
+fn keyring(data_dir: &Path) -> Result<Keyring> {
     if !is_member(data_dir) {
         let message = format!(
             "{} is not the data directory of a cluster node",
@@ -50,7 +58,7 @@ fn identity(data_dir: &Path) -> Result<Identity> {
             refused(message).with_hint("Specify the node's data directory with --data-dir.")
         );
     }
-    Identity::read(&data_dir.join(FOLDER)).map_err(|error| failure(&error))
+    Keyring::read(&data_dir.join(FOLDER)).map_err(|error| failure(&error))
 }
 
 /// The token with which a node joins the cluster of this data directory.
@@ -88,6 +96,7 @@ fn new_folder(data_dir: &Path) -> io::Result<std::path::PathBuf> {
     if dir.try_exists()? {
         fs::remove_dir_all(&dir)?;
     }
+    staging::remove(&data_dir.join(LOG_END_FILE))?;
     create_folder(&dir)?;
     File::open(data_dir)?.sync_all()?;
     Ok(dir)
@@ -112,7 +121,7 @@ pub fn init(data_dir: &Path, version: u16) -> Result<String> {
     }
     let create = || {
         let dir = new_folder(data_dir)?;
-        let log = RaftLog::open(&dir)?;
+        let log = open_log(data_dir)?;
         // The data is the snapshot at entry 1. That entry is in no log, so every other node begins with a snapshot.
         let leader = LeaderId {
             term: 1,
@@ -134,7 +143,9 @@ pub fn init(data_dir: &Path, version: u16) -> Result<String> {
         log.change_marks(|marks| *marks = first).block()?;
         log.close();
         let identity = Identity::create(1)?;
-        identity.write(&dir).map(|()| identity.token())
+        ancestry::reset(&dir, &identity)?;
+        let token = identity.token();
+        Keyring::first(identity, 0).write(&dir).map(|()| token)
     };
     create().map_err(|error| failure(&error))
 }
@@ -153,7 +164,8 @@ pub fn recover(data_dir: &Path) -> Result<String> {
     let rewrite = || {
         // The identity comes first. Else the old nodes could take the new entry from a node that was interrupted.
         let identity = Identity::create(node)?;
-        identity.write(&data_dir.join(FOLDER))?;
+        let dir = data_dir.join(FOLDER);
+        Keyring::first(identity.clone(), last.index + 1).write(&dir)?;
         let term = marks.vote.map_or(0, |vote| vote.leader_id.term);
         let vote = Vote::new(term.max(last.leader_id.term) + 1, node);
         let is_behind = log.last_log_id() < Some(last);
@@ -169,6 +181,8 @@ pub fn recover(data_dir: &Path) -> Result<String> {
         log.add([entry], done);
         durable.block()?;
         log.close();
+        // Until here the node does not start, because its files belong to different clusters.
+        ancestry::reset(&dir, &identity)?;
         Ok(identity.token())
     };
     rewrite().map_err(|error| failure(&error))
@@ -239,7 +253,9 @@ pub fn join(data_dir: &Path, address: &str, token: &str, own: &NodeRecord) -> Re
         // The node that was named as the leader may be gone.
         let (authority, version) = within(wire::CONNECT_MAX, fetch).await?;
         let Some(connector) = token.connector(&authority) else {
-            let why = format!("the join token does not match the cluster at {address}");
+            let why = format!(
+                "the join token does not match the cluster at {address}, or its keys have been replaced"
+            );
             return Ok(Response::Refused(why));
         };
         let (secret, own_address) = (token.secret, own.address.clone());
@@ -259,30 +275,34 @@ pub fn join(data_dir: &Path, address: &str, token: &str, own: &NodeRecord) -> Re
         let preamble = Purpose::Requests.at(version);
         let name = server_name(token.cluster, node);
         let mut stream = wire::connect(&connector, &address, name, preamble, &hello).await?;
-        wire::receive(&mut stream, GREETING_BYTES_MAX).await
+        wire::receive(&mut stream, MESSAGE_BYTES_MAX).await
     };
     let dir = new_folder(data_dir).map_err(|error| failure(&error))?;
-    match block_on(until_answered((0, address.to_owned()), ask))? {
-        Response::Joined(identity) => identity.write(&dir).map_err(|error| failure(&error)),
-        other => Err(refused(other.unexpected().to_string())),
-    }
+    let keyring = match block_on(until_answered((0, address.to_owned()), ask))? {
+        Response::Joined(identity) => Keyring::first(*identity, 0),
+        Response::JoinedWithKeyring(keyring) => *keyring,
+        other => return Err(refused(other.unexpected().to_string())),
+    };
+    keyring.write(&dir).map_err(|error| failure(&error))
 }
 
 fn ask(data_dir: &Path, request: &Request) -> Result<Response> {
     let identity = &identity(data_dir)?;
-    let connector = &identity.connector().map_err(|error| failure(&error))?;
     let not_running = |_| refused(format!("the node of {} is not running", data_dir.display()));
     let address: String =
         read_file(&data_dir.join(FOLDER).join(ADDRESS_FILE)).map_err(not_running)?;
     std::net::TcpStream::connect(&address).map_err(not_running)?;
     let ask = |node, address: String| async move {
+        // The node may take new keys between two attempts.
+        let keyring = Keyring::read(&data_dir.join(FOLDER))?;
+        let connector = keyring.newest.connector(keyring.generation)?;
         let hello = Hello::Member {
             node: identity.node,
             address: None,
         };
         let preamble = Purpose::Requests.at(OLDEST);
         let name = server_name(identity.cluster, node);
-        let mut stream = wire::connect(connector, &address, name, preamble, &hello).await?;
+        let mut stream = wire::connect(&connector, &address, name, preamble, &hello).await?;
         wire::ask(&mut stream, request).await
     };
     block_on(until_answered((identity.node, address), ask))
@@ -299,6 +319,14 @@ pub fn status(data_dir: &Path) -> Result<Vec<NodeInfo>> {
 /// Permanently removes a node from the cluster. Fails with 55000 unless a majority of the remaining nodes is reachable.
 pub fn remove(data_dir: &Path, node: NodeId) -> Result<()> {
     ask(data_dir, &Request::Remove(node)).map(drop)
+}
+
+/// Replaces the cluster's certificate authority, all node certificates and the join token.
+pub fn rotate_keys(data_dir: &Path) -> Result<Rotation> {
+    match ask(data_dir, &Request::RotateKeys)? {
+        Response::Rotated(rotation) => Ok(rotation),
+        other => Err(refused(other.unexpected().to_string())),
+    }
 }
 
 /// Sets the superuser's password, without requiring the old one.

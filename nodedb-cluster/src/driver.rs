@@ -12,10 +12,13 @@ use std::time::{Duration, Instant};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use nodedb_bridge::replica::NOT_COMMITTING;
 use openraft::impls::ProgressResponder;
 use openraft::{EntryPayload, ServerState};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::ancestry::OUTDATED;
+use crate::history::contradicted;
 use crate::identity::random;
 use crate::link::{Body, Command, Link};
 use crate::shared::{Event, LEASE, Shared};
@@ -183,6 +186,15 @@ impl Driver {
                 EntryPayload::Normal(command) => Some(command),
                 _ => None,
             };
+            if command.is_some_and(|command| self.link.sequence().is_foreign(command)) {
+                // An outdated node has led twice in one term, and this log has the beginning of its other tenure.
+                self.shared
+                    .host
+                    .tell(Event::Failed(contradicted(index - 1)));
+                self.link.ends().end_tenure();
+                self.unfed.clear();
+                break;
+            }
             // Before the cores can apply it: a read point must cover what they have applied.
             progress.fed.store(index, Ordering::SeqCst);
             // The hashes of `CHECK CLUSTER` depend on the version.
@@ -286,10 +298,21 @@ impl Driver {
         let shared = self.shared.clone();
         self.looked = Instant::now();
         self.time = (shared.cluster_time_ms(), self.looked);
+        if shared.has_resigned() && self.link.has_tenure() {
+            self.end(NOT_COMMITTING);
+        }
+        // A copy from the time when this node was the only voter elects itself before another node can call (R9).
+        let is_outdated = shared.ancestry.is_outdated();
+        if is_outdated && self.link.has_tenure() {
+            self.end(OUTDATED);
+        }
         if self.is_over() || self.lease().is_none() || shared.is_handing_over() {
             return;
         }
-        if let Some(problem) = shared.problem()
+        // A successor would need the entries that do not arrive.
+        if let Some(problem) = shared
+            .problem()
+            .filter(|problem| *problem != NOT_COMMITTING)
             && let Some(successor) = shared.successor()
         {
             if self.link.has_tenure() {
@@ -301,7 +324,7 @@ impl Driver {
             );
             return shared.hand_over(successor).await;
         }
-        if !std::mem::replace(&mut self.has_offered, true) {
+        if !is_outdated && !std::mem::replace(&mut self.has_offered, true) {
             shared.host.tell(Event::Elected);
         }
     }
@@ -350,6 +373,12 @@ impl Shared {
         let term = self.metrics(|metrics| metrics.current_term);
         let handed_over = *lock(&self.handed_over);
         handed_over.is_some_and(|(of, at)| of == term && at.elapsed() < HANDOVER_PAUSE)
+            || self.has_resigned()
+    }
+
+    /// Whether this node has given up the lead a moment ago, because its entries did not commit (R10).
+    pub fn has_resigned(&self) -> bool {
+        lock(&self.progress.stall).has_resigned()
     }
 
     /// Asks Raft to let another node lead. No tenure may be open.

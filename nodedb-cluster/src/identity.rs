@@ -2,7 +2,7 @@
 //!
 //! Every node has the authority's key, because any of them may lead when another joins. A certificate names the
 //! cluster and the node, so TLS alone keeps a node from talking to another one than it meant. Certificates do not
-//! expire, so that no clock can split a cluster.
+//! expire, so that no clock can split a cluster. [`crate::keyring`] replaces them.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -16,19 +16,24 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair};
 use ring::digest::{SHA256, digest};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
+use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::client::verify_server_name;
 use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use tokio_rustls::rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use tokio_rustls::rustls::{self, ClientConfig, RootCertStore, ServerConfig};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 use crate::types::{NodeId, decode, encode, invalid};
+use crate::version::Generation;
 
 pub const FILE: &str = "identity";
 /// Begins the small files of the folder: a magic and the version.
 const FILE_HEAD: [u8; 6] = *b"NDBI\x01\0";
 const TOKEN_PREFIX: &str = "ndb1-";
+/// A TLS client names the generation of its keys as its application protocol (ALPN): this, and the number.
+const GENERATION_PREFIX: &str = "ndb-keys-";
+/// A joining node names this generation, which stands for the newest.
+pub const ANY_GENERATION: Generation = 0;
 
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Identity {
@@ -61,6 +66,17 @@ fn hash(bytes: &[u8]) -> [u8; 20] {
     hash.as_ref()[..20].try_into().expect("it has 32 bytes")
 }
 
+/// The hash by which the membership names a certificate.
+pub fn fingerprint(certificate: &[u8]) -> String {
+    URL_SAFE_NO_PAD.encode(hash(certificate))
+}
+
+/// The generation of keys that a TLS client asks for with this application protocol.
+pub fn generation_of(protocol: &[u8]) -> Option<Generation> {
+    let number = str::from_utf8(protocol).ok()?;
+    number.strip_prefix(GENERATION_PREFIX)?.parse().ok()
+}
+
 /// Returns the TLS server name in a node's certificate. With `node` 0, the name matches any member of the cluster, because
 /// every certificate also carries that name.
 pub fn server_name(cluster: u64, node: NodeId) -> ServerName<'static> {
@@ -79,19 +95,22 @@ fn authority_parameters(cluster: u64) -> CertificateParams {
 impl Identity {
     /// Creates the certificate authority of a new cluster, and issues the TLS identity of `node` from it.
     pub fn create(node: NodeId) -> io::Result<Identity> {
-        let cluster = u64::from_le_bytes(random()?);
+        Identity::authority(u64::from_le_bytes(random()?))?.issue(node)
+    }
+
+    /// Creates a certificate authority and a join secret for a cluster. The result belongs to no node.
+    pub fn authority(cluster: u64) -> io::Result<Identity> {
         let key = KeyPair::generate().map_err(invalid)?;
         let authority = authority_parameters(cluster).self_signed(&key);
-        let authority = Identity {
+        Ok(Identity {
             cluster,
-            node,
+            node: 0,
             authority: authority.map_err(invalid)?.der().to_vec(),
             authority_key: key.serialize_der(),
             certificate: Vec::new(),
             key: Vec::new(),
             join_secret: random()?,
-        };
-        authority.issue(node)
+        })
     }
 
     /// Issues a TLS certificate and key for another node, signed by this cluster's certificate authority.
@@ -113,12 +132,8 @@ impl Identity {
         })
     }
 
-    pub fn read(dir: &Path) -> io::Result<Identity> {
-        read_file(&dir.join(FILE))
-    }
-
-    pub fn write(&self, dir: &Path) -> io::Result<()> {
-        write_file(&dir.join(FILE), self)
+    pub fn fingerprint(&self) -> String {
+        fingerprint(&self.certificate)
     }
 
     pub fn token(&self) -> String {
@@ -149,8 +164,8 @@ impl Identity {
         Ok((vec![self.certificate.clone().into()], key))
     }
 
-    /// Creates the node's TLS acceptor. It also accepts clients without a certificate, which may only ask to join.
-    pub fn acceptor(&self) -> io::Result<TlsAcceptor> {
+    /// Creates the node's settings as a TLS server. It also accepts clients without a certificate, which may only ask to join.
+    pub fn server(&self) -> io::Result<Arc<ServerConfig>> {
         let roots = roots(&self.authority)?;
         let clients = WebPkiClientVerifier::builder_with_provider(roots, provider());
         let clients = clients.allow_unauthenticated().build().map_err(invalid)?;
@@ -163,11 +178,12 @@ impl Identity {
             });
         let mut config = config.map_err(invalid)?;
         config.send_tls13_tickets = 0;
-        Ok(Arc::new(config).into())
+        Ok(Arc::new(config))
     }
 
-    pub fn connector(&self) -> io::Result<TlsConnector> {
-        connector(&self.authority, Some(self))
+    /// Creates the node's TLS connector. `generation` is that of these keys.
+    pub fn connector(&self, generation: Generation) -> io::Result<TlsConnector> {
+        connector(&self.authority, Some(self), generation)
     }
 }
 
@@ -181,7 +197,7 @@ impl Token {
     /// `authority`. Returns `None` if that certificate does not match the join token.
     pub fn connector(&self, authority: &[u8]) -> Option<TlsConnector> {
         let is_own = hash(authority) == self.authority_hash;
-        is_own.then(|| connector(authority, None).ok())?
+        is_own.then(|| connector(authority, None, ANY_GENERATION).ok())?
     }
 }
 
@@ -196,15 +212,20 @@ fn roots(authority: &[u8]) -> io::Result<Arc<RootCertStore>> {
     Ok(Arc::new(roots))
 }
 
-fn connector(authority: &[u8], own: Option<&Identity>) -> io::Result<TlsConnector> {
+fn connector(
+    authority: &[u8],
+    own: Option<&Identity>,
+    generation: Generation,
+) -> io::Result<TlsConnector> {
     let builder = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(invalid)?
         .with_root_certificates(roots(authority)?);
-    let config = match own.map(Identity::chain).transpose()? {
+    let mut config = match own.map(Identity::chain).transpose()? {
         Some((chain, key)) => builder.with_client_auth_cert(chain, key).map_err(invalid)?,
         None => builder.with_no_client_auth(),
     };
+    config.alpn_protocols = vec![format!("{GENERATION_PREFIX}{generation}").into_bytes()];
     Ok(Arc::new(config).into())
 }
 

@@ -11,14 +11,19 @@
 //! | `snapshot`, `staging` | copies a data directory to a node that the log cannot bring up to date |
 //! | `catch_up` | keeps the log that such a node needs |
 //! | `monitor`, `lag` | health, the truncation of the log, and changes of the members |
+//! | `ancestry`, `meeting`, `history` | keep older copies, clones and other histories of a node out |
+//! | `stall`, `tunnels` | notice entries and relayed clients that make no progress |
+//! | `keyring`, `rotation` | the generations of the cluster's keys, and their replacement |
 //! | [`version`] | the versions of a cluster, for rolling upgrades |
 //! | [`admin`] | what `ndb cluster` does |
 
 pub mod admin;
+mod ancestry;
 mod catch_up;
 mod check;
 mod driver;
 mod identity;
+mod keyring;
 mod lag;
 pub mod link;
 mod monitor;
@@ -26,21 +31,27 @@ mod node;
 mod pool;
 mod raft;
 mod raft_log;
+mod rotation;
 mod serve;
 mod staging;
+mod stall;
 mod transport;
+mod tunnels;
 mod types;
 pub mod version;
 mod watch;
 mod wire;
 
-use raft::{machine, shared, snapshot};
+use raft::{history, machine, meeting, shared, snapshot};
 
 pub use self::raft_log::LogTail;
 pub use node::{Cluster, ClusterConfig, Handle};
 pub use shared::{Event, Host};
 pub use snapshot::{Install, SnapshotFiles};
-pub use wire::{ClientAddresses, FilePiece};
+pub use wire::{ClientAddresses, FilePiece, Rotation};
 
 /// The folder of a data directory that has the Raft log and the node's identity.
 pub const FOLDER: &str = "raft";
+/// The file of a data directory that names the durable end of the Raft log. It lies outside of [`FOLDER`], so that an
+/// older copy of that folder is noticed.
+pub const LOG_END_FILE: &str = "raft-synced";

@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -77,6 +78,19 @@ impl Body {
         }
         Body::Records(Blob(records.into()))
     }
+
+    /// The WAL records of the entry, concatenated.
+    pub(crate) fn records(&self) -> io::Result<bytes::Bytes> {
+        match self {
+            Body::Records(Blob(plain)) => Ok(plain.clone()),
+            Body::Compressed(Blob(compressed)) => {
+                let plain = snap::raw::Decoder::new().decompress_vec(compressed);
+                let plain = plain.map_err(|e| io::Error::new(io::ErrorKind::InvalidData, e));
+                plain.map(Into::into)
+            }
+            Body::Check => Ok(bytes::Bytes::new()),
+        }
+    }
 }
 
 impl fmt::Display for Command {
@@ -99,6 +113,11 @@ impl Sequence {
     /// Whether a step with this tenure and number is the next one that counts (R3).
     fn expects(&self, tenure: u64, number: u64) -> bool {
         (tenure, number) == (self.tenure, self.number + 1)
+    }
+
+    /// Whether a step belongs to a tenure that has not begun in this log. Raft never puts it there.
+    pub(crate) fn is_foreign(&self, command: &Command) -> bool {
+        matches!(command, Command::Step { tenure, .. } if *tenure != self.tenure)
     }
 
     /// Moves past an entry, and returns whether it is a step that counts. The ceiling is not updated.

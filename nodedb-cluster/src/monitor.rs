@@ -1,4 +1,4 @@
-//! The periodic work of a node: asking the others for their status, truncating the log, completing changes of the
+//! The periodic work of a node: asking the others for their status, looking for progress, truncating the log, completing changes of the
 //! members, and activating a new cluster version.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,11 +12,12 @@ use openraft::async_runtime::WatchReceiver;
 use tokio::task::{AbortHandle, JoinHandle};
 
 use crate::shared::{Event, LEASE, Shared};
-use crate::snapshot;
+use crate::stall::{Leading, is_majority};
 use crate::transport::{Client, open_spare};
 use crate::types::{NodeId, lock};
-use crate::version::{NodeRecord, too_old};
+use crate::version::{ANCESTRY, NodeRecord, RECEIPTS, too_old};
 use crate::wire::{Member, Request, Response};
+use crate::{rotation, snapshot};
 
 const STATUS_EVERY: Duration = Duration::from_secs(1);
 /// The interval between status requests while a node is a learner or has a problem. It is also the monitor's pause during
@@ -28,6 +29,9 @@ const SAVE_EVERY: Duration = Duration::from_secs(2);
 const FREE_SPACE_DIVISOR: u64 = 2;
 /// A learner whose cores are at most so far behind becomes a voter.
 const CAUGHT_UP_MS: u64 = 1_000;
+/// The counts of relayed bytes are sent in every so many seconds, and so many in a request. It fits into a small packet.
+const TELL_EVERY_SECONDS: u32 = 3;
+const COUNTS_PER_REQUEST: usize = 48;
 
 /// Runs the node's periodic cluster work. `log_bytes_max` is the amount of log that is kept for nodes that are behind.
 pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
@@ -44,16 +48,18 @@ pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
         let members = shared.members();
         poll_members(&shared, &members, &mut polls);
         shared.refresh_view();
+        look_for_progress(&shared, &members);
         let is_alone = members
             .iter()
             .filter(|m| m.is_voter)
             .map(|m| m.id)
             .eq([shared.id()]);
         // A node votes for itself too, so it waits as `serve` does.
-        if !may_elect && (is_alone || shared.started.elapsed() >= LEASE) {
-            may_elect = true;
-            shared.raft().runtime_config().elect(true);
-            if is_alone {
+        let has_waited = is_alone || shared.profile.started.elapsed() >= LEASE;
+        let may_stand = has_waited && !shared.ancestry.is_outdated() && !shared.has_resigned();
+        if std::mem::replace(&mut may_elect, may_stand) != may_stand {
+            shared.raft().runtime_config().elect(may_elect);
+            if is_alone && may_elect {
                 // A Raft that has stopped is noticed above.
                 let _ = shared.raft().trigger().elect(false).await;
             }
@@ -80,6 +86,67 @@ pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
     }
 }
 
+/// Probes the cores, and resigns if this node's entries do not commit and the others can elect a leader (R10).
+fn look_for_progress(shared: &Shared, members: &[Member]) {
+    if let Some(cores) = shared.cores() {
+        cores.replica.probe();
+        cores.wakes.iter().for_each(|wake| wake.force());
+    }
+    let (voters, now) = (shared.voters(), Instant::now());
+    // Without a majority, the others already elect a leader if they can.
+    let leading = (shared.is_elected() && !shared.has_lost_majority()).then(|| {
+        let committed = shared.committed.borrow().index();
+        let is_ahead = |id: &NodeId| *id == shared.id() || matched(shared, *id) > Some(committed);
+        Leading {
+            committed,
+            last: shared.log.last_log_id().map_or(0, |id| id.index),
+            voters: voters.clone(),
+            ahead: members.iter().map(|m| m.id).filter(is_ahead).collect(),
+        }
+    });
+    let others = || members.iter().filter(|m| m.id != shared.id());
+    let answers = |node: NodeId| others().any(|m| m.id == node && m.is_reachable);
+    let mut stall = lock(&shared.progress.stall);
+    if stall.look(leading, now)
+        && is_majority(&voters, answers)
+        && others().any(|m| m.is_voter && m.is_healthy())
+    {
+        stall.resign(now);
+        tracing::warn!(
+            hint = "Check whether the network drops large packets.",
+            "this node gives up the lead: its heartbeats are answered, but its entries do not reach a majority"
+        );
+    }
+}
+
+/// Compares the bytes that both ends of each relayed client's connection have counted (R10).
+pub async fn watch_tunnels(shared: Arc<Shared>) {
+    for second in (0..TELL_EVERY_SECONDS).cycle() {
+        // reason: it is periodic work.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        shared.tunnels.look();
+        if second == 0 {
+            for (node, counts) in shared.tunnels.take_news() {
+                tokio::spawn(tell_counts(shared.clone(), node, counts));
+            }
+        }
+    }
+}
+
+async fn tell_counts(shared: Arc<Shared>, node: NodeId, counts: Vec<(u64, u64)>) {
+    if shared.logged_version() < RECEIPTS {
+        return;
+    }
+    let client = Client::new(&shared, node);
+    for counts in counts.chunks(COUNTS_PER_REQUEST) {
+        match client.ask(Request::Relayed(counts.to_vec())).await {
+            Ok(Response::Done) => shared.tunnels.note_told(node, counts),
+            // The next round tells them again.
+            _ => return,
+        }
+    }
+}
+
 fn poll_members(
     shared: &Arc<Shared>,
     members: &[Member],
@@ -90,6 +157,8 @@ fn poll_members(
         if !is_member {
             poll.abort();
             lock(&shared.peers).remove(id);
+            shared.ancestry.forget(*id);
+            shared.tunnels.break_off(*id);
         }
         is_member
     });
@@ -126,17 +195,19 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
                 if failure.take().is_some() {
                     tracing::info!(node, "a node is reachable again");
                 }
-            }
-            Ok(Response::Removed) => {
-                let message = format!("node {} was removed from its cluster", shared.id());
-                let failure = Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
-                    .with_hint("To join again, start with an empty data directory and --join.");
-                return shared.host.tell(Event::Failed(failure));
+                if shared.logged_version() >= ANCESTRY
+                    && let Ok(response) = client.ask(shared.meeting(node)).await
+                {
+                    // The next status request fails too.
+                    let _ = shared.end_meeting(node, response);
+                }
             }
             other => {
-                let error = other.map_or_else(|error| error, Response::unexpected);
+                let error = other.map_or_else(|error| error, |other| shared.refused_with(other));
                 if failure.replace(error.kind()) != Some(error.kind()) {
                     match error.kind() {
+                        // This node has been told to stop.
+                        ErrorKind::PermissionDenied if error.raw_os_error().is_none() => {}
                         ErrorKind::UnexpectedEof => {
                             tracing::warn!(node, "a node has closed its connection")
                         }
@@ -248,6 +319,7 @@ async fn change_members(shared: Arc<Shared>, committed: u64) {
         return;
     }
     activate_version(&shared).await;
+    rotation::settle(&shared).await;
 }
 
 /// Activates the highest cluster version that all members support (R8). A member with a problem prevents that, because it

@@ -8,6 +8,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use nodedb_bridge::clock::{Clock, TimeSource};
+use nodedb_bridge::flow::Flow;
 use nodedb_bridge::replica::{Difference, NO_MAJORITY, NodeInfo, RaftEnds};
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 use openraft::{SnapshotPolicy, StepDownPolicy};
@@ -15,17 +16,19 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use crate::ancestry::Ancestry;
 use crate::driver::{Driver, Order};
-use crate::identity::{ADDRESS_FILE, Identity, write_file};
+use crate::identity::{ADDRESS_FILE, random, write_file};
+use crate::keyring::{Keyring, Trust};
 use crate::link::{Faults, Link};
 use crate::machine::Machine;
 use crate::raft_log::RaftLog;
-use crate::shared::{Cores, Event, Host, LEASE, Profile, Raft, STATUS_AGE_MAX, Shared};
+use crate::shared::{Cores, Event, Host, LEASE, Profile, Progress, Raft, STATUS_AGE_MAX, Shared};
 use crate::transport::{Client, Network};
 use crate::types::{NodeId, lock};
 use crate::version::too_old;
-use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Request, Response, Stream};
-use crate::{check, monitor, serve, snapshot};
+use crate::wire::{self, ClientAddresses, Member, Purpose, Request, Response, Rotation, Stream};
+use crate::{check, meeting, monitor, rotation, serve, snapshot};
 
 /// openraft ticks five times as often. At 100 ms that costs an idle node 1 % of a processor.
 const HEARTBEAT_MS: u64 = 200;
@@ -75,6 +78,9 @@ struct Reads {
     last: Option<(Instant, CommitTs, u64)>,
 }
 
+const REPLACE_HINT: &str =
+    "Remove this node from its cluster, and join again with an empty data directory.";
+
 /// Converts an I/O error on a file in the Raft folder ([`crate::FOLDER`]) to a failure.
 pub fn failure(error: &io::Error) -> Failure {
     let code = match error.kind() {
@@ -85,9 +91,7 @@ pub fn failure(error: &io::Error) -> Failure {
     };
     let failure = Failure::new(code, format!("cannot use the Raft log: {error}"));
     match code {
-        SqlState::DataCorrupted => failure.with_hint(
-            "Remove this node from its cluster, and join again with an empty data directory.",
-        ),
+        SqlState::DataCorrupted => failure.with_hint(REPLACE_HINT),
         _ => failure,
     }
 }
@@ -95,7 +99,10 @@ pub fn failure(error: &io::Error) -> Failure {
 /// Opens the Raft log of a data directory. If a crash interrupted the installation of a Raft snapshot, this also
 /// finishes the installation.
 pub fn open_log(data_dir: &Path) -> io::Result<RaftLog> {
-    let log = RaftLog::open(&data_dir.join(crate::FOLDER))?;
+    let log = RaftLog::open(
+        &data_dir.join(crate::FOLDER),
+        &data_dir.join(crate::LOG_END_FILE),
+    )?;
     snapshot::complete(data_dir, &log)?;
     Ok(log)
 }
@@ -117,7 +124,7 @@ fn raft_config() -> openraft::Config {
         // Only the driver transfers the lead, after it has ended the lease.
         removed_leader_step_down: StepDownPolicy::Never,
         enable_leader_restore: Some(false),
-        // Else a follower that has lost the end of its log would make the leader panic.
+        // An outdated follower gets its lost entries again. It does not vote meanwhile (R9).
         allow_log_reversion: Some(true),
         backoff: "50ms 100ms 200ms".to_owned(),
         ..openraft::Config::default()
@@ -126,19 +133,29 @@ fn raft_config() -> openraft::Config {
 
 fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
     let dir = config.data_dir.join(crate::FOLDER);
-    let identity = Identity::read(&dir)?;
+    let keyring = Keyring::read(&dir)?;
     let log = open_log(&config.data_dir)?;
     let saved = log.marks().saved;
     if saved.log_id.is_none() && config.data_dir.join("manifest").try_exists()? {
         return Err(crate::types::invalid("its files are missing"));
     }
+    keyring.check(&saved.members)?;
+    let (cluster, node) = (keyring.newest.cluster, keyring.newest.node);
+    let ancestry = Ancestry::open(&dir, &keyring.newest, &log)?;
+    let progress = Progress::default();
+    let inherited = log.last_log_id().map_or(0, |id| id.index);
+    progress.inherited.store(inherited, Ordering::SeqCst);
     // A full disk must not prevent a start. Only `ndb cluster` reads this.
     let _ = write_file(&dir.join(ADDRESS_FILE), &config.address);
     Ok(Shared {
         view: Default::default(),
-        tls: (identity.connector()?, identity.acceptor()?),
-        identity,
+        trust: watch::Sender::new(Arc::new(Trust::new(keyring, saved.members.clone())?)),
+        ancestry,
         profile: Profile {
+            cluster,
+            node,
+            process: u64::from_le_bytes(random()?),
+            started: Instant::now(),
             address: config.address.clone(),
             clients: config.clients.clone(),
             version_max: config.version_max,
@@ -147,13 +164,13 @@ fn open(config: &ClusterConfig, host: Box<dyn Host>) -> io::Result<Shared> {
         time: config.time.clone(),
         host,
         faults: config.faults,
-        started: Instant::now(),
         log,
         raft: OnceLock::new(),
         committed: watch::Sender::new(saved.clone()),
         resumable: Mutex::new(saved),
         cores: Mutex::default(),
-        progress: Default::default(),
+        progress,
+        tunnels: Default::default(),
         peers: Mutex::default(),
         snapshots: snapshot::Transfers::new(&config.data_dir),
         handed_over: Mutex::default(),
@@ -192,6 +209,9 @@ async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<
     let listener = TcpListener::from_std(config.listener)?;
     tokio::spawn(serve::accept(shared.clone(), listener));
     tokio::spawn(monitor::run(shared.clone(), config.log_bytes_max));
+    tokio::spawn(monitor::watch_tunnels(shared.clone()));
+    tokio::spawn(meeting::keep_ancestry(shared.clone()));
+    tokio::spawn(rotation::follow(shared.clone()));
     Ok(())
 }
 
@@ -220,6 +240,8 @@ impl Cluster {
                 let _ = runtime.block_on(stopped);
                 runtime.shutdown_timeout(HANDOVER_MAX);
                 shared.log.close();
+                // A failure only loses what this node has seen of the others in its last seconds.
+                let _ = shared.ancestry.save();
             })?;
             Ok(Cluster {
                 handle,
@@ -239,11 +261,28 @@ impl Cluster {
         lock(&self.handle.shared.resumable).log_id.is_some()
     }
 
+    /// Waits up to two seconds until the other nodes have seen this start. They then recognize any earlier copy of this
+    /// node (R9).
+    pub fn introduce(&self) {
+        let (runtime, shared) = (&self.handle.runtime, self.handle.shared.clone());
+        // A panic was reported where it happened.
+        let _ = futures::executor::block_on(runtime.spawn(meeting::introduce(shared)));
+    }
+
     /// Connects the cores to Raft after they have replayed their WALs. They act as a follower until
-    /// [`Cluster::begin_tenure`] is called.
-    pub fn attach(&mut self, ends: RaftEnds, clock: Arc<Clock>) {
+    /// [`Cluster::begin_tenure`] is called. Fails with XX001 if the data files are older than the Raft log (R9).
+    pub fn attach(&mut self, ends: RaftEnds, clock: Arc<Clock>) -> Result<()> {
         assert!(self.driver.is_none(), "the last cores were detached");
         let shared = self.handle.shared.clone();
+        if let Some((shard, has, had)) = shared.ancestry.older_shard(&ends.replica.durable_lsns()) {
+            let message = format!(
+                "records {} to {had} of shard {shard} are missing from the folders wal and store",
+                has + 1
+            );
+            return Err(Failure::new(SqlState::DataCorrupted, message)
+                .with_detail("The data files are older than the Raft log.")
+                .with_hint(REPLACE_HINT));
+        }
         let position = lock(&shared.resumable).clone();
         shared.progress.applied.send_replace(position.index());
         shared.progress.closed.store(0, Ordering::SeqCst);
@@ -251,6 +290,7 @@ impl Cluster {
             replica: ends.replica.clone(),
             clock: clock.clone(),
             low: ends.low.clone(),
+            wakes: ends.core_wakes.clone(),
         }));
         let mut link = Link::new(ends, clock, position.index(), position.sequence);
         link.faults = shared.faults;
@@ -262,6 +302,7 @@ impl Cluster {
                 shared.host.tell(Event::Failed(failure(&error)));
             }
         }));
+        Ok(())
     }
 
     fn order(&self, order: Order) {
@@ -287,11 +328,14 @@ impl Cluster {
 
     /// Disconnects the cores from Raft. If this node leads, its tenure as leader ends.
     pub fn detach(&mut self) {
-        *lock(&self.handle.shared.cores) = None;
+        let cores = lock(&self.handle.shared.cores).take();
         *lock(&self.handle.orders) = None;
         if let Some(driver) = self.driver.take() {
             // A panic was reported where it happened.
             let _ = futures::executor::block_on(driver);
+        }
+        if let Some(cores) = cores {
+            (self.handle.shared.ancestry).note_lsns(cores.replica.durable_lsns());
         }
     }
 }
@@ -384,21 +428,47 @@ impl Handle {
         CommitTs(self.shared.progress.ceiling.load(Ordering::SeqCst))
     }
 
-    /// Opens a connection to the leader, over which this follower relays the traffic of one client.
-    pub async fn dial_relay(&self, leader: NodeId) -> io::Result<Stream> {
-        self.shared.connect(leader, Purpose::Relay).await
+    /// Opens a connection to the leader, over which this follower relays the traffic of one client. The caller
+    /// must count its bytes in the flow.
+    pub async fn dial_relay(&self, leader: NodeId) -> io::Result<(Stream, Arc<Flow>)> {
+        let stream = self.shared.connect(leader, Purpose::Relay).await?;
+        let flow = self.shared.tunnels.watch(leader, &stream)?;
+        Ok((stream, flow))
     }
 
-    /// Accepts a connection on which a follower relays one of its clients (see [`Handle::dial_relay`]). Returns the stream
-    /// and the follower's node id. Fails unless the follower is a reachable cluster member.
-    pub async fn accept_relay(&self, socket: TcpStream) -> io::Result<(Stream, NodeId)> {
-        match wire::within(wire::CONNECT_MAX, serve::greet(&self.shared, socket)).await? {
-            (stream, Hello::Member { node, .. })
-                if self.shared.view.borrow().reachable.contains(&node) =>
-            {
-                Ok((stream, node))
+    /// Accepts a connection on which a follower relays one of its clients (see [`Handle::dial_relay`]). Returns the stream,
+    /// its flow and the follower's node id. Fails unless the follower is a reachable cluster member.
+    pub async fn accept_relay(&self, socket: TcpStream) -> io::Result<(Stream, Arc<Flow>, NodeId)> {
+        let shared = &self.shared;
+        let greeted = wire::within(wire::CONNECT_MAX, serve::greet(shared, socket)).await?;
+        let shown = greeted.credential.filter(|shown| {
+            shared.trust().accepts(shown) && shared.view.borrow().reachable.contains(&shown.node)
+        });
+        let node = shown.ok_or(io::ErrorKind::PermissionDenied)?.node;
+        let flow = shared.tunnels.watch(node, &greeted.stream)?;
+        Ok((greeted.stream, flow, node))
+    }
+
+    /// Replaces the cluster's keys. Fails with 55000 if that is not possible now, and with 57P03 unless this node leads.
+    pub async fn rotate_keys(&self) -> Result<Rotation> {
+        let shared = self.shared.clone();
+        let rotate = async move {
+            loop {
+                match rotation::rotate(&shared).await {
+                    Ok(Response::Retry(_)) if shared.leading().is_some() => {}
+                    answered => return answered,
+                }
+                // reason: another change of the members is about to end.
+                tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            _ => Err(io::ErrorKind::PermissionDenied.into()),
+        };
+        let answered = self.runtime.spawn(rotate).await.map_err(unavailable)?;
+        match answered.map_err(unavailable)? {
+            Response::Rotated(rotation) => Ok(rotation),
+            Response::Refused(why) => {
+                Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, why))
+            }
+            other => Err(unavailable(other.unexpected())),
         }
     }
 
@@ -509,6 +579,7 @@ pub fn describe(members: Vec<Member>) -> Vec<NodeInfo> {
             version: status.map(|status| status.release.name.clone()),
             active_version: status.map(|status| status.release.active),
             max_version: status.map(|status| status.release.max),
+            key_generation: member.record.key_generation(),
             peer: member.record.address,
         }
     };

@@ -3,22 +3,27 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::budget::share::Claimant;
+use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use tokio::net::{TcpListener, TcpStream};
+use tokio_rustls::LazyConfigAcceptor;
+use tokio_rustls::rustls::server::Acceptor;
 
+use crate::ancestry::OUTDATED;
+use crate::identity::{ANY_GENERATION, fingerprint, generation_of};
+use crate::keyring::{Credential, FIRST_GENERATION, Trust, newest_in};
 use crate::link::closed_timestamp;
 use crate::shared::{Event, LAGGING, LEASE, Shared};
 use crate::transport::Client;
-use crate::types::{NodeId, invalid, lock, version_needed};
-use crate::version::{NodeRecord, READ_REPLICAS, too_old};
+use crate::types::{NodeId, invalid, version_needed};
+use crate::version::{ANCESTRY, KEY_ROTATION, NodeRecord, READ_REPLICAS, RECEIPTS, too_old};
 use crate::wire::{
-    self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, MESSAGE_BYTES_MAX, Purpose, Request, Response,
-    Stream, within,
+    self, CONNECT_MAX, GREETING_BYTES_MAX, Hello, Purpose, Request, Response, Stream, within,
 };
-use crate::{check, monitor, snapshot};
+use crate::{check, monitor, rotation, snapshot};
 
 /// A connection without a request for so long is closed. Its other end may be gone.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -40,7 +45,7 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
         let shared = shared.clone();
         tokio::spawn(async move {
             let served = match within(CONNECT_MAX, open(&shared, socket, opening)).await {
-                Ok(Some((stream, hello, version))) => serve(&shared, stream, hello, version).await,
+                Ok(Some((greeted, version))) => serve(&shared, greeted, version).await,
                 other => other.map(drop),
             };
             if let Err(error) = served {
@@ -57,7 +62,7 @@ async fn open(
     shared: &Shared,
     mut socket: TcpStream,
     (opening, eviction): (Opening, Eviction),
-) -> io::Result<Option<(Stream, Hello, u16)>> {
+) -> io::Result<Option<(Greeted, u16)>> {
     socket.set_nodelay(true)?;
     let mut evicted = Box::pin(eviction.happened());
     let preamble = tokio::select! {
@@ -65,74 +70,158 @@ async fn open(
         () = &mut evicted => return Ok(None),
     };
     match preamble.purpose {
-        Purpose::Authority => wire::send(&mut socket, &shared.identity.authority).await?,
+        Purpose::Authority => {
+            let trust = shared.trust();
+            wire::send(&mut socket, &trust.keyring.newest.authority).await?;
+        }
         Purpose::Relay => {
             let socket = descriptors::check(socket)?.into_std()?;
             shared.host.relay(socket, opening, evicted);
         }
         Purpose::Requests => tokio::select! {
-            greeted = greet(shared, socket) => return greeted.map(|(stream, hello)| Some((stream, hello, preamble.version))),
+            greeted = greet(shared, socket) => return greeted.map(|greeted| Some((greeted, preamble.version))),
             () = evicted => {}
         },
     }
     Ok(None)
 }
 
-/// Performs the TLS handshake on an incoming cluster connection, and reads the peer's first message. If that is a
-/// [`Hello::Member`], its node id has been verified against the peer's certificate.
-pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<(Stream, Hello)> {
-    let mut stream = shared.tls.1.accept(socket).await?;
-    let hello = wire::receive(&mut stream, GREETING_BYTES_MAX).await?;
-    if let Hello::Member { node, .. } = hello {
-        let certificate = stream
-            .get_ref()
-            .1
-            .peer_certificates()
-            .and_then(<[_]>::first);
-        if node == 0 || !certificate.is_some_and(|shown| shared.identity.is_of(shown, node)) {
-            return Err(invalid(format!(
-                "the peer's certificate does not belong to node {node}"
-            )));
-        }
-    }
-    Ok((stream.into(), hello))
+/// An incoming connection after its TLS handshake and its first message.
+pub struct Greeted {
+    pub stream: Stream,
+    hello: Hello,
+    /// With [`Hello::Member`]: the peer's certificate, which names that node. [`Trust::accepts`] must agree.
+    pub credential: Option<Credential>,
 }
 
-async fn serve(
+/// Performs the TLS handshake on an incoming cluster connection, with the generation of keys that the peer asks for.
+pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<Greeted> {
+    let handshake = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
+    let asked = (handshake.client_hello().alpn()).and_then(|mut all| all.find_map(generation_of));
+    let trust = shared.trust();
+    let generation = match asked {
+        Some(ANY_GENERATION) => trust.keyring.generation,
+        asked => asked.unwrap_or(FIRST_GENERATION),
+    };
+    let tls = trust.tls.iter().find(|tls| tls.generation == generation);
+    let tls = tls.ok_or_else(|| invalid(format!("this node lacks key generation {generation}")))?;
+    let mut stream = handshake.into_stream(tls.server.clone()).await?;
+    let hello = wire::receive(&mut stream, GREETING_BYTES_MAX).await?;
+    let mut credential = None;
+    if let Hello::Member { node, .. } = hello {
+        let shown = stream.get_ref().1.peer_certificates();
+        let shown = shown.and_then(<[_]>::first);
+        let shown = shown.filter(|shown| node != 0 && trust.keyring.newest.is_of(shown, node));
+        credential = Some(Credential {
+            node,
+            generation,
+            fingerprint: fingerprint(shown.ok_or_else(|| not_of(node))?),
+        });
+    }
+    Ok(Greeted {
+        stream: stream.into(),
+        hello,
+        credential,
+    })
+}
+
+fn not_of(node: NodeId) -> io::Error {
+    invalid(format!(
+        "the peer's certificate does not belong to node {node}"
+    ))
+}
+
+async fn serve(shared: &Arc<Shared>, greeted: Greeted, version: u16) -> io::Result<()> {
+    let mut stream = greeted.stream;
+    let is_replica = matches!(greeted.hello, Hello::JoinAsReplica { .. });
+    match greeted.hello {
+        Hello::Member { address, .. } => {
+            let credential = greeted.credential.expect("a member has a certificate");
+            serve_member(shared, stream, &credential, address, version).await
+        }
+        Hello::Join { secret, address } | Hello::JoinAsReplica { secret, address } => {
+            let response = admit(shared, &secret, address, version, is_replica).await?;
+            wire::send(&mut stream, &response).await
+        }
+    }
+}
+
+/// Answers the requests of a member, until it is removed or its certificate is retired.
+async fn serve_member(
     shared: &Arc<Shared>,
     mut stream: Stream,
-    hello: Hello,
+    credential: &Credential,
+    address: Option<String>,
     version: u16,
 ) -> io::Result<()> {
-    let is_replica = matches!(hello, Hello::JoinAsReplica { .. });
-    let (node, address) = match hello {
-        Hello::Member { node, address } => (node, address),
-        Hello::Join { secret, address } | Hello::JoinAsReplica { secret, address } => {
-            let response = if shared.identity.admits(&secret) {
-                admit(shared, address, version, is_replica).await?
-            } else {
-                Response::Refused("the join token is wrong".to_owned())
-            };
-            return wire::send(&mut stream, &response).await;
-        }
-    };
-    if address.is_some() && node != shared.id() && !shared.committed.borrow().is_removed(node) {
-        lock(&shared.peers).entry(node).or_default().address = address;
+    let (node, mut trust) = (credential.node, shared.trust.subscribe());
+    let is_removed = || shared.committed.borrow().is_removed(node);
+    if is_removed() {
+        // The reason is all that it gets.
+        within(
+            CONNECT_MAX,
+            wire::receive::<Request>(&mut stream, GREETING_BYTES_MAX),
+        )
+        .await?;
+        return within(CONNECT_MAX, wire::send(&mut stream, &Response::Removed)).await;
     }
+    let is_revoked = |trust: &Arc<Trust>| is_removed() || !trust.keeps(credential, Instant::now());
+    if version < ANCESTRY && !is_revoked(&shared.trust()) {
+        shared.note_address(node, address.clone());
+    }
+    let mut process = None;
     loop {
-        let request = within(IDLE_MAX, wire::receive(&mut stream, MESSAGE_BYTES_MAX)).await?;
-        let is_removed = shared.committed.borrow().is_removed(node);
-        let response = if is_removed {
-            Response::Removed
-        } else {
-            answer(shared, &mut stream, request).await?
+        let revoked = async { trust.wait_for(&is_revoked).await.is_ok() };
+        let request = tokio::select! {
+            biased;
+            _ = revoked => return Err(not_of(node)),
+            request = wire::receive_steadily(&mut stream, IDLE_MAX, version >= RECEIPTS) => request?,
+        };
+        let response = match request {
+            _ if is_removed() => Response::Removed,
+            _ if is_revoked(&shared.trust()) => return Err(not_of(node)),
+            Request::Meet(card) => {
+                process = Some(card.process);
+                shared.meet(node, address.clone(), *card).await
+            }
+            _ if process.is_some() && process != shared.process_of(node) => {
+                return Err(invalid(format!("another process runs node {node}")));
+            }
+            request => answer(shared, node, &mut stream, request).await?,
         };
         within(IDLE_MAX, wire::send(&mut stream, &response)).await?;
     }
 }
 
+/// Returns the answer to a leader or a candidate that this node must not follow (R9).
+async fn refusal(shared: &Shared, request: &Request) -> Option<Response> {
+    let (vote, previous, entries) = match request {
+        Request::Append(r) => (r.vote, r.prev_log_id, &r.entries[..]),
+        Request::Snapshot(r) => (r.vote, r.position.log_id, &[][..]),
+        Request::Vote(r) | Request::PreVote(r) => {
+            let refusal = shared.ancestry.may_elect(r.vote.leader_id, r.last_log_id);
+            return refusal.err().map(|refusal| match refusal.vote() {
+                Some(later) => Response::Vote(VoteResponse::new(later, None, false)),
+                None => Response::Refused(OUTDATED.to_owned()),
+            });
+        }
+        _ => return None,
+    };
+    if let Err(refusal) = shared.ancestry.may_follow(vote.leader_id) {
+        return Some(match (refusal.vote(), request) {
+            (Some(later), Request::Append(_)) => {
+                Response::Append(AppendEntriesResponse::HigherVote(later))
+            }
+            _ => Response::Refused(OUTDATED.to_owned()),
+        });
+    }
+    let checked = shared.check_history(vote.leader_id, previous, entries);
+    checked.await.err().map(Response::Refused)
+}
+
 async fn answer(
     shared: &Arc<Shared>,
+    from: NodeId,
     stream: &mut Stream,
     request: Request,
 ) -> io::Result<Response> {
@@ -150,11 +239,14 @@ async fn answer(
             shared.id()
         )));
     }
+    if let Some(refusal) = refusal(shared, &request).await {
+        return Ok(refusal);
+    }
     Ok(match request {
         Request::Append(r) => Response::Append(raft.append_entries(r).await.map_err(E::other)?),
         // Before its restart this node may have extended a leader's lease, which openraft has forgotten.
         Request::Vote(r) | Request::PreVote(r)
-            if shared.started.elapsed() < LEASE && !r.leadership_transfer =>
+            if shared.profile.started.elapsed() < LEASE && !r.leadership_transfer =>
         {
             Response::Refused("the node has just started".to_owned())
         }
@@ -171,10 +263,22 @@ async fn answer(
         Request::Status => Response::Status(shared.status()),
         Request::ReadPoint => read_point(shared).await,
         Request::Digests(index) => check::digests(shared, index).await,
-        Request::Nodes => Response::Nodes(shared.members()),
+        Request::Nodes => {
+            let mut members = shared.members();
+            // Only the Raft log carries new keys.
+            members.iter_mut().for_each(|m| m.record.offers.clear());
+            Response::Nodes(members)
+        }
         Request::Remove(node) => remove(shared, node).await,
         Request::Transfer(node) => transfer(shared, node).await,
         Request::SetPassword(password) => set_password(shared, password).await,
+        Request::Meet(_) => unreachable!("the caller answers it"),
+        Request::Process => Response::Process(shared.profile.process),
+        Request::Relayed(counts) => {
+            shared.tunnels.expect(from, &counts);
+            Response::Done
+        }
+        Request::RotateKeys => rotation::rotate(shared).await?,
     })
 }
 
@@ -206,14 +310,25 @@ async fn read_point(shared: &Shared) -> Response {
 /// `supported` is the highest cluster version that both nodes support.
 async fn admit(
     shared: &Shared,
+    secret: &[u8; 16],
     address: String,
     supported: u16,
     is_replica: bool,
 ) -> io::Result<Response> {
+    let is_admitted = |trust: &Trust| trust.keyring.newest.admits(secret);
+    let wrong = || Ok(Response::Refused("the join token is wrong".to_owned()));
+    if !is_admitted(&shared.trust()) {
+        return wrong();
+    }
     let _alone = shared.changing.lock().await;
-    let members = shared.members();
-    if shared.leading().is_none() {
+    let (members, trust) = (shared.members(), shared.trust());
+    let logged = shared.metrics(|metrics| metrics.membership_config.clone());
+    // The keys may have been replaced meanwhile.
+    if shared.leading().is_none() || trust.keyring.generation < newest_in(&logged) {
         return Ok(ask_leader(shared));
+    }
+    if !is_admitted(&trust) {
+        return wrong();
     }
     if members.len() >= NODES_MAX {
         let why = format!("a cluster has at most {NODES_MAX} nodes");
@@ -233,11 +348,17 @@ async fn admit(
     }
     let last = shared.committed.borrow().last_node;
     let node = members.iter().fold(last, |last, m| last.max(m.id)) + 1;
-    let record = NodeRecord {
+    let keyring = trust.keyring.issue(node)?;
+    let mut record = NodeRecord {
         address: address.clone(),
         version,
         is_replica,
+        ..NodeRecord::default()
     };
+    if version >= KEY_ROTATION {
+        record.certificates = keyring.fingerprints();
+        record.offers = members[0].record.offers.clone();
+    }
     let added = shared.raft().add_learner(node, record, false);
     if added.await.is_err() {
         return Ok(ask_leader(shared));
@@ -247,7 +368,11 @@ async fn admit(
     } else {
         tracing::info!(node, address, "a node has joined as a learner");
     }
-    Ok(Response::Joined(Box::new(shared.identity.issue(node)?)))
+    Ok(if version >= KEY_ROTATION {
+        Response::JoinedWithKeyring(Box::new(keyring))
+    } else {
+        Response::Joined(Box::new(keyring.newest))
+    })
 }
 
 /// The refusal of a read replica by a cluster whose active version is too low.

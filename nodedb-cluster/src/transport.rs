@@ -2,7 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -10,21 +10,25 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
-use openraft::{RaftNetworkFactory, RaftNetworkV2};
+use openraft::{EntryPayload, RaftNetworkFactory, RaftNetworkV2};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::ancestry::OUTDATED;
+use crate::link::{Body, Command};
 use crate::machine::Snapshot;
 use crate::pool::Pool;
 use crate::shared::Shared;
 use crate::snapshot;
-use crate::types::{NodeId, Position, Types, Vote, lock};
+use crate::types::{Entry, LeaderId, NodeId, Position, Types, Vote, lock};
 use crate::version::NodeRecord;
 use crate::wire::{self, Purpose, Request, Response, within};
 
 /// The time for an answer. After that the connection is given up: TCP would take long to recover from a partition.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// The timeout for the answer to a request that appends entries, which the other node must sync to disk.
+/// The longest silence after a request that appends entries, which the other node must receive and sync to disk.
 const APPEND_MAX: Duration = Duration::from_secs(5);
+/// An entry with more bytes of records may not fit into one packet.
+const SMALL_ENTRY_BYTES: usize = 1 << 10;
 
 type Call = (Request, oneshot::Sender<io::Result<Response>>);
 
@@ -62,11 +66,61 @@ impl Client {
         answered.await.map_err(io::Error::other)?
     }
 
-    async fn ask_vote(&self, request: Request) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        match self.ask(request).await.map_err(unreachable)? {
-            Response::Vote(response) => Ok(response),
-            other => Err(unreachable(other.unexpected()).into()),
+    /// Takes the large entries of earlier leaders out of a request, if the follower has them.
+    ///
+    /// A new leader finds the end of a follower's log by sending entries from the middle of its own. On links that drop
+    /// large packets it would never get as far as a small write.
+    async fn trim(&self, request: &mut AppendEntriesRequest<Types>) -> io::Result<()> {
+        let is_earlier = |entry: &Entry| entry.log_id.leader_id != request.vote.leader_id;
+        let entries = &request.entries;
+        let Some(at) = entries.iter().rposition(|e| is_earlier(e) && is_large(e)) else {
+            return Ok(());
+        };
+        let prev_log_id = Some(entries[at].log_id);
+        let question = Request::Append(AppendEntriesRequest {
+            vote: request.vote,
+            prev_log_id,
+            entries: Vec::new(),
+            leader_commit: None,
+        });
+        if matches!(self.ask(question).await?, Response::Append(answer) if answer.is_success()) {
+            request.prev_log_id = prev_log_id;
+            request.entries.drain(..=at);
         }
+        Ok(())
+    }
+
+    /// Asks for a vote for this node as the leader `own`.
+    async fn ask_vote(
+        &self,
+        own: LeaderId,
+        request: Request,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        let response = match self.ask(request).await.map_err(unreachable)? {
+            Response::Vote(response) => response,
+            other => return Err(unreachable(other.unexpected()).into()),
+        };
+        // This node votes for itself, and may have learned just now that it must not.
+        match self
+            .shared
+            .ancestry
+            .may_stand(own)
+            .map_err(|why| why.vote())
+        {
+            Ok(()) => Ok(response),
+            Err(Some(later)) => Ok(VoteResponse::new(later, None, false)),
+            Err(None) => Err(unreachable(io::Error::other(OUTDATED)).into()),
+        }
+    }
+}
+
+fn is_large(entry: &Entry) -> bool {
+    match &entry.payload {
+        EntryPayload::Normal(Command::Step {
+            body: Body::Records(records) | Body::Compressed(records),
+            ..
+        }) => records.0.len() > SMALL_ENTRY_BYTES,
+        _ => false,
     }
 }
 
@@ -80,25 +134,38 @@ fn with_pool<T>(shared: &Shared, node: NodeId, work: impl FnOnce(&mut Pool) -> T
 
 /// Opens one more connection to a node if its pool has too few.
 pub async fn open_spare(shared: Arc<Shared>, node: NodeId) {
-    if with_pool(&shared, node, |pool| pool.needs_spare())
-        && let Ok(stream) = shared.connect(node, Purpose::Requests).await
+    let oldest = shared.trust().oldest_generation();
+    if with_pool(&shared, node, |pool| pool.needs_spare(oldest))
+        && let Ok(connection) = shared.open(node, Purpose::Requests).await
     {
-        with_pool(&shared, node, |pool| pool.put(stream));
+        with_pool(&shared, node, |pool| pool.put(connection));
     }
 }
 
 async fn call(shared: &Shared, target: NodeId, request: &Request) -> io::Result<Response> {
-    let mut stream = match with_pool(shared, target, Pool::take) {
-        Some(stream) => stream,
-        None => shared.connect(target, Purpose::Requests).await?,
+    let (trust, now) = (shared.trust(), Instant::now());
+    let idle = with_pool(shared, target, |pool| {
+        std::iter::from_fn(|| pool.take()).find(|idle| trust.keeps(&idle.credential, now))
+    });
+    let mut connection = match idle {
+        Some(connection) => connection,
+        None => shared.open(target, Purpose::Requests).await?,
     };
-    let most = match request {
-        Request::Append(append) if !append.entries.is_empty() => APPEND_MAX,
-        _ => ANSWER_MAX,
+    let (stream, stall) = (&mut connection.stream, &shared.progress.stall);
+    let response = match request {
+        Request::Append(append) if !append.entries.is_empty() => {
+            let first = append.entries[0].log_id.index;
+            let received = |bytes| lock(stall).note_receipt(target, first, bytes, Instant::now());
+            let response = wire::ask_steadily(stream, request, APPEND_MAX, received).await;
+            if matches!(&response, Ok(Response::Append(answer)) if answer.is_success()) {
+                lock(stall).note_progress(target, Instant::now());
+            }
+            response
+        }
+        _ => within(ANSWER_MAX, wire::ask(stream, request)).await,
     };
-    let response = within(most, wire::ask(&mut stream, request)).await;
     with_pool(shared, target, |pool| match response {
-        Ok(_) => pool.put(stream),
+        Ok(_) => pool.put(connection),
         // A restart of the node or a partition breaks the idle connections too.
         Err(_) => pool.clear(),
     });
@@ -124,13 +191,18 @@ impl RaftNetworkV2<Types> for Client {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        mut request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
         if !request.entries.is_empty() && self.shared.snapshots.holds.is_abandoned(self.target) {
             // openraft keeps the entries of a stream that has not failed.
             return Err(unreachable(io::ErrorKind::StorageFull.into()).into());
         }
+        if self.shared.has_resigned() {
+            // The others elect a leader only when they hear nothing from this one.
+            return Err(unreachable(io::ErrorKind::NotConnected.into()).into());
+        }
+        self.trim(&mut request).await.map_err(unreachable)?;
         let response = self.ask(Request::Append(request)).await;
         match response.map_err(unreachable)? {
             Response::Append(response) => Ok(response),
@@ -143,7 +215,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(Request::Vote(request)).await
+        self.ask_vote(request.vote.leader_id, Request::Vote(request))
+            .await
     }
 
     async fn pre_vote(
@@ -151,7 +224,8 @@ impl RaftNetworkV2<Types> for Client {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask_vote(Request::PreVote(request)).await
+        self.ask_vote(request.vote.leader_id, Request::PreVote(request))
+            .await
     }
 
     async fn transfer_leader(

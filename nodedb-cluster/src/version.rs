@@ -11,6 +11,9 @@
 //! [`NodeRecord`] and [`Release`] are encoded as text: a value, and then attributes such as `version=4`, separated by
 //! spaces. A reader skips unknown attributes, so every release can read the versions of every other.
 
+use std::collections::BTreeMap;
+use std::fmt;
+
 use nodedb_types::{Failure, SqlState};
 use serde::{Deserialize, Serialize};
 
@@ -19,12 +22,32 @@ pub(crate) const FIRST: u16 = 3;
 /// The lowest cluster version that this program supports.
 pub const OLDEST: u16 = 3;
 /// The highest cluster version that this program supports.
-pub const NEWEST: u16 = 5;
+pub const NEWEST: u16 = 6;
 
 /// The version that introduced Raft entries with compressed WAL records.
 pub(crate) const COMPRESSED_ENTRIES: u16 = 4;
 /// The version that introduced read replicas. An older leader would make them voters.
 pub(crate) const READ_REPLICAS: u16 = 4;
+/// The version that introduced the meetings in which nodes compare their pasts.
+pub(crate) const ANCESTRY: u16 = 6;
+/// The version that introduced receipts for slow requests and for the bytes of relayed clients.
+pub(crate) const RECEIPTS: u16 = 6;
+/// The version that introduced generations of keys.
+pub(crate) const KEY_ROTATION: u16 = 6;
+
+/// The number of a set of a cluster's keys. Each rotation raises it.
+pub type Generation = u32;
+
+/// The authority and the join secret of a new generation of keys, as text.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Offer(pub(crate) String);
+
+impl fmt::Debug for Offer {
+    /// openraft logs memberships, and this is a secret.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("(hidden)")
+    }
+}
 
 /// What the membership in the Raft log stores about one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +59,17 @@ pub struct NodeRecord {
     pub version: u16,
     /// Whether the node is a read replica, which never becomes a voter.
     pub is_replica: bool,
+    /// The fingerprint of the node's certificate in each generation of keys that is in use.
+    pub certificates: BTreeMap<Generation, String>,
+    /// The generations that some member has not taken yet. They are equal in all records of a membership.
+    pub offers: BTreeMap<Generation, Offer>,
+}
+
+impl NodeRecord {
+    /// The newest generation of keys that the node has confirmed.
+    pub fn key_generation(&self) -> Option<Generation> {
+        self.certificates.keys().next_back().copied()
+    }
 }
 
 impl Default for NodeRecord {
@@ -50,6 +84,8 @@ impl From<String> for NodeRecord {
             address: value(&text),
             version: attribute(&text, "version").unwrap_or(FIRST),
             is_replica: attribute(&text, "replica") == Some(1),
+            certificates: by_generation(&text, "certificate.", str::to_owned),
+            offers: by_generation(&text, "offer.", |offer| Offer(offer.to_owned())),
         }
     }
 }
@@ -57,10 +93,17 @@ impl From<String> for NodeRecord {
 impl From<NodeRecord> for String {
     fn from(node: NodeRecord) -> String {
         let replica = if node.is_replica { " replica=1" } else { "" };
-        match node.version {
+        let mut text = match node.version {
             FIRST => node.address,
             version => format!("{} version={version}{replica}", node.address),
+        };
+        for (generation, fingerprint) in node.certificates {
+            text += &format!(" certificate.{generation}={fingerprint}");
         }
+        for (generation, Offer(offer)) in node.offers {
+            text += &format!(" offer.{generation}={offer}");
+        }
+        text
     }
 }
 
@@ -101,6 +144,15 @@ fn attribute(text: &str, name: &str) -> Option<u16> {
     pairs.find(|(known, _)| *known == name)?.1.parse().ok()
 }
 
+/// Reads the attributes whose name is `prefix` and a generation.
+fn by_generation<T>(text: &str, prefix: &str, read: fn(&str) -> T) -> BTreeMap<Generation, T> {
+    let one = |attribute: &str| {
+        let (generation, value) = attribute.strip_prefix(prefix)?.split_once('=')?;
+        Some((generation.parse::<Generation>().ok()?, read(value)))
+    };
+    text.split(' ').skip(1).filter_map(one).collect()
+}
+
 /// The failure (55N01) of a node whose highest version `max` is below the cluster's `active` version.
 pub(crate) fn too_old(active: u16, max: u16) -> Failure {
     let message = format!(
@@ -116,7 +168,8 @@ mod tests {
 
     #[test]
     fn texts_of_older_and_newer_releases_are_read() {
-        for text in ["", "a:1", " version=4", "[::1]:1 version=4 replica=1"] {
+        let keys = "a:1 version=6 certificate.1=a certificate.2=b offer.2=c";
+        for text in ["", "a:1", " version=4", "[::1]:1 version=4 replica=1", keys] {
             assert_eq!(String::from(NodeRecord::from(text.to_owned())), text);
         }
         let versions = |text: &str| {

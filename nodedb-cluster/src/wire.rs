@@ -1,7 +1,8 @@
 //! The messages between nodes, and the connection that carries them. `docs/format/raft.md` has the bytes.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
@@ -14,10 +15,12 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, TlsStream};
 
+use crate::ancestry::Testimony;
 use crate::identity::Identity;
+use crate::keyring::Keyring;
 use crate::link::Blob;
 use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
-use crate::version::{NodeRecord, OLDEST, Release};
+use crate::version::{Generation, NodeRecord, OLDEST, Release};
 
 const MAGIC: [u8; 4] = *b"NDBC";
 /// The Raft group. All shards belong to one.
@@ -28,6 +31,10 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 pub const GREETING_BYTES_MAX: usize = 4 << 10;
 /// The timeout for opening a connection, including its handshake.
 pub const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// While a request keeps arriving, its receiver sends a receipt this often.
+const RECEIPT_EVERY: Duration = Duration::from_millis(500);
+/// [`send_steadily`] gives each part of this size its own time.
+const PART_BYTES: usize = 64 << 10;
 
 pub type Stream = TlsStream<TcpStream>;
 
@@ -107,6 +114,26 @@ pub struct Status {
     pub release: Release,
 }
 
+/// What two nodes tell each other when they meet. It needs cluster version 6.
+#[derive(Serialize, Deserialize)]
+pub struct Card {
+    /// A random id of the sender's process.
+    pub process: u64,
+    pub testimony: Testimony,
+    /// The fingerprint of the sender's certificate in each generation of keys that it has stored.
+    pub certificates: BTreeMap<Generation, String>,
+}
+
+/// The result of a replacement of the cluster's keys.
+#[derive(Serialize, Deserialize)]
+pub struct Rotation {
+    pub generation: Generation,
+    /// The members that have not taken the new keys yet.
+    pub waiting: Vec<NodeId>,
+    /// The new join token.
+    pub token: String,
+}
+
 /// A summary of one table's rows in one shard, which `CHECK CLUSTER` compares between nodes. The fields are the shard
 /// id, the table id, the shard's LSN, the row count and the hash of the rows.
 pub type TableDigest = (u16, u32, u64, u64, u64);
@@ -135,6 +162,13 @@ pub enum Request {
     Transfer(Option<NodeId>),
     /// Asks to change the superuser's password to the given string.
     SetPassword(String),
+    /// This request and the following ones need cluster version 6.
+    Meet(Box<Card>),
+    /// Asks for the id of the receiver's process.
+    Process,
+    /// Tells how many bytes the sender has written to the connections of relayed clients, each with its id.
+    Relayed(Vec<(u64, u64)>),
+    RotateKeys,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -161,6 +195,15 @@ pub enum Response {
     Refused(String),
     /// The node that sent the request has been removed from the cluster.
     Removed,
+    /// This response and the following ones need cluster version 6.
+    Met(Box<Card>),
+    Process(u64),
+    /// Another process of the node that sent the request runs at this address.
+    Duplicate(String),
+    /// A receipt for so many bytes of a request. The response follows.
+    Receiving(u32),
+    Rotated(Rotation),
+    JoinedWithKeyring(Box<Keyring>),
 }
 
 /// A cluster member, as another node sees it.
@@ -259,30 +302,99 @@ pub async fn send<T: Serialize>(
     stream: &mut (impl AsyncWrite + Unpin),
     message: &T,
 ) -> io::Result<()> {
+    stream.write_all(&framed(message)?).await?;
+    stream.flush().await
+}
+
+fn framed<T: Serialize>(message: &T) -> io::Result<Vec<u8>> {
     let mut bytes = encode(message, vec![0; 4]);
     let length = u32::try_from(bytes.len() - 4).map_err(invalid)?;
     bytes[..4].copy_from_slice(&length.to_le_bytes());
-    stream.write_all(&bytes).await?;
-    stream.flush().await
+    Ok(bytes)
+}
+
+/// Sends a message, however long that takes. Fails with `TimedOut` if the connection takes nothing for `silence_max`.
+pub async fn send_steadily<T: Serialize>(
+    stream: &mut Stream,
+    message: &T,
+    silence_max: Duration,
+) -> io::Result<()> {
+    for part in framed(message)?.chunks(PART_BYTES) {
+        within(silence_max, stream.write_all(part)).await?;
+    }
+    within(silence_max, stream.flush()).await
+}
+
+fn buffer(length: u32, bytes_max: usize) -> io::Result<Vec<u8>> {
+    if length as usize > bytes_max {
+        return Err(invalid(format!("a message of {length} bytes is too long")));
+    }
+    Ok(vec![0; length as usize])
 }
 
 pub async fn receive<T: DeserializeOwned>(
     stream: &mut (impl AsyncRead + Unpin),
     bytes_max: usize,
 ) -> io::Result<T> {
-    let length = stream.read_u32_le().await? as usize;
-    if length > bytes_max {
-        return Err(invalid(format!("a message of {length} bytes is too long")));
-    }
-    let mut bytes = vec![0; length];
+    let mut bytes = buffer(stream.read_u32_le().await?, bytes_max)?;
     stream.read_exact(&mut bytes).await?;
+    decode(&bytes)
+}
+
+/// Receives a message, however long that takes. Fails with `TimedOut` if nothing arrives for `silence_max`. With
+/// `sends_receipts` it tells the sender of a slow message how much has arrived, which the sender's socket does not show.
+pub async fn receive_steadily<T: DeserializeOwned>(
+    stream: &mut Stream,
+    silence_max: Duration,
+    sends_receipts: bool,
+) -> io::Result<T> {
+    let length = within(silence_max, stream.read_u32_le()).await?;
+    let mut bytes = buffer(length, MESSAGE_BYTES_MAX)?;
+    let (mut filled, mut told) = (0, Instant::now());
+    while filled < bytes.len() {
+        filled += match within(silence_max, stream.read(&mut bytes[filled..])).await? {
+            0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+            read => read,
+        };
+        if sends_receipts && told.elapsed() >= RECEIPT_EVERY {
+            let receipt = Response::Receiving(filled as u32);
+            within(silence_max, send(stream, &receipt)).await?;
+            told = Instant::now();
+        }
+    }
     decode(&bytes)
 }
 
 /// Sends a request and reads its response.
 pub async fn ask(stream: &mut Stream, request: &Request) -> io::Result<Response> {
     send(stream, request).await?;
-    receive(stream, MESSAGE_BYTES_MAX).await
+    loop {
+        match receive(stream, MESSAGE_BYTES_MAX).await? {
+            Response::Receiving(_) => {}
+            response => return Ok(response),
+        }
+    }
+}
+
+/// Sends a large request and reads its response. Fails with `TimedOut` after `silence_max` without a receipt. `received`
+/// gets the bytes of each receipt.
+pub async fn ask_steadily(
+    stream: &mut Stream,
+    request: &Request,
+    silence_max: Duration,
+    mut received: impl FnMut(u32),
+) -> io::Result<Response> {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    let answer = async {
+        loop {
+            match within(silence_max, receive(&mut reader, MESSAGE_BYTES_MAX)).await? {
+                Response::Receiving(bytes) => received(bytes),
+                response => return io::Result::Ok(response),
+            }
+        }
+    };
+    let ((), response) = tokio::try_join!(send(&mut writer, request), answer)?;
+    Ok(response)
 }
 
 impl Response {

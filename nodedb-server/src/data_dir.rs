@@ -280,7 +280,13 @@ fn refuse_foreign(path: &Path) -> Result<()> {
         return Ok(());
     }
     // What an interrupted first start leaves.
-    let own = ["lock", "manifest.new", "spill", nodedb_cluster::FOLDER];
+    let own = [
+        "lock",
+        "manifest.new",
+        "spill",
+        nodedb_cluster::FOLDER,
+        nodedb_cluster::LOG_END_FILE,
+    ];
     let entries = fs::read_dir(path).map_err(|e| io("cannot read", path, &e))?;
     for entry in entries {
         let entry = entry.map_err(|e| io("cannot read", path, &e))?;

@@ -13,7 +13,7 @@ import time
 import psycopg
 
 from .machines import stopped_thread
-from .nodes import PATIENCE_S
+from .nodes import PATIENCE_S, Stuck
 
 LEASE_S = 1.0
 YEAR_S = 365 * 86400
@@ -209,6 +209,20 @@ class Faults:
             node.start()
         self.progress()
 
+    @fault(1, "network")
+    def hung_core(self):
+        """A core of the leader stops for good, while its heartbeats go on."""
+        self.cluster.settle()
+        leader = self.cluster.leader()
+        others = self.cluster.others(leader)
+        with stopped_thread(leader.pid, "ndb-core-0"):
+            try:
+                self.cluster.wait("another leader", lambda: any(n.get("/readyz") == "ready: leader" for n in others))
+            except Stuck as error:
+                self.cluster.problem(str(error))
+            leader.signal(signal.SIGKILL)
+        leader.kill()
+
     @contextlib.contextmanager
     def paused(self, *nodes):
         self.note(f"SIGSTOP {list(nodes)}")
@@ -232,6 +246,26 @@ class Faults:
         self.note(f"{self.any} moves to {self.any.host}")
         self.any.start()
         self.cluster.settle()
+
+    @fault(1)
+    def rotate_keys(self):
+        """Nodes are killed while the keys are replaced. The next rotation gives the token."""
+        self.cluster.settle()
+        marks = {node: os.path.getsize(node.log) for node in self.cluster.nodes}
+        asking = threading.Thread(target=self.admin, args=[self.follower, "rotate-keys"])
+        asking.start()
+        has_begun = lambda: any("new keys" in node.output(mark) for node, mark in marks.items())
+        self.cluster.wait("the rotation to begin", lambda: has_begun() or not asking.is_alive(), 0.005)
+        self.sleep(0, self.rng.choice([0, 1]))
+        victims = self.in_turn(self.cluster.nodes, [self.leader], [self.follower])
+        self.kill(*victims)
+        for node in victims:
+            node.start()
+        asking.join()
+        self.cluster.settle()
+        self.cluster.token = self.cluster.wait(
+            "new keys", lambda: self.admin(self.any, "rotate-keys").stdout.strip(), 1
+        )
 
     @fault(1)
     def wipe(self):
@@ -381,9 +415,11 @@ class Faults:
         self.cluster.settle()
         self.kill(node)
         segments = sorted(glob.glob(f"{node.data_dir}/raft/log-*"))
-        others = sorted(
-            path for path in glob.glob(f"{node.data_dir}/raft/*") if path not in segments and os.path.isfile(path)
-        )
+        # A kill may leave an empty file that was about to replace another.
+        files = [
+            path for path in glob.glob(f"{node.data_dir}/raft/*") if os.path.isfile(path) and os.path.getsize(path)
+        ]
+        others = sorted(set(files) - set(segments))
         path = self.in_turn(segments[-1], self.rng.choice(segments), segments[-1], self.rng.choice(others))
         self.spoil(path, self.rng.randrange, is_cut=self.in_turn(False, False, True, False, True))
         if self.refuses_to_start(node):

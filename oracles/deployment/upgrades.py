@@ -1,4 +1,4 @@
-"""Three nodes go from cluster version 3 to 4 under load, one at a time, and lose no commit."""
+"""Three nodes go from cluster version 3 to the newest under load, one at a time, and lose no commit."""
 
 import itertools
 import struct
@@ -48,8 +48,8 @@ class Load:
         same(self.errors, [])
 
 
-def new_records(node):
-    """The sizes of the records in a node's Raft log that need cluster version 4. See docs/format/raft.md."""
+def new_records(node, newest=6):
+    """The sizes of the records in a node's Raft log that need cluster version 4 to `newest`. See docs/format/raft.md."""
     sizes = []
     for segment in Path(node.data_dir, "raft").glob("log-*"):
         try:
@@ -58,7 +58,7 @@ def new_records(node):
             continue
         while data[at : at + 4] == b"NDBR":
             version, _, size = struct.unpack_from("<HHI", data, at + 8)
-            sizes += [size] * (version > 1)
+            sizes += [size] * (4 <= version + 2 <= newest)
             at += size
     return sizes
 
@@ -107,14 +107,14 @@ def check(site):
     lead(second)
     eventually(second, "GRANT pg_run_redis_scripts TO nodedb", [])
     uses = "GRANT pg_monitor TO nodedb", "CREATE USER u IN ROLE pg_monitor", "CREATE SCHEMA s AUTHORIZATION pg_monitor"
-    for statement in (*uses, "ALTER ROLE nodedb BUDGET (sessions = 1)"):
+    for statement in (*uses, "ALTER ROLE nodedb BUDGET (sessions = 1)", "ROTATE CLUSTER KEYS"):
         try:
             sql(second, statement)
         except psycopg.errors.ObjectNotInPrerequisiteState:
             continue
         raise AssertionError(f"{statement} has run at cluster version 3")
     versions = "SELECT active_version, max_version FROM ndb_nodes ORDER BY id"
-    eventually(second, versions, [(3, 3), (3, 5), (3, 5)])
+    eventually(second, versions, [(3, 3), (3, 6), (3, 6)])
     site.refused("needs cluster version 4", "serve", "--data-dir", "early", "--no-vote", *site.joining(second))
     check_nothing_is_erased(second)
     # An absent node holds the version back too.
@@ -125,15 +125,18 @@ def check(site):
     same([new_records(node) for node in nodes], [[], [], []])
 
     start(first, True)
-    eventually(first, versions, [(5, 5)] * 3)
+    eventually(first, versions, [(6, 6)] * 3)
     eventually(first, uses[0], [])
-    # Memberships and marks are smaller.
-    until("compressed entries", lambda: all(max(new_records(node), default=0) > 1000 for node in nodes))
+    # Memberships and marks need the active version.
+    until("compressed entries", lambda: all(max(new_records(node, 4), default=0) > 1000 for node in nodes))
     victim = leader(nodes)
     victim.kill()
     same(site.refused("version", "serve", "--data-dir", victim.data_dir, "--cluster-port", "0", **old).returncode, 4)
     start(victim, True)
-    site.refused("cluster version 5 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
+    site.refused("cluster version 6 is active", "serve", "--data-dir", "late", *site.joining(first), **old)
+    eventually(first, "SELECT key_generation FROM ndb_nodes", [(1,)] * 3)
+    site.ndb("cluster", "rotate-keys", "--data-dir", first.data_dir)
+    load.advance(commits)
     load.stop()
 
     for node in nodes:

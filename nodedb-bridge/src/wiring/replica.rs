@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 use bytes::Bytes;
-use nodedb_types::limits::REPLICA_RING;
+use nodedb_types::limits::{REPLICA_RING, SHARDS_MAX};
 use nodedb_types::{CollectionId, CommitTs, Lsn, ShardId};
 
 use crate::clock::TimeSource;
@@ -60,7 +60,7 @@ pub struct Digest {
     pub hash: u64,
 }
 
-/// The replication progress that one core publishes. Only that core writes it.
+/// The replication progress that one core publishes. Only that core writes it, except for a probe.
 #[derive(Debug)]
 pub struct CoreProgress {
     /// The index of the last Raft entry that the core has made durable in its WAL and applied.
@@ -71,10 +71,22 @@ pub struct CoreProgress {
     pub needed_from: AtomicU64,
     /// The time at which the running WAL flush began, in monotonic nanoseconds. It is 0 if no flush is running.
     pub flushing_since_ns: AtomicU64,
+    /// The time of the oldest [probe](Replica::probe) that the core has not answered, or 0.
+    probed_ns: AtomicU64,
     pub is_disk_full: AtomicBool,
     /// Whether the core accepts writes because its node is the leader. It is set after the core has resolved the
     /// transactions that earlier leaders left open.
     pub is_promoted: AtomicBool,
+}
+
+impl CoreProgress {
+    /// Shows that the core is running. It is called in each turn.
+    #[inline]
+    pub fn answer_probe(&self) {
+        if self.probed_ns.load(Ordering::Relaxed) != 0 {
+            self.probed_ns.store(0, Ordering::Relaxed);
+        }
+    }
 }
 
 /// System collections whose changes a follower notes.
@@ -91,6 +103,8 @@ pub struct Replica {
     active_version: AtomicU16,
     /// By system collection: the newest commit that a follower has applied to it.
     changed: [AtomicU64; NOTED_COLLECTIONS],
+    /// By shard: the LSN of the last record that is durable on this node.
+    durable_lsns: [AtomicU64; SHARDS_MAX as usize],
 }
 
 impl Replica {
@@ -131,6 +145,47 @@ impl Replica {
     pub fn is_promoted(&self) -> bool {
         let is_promoted = |core: &CoreProgress| core.is_promoted.load(Ordering::SeqCst);
         self.cores.iter().all(is_promoted)
+    }
+
+    /// Asks every core to show that it is running. The caller must wake them.
+    pub fn probe(&self) {
+        let now_ns = self.time.monotonic_ns().max(1);
+        for core in &self.cores {
+            // An unanswered probe keeps its time.
+            let _ =
+                (core.probed_ns).compare_exchange(0, now_ns, Ordering::Relaxed, Ordering::Relaxed);
+        }
+    }
+
+    /// For how many nanoseconds the slowest core has not answered a probe.
+    pub fn unanswered_ns(&self) -> u64 {
+        let now_ns = self.time.monotonic_ns();
+        let probes = self
+            .cores
+            .iter()
+            .map(|core| core.probed_ns.load(Ordering::Relaxed));
+        let oldest = probes.filter(|since_ns| *since_ns != 0).min();
+        oldest.map_or(0, |since_ns| now_ns.saturating_sub(since_ns))
+    }
+
+    /// Publishes that a shard's records up to `lsn` are durable on this node.
+    pub fn note_durable(&self, shard: ShardId, lsn: Lsn) {
+        self.durable_lsns[usize::from(shard.0)].store(lsn.0, Ordering::Release);
+    }
+
+    /// The LSN of the last record of a shard that is durable on this node.
+    pub fn durable_lsn(&self, shard: ShardId) -> Lsn {
+        let known = self.durable_lsns.get(usize::from(shard.0));
+        Lsn(known.map_or(0, |lsn| lsn.load(Ordering::Acquire)))
+    }
+
+    /// The durable LSN of each shard, up to the last shard that has records.
+    pub fn durable_lsns(&self) -> Vec<u64> {
+        let mut lsns: Vec<u64> = (0..SHARDS_MAX)
+            .map(|shard| self.durable_lsn(ShardId(shard)).0)
+            .collect();
+        while lsns.pop_if(|lsn| *lsn == 0).is_some() {}
+        lsns
     }
 
     /// Records that this follower has applied the commit at `commit_ts` to a system table. Does nothing for other tables.
@@ -185,6 +240,7 @@ pub fn wire(
         applied: AtomicU64::new(0),
         needed_from: AtomicU64::new(u64::MAX),
         flushing_since_ns: AtomicU64::new(0),
+        probed_ns: AtomicU64::new(0),
         is_disk_full: AtomicBool::new(false),
         is_promoted: AtomicBool::new(false),
     };
@@ -205,6 +261,7 @@ pub fn wire(
             is_over: AtomicBool::new(false),
             active_version: AtomicU16::new(0),
             changed: std::array::from_fn(|_| AtomicU64::new(0)),
+            durable_lsns: std::array::from_fn(|_| AtomicU64::new(0)),
         }),
     };
     for core in cores {
@@ -224,6 +281,8 @@ pub fn wire(
 
 /// The problem of a node that was elected, but whose lease has run out.
 pub const NO_MAJORITY: &str = "it cannot reach a majority of the voters";
+/// The problem of a leader whose heartbeats are answered, but whose entries do not reach a majority.
+pub const NOT_COMMITTING: &str = "its writes do not reach a majority of the voters";
 
 /// A node of a cluster, as this node knows it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -248,6 +307,8 @@ pub struct NodeInfo {
     pub active_version: Option<u16>,
     /// The highest cluster version that the node's program supports.
     pub max_version: Option<u16>,
+    /// The newest generation of the cluster's keys that the node has confirmed.
+    pub key_generation: Option<u32>,
 }
 
 /// A mismatch between a node and the leader: their rows of one collection differ in one shard.

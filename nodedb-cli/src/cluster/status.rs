@@ -10,12 +10,13 @@ use nodedb_types::Value;
 
 use crate::login;
 
-const HEADER: [&str; 11] = [
-    "id", "role", "pg", "http", "native", "peer", "lag", "version", "active", "max", "problem",
+const HEADER: [&str; 12] = [
+    "id", "role", "pg", "http", "native", "peer", "lag", "version", "active", "max", "keys",
+    "problem",
 ];
 /// The columns of [`HEADER`].
 const QUERY: &str = "SELECT id, role, pg, http, native, peer, lag_seconds, version, active_version, max_version, \
-    problem FROM pg_catalog.ndb_nodes ORDER BY id";
+    key_generation, problem FROM pg_catalog.ndb_nodes ORDER BY id";
 
 pub fn print(data_dir: &Path, url: Option<&str>) -> Result<()> {
     let url = login::chosen_url(url).filter(|_| url.is_some() || !cluster::is_member(data_dir));
@@ -84,6 +85,7 @@ fn row(node: NodeInfo) -> Vec<String> {
         node.version,
         node.active_version.map(|version| version.to_string()),
         node.max_version.map(|version| version.to_string()),
+        node.key_generation.map(|keys| keys.to_string()),
         node.problem,
     ];
     cells.map(Option::unwrap_or_default).into()

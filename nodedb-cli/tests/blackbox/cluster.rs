@@ -1,6 +1,9 @@
 //! A cluster of real processes, as each kind of client sees it. `oracles/cluster/` has the faults and the histories.
 
+mod ancestry;
+mod keys;
 mod limits;
+mod links;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
@@ -51,9 +54,9 @@ impl Cluster {
         self.folder.path().join(format!("node{node}"))
     }
 
-    /// Node n has n cores.
+    /// Node n has n cores, and at most one for each of the four shards.
     fn command(&self, node: usize) -> Command {
-        let cores = node.to_string();
+        let cores = node.min(4).to_string();
         let options = ["--cluster-port", "0", "--resp-port", "0", "--cores", &cores];
         serving(&self.data(node), &options)
     }

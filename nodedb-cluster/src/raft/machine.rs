@@ -16,6 +16,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 
 use crate::link::Command;
+use crate::meeting::save_ancestry;
 use crate::shared::Shared;
 use crate::snapshot;
 use crate::types::{LogId, Members, Position, Types, lock};
@@ -53,6 +54,9 @@ impl RaftStateMachine<Types> for Machine {
             }
             lock(&progress.backlog).note(entry.log_id.index, leader_ms, Instant::now());
             self.0.committed.send_modify(|at| at.advance(&entry));
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
+                progress.members_changed.notify_one();
+            }
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -83,6 +87,9 @@ impl RaftSnapshotBuilder<Types> for Machine {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let position = lock(&self.0.resumable).clone();
+        // Before the position, so that a start notices data files that lack the entries up to it.
+        self.0.note_lsns();
+        save_ancestry(&self.0).await;
         self.0.log.save(position.clone()).wait().await?;
         Ok(snapshot_at(position))
     }

@@ -1,7 +1,6 @@
 //! What the tasks of the Raft thread share, and what they need from the server.
 
-use std::collections::BTreeMap;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -11,23 +10,26 @@ use futures::future::BoxFuture;
 use nodedb_bridge::budget::descriptors::Opening;
 use nodedb_bridge::clock::{Clock, TimeSource};
 use nodedb_bridge::event::LowMark;
-use nodedb_bridge::replica::{NO_MAJORITY, Replica};
+use nodedb_bridge::replica::{NO_MAJORITY, NOT_COMMITTING, Replica};
+use nodedb_bridge::wake::Wake;
 use nodedb_types::Failure;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ServerState};
 use tokio::sync::{Notify, oneshot, watch};
-use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-use crate::identity::{Identity, server_name};
+use crate::ancestry::{Ancestry, OUTDATED};
+use crate::keyring::Trust;
 use crate::lag::Backlog;
 use crate::link::Checked;
 use crate::machine::Machine;
 use crate::pool::Pool;
 use crate::raft_log::RaftLog;
 use crate::snapshot::{Install, SnapshotFiles};
+use crate::stall::Stall;
+use crate::tunnels::Tunnels;
 use crate::types::{NodeId, Position, Types, lock, version_of};
-use crate::version::{NodeRecord, OLDEST, Release};
-use crate::wire::{self, ClientAddresses, Hello, Member, Purpose, Status, Stream};
+use crate::version::{Generation, NodeRecord, OLDEST, Release};
+use crate::wire::{ClientAddresses, Member, Status};
 
 /// A node that has not answered for so long counts as unreachable.
 pub const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
@@ -35,11 +37,14 @@ pub const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
 const CLOCK_OFFSET_MS_MAX: u64 = 2_000;
 /// A node whose disk takes longer for one write does not lead.
 const STALL_MAX: Duration = Duration::from_secs(3);
+/// A node with a core that takes longer to begin a turn does not lead.
+const SILENT_CORE_MAX: Duration = Duration::from_secs(5);
 /// A follower whose cores are further behind does not lead.
 const LAG_MAX: Duration = Duration::from_secs(5);
 /// The leader's lease. A follower votes for no other node for this long after it has heard from its leader.
 pub const LEASE: Duration = Duration::from_millis(1000);
 pub const LAGGING: &str = "it lags behind the leader";
+pub const LOADING: &str = "it is loading its data";
 
 pub type Raft = openraft::Raft<Types, Machine>;
 
@@ -73,6 +78,8 @@ pub trait Host: Send + Sync {
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
     /// The free bytes on the disk of the data directory.
     fn free_bytes(&self) -> u64;
+    /// Whether the shards of `replica` have reached the LSN of any of these WAL records.
+    fn has_any(&self, replica: &Replica, records: &[u8]) -> bool;
 }
 
 /// The state that the Raft thread shares with the node's running cores.
@@ -80,6 +87,7 @@ pub struct Cores {
     pub replica: Arc<Replica>,
     pub clock: Arc<Clock>,
     pub low: Vec<Arc<LowMark>>,
+    pub wakes: Vec<Arc<Wake>>,
 }
 
 /// How far this node's running cores have got in applying the Raft log. See [`crate::link::Link`].
@@ -101,6 +109,12 @@ pub struct Progress {
     /// The Raft index of the last `CHECK CLUSTER` entry that was delivered to the cores.
     pub check_index: watch::Sender<u64>,
     pub checked: watch::Sender<Checked>,
+    /// The last entry that the log has had since before this start. The cores may have applied any entry up to it.
+    pub inherited: AtomicU64,
+    /// Another membership is committed.
+    pub members_changed: Notify,
+    /// Whether this node's entries reach a majority while it leads.
+    pub stall: Mutex<Stall>,
 }
 
 /// The information that this node has about another node.
@@ -110,6 +124,11 @@ pub struct Peer {
     pub address: Option<String>,
     pub status: Option<(Status, Instant)>,
     pub pool: Pool,
+    /// The id of the process that runs the peer, and the fingerprints of its certificates, as of the last meeting.
+    pub process: Option<u64>,
+    pub certificates: BTreeMap<Generation, String>,
+    /// Held while a card of the peer is checked.
+    pub meeting: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// This node's view of the cluster: the current leader and the reachable members. Client connections that are relayed to
@@ -124,6 +143,11 @@ pub struct View {
 
 /// What a node tells the other nodes about itself. It is fixed while the node runs.
 pub struct Profile {
+    pub cluster: u64,
+    pub node: NodeId,
+    /// A random id of this process.
+    pub process: u64,
+    pub started: Instant,
     /// The address at which the other nodes reach this one.
     pub address: String,
     pub clients: ClientAddresses,
@@ -133,14 +157,13 @@ pub struct Profile {
 
 pub struct Shared {
     pub view: watch::Sender<View>,
-    pub identity: Identity,
-    pub tls: (TlsConnector, TlsAcceptor),
+    pub trust: watch::Sender<Arc<Trust>>,
+    pub ancestry: Ancestry,
     pub profile: Profile,
     pub data_dir: PathBuf,
     pub time: Arc<dyn TimeSource>,
     pub host: Box<dyn Host>,
     pub faults: crate::link::Faults,
-    pub started: Instant,
     pub log: RaftLog,
     pub raft: OnceLock<Raft>,
     /// The position of the last committed Raft entry. The position's `sequence` field is not kept up to date.
@@ -151,6 +174,7 @@ pub struct Shared {
     pub cores: Mutex<Option<Arc<Cores>>>,
     pub progress: Progress,
     pub peers: Mutex<BTreeMap<NodeId, Peer>>,
+    pub tunnels: Tunnels,
     pub snapshots: crate::snapshot::Transfers,
     /// The Raft term and the time at which this node last asked another node to take over as leader.
     pub handed_over: Mutex<Option<(u64, Instant)>>,
@@ -160,7 +184,7 @@ pub struct Shared {
 
 impl Shared {
     pub fn id(&self) -> NodeId {
-        self.identity.node
+        self.profile.node
     }
 
     pub fn raft(&self) -> &Raft {
@@ -211,15 +235,13 @@ impl Shared {
         logged.max(OLDEST)
     }
 
-    pub async fn connect(&self, node: NodeId, purpose: Purpose) -> io::Result<Stream> {
-        let address = self.address_of(node).ok_or(io::ErrorKind::NotFound)?;
-        let hello = Hello::Member {
-            node: self.id(),
-            address: Some(self.profile.address.clone()),
-        };
-        let name = server_name(self.identity.cluster, node);
-        let preamble = purpose.at(self.logged_version());
-        wire::connect(&self.tls.0, &address, name, preamble, &hello).await
+    /// The voters of the newest membership in this node's log. There are two sets during a change.
+    pub fn voters(&self) -> Vec<BTreeSet<NodeId>> {
+        self.metrics(|metrics| metrics.membership_config.get_joint_config().clone())
+    }
+
+    pub fn trust(&self) -> Arc<Trust> {
+        self.trust.borrow().clone()
     }
 
     /// Maps the recent statuses of the other nodes, each with its age. Read replicas are left out, because they must not
@@ -259,8 +281,11 @@ impl Shared {
             return Some(problem);
         }
         let Some(cores) = self.cores() else {
-            return Some("it is loading its data");
+            return Some(LOADING);
         };
+        if self.ancestry.is_outdated() {
+            return Some(OUTDATED);
+        }
         let now_ns = self.time.monotonic_ns();
         let (mut is_full, mut busy_for) = (self.log.is_disk_full(), self.log.busy_for());
         for core in &cores.replica.cores {
@@ -273,6 +298,8 @@ impl Shared {
             Some("its disk is full")
         } else if busy_for > STALL_MAX {
             Some("its disk is stalled")
+        } else if Duration::from_nanos(cores.replica.unanswered_ns()) > SILENT_CORE_MAX {
+            Some("one of its cores hangs")
         } else if self.lacks_a_table(&cores) {
             Some("a table is damaged or set aside here, and another node has it")
         } else if self.time.unix_ms().abs_diff(self.cluster_time_ms()) > CLOCK_OFFSET_MS_MAX {
@@ -280,6 +307,8 @@ impl Shared {
         } else if !cores.replica.is_promoted() && self.lag() > LAG_MAX {
             // A leader keeps the lead while it applies a large commit. Its followers have the same work.
             Some(LAGGING)
+        } else if lock(&self.progress.stall).is_problem() {
+            Some(NOT_COMMITTING)
         } else {
             None
         }
@@ -295,7 +324,7 @@ impl Shared {
     }
 
     /// Whether Raft still counts this node as the leader, although no majority has answered within the lease.
-    fn has_lost_majority(&self) -> bool {
+    pub fn has_lost_majority(&self) -> bool {
         self.metrics(|metrics| {
             let age = metrics
                 .last_quorum_acked
@@ -346,7 +375,7 @@ impl Shared {
                 id,
                 record: NodeRecord {
                     address: self.address_of(id).unwrap_or_default(),
-                    ..*logged
+                    ..logged.clone()
                 },
                 is_voter: members.voter_ids().any(|voter| voter == id),
                 is_leader: leader == Some(id),

@@ -10,6 +10,7 @@
 use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -29,7 +30,7 @@ use crate::wire::{
     self, FilePiece, MESSAGE_BYTES_MAX, Piece, Purpose, Request, Response, Stream, Transfer, within,
 };
 
-/// The time for sending or receiving one piece, and for installing all.
+/// The longest silence while a piece is sent or received, and the time for installing all.
 const PIECE_MAX: Duration = Duration::from_secs(30);
 const INSTALL_MAX: Duration = Duration::from_secs(600);
 /// Between two attempts on a disk that is too small: the receiver's, or the leader's.
@@ -114,10 +115,11 @@ impl Sender<'_> {
             other => return Err(other.unexpected()),
         };
         while let Some(piece) = self.read(next).await? {
-            within(PIECE_MAX, wire::send(&mut stream, &Piece::File(piece))).await?;
+            wire::send_steadily(&mut stream, &Piece::File(piece), PIECE_MAX).await?;
             next += 1;
             if next > self.progress.0 {
                 self.progress = (next, Instant::now());
+                lock(&self.shared.progress.stall).note_progress(self.target, self.progress.1);
             }
         }
         within(PIECE_MAX, wire::send(&mut stream, &Piece::End)).await?;
@@ -285,7 +287,7 @@ async fn copy_and_install(
     let answer = Response::Staged(staged.pieces);
     within(PIECE_MAX, wire::send(stream, &answer)).await?;
     loop {
-        let piece = match within(PIECE_MAX, wire::receive(stream, MESSAGE_BYTES_MAX)).await {
+        let piece = match wire::receive_steadily(stream, PIECE_MAX, false).await {
             Ok(Piece::File(piece)) => piece,
             Ok(Piece::End) => break,
             Err(error) => return blocking(staging, Staging::save).await.and(Err(error)),
@@ -317,10 +319,15 @@ impl Install {
     /// Installs the received snapshot by replacing the node's files. A failure stops Raft.
     pub fn run(self) -> io::Result<()> {
         let shared = &self.shared;
+        // These describe the files that are replaced.
+        shared.ancestry.note_lsns(Vec::new());
+        shared.ancestry.save()?;
+        shared.progress.inherited.store(0, Ordering::SeqCst);
         write_file(&marker(&shared.data_dir), &self.position)?;
         complete(&shared.data_dir, &shared.log)?;
         *lock(&shared.resumable) = self.position.clone();
         shared.committed.send_replace(self.position);
+        shared.progress.members_changed.notify_one();
         tracing::info!("the snapshot is installed");
         // Raft may have stopped meanwhile.
         let _ = self.done.send(Ok(()));

@@ -29,6 +29,7 @@ use tokio::sync::oneshot;
 use crate::types::{Entry, LogId, Position, Types, Vote, invalid, lock};
 pub use segment::Marks;
 use segment::{Record, SEGMENT_BYTES};
+pub use synced::NAME as SYNCED_FILE;
 pub use tail::LogTail;
 use writer::{Done, Job, Progress, Write, Writer};
 
@@ -54,6 +55,8 @@ struct State {
     first: u64,
     places: VecDeque<Place>,
     last: Option<LogId>,
+    /// The first entry of each leader that has entries in `places`. The first one may be purged.
+    firsts: Vec<LogId>,
     /// The entries of the last places.
     cache: VecDeque<Entry>,
     cache_bytes: usize,
@@ -100,6 +103,9 @@ impl State {
             self.drop_from(0);
             self.first = log_id.index;
         }
+        if (self.firsts.last()).is_none_or(|first| first.leader_id != log_id.leader_id) {
+            self.firsts.push(log_id);
+        }
         self.places.push_back(place);
         self.last = Some(log_id);
     }
@@ -111,6 +117,8 @@ impl State {
             }
             self.places.pop_back();
         }
+        let end = if self.places.is_empty() { 0 } else { index };
+        self.firsts.retain(|first| first.index < end);
     }
 
     fn truncate_after(&mut self, last: Option<LogId>) {
@@ -135,6 +143,29 @@ impl State {
             }
             self.places.pop_front();
             self.first += 1;
+        }
+        let begun = self.firsts.partition_point(|id| id.index <= self.first);
+        self.firsts.drain(..begun.saturating_sub(1));
+    }
+
+    fn id_at(&self, index: u64) -> Option<LogId> {
+        if !(self.first..self.end()).contains(&index) {
+            return self.marks.purged.filter(|id| id.index == index);
+        }
+        let begun = self.firsts.partition_point(|id| id.index <= index);
+        assert!(begun > 0, "each entry has a leader");
+        Some(LogId::new(self.firsts[begun - 1].leader_id, index))
+    }
+
+    /// Fails if the file `synced` names a later end of the log in `dir`.
+    fn check_end(&self, dir: &Path, synced: &Path) -> io::Result<()> {
+        match synced::read(synced) {
+            Some((segment, bytes)) if (self.segment, self.bytes) < (segment, bytes) => {
+                let file = segment::path(dir, segment);
+                let what = format!("records before byte {bytes} are damaged or missing");
+                Err(invalid(format!("{}: {what}", file.display())))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -223,17 +254,13 @@ impl State {
             // After a crash of the process alone, what was read may not be on the disk yet.
             File::open(file)?.sync_data()?;
         }
-        if let Some((segment, bytes)) = synced::read(dir)
-            && (state.segment, state.bytes) < (segment, bytes)
-        {
-            let file = segment::path(dir, segment);
-            let what = format!("records before byte {bytes} are damaged or missing");
-            return Err(invalid(format!("{}: {what}", file.display())));
-        }
+        state.check_end(dir, &dir.join(synced::NAME))?;
         let expected = state.marks.purged.map_or(0, |id| id.index + 1);
         if state.marks.purged.is_some() && !state.places.is_empty() && state.first != expected {
+            let oldest = segment::path(dir, state.oldest_segment);
             return Err(invalid(format!(
-                "entry {expected} of the Raft log is missing"
+                "entry {expected} of the Raft log is missing; the oldest file is {}",
+                oldest.display()
             )));
         }
         Ok(state)
@@ -242,15 +269,21 @@ impl State {
 
 impl RaftLog {
     /// Opens the log in a folder, which may be empty. Fails with `InvalidData` if it is damaged, and with `Unsupported` if
-    /// it has another format version.
-    pub fn open(dir: &Path) -> io::Result<RaftLog> {
+    /// it has another format version. `outside` is a second file that names the log's durable end.
+    pub fn open(dir: &Path, outside: &Path) -> io::Result<RaftLog> {
         let state = State::load(dir)?;
+        state.check_end(dir, outside)?;
         let progress = Arc::new(Progress::default());
+        let end = u64::from(state.segment) << 32 | u64::from(state.bytes);
+        progress.synced.store(end, Ordering::Release);
         let writer = Writer {
             dir: dir.to_owned(),
             progress: progress.clone(),
             file: None,
-            synced: synced::open(dir)?,
+            synced: vec![
+                synced::open(&dir.join(synced::NAME))?,
+                synced::open(outside)?,
+            ],
         };
         let (sender, jobs) = mpsc::channel();
         let thread = std::thread::Builder::new().name("ndb-raft-log".to_owned());
@@ -280,6 +313,16 @@ impl RaftLog {
 
     pub fn last_log_id(&self) -> Option<LogId> {
         lock(&self.0.state).last_log_id()
+    }
+
+    /// The id of the entry with this index, if the log has that entry or has purged it last.
+    pub fn id_at(&self, index: u64) -> Option<LogId> {
+        lock(&self.0.state).id_at(index)
+    }
+
+    /// The place up to which the log is durable. It rises with every vote and entry, and never falls.
+    pub fn durable_end(&self) -> u64 {
+        self.0.progress.synced.load(Ordering::Acquire)
     }
 
     /// The highest cluster version that a record of the log needs, whether or not that record is committed.
@@ -460,7 +503,9 @@ fn read_places(dir: &Path, places: &[(u64, Place)]) -> io::Result<Vec<Entry>> {
         let (first, last) = (places[0].1, places[places.len() - 1].1);
         let path = segment::path(dir, first.segment);
         let mut bytes = vec![0; (last.offset + last.bytes - first.offset) as usize];
-        File::open(&path)?.read_exact_at(&mut bytes, u64::from(first.offset))?;
+        let read =
+            File::open(&path).and_then(|f| f.read_exact_at(&mut bytes, u64::from(first.offset)));
+        read.map_err(|error| segment::named(&path, &error))?;
         for (index, place) in places {
             match segment::get(&bytes[(place.offset - first.offset) as usize..])? {
                 Some((Record::Entry(entry), _)) if entry.log_id.index == *index => {

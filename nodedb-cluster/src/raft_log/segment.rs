@@ -59,6 +59,16 @@ pub fn path(dir: &Path, segment: u32) -> PathBuf {
     dir.join(format!("log-{segment:010}"))
 }
 
+/// Adds the name of a segment to an error of reading it. A segment that is missing or too short counts as damage.
+pub fn named(file: &Path, error: &io::Error) -> io::Error {
+    let (file, kind) = (file.display(), error.kind());
+    match kind {
+        io::ErrorKind::NotFound => invalid(format!("{file} is missing")),
+        io::ErrorKind::UnexpectedEof => invalid(format!("{file}: the file was cut short")),
+        _ => io::Error::new(kind, format!("{file}: {error}")),
+    }
+}
+
 /// Returns the numbers of the Raft log's segment files in `dir`, in ascending order.
 pub fn list(dir: &Path) -> io::Result<Vec<u32>> {
     let mut segments = Vec::new();
@@ -145,7 +155,7 @@ pub fn read(
     file: &Path,
     mut each: impl FnMut(Record, u32, u32) -> io::Result<()>,
 ) -> io::Result<u32> {
-    let bytes = fs::read(file)?;
+    let bytes = fs::read(file).map_err(|error| named(file, &error))?;
     let damaged = |what: String| invalid(format!("{}: {what}", file.display()));
     if bytes.len() < SEGMENT_BYTES as usize {
         return Err(damaged("the file was cut short".to_owned()));

@@ -2,6 +2,8 @@
 //!
 //! It is written after each sync and before the acknowledgement, and is never synced itself. After a power loss it may
 //! name an earlier end, or none.
+//!
+//! A data directory has a second such file outside of the log's folder. It shows a folder that is older than the data.
 
 use std::fs::{self, File};
 use std::io;
@@ -10,10 +12,10 @@ use std::path::Path;
 
 pub const NAME: &str = "synced";
 
-pub fn open(dir: &Path) -> io::Result<File> {
+pub fn open(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.create(true).truncate(false).write(true);
-    options.open(dir.join(NAME))
+    options.open(path)
 }
 
 /// Records in `file` how far the Raft log is durable. `end` has the segment number in its high 32 bits, and the byte
@@ -24,10 +26,10 @@ pub fn write(file: &File, end: u64) -> io::Result<()> {
     file.write_all_at(&[&end[..], &crc].concat(), 0)
 }
 
-/// Reads the file in `dir` that records how far the Raft log is durable. Returns a segment number and a byte offset in
+/// Reads a file that records how far the Raft log is durable. Returns a segment number and a byte offset in
 /// that segment, or `None` if the file is missing or invalid.
-pub fn read(dir: &Path) -> Option<(u32, u32)> {
-    let bytes = fs::read(dir.join(NAME)).ok()?;
+pub fn read(path: &Path) -> Option<(u32, u32)> {
+    let bytes = fs::read(path).ok()?;
     let (end, crc) = bytes.split_first_chunk()?;
     let is_valid = crc == crc32c::crc32c(end).to_le_bytes();
     let end = u64::from_le_bytes(*end);

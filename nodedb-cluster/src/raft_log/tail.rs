@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use openraft::EntryPayload;
 
 use super::{Place, State, read_places};
-use crate::link::{Blob, Body, Command};
-use crate::types::invalid;
+use crate::link::Command;
 
 /// The entries of a Raft log that the node's WALs may lack. The log does not say which are committed, so all count, as
 /// they would if the node were elected.
@@ -56,14 +55,7 @@ impl LogTail {
             let EntryPayload::Normal(Command::Step { body, .. }) = &entry.payload else {
                 continue;
             };
-            match body {
-                Body::Records(Blob(plain)) => records.extend_from_slice(&plain[..]),
-                Body::Compressed(Blob(compressed)) => {
-                    let plain = snap::raw::Decoder::new().decompress_vec(compressed);
-                    records.append(&mut plain.map_err(invalid)?);
-                }
-                Body::Check => {}
-            }
+            records.extend_from_slice(&body.records()?);
         }
         Ok(records)
     }

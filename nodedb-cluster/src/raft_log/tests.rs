@@ -27,7 +27,11 @@ impl Folder {
     }
 
     fn open(&self) -> io::Result<RaftLog> {
-        RaftLog::open(&self.0)
+        RaftLog::open(&self.0, &self.outside())
+    }
+
+    fn outside(&self) -> PathBuf {
+        self.0.join("outside")
     }
 
     fn change(&self, segment: u32, change: impl FnOnce(&mut Vec<u8>)) {
@@ -163,6 +167,8 @@ async fn a_start_finds_what_was_appended_truncated_and_purged() {
     assert!(log.read(0..100, u64::MAX).await.expect("entries") == expected);
     assert_eq!(log.read_some(10..100).await.expect("entries").len(), 1);
     assert_eq!(log.marks().vote, Some(Vote::new(2, 3)));
+    let terms = [8, 9, 14, 15, 17, 18].map(|index| log.id_at(index).map(|id| id.leader_id.term));
+    assert_eq!(terms, [None, Some(1), Some(1), Some(2), Some(2), None]);
 }
 
 #[test]
@@ -226,8 +232,10 @@ async fn five() -> (Folder, Vec<usize>) {
 async fn a_torn_end_is_dropped_for_good() {
     let (folder, offsets) = five().await;
     folder.change(1, |bytes| bytes[offsets[4] + 50] ^= 1);
-    let before_last = synced::open(&folder.0).expect("it is there");
-    synced::write(&before_last, 1 << 32 | offsets[4] as u64).expect("it is written");
+    for file in [folder.0.join(synced::NAME), folder.outside()] {
+        let before_last = synced::open(&file).expect("it is there");
+        synced::write(&before_last, 1 << 32 | offsets[4] as u64).expect("it is written");
+    }
     let log = folder.open().expect("a log");
     assert_eq!(log.last_log_id(), Some(id(1, 3)));
     append(&log, 2, 4..5, 7).await;
@@ -253,13 +261,18 @@ async fn damage_is_not_taken_for_a_torn_end() {
     continued.change(1, |bytes| bytes[offsets[4] + 50] ^= 1);
     for folder in [&flipped, &cut, &continued] {
         std::fs::remove_file(folder.0.join(synced::NAME)).expect("it is there");
+        std::fs::remove_file(folder.outside()).expect("it is there");
         assert!(is_damaged(folder));
     }
     let (last, _) = five().await;
     last.change(1, |bytes| bytes[offsets[4] + 50] ^= 1);
     let (removed, _) = five().await;
     std::fs::remove_file(segment::path(&removed.0, 1)).expect("it is there");
-    assert_eq!([&last, &removed].map(is_damaged), [true; 2]);
+    // The whole folder is older than the data beside it.
+    let (older, _) = five().await;
+    older.change(1, |bytes| bytes[offsets[4]..].fill(0));
+    std::fs::remove_file(older.0.join(synced::NAME)).expect("it is there");
+    assert_eq!([&last, &removed, &older].map(is_damaged), [true; 3]);
 }
 
 /// openraft's types are stored as serde sees them, so another version of it could change the format.

@@ -40,7 +40,7 @@ pub struct Job {
 #[derive(Default)]
 pub struct Progress {
     /// The durable end: the segment in the high 32 bits, the offset in the low ones.
-    synced: AtomicU64,
+    pub synced: AtomicU64,
     pub busy_since: Mutex<Option<Instant>>,
     /// The time to write and sync each batch of entries.
     pub syncs: SharedLatencies,
@@ -61,8 +61,8 @@ pub struct Writer {
     pub dir: PathBuf,
     pub progress: Arc<Progress>,
     pub file: Option<File>,
-    /// The file that records up to which position the Raft log has been synced to disk. See [`synced`].
-    pub synced: File,
+    /// The files that record up to which position the Raft log has been synced to disk. See [`synced`].
+    pub synced: Vec<File>,
 }
 
 impl Writer {
@@ -110,8 +110,10 @@ impl Writer {
             self.progress
                 .syncs
                 .record(begun.elapsed().as_micros() as u64);
-            // On a full disk it keeps an earlier end.
-            let _ = synced::write(&self.synced, end);
+            for file in &self.synced {
+                // On a full disk it keeps an earlier end.
+                let _ = synced::write(file, end);
+            }
             self.progress.synced.store(end, Ordering::Release);
         }
         for &segment in batch.iter().flat_map(|job| &job.remove) {
@@ -119,7 +121,10 @@ impl Writer {
                 segment < self.progress.synced().0,
                 "the current segment is never removed"
             );
-            fs::remove_file(segment::path(&self.dir, segment))?;
+            match fs::remove_file(segment::path(&self.dir, segment)) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
             self.with_space(|| File::open(&self.dir))?.sync_all()?;
         }
         Ok(())

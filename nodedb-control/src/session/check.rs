@@ -1,4 +1,4 @@
-//! `CHECK COLLECTION`, `CHECK AUDIT` and `CHECK CLUSTER`.
+//! `CHECK COLLECTION`, `CHECK AUDIT`, and the statements on a cluster: `CHECK CLUSTER` and `ROTATE CLUSTER KEYS`.
 //!
 //! Each core compares its indexes with its rows. This module checks what spans cores: every value of a unique index has
 //! one entry, and the rows satisfy their constraints. It uses the code that validates a new constraint (C1). `CHECK AUDIT`
@@ -16,6 +16,7 @@ use nodedb_sql::statement::transaction::Isolation;
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::execute::read;
 use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::cluster::Cluster;
 use nodedb_transaction::persist::audit;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
 use nodedb_transaction::write::{Entries, exclusion};
@@ -92,6 +93,13 @@ pub(super) fn cluster_columns() -> Arc<[ResultColumn]> {
         ("collection", utility::TEXT),
         ("shard", DataType::Int4),
         ("problem", utility::TEXT),
+    ])
+}
+
+pub(super) fn rotation_columns() -> Arc<[ResultColumn]> {
+    utility::columns(&[
+        ("key_generation", DataType::Int8),
+        ("waiting_for", utility::TEXT),
     ])
 }
 
@@ -178,16 +186,37 @@ async fn problems_of(
     Ok(batches)
 }
 
+/// Returns the cluster for a statement that only its leader can run.
+fn led_cluster<'a>(session: &'a Session, statement: &str) -> Result<&'a Cluster> {
+    session.check_leading(statement)?;
+    let Some(cluster) = session.worker.node.cluster() else {
+        let code = nodedb_types::SqlState::ObjectNotInPrerequisiteState;
+        return Err(Failure::new(code, "this node belongs to no cluster"));
+    };
+    Ok(cluster)
+}
+
+/// Runs `ROTATE CLUSTER KEYS`. It returns the new generation of keys, and the nodes that have not taken them yet.
+pub(super) async fn rotate_keys(session: &Session, deadline: &Deadline) -> Result<Execution> {
+    const TAG: &str = "ROTATE CLUSTER KEYS";
+    // A rollback could not undo it.
+    session.check_alone(TAG)?;
+    let cluster = led_cluster(session, TAG)?;
+    let (generation, waiting) = deadline.guard(cluster.raft.rotate_keys()).await??;
+    let waiting: Vec<String> = waiting.iter().map(u64::to_string).collect();
+    let waiting = Some(waiting.join(", ")).filter(|nodes| !nodes.is_empty());
+    let row = vec![
+        Value::Int8(generation.into()),
+        waiting.map_or(Value::Null, Value::Text),
+    ];
+    let columns = rotation_columns();
+    let batches = utility::rows(&columns, vec![row])?;
+    Ok(Execution::ready(columns, Tag::Plain(TAG), batches))
+}
+
 /// Runs `CHECK CLUSTER`. It returns a row for each table and shard in which a node differs from the leader.
 pub(super) async fn check_cluster(session: &Session, deadline: &Deadline) -> Result<Execution> {
-    session.check_leading("CHECK CLUSTER")?;
-    let cluster = session.worker.node.cluster().ok_or_else(|| {
-        let message = "this node belongs to no cluster";
-        Failure::new(
-            nodedb_types::SqlState::ObjectNotInPrerequisiteState,
-            message,
-        )
-    })?;
+    let cluster = led_cluster(session, "CHECK CLUSTER")?;
     let differences = deadline.guard(cluster.raft.check()).await??;
     let catalog = session.catalog();
     let name = |id: CollectionId| match catalog.collection_by_id(id) {

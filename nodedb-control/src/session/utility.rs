@@ -144,6 +144,7 @@ impl Session {
                 Maintenance::Backup(_) => Some(backup::backup_columns()),
                 Maintenance::Check(_) => Some(check::columns()),
                 Maintenance::CheckCluster => Some(check::cluster_columns()),
+                Maintenance::RotateKeys => Some(check::rotation_columns()),
                 Maintenance::RemoveAudit(_) => None,
                 Maintenance::CheckAudit => Some(check::audit_columns()),
                 Maintenance::Describe(_) => Some(describe_columns()),
@@ -303,6 +304,7 @@ impl Session {
             }
             Maintenance::Check(table) => check::check(self, table, deadline).await,
             Maintenance::CheckCluster => check::check_cluster(self, deadline).await,
+            Maintenance::RotateKeys => check::rotate_keys(self, deadline).await,
             Maintenance::RemoveAudit(first) => {
                 vacuum::remove_audit_rows(self, *first, deadline).await
             }

@@ -456,6 +456,9 @@ impl State {
             for (shard, lsn) in &work.value().ticket.lsns {
                 let follows = self.shards[shard].advance(*lsn);
                 assert!(follows, "LSNs of a shard become durable in order");
+                if let Some(replication) = &self.replication {
+                    replication.note_durable(*shard, *lsn);
+                }
             }
         }
         self.to_apply.borrow_mut().extend(durable);

@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use nodedb_bridge::budget::descriptors::Opening;
+use nodedb_bridge::replica::Replica;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };
 use nodedb_control::worker::pool::Pool;
 use nodedb_data::backup::make::Source;
+use nodedb_data::wal::codec::records_of;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::execute::vacuum;
 use nodedb_transaction::node::cluster::{self, Role};
@@ -98,6 +100,11 @@ impl Host for Server {
             _ => 0,
         }
     }
+
+    fn has_any(&self, replica: &Replica, records: &[u8]) -> bool {
+        let mut headers = records_of(records).map(|record| record.header);
+        headers.any(|header| (1..=replica.durable_lsn(header.shard).0).contains(&header.lsn.0))
+    }
 }
 
 /// A running node of a cluster.
@@ -164,6 +171,7 @@ impl Member {
             }
         }
         let planes = supervisor.open()?;
+        supervisor.cluster.introduce();
         planes::log_start(&supervisor.setup.config, &planes.layout, addresses);
         let (running, alive) = watch::channel(());
         let thread = std::thread::Builder::new().name("ndb-member".to_owned());
@@ -274,7 +282,9 @@ impl Supervisor {
         // A follower cannot know yet whether the superuser has a password, so it asks every client for one.
         let is_on_network = !config.listen.is_loopback();
         node.is_on_network.store(is_on_network, Ordering::Relaxed);
-        self.cluster.attach(ends, node.clock.clone());
+        if let Err(failure) = self.cluster.attach(ends, node.clock.clone()) {
+            return planes.stop().and(Err(failure));
+        }
         *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(OpenPlanes {
             pool: planes.pool.clone(),
             source: planes.source.clone(),

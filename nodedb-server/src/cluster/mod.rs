@@ -18,7 +18,7 @@ use crate::{data_dir, sockets};
 
 pub use nodedb_bridge::replica::NodeInfo;
 pub use nodedb_cluster::admin::{
-    is_member, node_id, remove, set_password, status, token, transfer,
+    is_member, node_id, remove, rotate_keys, set_password, status, token, transfer,
 };
 
 pub use ffi::terminate;
@@ -103,6 +103,7 @@ pub(crate) fn bind_and_join(config: &Config) -> Result<PeerSocket> {
                 address: address.clone(),
                 version: version_max()?,
                 is_replica: settings.is_replica,
+                ..NodeRecord::default()
             };
             admin::join(dir, other, token, &own)?;
         }

@@ -50,6 +50,13 @@ impl Raft for Port {
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>> {
         Box::pin(self.0.check())
     }
+
+    fn rotate_keys(&self) -> BoxFuture<'_, Result<(u32, Vec<u64>)>> {
+        Box::pin(async {
+            let rotation = self.0.rotate_keys().await?;
+            Ok((rotation.generation, rotation.waiting))
+        })
+    }
 }
 
 impl Peers for Port {
@@ -66,10 +73,16 @@ impl Peers for Port {
     }
 
     fn dial(&self, node: u64) -> BoxFuture<'_, io::Result<Tunnel>> {
-        Box::pin(self.0.dial_relay(node))
+        Box::pin(async move {
+            let (stream, flow) = self.0.dial_relay(node).await?;
+            Ok(Tunnel::new(stream, flow))
+        })
     }
 
     fn accept(&self, socket: TcpStream) -> BoxFuture<'_, io::Result<(Tunnel, u64)>> {
-        Box::pin(self.0.accept_relay(socket))
+        Box::pin(async move {
+            let (stream, flow, node) = self.0.accept_relay(socket).await?;
+            Ok((Tunnel::new(stream, flow), node))
+        })
     }
 }

@@ -89,6 +89,10 @@ impl Raft for Closed {
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>> {
         unreachable!("the script compares the digests itself")
     }
+
+    fn rotate_keys(&self) -> BoxFuture<'_, Result<(u32, Vec<u64>)>> {
+        unreachable!("the script has no keys")
+    }
 }
 
 struct Running {

@@ -33,6 +33,37 @@ async fn until_logged(log: &Path, text: &str) {
     }
 }
 
+pub(super) const HEALTHY: &str =
+    "SELECT count(*) FROM ndb_nodes WHERE role <> 'learner' AND problem IS NULL";
+
+/// Waits until the answer of `/readyz` has a text.
+pub(super) async fn until_readiness(server: &Server, text: &str) {
+    let began = Instant::now();
+    loop {
+        let ready = request(server, "GET /readyz", "", b"").await;
+        if ready.body.contains(text) {
+            return;
+        }
+        assert!(began.elapsed() < HANG_MAX, "{ready:?}");
+        // reason: nothing tells a client of these changes.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Runs a node that must stop by itself, and returns its standard error.
+pub(super) fn refusal(command: &mut Command) -> String {
+    let command = command.stdout(Stdio::null()).stderr(Stdio::piped());
+    let (mut child, began) = (command.spawn().expect("it runs"), Instant::now());
+    while child.try_wait().expect("a child").is_none() && began.elapsed() < HANG_MAX {
+        // reason: a wait for a process has no time limit.
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    let _ = child.kill();
+    let output = child.wait_with_output().expect("it ends");
+    assert!(output.status.code() > Some(0), "{output:?}");
+    String::from_utf8_lossy(&output.stderr).into_owned()
+}
+
 /// Stops a follower of a new cluster, and starts it with a changed command. Gives its number.
 async fn restart_follower(
     cluster: &Cluster,

@@ -306,10 +306,15 @@ fn readiness(cluster: &Cluster) -> Result<String, String> {
         "leader" => node.lag_entries.is_some(),
         _ => false,
     });
+    let is_stalled = |node: &nodedb_bridge::replica::NodeInfo| {
+        node.role == "leader"
+            && node.problem.as_deref() == Some(nodedb_bridge::replica::NOT_COMMITTING)
+    };
     let problem = own.and_then(|own| own.problem.as_deref());
     match problem.filter(|problem| *problem != nodedb_bridge::replica::NO_MAJORITY) {
         Some(problem) => Err(format!("{role}: {problem}")),
         None if !has_leader => Err("the cluster has no leader".to_owned()),
+        None if nodes.iter().any(is_stalled) => Err("the leader's writes do not commit".to_owned()),
         None if role == "learner" => Err("learner: it is catching up".to_owned()),
         None => Ok(format!("ready: {role}")),
     }

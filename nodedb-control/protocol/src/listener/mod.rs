@@ -8,3 +8,4 @@ pub mod proxies;
 pub mod relay;
 pub mod shared;
 pub mod stream;
+mod tunnel;

@@ -21,6 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, sleep, timeout_at};
 
+pub use super::tunnel::Tunnel;
 use crate::admission::Admission;
 use crate::proxies::Proxies;
 use crate::shared::Listening;
@@ -43,9 +44,6 @@ pub(crate) const PROTOCOLS: [Protocol; 5] = [
     Protocol::Resp,
     Protocol::Points,
 ];
-
-/// A connection between two nodes, with mutual TLS.
-pub type Tunnel = tokio_rustls::TlsStream<TcpStream>;
 
 /// The interface through which listeners reach the other nodes of the cluster. The server implements it.
 pub trait Peers: Send + Sync {
@@ -149,7 +147,7 @@ async fn introduce(
     })?;
     let length = u16::try_from(introduction.len()).map_err(io::Error::other)?;
     let mut tunnel = peers.dial(leader).await?;
-    descriptors::check(tunnel.get_ref().0.as_fd())?;
+    descriptors::check(tunnel.as_fd())?;
     tunnel
         .write_all(&[&length.to_le_bytes(), &introduction[..]].concat())
         .await?;

@@ -32,6 +32,8 @@ pub enum Maintenance {
     Describe(ObjectName),
     /// `RESUME JOBS`: resumes the background jobs, such as schedules and webhooks, that restoring a backup has paused.
     ResumeJobs,
+    /// `ROTATE CLUSTER KEYS`.
+    RotateKeys,
     ShowJobs,
     ShowCollections,
     ShowStreams,
@@ -89,6 +91,11 @@ pub(super) fn checkpoint(parser: &mut Parser) -> ParseResult<Statement> {
 pub(super) fn resume(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("resume jobs")?;
     Ok(Maintenance::ResumeJobs.into())
+}
+
+pub(super) fn rotate(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.need("rotate cluster keys")?;
+    Ok(Maintenance::RotateKeys.into())
 }
 
 pub(super) fn check(parser: &mut Parser) -> ParseResult<Statement> {
@@ -161,6 +168,7 @@ impl Print for Maintenance {
             Maintenance::CheckCluster => out.put("CHECK CLUSTER"),
             Maintenance::Describe(table) => out.put(("DESCRIBE TABLE ", table)),
             Maintenance::ResumeJobs => out.put("RESUME JOBS"),
+            Maintenance::RotateKeys => out.put("ROTATE CLUSTER KEYS"),
             Maintenance::ShowJobs => out.put("SHOW JOBS"),
             Maintenance::ShowCollections => out.put("SHOW COLLECTIONS"),
             Maintenance::ShowStreams => out.put("SHOW STREAMS"),

@@ -231,6 +231,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("check audit", maintenance::check, "CHECK AUDIT", Superuser, "Verifies the hash chain of the audit log."),
     row("remove audit", maintenance::remove_audit, "REMOVE AUDIT ROWS", Superuser, "Removes the oldest rows of the audit log, and records that in its hash chain."),
     row("check cluster", maintenance::check, "CHECK CLUSTER", Superuser, "Compares the rows of all nodes of a cluster."),
+    row("rotate cluster keys", maintenance::rotate, "ROTATE CLUSTER KEYS", Superuser, "Replaces the certificates and the join token of a cluster."),
     row("check", maintenance::check, "CHECK", Inspection, "Compares the indexes of a table with its rows."),
     row("describe", maintenance::describe, "DESCRIBE", Inspection, "Lists the columns of a table, or the fields of its documents."),
     row("desc", maintenance::describe, "DESCRIBE", Inspection, "The same as `DESCRIBE`."),

@@ -38,6 +38,8 @@ pub trait Raft: Send + Sync {
     fn purge_log(&self) -> BoxFuture<'_, bool>;
     /// Compares the rows on every node with those on this node, the leader, and returns the differences.
     fn check(&self) -> BoxFuture<'_, Result<Vec<Difference>>>;
+    /// Replaces the cluster's keys. Returns their new generation, and the nodes that have not taken them yet.
+    fn rotate_keys(&self) -> BoxFuture<'_, Result<(u32, Vec<u64>)>>;
 }
 
 /// Whether this node is a follower, is becoming the leader, or is the leader of its cluster. The value only advances in
@@ -104,7 +106,7 @@ impl Cluster {
 }
 
 const TEXT: DataType = DataType::Text(None);
-const COLUMNS: [(&str, DataType); 12] = [
+const COLUMNS: [(&str, DataType); 13] = [
     ("id", DataType::Int8),
     ("role", TEXT),
     ("pg", TEXT),
@@ -117,6 +119,7 @@ const COLUMNS: [(&str, DataType); 12] = [
     ("version", TEXT),
     ("active_version", DataType::Int4),
     ("max_version", DataType::Int4),
+    ("key_generation", DataType::Int8),
 ];
 
 /// The virtual table `ndb_nodes`. It is empty on a node without a cluster.
@@ -138,6 +141,7 @@ fn row(node: NodeInfo) -> [Value; COLUMNS.len()] {
         text(node.version),
         number(node.active_version),
         number(node.max_version),
+        (node.key_generation).map_or(Value::Null, |keys| Value::Int8(keys.into())),
     ]
 }
 

@@ -1,7 +1,8 @@
 //! A follower's core: logs the committed records of its shards, and applies them as a replay does.
 //!
 //! The leader may have another number of cores, so its frames mean nothing here. After a crash the Raft log completes
-//! what is missing, and records that the WAL has are recognized by their LSNs.
+//! what is missing, and records that the WAL has are recognized by their LSNs. The Raft thread has made sure that the
+//! WAL and the Raft log have one history (R9).
 
 use std::rc::Rc;
 
@@ -26,6 +27,9 @@ impl State {
     /// Starts this core as a follower, after its local WAL has been replayed.
     pub async fn begin_following(self: &Rc<State>, replication: &Replication) -> Result<()> {
         replication.newest.set(self.clock.now());
+        for shard in self.shards.values() {
+            replication.note_durable(shard.id, shard.last_lsn());
+        }
         let has_inherited = self.in_doubt.borrow().is_prepared_before(self.chain());
         replication.has_inherited.set(has_inherited);
         for index in self.known_indexes() {

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use nodedb_bridge::replica::{CoreProgress, Delivery, FromCore, Replica, ReplicaEnds};
 use nodedb_bridge::wake::Wake;
 use nodedb_types::limits::REPLICA_UNAPPLIED_BYTES_MAX;
-use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState, TxnId};
+use nodedb_types::{CommitTs, CoreId, Failure, Lsn, Result, ShardId, SqlState, TxnId};
 
 use super::commit::{Work, WorkKind};
 use super::full_disk::allowance_of_followed;
@@ -99,6 +99,15 @@ impl Replication {
 
     pub fn progress(&self) -> &CoreProgress {
         &self.shared.cores[usize::from(self.core.0)]
+    }
+
+    /// Tells the Raft thread that a shard's records up to `lsn` are durable (R9).
+    pub fn note_durable(&self, shard: ShardId, lsn: Lsn) {
+        debug_assert!(
+            lsn >= self.shared.durable_lsn(shard),
+            "a durable LSN only rises"
+        );
+        self.shared.note_durable(shard, lsn);
     }
 
     pub fn newest(&self) -> CommitTs {
@@ -213,6 +222,7 @@ fn not_leading() -> Failure {
 impl State {
     /// Checks for messages from the Raft thread, and for the end of the node's leadership. Called in each turn of the core.
     pub fn poll_replication(&self, replication: &Replication) {
+        replication.progress().answer_probe();
         if !replication.has_news() {
             return;
         }

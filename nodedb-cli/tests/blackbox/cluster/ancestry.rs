@@ -1,0 +1,136 @@
+//! Nodes that come back from older files, a clone, and a node whose history the cluster has lost.
+
+use std::fs;
+use std::path::Path;
+
+use nodedb_testing::is_full;
+
+use super::limits::{HEALTHY, refusal, until_readiness};
+use super::{Cluster, grow, leader_of, ndb, printed, until};
+use crate::load::rows;
+use crate::server::Server;
+
+/// Makes `to` equal to `from`. Files are overwritten in place, so they look like those of a volume that was rolled back.
+pub(super) fn put_back(from: &Path, to: &Path) {
+    fs::create_dir_all(to).expect("a folder");
+    let entries = |folder: &Path| fs::read_dir(folder).expect("a folder").flatten();
+    for newer in entries(to).filter(|entry| !from.join(entry.file_name()).exists()) {
+        let removed = fs::remove_file(newer.path());
+        let removed = removed.or_else(|_| fs::remove_dir_all(newer.path()));
+        removed.expect("it is removed");
+    }
+    for entry in entries(from).filter(|entry| entry.file_name() != "reserve") {
+        let target = to.join(entry.file_name());
+        if entry.path().is_dir() {
+            put_back(&entry.path(), &target);
+        } else {
+            fs::copy(entry.path(), target).expect("it is copied");
+        }
+    }
+}
+
+/// A cluster whose nodes can be stopped by their numbers, and the numbers of the leader and the followers.
+async fn numbered() -> (Cluster, Vec<Option<Server>>, [usize; 3]) {
+    let (cluster, nodes) = grow().await;
+    let leader = leader_of(&nodes).await;
+    let nodes = [None].into_iter().chain(nodes.into_iter().map(Some));
+    let order = [0, 1, 2].map(|step| (leader - 1 + step) % 3 + 1);
+    (cluster, nodes.collect(), order)
+}
+
+fn running(nodes: &[Option<Server>], node: usize) -> &Server {
+    nodes[node].as_ref().expect("it runs")
+}
+
+#[tokio::test]
+async fn an_older_directory_does_not_vote_and_a_clone_does_not_run() {
+    let (cluster, mut nodes, [leader, outdated, away]) = numbered().await;
+    let copy = cluster.folder.path().join("copy");
+    nodes[outdated] = None;
+    put_back(&cluster.data(outdated), &copy);
+    nodes[outdated] = Some(cluster.start(outdated, None));
+    // It has seen that start before the node was ready.
+    nodes[away] = None;
+    let update = "UPDATE t SET n = 1; SELECT sum(n) FROM t";
+    until(running(&nodes, leader), update, "100").await;
+    (nodes[leader], nodes[outdated]) = (None, None);
+
+    put_back(&copy, &cluster.data(outdated));
+    for node in [away, outdated] {
+        nodes[node] = Some(cluster.start(node, None));
+    }
+    until_readiness(running(&nodes, outdated), "does not vote").await;
+    if is_full() {
+        until(running(&nodes, away), "SELECT 1", "57P03").await;
+    }
+    nodes[leader] = Some(cluster.start(leader, None));
+    until(running(&nodes, away), HEALTHY, "3").await;
+    until(running(&nodes, away), "SELECT sum(n) FROM t", "100").await;
+    let client = running(&nodes, away).connect().await;
+    assert!(rows(&client, "CHECK CLUSTER").await.is_empty());
+
+    if is_full() {
+        let mut clone = crate::server::serving(&copy, &["--cluster-port", "0", "--cores", "1"]);
+        let said = refusal(&mut clone);
+        assert!(said.contains("is already running at"), "{said}");
+
+        // The log notes within seconds how far the data files are.
+        rows(&client, "SELECT pg_sleep(3)").await;
+        nodes[outdated] = None;
+        for folder in ["wal", "store", "inventory"] {
+            put_back(&copy.join(folder), &cluster.data(outdated).join(folder));
+        }
+        let said = refusal(&mut cluster.command(outdated));
+        assert!(
+            said.contains("are missing from the folders wal and store"),
+            "{said}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_node_stops_if_the_cluster_has_lost_its_commits() {
+    if !is_full() {
+        return;
+    }
+    let (cluster, mut nodes, [leader, first, second]) = numbered().await;
+    let copy = |node: usize| cluster.folder.path().join(format!("copy{node}"));
+    // Both followers go back, so neither knows better.
+    (nodes[first], nodes[second]) = (None, None);
+    for node in [first, second] {
+        put_back(&cluster.data(node), &copy(node));
+    }
+    nodes[first] = Some(cluster.start(first, None));
+    let update = "UPDATE t SET n = 1; SELECT sum(n) FROM t";
+    until(running(&nodes, leader), update, "100").await;
+    (nodes[leader], nodes[first]) = (None, None);
+    put_back(&copy(first), &cluster.data(first));
+    for node in [first, second] {
+        nodes[node] = Some(cluster.start(node, None));
+    }
+    until(running(&nodes, first), "SELECT sum(n) FROM t", "0").await;
+    // Its log is unchanged, so each start ends in the same way.
+    for _ in 0..2 {
+        let said = refusal(&mut cluster.command(leader));
+        assert!(said.contains("another history than this node"), "{said}");
+    }
+}
+
+#[tokio::test]
+async fn old_nodes_and_a_recovered_one_do_not_mix() {
+    if !is_full() {
+        return;
+    }
+    let (cluster, nodes) = grow().await;
+    drop(nodes);
+    let recover = ["cluster", "recover", "--accept-data-loss"];
+    printed(&ndb(&recover, &cluster.data(1)));
+    // All three listen where they did before.
+    let [recovered, old, _other] = [1, 2, 3].map(|node| cluster.start(node, None));
+    let set = |n: u32| format!("UPDATE t SET n = {n}; SELECT sum(n) FROM t");
+    until(&recovered, &set(1), "100").await;
+    until(&old, &set(2), "200").await;
+    until(&old, HEALTHY, "2").await;
+    until(&recovered, "SELECT count(*) FROM ndb_nodes", "1").await;
+    until(&recovered, "SELECT sum(n) FROM t", "100").await;
+}

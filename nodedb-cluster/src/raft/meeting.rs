@@ -1,0 +1,265 @@
+//! How a node connects to another one, and what the two tell each other before any vote or entry (R9, R11).
+//!
+//! 1. TLS proves who each is. The caller tries the generations of its keys, beginning with the one that the other has.
+//! 2. They **meet**: each sends a [`Card`]. So an outdated node learns that before it answers or asks for a vote.
+//! 3. If the card comes from another process than the last one, the receiver asks at the known address who runs there.
+//!    A second process of one node is a clone, and must stop.
+//!
+//! The nodes meet again with each status request.
+
+use std::io::{self, ErrorKind};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use nodedb_types::{Failure, SqlState};
+
+use crate::ancestry::Holdings;
+use crate::identity::{fingerprint, server_name};
+use crate::keyring::{Credential, Tls};
+use crate::pool::Connection;
+use crate::shared::{Event, LEASE, Shared};
+use crate::types::{NodeId, invalid, lock};
+use crate::version::ANCESTRY;
+use crate::wire::{self, CONNECT_MAX, Card, Hello, Purpose, Request, Response, Stream, within};
+
+/// The time in which the known process of a node must answer, or else a new process takes its place.
+const ROLL_CALL_MAX: Duration = Duration::from_secs(1);
+/// How long a meeting waits for the disk to save a new run, and the pause between two looks.
+const SAVE_WAIT_MAX: Duration = Duration::from_millis(500);
+const SAVE_POLL: Duration = Duration::from_millis(2);
+const _: () =
+    assert!(ROLL_CALL_MAX.as_millis() + SAVE_WAIT_MAX.as_millis() < CONNECT_MAX.as_millis());
+/// Pause between two looks at an outdated node.
+const RECOVERY_POLL: Duration = Duration::from_millis(100);
+
+impl Shared {
+    /// Opens a connection to a node. With [`Purpose::Requests`], the two have met when this returns.
+    pub async fn connect(&self, node: NodeId, purpose: Purpose) -> io::Result<Stream> {
+        Ok(self.open(node, purpose).await?.stream)
+    }
+
+    /// As [`Shared::connect`], but also returns what the node has proved.
+    pub async fn open(&self, node: NodeId, purpose: Purpose) -> io::Result<Connection> {
+        let (trust, version) = (self.trust(), self.logged_version());
+        let mut failure = ErrorKind::NotFound.into();
+        for tls in trust.tls_for(node) {
+            let attempt = async {
+                let own = Some(self.profile.address.clone());
+                let mut opened = self.dial(node, purpose.at(version), tls, own).await?;
+                if purpose == Purpose::Requests && version >= ANCESTRY {
+                    let request = self.meeting(node);
+                    let met = within(CONNECT_MAX, wire::ask(&mut opened.stream, &request));
+                    self.end_meeting(node, met.await?)?;
+                }
+                io::Result::Ok(opened)
+            };
+            match attempt.await {
+                Err(error) if may_be_refusal(&error) => failure = error,
+                final_result => return final_result,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn dial(
+        &self,
+        node: NodeId,
+        preamble: wire::Preamble,
+        tls: &Tls,
+        own_address: Option<String>,
+    ) -> io::Result<Connection> {
+        let address = self.address_of(node).ok_or(ErrorKind::NotFound)?;
+        let hello = Hello::Member {
+            node: self.id(),
+            address: own_address,
+        };
+        let name = server_name(self.profile.cluster, node);
+        let stream = wire::connect(&tls.connector, &address, name, preamble, &hello).await?;
+        let shown = stream.get_ref().1.peer_certificates();
+        let shown = shown.and_then(<[_]>::first).ok_or(ErrorKind::NotFound)?;
+        let credential = Credential {
+            node,
+            generation: tls.generation,
+            fingerprint: fingerprint(shown),
+        };
+        if self.trust().accepts(&credential) {
+            Ok(Connection { stream, credential })
+        } else {
+            Err(invalid(format!(
+                "the peer's certificate does not belong to node {node}"
+            )))
+        }
+    }
+
+    fn holdings(&self) -> Holdings {
+        Holdings {
+            last: self.log.last_log_id(),
+            vote: self.log.marks().vote.map(|vote| vote.leader_id),
+            voters: self.voters(),
+            end: self.log.durable_end(),
+        }
+    }
+
+    fn card(&self, to: NodeId) -> Box<Card> {
+        Box::new(Card {
+            process: self.profile.process,
+            testimony: self.ancestry.testimony(to, self.holdings()),
+            certificates: self.trust().keyring.fingerprints(),
+        })
+    }
+
+    fn take_card(&self, from: NodeId, card: Card) {
+        (self.ancestry).hear(from, card.testimony, self.log.durable_end());
+        let mut peers = lock(&self.peers);
+        let peer = peers.entry(from).or_default();
+        peer.certificates = card.certificates;
+        if peer.process.replace(card.process) != Some(card.process) {
+            peer.pool.clear();
+        }
+    }
+
+    /// The request that begins a meeting with a node.
+    pub fn meeting(&self, node: NodeId) -> Request {
+        Request::Meet(self.card(node))
+    }
+
+    /// Takes the answer to [`Shared::meeting`].
+    pub fn end_meeting(&self, node: NodeId, response: Response) -> io::Result<()> {
+        match response {
+            Response::Met(card) => {
+                self.take_card(node, *card);
+                Ok(())
+            }
+            other => Err(self.refused_with(other)),
+        }
+    }
+
+    /// Returns the error for an unexpected response. Stops this node if the response says that it is no member.
+    pub fn refused_with(&self, response: Response) -> io::Error {
+        let (id, code) = (self.id(), SqlState::ObjectNotInPrerequisiteState);
+        let message = match &response {
+            Response::Removed => format!("node {id} was removed from its cluster"),
+            Response::Duplicate(address) => {
+                format!(
+                    "node {id} is already running at {address}, and this directory is a copy of it"
+                )
+            }
+            _ => return response.unexpected(),
+        };
+        let failure = Failure::new(code, message)
+            .with_hint("To join again, start with an empty data directory and --join.");
+        self.host.tell(Event::Failed(failure));
+        ErrorKind::PermissionDenied.into()
+    }
+
+    /// Answers the card of a node that listens at `address`.
+    pub async fn meet(&self, node: NodeId, address: Option<String>, card: Card) -> Response {
+        // A node that has started opens several connections at once. A handshake for each would delay heartbeats.
+        let turn = lock(&self.peers).entry(node).or_default().meeting.clone();
+        let alone = turn.lock().await;
+        if self.process_of(node) != Some(card.process)
+            && let Ok(running) = within(ROLL_CALL_MAX, self.roll_call(node)).await
+            && running != card.process
+        {
+            tracing::warn!(node, address, "a copy of a running node was refused");
+            return Response::Duplicate(self.address_of(node).unwrap_or_default());
+        }
+        self.note_address(node, address);
+        self.take_card(node, card);
+        drop(alone);
+        let began = Instant::now();
+        while self.ancestry.has_unsaved_run() && began.elapsed() < SAVE_WAIT_MAX {
+            // reason: another task writes the file.
+            tokio::time::sleep(SAVE_POLL).await;
+        }
+        Response::Met(self.card(node))
+    }
+
+    /// The process of a node that this one has met last.
+    pub fn process_of(&self, node: NodeId) -> Option<u64> {
+        lock(&self.peers).get(&node).and_then(|peer| peer.process)
+    }
+
+    pub fn note_address(&self, node: NodeId, address: Option<String>) {
+        if address.is_some() && node != self.id() {
+            lock(&self.peers).entry(node).or_default().address = address;
+        }
+    }
+
+    /// Asks which process runs at the known address of a node. The two do not meet, which would call this again.
+    async fn roll_call(&self, node: NodeId) -> io::Result<u64> {
+        let trust = self.trust();
+        for tls in trust.tls_for(node) {
+            let attempt = async {
+                let preamble = Purpose::Requests.at(ANCESTRY);
+                let mut opened = self.dial(node, preamble, tls, None).await?;
+                wire::ask(&mut opened.stream, &Request::Process).await
+            };
+            if let Ok(Response::Process(process)) = attempt.await {
+                return Ok(process);
+            }
+        }
+        Err(ErrorKind::NotFound.into())
+    }
+
+    /// Remembers how far the shards of the running cores are durable.
+    pub fn note_lsns(&self) {
+        if let Some(cores) = &*lock(&self.cores) {
+            self.ancestry.note_lsns(cores.replica.durable_lsns());
+        }
+    }
+}
+
+/// Whether the other node may have closed a connection because it lacks these keys.
+fn may_be_refusal(error: &io::Error) -> bool {
+    use ErrorKind::{BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof};
+    [BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof].contains(&error.kind())
+}
+
+/// Meets every member that answers in time, so that each of them has saved this run.
+pub async fn introduce(shared: Arc<Shared>) {
+    // Raft has published its membership before it answers anything.
+    if shared.raft().is_initialized().await.is_err() || shared.logged_version() < ANCESTRY {
+        return;
+    }
+    let members = shared.members();
+    let others = members.iter().filter(|member| member.id != shared.id());
+    let meetings =
+        others.map(|other| within(CONNECT_MAX, shared.open(other.id, Purpose::Requests)));
+    let meetings: Vec<_> = meetings.collect();
+    // The monitor meets the others later.
+    futures::future::join_all(meetings).await;
+}
+
+/// Saves what the node knows of the past. A failure only loses knowledge, and the next call tries again.
+pub async fn save_ancestry(shared: &Arc<Shared>) {
+    let own = shared.clone();
+    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || own.ancestry.save()).await {
+        tracing::debug!("raft/ancestry was not written: {error}");
+    }
+}
+
+/// Brings an outdated node back, and saves urgent changes of the ancestry.
+pub async fn keep_ancestry(shared: Arc<Shared>) {
+    let ancestry = &shared.ancestry;
+    loop {
+        while ancestry.is_outdated() {
+            // A copy may be from before other nodes joined. These get some time to call.
+            if shared.profile.started.elapsed() >= LEASE
+                && ancestry.reaches_floor(&shared.holdings())
+                && shared.log.change_marks(|_| {}).wait().await.is_ok()
+                && ancestry.begin_line(shared.log.durable_end()).is_ok()
+            {
+                tracing::info!("this node has caught up, and votes again");
+                save_ancestry(&shared).await;
+            }
+            // reason: it waits for other nodes and for the log.
+            let changed = tokio::time::timeout(RECOVERY_POLL, ancestry.changed.notified());
+            if changed.await.is_ok() {
+                save_ancestry(&shared).await;
+            }
+        }
+        ancestry.changed.notified().await;
+        save_ancestry(&shared).await;
+    }
+}

@@ -1,0 +1,177 @@
+//! Replaces the keys of a running cluster (R11). [`crate::keyring`] has the steps.
+//!
+//! Each step is a committed membership or an atomic write of one node's keyring. So any leader continues a rotation,
+//! and a crash repeats at most one step.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use openraft::ChangeMembers;
+
+use crate::identity::Identity;
+use crate::keyring::{self, Trust};
+use crate::shared::Shared;
+use crate::types::{Members, NodeId, lock};
+use crate::version::{Generation, KEY_ROTATION, NodeRecord};
+use crate::wire::{Response, Rotation};
+
+/// The generations that may wait for an absent member. Each makes the membership larger.
+const OFFERS_MAX: usize = 4;
+/// How long a rotation waits for the members that answer, and the pause between two looks.
+const ROTATION_WAIT_MAX: Duration = Duration::from_secs(10);
+const ROTATION_POLL: Duration = Duration::from_millis(50);
+/// Pause between two attempts to store new keys.
+const RETRY: Duration = Duration::from_secs(1);
+
+type Records = BTreeMap<NodeId, NodeRecord>;
+
+fn records_of(members: &Members) -> Records {
+    let records = members.nodes();
+    records.map(|(id, record)| (*id, record.clone())).collect()
+}
+
+/// Keeps this node's keys in step with the committed membership.
+pub async fn follow(shared: Arc<Shared>) {
+    let mut has_failed = false;
+    loop {
+        let (own, members) = (shared.clone(), shared.committed.borrow().members.clone());
+        let followed = tokio::task::spawn_blocking(move || take_keys(&own, members)).await;
+        if let Ok(Err(error)) = followed {
+            if !std::mem::replace(&mut has_failed, true) {
+                tracing::warn!("the cluster's new keys were not stored: {error}");
+            }
+            // reason: nothing tells when the disk has room again.
+            tokio::time::sleep(RETRY).await;
+        } else {
+            has_failed = false;
+            shared.progress.members_changed.notified().await;
+        }
+    }
+}
+
+/// This blocks. The keys are durable before any node hears of them.
+fn take_keys(shared: &Shared, members: Arc<Members>) -> io::Result<()> {
+    let before = shared.trust();
+    let changed = before.keyring.following(&members)?;
+    if let Some(keyring) = &changed {
+        keyring.write(&shared.data_dir.join(crate::FOLDER))?;
+    }
+    let keyring = changed.unwrap_or_else(|| before.keyring.clone());
+    let generation = keyring.generation;
+    assert!(
+        generation >= before.keyring.generation,
+        "keys never go back"
+    );
+    let trust = Trust::new(keyring, members)?.after(&before, Instant::now());
+    shared.trust.send_replace(Arc::new(trust));
+    if generation > before.keyring.generation {
+        tracing::info!(generation, "this node has new keys");
+    }
+    Ok(())
+}
+
+/// The records of the committed membership. `None` during a change.
+fn settled_records(shared: &Shared) -> Option<Records> {
+    let logged = shared.metrics(|metrics| metrics.membership_config.clone());
+    let is_committed = logged.log_id() == shared.committed.borrow().members.log_id();
+    (is_committed && logged.get_joint_config().len() == 1).then(|| records_of(&logged))
+}
+
+fn add_fingerprints(shared: &Shared, records: &mut Records) {
+    keyring::settle(records, |node| {
+        if node == shared.id() {
+            return shared.trust().keyring.fingerprints();
+        }
+        let peers = lock(&shared.peers);
+        let reported = peers.get(&node).map(|peer| peer.certificates.clone());
+        reported.unwrap_or_default()
+    });
+}
+
+async fn log(shared: &Shared, records: Records) -> bool {
+    let change = ChangeMembers::SetNodes(records);
+    shared.raft().change_membership(change, false).await.is_ok()
+}
+
+/// Logs the fingerprints that the members have reported, and retires the keys that none of them needs. The caller holds
+/// the lock of membership changes.
+pub async fn settle(shared: &Shared) {
+    let Some(logged) = settled_records(shared).filter(|_| shared.logged_version() >= KEY_ROTATION)
+    else {
+        return;
+    };
+    let mut records = logged.clone();
+    add_fingerprints(shared, &mut records);
+    let ends_rotation = is_rotating(&logged) && !is_rotating(&records);
+    if records != logged && log(shared, records).await && ends_rotation {
+        tracing::info!("all nodes have the new keys, and the old keys are retired");
+    }
+}
+
+fn is_rotating(records: &Records) -> bool {
+    records.values().any(|record| !record.offers.is_empty())
+}
+
+/// Logs a new generation of keys, and waits until the members that answer have it.
+pub async fn rotate(shared: &Shared) -> io::Result<Response> {
+    let authority = Identity::authority(shared.profile.cluster)?;
+    let generation = match begin(shared, &authority).await {
+        Ok(generation) => generation,
+        Err(response) => return Ok(*response),
+    };
+    tracing::info!(generation, "the cluster's keys are being replaced");
+    let began = Instant::now();
+    loop {
+        let committed = shared.committed.borrow().members.clone();
+        let lacks = |node: NodeId| {
+            let record = committed.get_node(&node);
+            record.is_some_and(|record| record.key_generation() < Some(generation))
+        };
+        let mut waiting = shared.members();
+        waiting.retain(|member| lacks(member.id));
+        if waiting.iter().all(|member| !member.is_reachable) || began.elapsed() > ROTATION_WAIT_MAX
+        {
+            return Ok(Response::Rotated(Rotation {
+                generation,
+                waiting: waiting.iter().map(|member| member.id).collect(),
+                token: authority.token(),
+            }));
+        }
+        // reason: the members report their keys with their status.
+        tokio::time::sleep(ROTATION_POLL).await;
+    }
+}
+
+/// Commits a membership that offers `authority`, and returns its generation. An error is the answer to the request.
+async fn begin(shared: &Shared, authority: &Identity) -> Result<Generation, Box<Response>> {
+    let refused = |why: String| Box::new(Response::Refused(why));
+    let retry = || Box::new(Response::Retry(shared.other_leader()));
+    let _alone = shared.changing.lock().await;
+    let records = settled_records(shared).filter(|_| shared.leading().is_some());
+    let mut records = records.ok_or_else(retry)?;
+    if shared.logged_version() < KEY_ROTATION {
+        return Err(refused(format!(
+            "replacing the keys needs cluster version {KEY_ROTATION}; upgrade all nodes first"
+        )));
+    }
+    add_fingerprints(shared, &mut records);
+    let behind = records.iter().min_by_key(|(_, r)| r.key_generation());
+    if let Some((node, record)) = behind
+        && (record.certificates.is_empty() || record.offers.len() >= OFFERS_MAX)
+    {
+        return Err(refused(format!(
+            "node {node} has not confirmed its present keys; start it or remove it"
+        )));
+    }
+    let generation = keyring::newest_in(&shared.committed.borrow().members) + 1;
+    for record in records.values_mut() {
+        record.offers.insert(generation, keyring::offer(authority));
+    }
+    if log(shared, records).await {
+        Ok(generation)
+    } else {
+        Err(retry())
+    }
+}
