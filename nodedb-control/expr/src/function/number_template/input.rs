@@ -3,11 +3,14 @@
 //! A place for a digit takes one character, whatever it is, and a blank and a sign before it. Other parts of the
 //! template never take a digit.
 
+use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
-use super::super::template::check_template;
 use super::super::{Function, NUMERIC_TYPE, TEXT, arguments, row};
-use super::{Part, Template, parse};
+use super::{Part, Template};
+
+/// The decimals that a `V` adds to the result.
+const SHIFT_SCALE: i32 = 16;
 
 #[derive(Default)]
 struct Reader<'t> {
@@ -43,26 +46,25 @@ impl Reader<'_> {
                 .is_some_and(|digits| !digits.is_empty())
     }
 
-    fn place(&mut self, part: Part<'_>, template: &Template<'_>, has: impl Fn(Part<'_>) -> bool) {
+    fn place(&mut self, part: Part<'_>, template: &Template<'_>) {
+        let signs = template.signs;
         self.take_if(|c| c == ' ');
         if part != Part::Point && self.sign.is_none() && !self.has_digits() {
-            self.take_sign(if template.is_bracketed { "+-<" } else { "+-" });
+            self.take_sign(if signs.has_brackets { "+-<" } else { "+-" });
         }
         match (self.take_if(|_| true), &mut self.fraction) {
             (Some('0'..='9'), Some(digits)) if digits.len() == template.behind => return,
             (Some(digit @ '0'..='9'), digits) => {
                 digits.as_mut().unwrap_or(&mut self.whole).push(digit)
             }
-            (Some('.'), None) if has(Part::Point) => self.fraction = Some(String::new()),
-            (Some(sign @ ('+' | '-')), _)
-                if has(Part::Minus) || has(Part::Plus) || has(Part::SignHere) =>
-            {
+            (Some('.'), None) if template.has_point => self.fraction = Some(String::new()),
+            (Some(sign @ ('+' | '-')), _) if signs.has_minus || signs.has_plus => {
                 self.sign = self.sign.or(self.has_digits().then_some(sign));
                 return;
             }
             _ => return,
         }
-        if self.sign.is_none() && self.has_digits() && has(Part::Sign) {
+        if self.sign.is_none() && self.has_digits() && signs.is_anchored {
             self.take_sign("+-");
         }
     }
@@ -72,64 +74,46 @@ fn to_number(given: &str, template: &str) -> Result<Value> {
     if template.is_empty() {
         return Ok(Value::Null);
     }
-    check_template(template)?;
-    let template = parse(template)?;
-    if template.exponent || template.roman.is_some() {
+    let template = Template::parse(template)?;
+    if template.has_exponent || template.is_roman {
         return Err(Failure::unsupported("\"EEEE\" or \"RN\" for input"));
     }
-    let kinds = [
-        Part::Point,
-        Part::Sign,
-        Part::Minus,
-        Part::Plus,
-        Part::SignHere,
-    ];
-    let present: Vec<_> = kinds
-        .into_iter()
-        .filter(|kind| template.parts.contains(kind))
-        .collect();
     let mut reader = Reader {
         rest: given,
         ..Reader::default()
     };
     for part in &template.parts {
         match part {
-            Part::Nine | Part::Zero | Part::Point => {
-                reader.place(*part, &template, |kind| present.contains(&kind))
-            }
-            Part::Group => _ = reader.take_if(|c| c == ','),
+            Part::Nine | Part::Zero | Part::Point => reader.place(*part, &template),
+            Part::Group if !template.is_bare => _ = reader.take_if(|c| c == ','),
             Part::Text(_) => _ = reader.take_if(|_| true),
             Part::Minus if reader.take_sign("-") => {}
             Part::Plus if reader.take_sign("+") => {}
             Part::SignHere if reader.take_sign("+-") => {}
             Part::Minus | Part::Plus | Part::SignHere | Part::Currency => reader.skip_symbol(),
-            Part::Ordinal(_) => (0..2).for_each(|_| reader.skip_symbol()),
-            Part::Sign | Part::Shift => {}
+            Part::Ordinal(_) if !template.has_point => (0..2).for_each(|_| reader.skip_symbol()),
+            _ => {}
         }
     }
-    if reader.whole.trim_start_matches('0').len() > template.before {
+    if !reader.has_digits() {
+        return text::parse(" ", &DataType::Numeric(None));
+    }
+    let places = template.before + template.shift.unwrap_or(0);
+    if reader.whole.trim_start_matches('0').len() > places {
         return Err(Failure::new(
             SqlState::NumericOutOfRange,
             "numeric field overflow",
         ));
     }
-    let number = match reader.sign {
-        _ if !reader.has_digits() => " ".to_owned(),
-        sign => {
-            let sign = if matches!(sign, Some('-' | '<')) {
-                "-"
-            } else {
-                ""
-            };
-            format!(
-                "{sign}0{}.{}e-{}",
-                reader.whole,
-                reader.fraction.unwrap_or_default(),
-                template.shift
-            )
-        }
-    };
-    text::parse(&number, &DataType::Numeric(None))
+    let is_negative = matches!(reader.sign, Some('-' | '<'));
+    let sign = if is_negative { "-" } else { "" };
+    let fraction = reader.fraction.unwrap_or_default();
+    let shift = template.shift.unwrap_or(0);
+    let number = Numeric::parse(&format!("{sign}0{}.{fraction}e-{shift}", reader.whole))?;
+    Ok(Value::Numeric(match template.shift {
+        Some(_) => number.round(SHIFT_SCALE)?,
+        None => number,
+    }))
 }
 
 pub(in crate::function) static FUNCTIONS: &[Function] = &[row(
