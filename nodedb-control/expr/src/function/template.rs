@@ -542,7 +542,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
                 "Dy Mon DD HH24:MI:SS.US YYYY TZ",
             )
         }),
-        "the time of the call in UTC, as text",
+        "the time of the call, as text",
     ),
 ];
 

@@ -30,49 +30,72 @@ fn is_finite(x: f64) -> bool {
     x.is_finite()
 }
 
-/// Exact at multiples of 30 degrees, which the radians of the library are not.
+/// The sine from 0 to 30 degrees, and 1 minus the cosine from 0 to 60. Both are scaled to end exactly at 0.5, as in
+/// PostgreSQL, so the usual angles have exact results.
+fn small_sine(x: f64) -> f64 {
+    x.to_radians().sin() / 30f64.to_radians().sin() / 2.0
+}
+
+fn small_versine(x: f64) -> f64 {
+    (1.0 - x.to_radians().cos()) / (1.0 - 60f64.to_radians().cos()) / 2.0
+}
+
+fn sine_and_cosine(degrees: f64) -> (f64, f64) {
+    let turn = degrees % 360.0;
+    let half = turn.abs().min(360.0 - turn.abs());
+    let x = half.min(180.0 - half);
+    let sine = if x <= 30.0 {
+        small_sine(x)
+    } else {
+        1.0 - small_versine(90.0 - x)
+    };
+    let cosine = if x <= 60.0 {
+        1.0 - small_versine(x)
+    } else {
+        small_sine(90.0 - x)
+    };
+    let is_below = (turn < 0.0) != (turn.abs() > 180.0);
+    (
+        if is_below { -sine } else { sine },
+        if half > 90.0 { -cosine } else { cosine },
+    )
+}
+
 fn sine_of_degrees(x: f64) -> f64 {
-    let reduced = x % 360.0;
-    match reduced.abs() {
-        0.0 | 180.0 => 0.0,
-        30.0 | 150.0 => 0.5f64.copysign(reduced),
-        90.0 => 1.0f64.copysign(reduced),
-        210.0 | 330.0 => -(0.5f64.copysign(reduced)),
-        270.0 => -(1.0f64.copysign(reduced)),
-        _ => reduced.to_radians().sin(),
-    }
+    sine_and_cosine(x).0
 }
 
 fn cosine_of_degrees(x: f64) -> f64 {
-    match (x % 360.0).abs() {
-        0.0 => 1.0,
-        60.0 | 300.0 => 0.5,
-        90.0 | 270.0 => 0.0,
-        120.0 | 240.0 => -0.5,
-        180.0 => -1.0,
-        reduced => reduced.to_radians().cos(),
-    }
+    sine_and_cosine(x).1
 }
 
-fn tangent_of_degrees(x: f64) -> f64 {
-    match x % 180.0 {
-        r if r == 45.0 || r == -135.0 => 1.0,
-        r if r == -45.0 || r == 135.0 => -1.0,
-        _ => sine_of_degrees(x) / cosine_of_degrees(x),
-    }
+/// A ratio of the sine and the cosine, scaled to be exactly 1 at 45 degrees. Adding zero turns -0 into 0.
+fn ratio_at(x: f64, ratio: fn((f64, f64)) -> f64) -> f64 {
+    ratio(sine_and_cosine(x)) / ratio(sine_and_cosine(45.0)) + 0.0
 }
 
-/// Radians as degrees. Multiples of 15 degrees are exact, although their radians are not.
-fn in_degrees(radians: f64) -> f64 {
-    let (degrees, round) = (
-        radians.to_degrees(),
-        (radians.to_degrees() / 15.0).round() * 15.0,
-    );
-    if (degrees - round).abs() <= round.abs() * f64::EPSILON {
-        round
+/// The inverse sine and cosine of a number from 0 to 1, in degrees. They are exact at 0.5.
+fn inverse_angles(x: f64) -> (f64, f64) {
+    if x <= 0.5 {
+        let angle = x.asin() / 0.5f64.asin() * 30.0;
+        (angle, 90.0 - angle)
     } else {
-        degrees
+        let angle = x.acos() / 0.5f64.acos() * 60.0;
+        (90.0 - angle, angle)
     }
+}
+
+fn inverse_cosine(x: f64) -> f64 {
+    if x >= 0.0 {
+        inverse_angles(x).1
+    } else {
+        90.0 + inverse_angles(-x).0
+    }
+}
+
+/// Radians as degrees, exact at multiples of 45.
+fn in_degrees(radians: f64) -> f64 {
+    radians / 1f64.atan() * 45.0
 }
 
 macro_rules! inside {
@@ -96,17 +119,16 @@ pub(super) static FUNCTIONS: &[Function] = &[
     inside!("cot", is_finite, |x| 1.0 / x.tan(), "cotangent"),
     inside!("sind", is_finite, sine_of_degrees, "sine of degrees"),
     inside!("cosd", is_finite, cosine_of_degrees, "cosine of degrees"),
-    // Adding zero turns -0 into 0.
     inside!(
         "tand",
         is_finite,
-        |x| tangent_of_degrees(x) + 0.0,
+        |x| ratio_at(x, |(sine, cosine)| sine / cosine),
         "tangent of degrees"
     ),
     inside!(
         "cotd",
         is_finite,
-        |x| 1.0 / tangent_of_degrees(x) + 0.0,
+        |x| ratio_at(x, |(sine, cosine)| cosine / sine),
         "cotangent of degrees"
     ),
     inside!("asin", up_to_one, f64::asin, "inverse sine"),
@@ -115,13 +137,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
     inside!(
         "asind",
         up_to_one,
-        |x| in_degrees(x.asin()),
+        |x| inverse_angles(x.abs()).0.copysign(x),
         "inverse sine in degrees"
     ),
     inside!(
         "acosd",
         up_to_one,
-        |x| in_degrees(x.acos()),
+        inverse_cosine,
         "inverse cosine in degrees"
     ),
     inside!(

@@ -170,6 +170,16 @@ pub(super) fn call_in_zone(
         }
         return call_session(binder, name, arguments).map(Some);
     }
+    if function.name == "timeofday" {
+        let now = binder.call("clock_timestamp", Vec::new(), Span::empty())?;
+        let template = Expr::Constant(
+            "Dy Mon DD HH24:MI:SS.US YYYY TZ".into(),
+            DataType::Text(None),
+        );
+        return binder
+            .call("to_char", vec![now, template], Span::empty())
+            .map(Some);
+    }
     let takes_moments = arguments
         .iter()
         .any(|e| e.data_type() == DataType::TimestampTz);
