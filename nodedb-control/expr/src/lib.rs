@@ -20,6 +20,7 @@ pub mod aggregate;
 pub mod algorithm;
 pub mod array;
 pub mod batch;
+pub mod case;
 pub mod catalog;
 pub mod coercion;
 pub mod collation;

@@ -57,7 +57,7 @@ const ORDERS: &[(&str, &str)] = &[
     ("nodedb-control/executor", "ledger run explain"),
     (
         "nodedb-control/expr",
-        "size volatility name oid coercion type_name sketch collation spatial text_search \
+        "size volatility name oid coercion type_name sketch collation case spatial text_search \
          algorithm array routine property_graph extension user_type statistics catalog batch function \
          aggregate expr",
     ),

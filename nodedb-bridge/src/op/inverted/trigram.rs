@@ -92,6 +92,18 @@ pub(super) fn needed(
         }
         ("~~" | "~~*", []) => Some('\\'),
         ("~~" | "~~*", [Argument::Constant(Value::Text(escape))]) => escape.chars().next(),
+        // Under a collation. These languages, and a dotted I, can make letters equal that have other keys.
+        (
+            "~~*",
+            [
+                Argument::Constant(Value::Text(escape)),
+                Argument::Constant(Value::Text(order)),
+            ],
+        ) if !["tr", "az", "lt"].iter().any(|own| order.starts_with(own))
+            && !operand.contains(['İ', '\u{307}']) =>
+        {
+            escape.chars().next()
+        }
         _ => return None,
     };
     let (mut pattern, mut all) = (operand.chars(), Vec::new());

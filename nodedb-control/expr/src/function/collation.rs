@@ -8,6 +8,7 @@ use nodedb_types::{DataType, Result, Value};
 
 use super::record::internal;
 use super::{Argument, Function, arguments};
+use crate::case::Case;
 use crate::collation::{equality_key, is_nondeterministic, key};
 
 /// The function that represents `text COLLATE name` in an expression. It only marks the text with a collation, so
@@ -44,6 +45,32 @@ pub static ROW_KEY: Function = internal("row_key", &[Argument::Any], |values, _|
 pub static BYTE_KEY: Function = internal("byte_key", &[Argument::Any], |values, _| {
     byte_key(values[0].clone())
 });
+
+/// `lower`, `upper` and `initcap` under a collation. Their second argument is its order.
+pub static CASE_MAPPINGS: [Function; 3] = [
+    internal("lower", &[Argument::Any; 2], |v, _| mapped(v, Case::lower)),
+    internal("upper", &[Argument::Any; 2], |v, _| mapped(v, Case::upper)),
+    internal("initcap", &[Argument::Any; 2], |v, _| {
+        mapped(v, Case::capitalized)
+    }),
+];
+
+/// `ILIKE` under a collation. Its arguments are the text, the pattern, the escape character and the collation's order.
+pub static COLLATED_ILIKE: Function = internal("~~*", &[Argument::Any; 4], |values, _| {
+    arguments!(values, Value::Text(text), Value::Text(pattern), Value::Text(escape), Value::Text(order) => {
+        let escape = super::pattern::escape_of(escape)?;
+        super::pattern::is_like_in_any_case(text, pattern, escape, Case::of(order)).map(Value::Bool)
+    })
+});
+
+fn mapped(values: &[Value], map: fn(Case, &str) -> String) -> Result<Value> {
+    arguments!(values, Value::Text(text), Value::Text(order) => Ok(Value::Text(map(Case::of(order), text))))
+}
+
+/// Returns what must stand before a regular expression to give it the letters of a collation.
+pub fn regex_director(case: Case) -> &'static str {
+    super::posix::director(case)
+}
 
 /// Returns the type of the [`BYTE_KEY`] of a value. Returns `None` if the type `of` contains no `"char"`.
 pub fn byte_key_type(of: DataType) -> Option<DataType> {

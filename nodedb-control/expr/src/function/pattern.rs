@@ -2,6 +2,7 @@
 //!
 //! All of them become a [`Pattern`]. Compiled patterns are kept, since a pattern is usually one for all rows.
 
+use std::borrow::Cow;
 use std::cell::RefCell;
 use std::sync::Arc;
 
@@ -11,6 +12,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use super::posix::{Options, Pattern};
 use super::{BYTEA, Function, TEXT, arguments, row};
 use crate::batch::Evaluated;
+use crate::case::Case;
 
 /// Patterns that a thread keeps compiled.
 const PATTERNS_MAX: usize = 32;
@@ -128,28 +130,77 @@ fn like(values: &[Value], fold: bool) -> Result<Value> {
         }
         other => return Err(super::wrong_arguments(other)),
     };
-    let matches = with(
+    let matches = if fold {
+        is_like_in_any_case(text, pattern, escape, Case::Simple)
+    } else {
+        with(Dialect::Like(escape), pattern, Options::default(), |r| {
+            r.is_match(text)
+        })
+    };
+    matches.map(Value::Bool)
+}
+
+/// `ILIKE` is `LIKE` with both sides in lower case.
+pub(super) fn is_like_in_any_case(
+    text: &str,
+    pattern: &str,
+    escape: char,
+    case: Case,
+) -> Result<bool> {
+    with_lowered(pattern, escape, case, |regex| {
+        matches_lowered(regex, text, case)
+    })
+}
+
+/// Compiles a pattern of `ILIKE`. It ignores the case of ASCII letters, so that most texts need no copy.
+fn with_lowered<T>(
+    pattern: &str,
+    escape: char,
+    case: Case,
+    f: impl FnOnce(&Pattern) -> T,
+) -> Result<T> {
+    let (lowered, escape) = match escape {
+        '\\' if case == Case::Simple && pattern.is_ascii() => (Cow::Borrowed(pattern), escape),
+        '\\' => (Cow::Owned(case.lower(pattern)), escape),
+        other => (
+            Cow::Owned(case.lower(&with_backslash(pattern, other))),
+            '\\',
+        ),
+    };
+    with(
         Dialect::Like(escape),
-        pattern,
-        Options::with_case(fold),
-        |r| r.is_match(text),
-    )?;
-    Ok(Value::Bool(matches))
+        &lowered,
+        Options::ignoring_ascii_case(),
+        f,
+    )
+}
+
+fn matches_lowered(regex: &Pattern, text: &str, case: Case) -> bool {
+    if case == Case::Simple && text.is_ascii() {
+        regex.is_match(text)
+    } else {
+        regex.is_match(&case.lower(text))
+    }
+}
+
+/// Rewrites a pattern of `LIKE` for the backslash as its escape character.
+fn with_backslash(pattern: &str, escape: char) -> String {
+    budget::scan(pattern.len());
+    let (mut changed, mut is_escaped) = (String::new(), false);
+    for c in pattern.chars() {
+        let is_escape = c == escape && !is_escaped;
+        if is_escape || c == '\\' && !is_escaped {
+            changed.push('\\');
+        }
+        changed.extend((!is_escape).then_some(c));
+        is_escaped = is_escape;
+    }
+    changed
 }
 
 fn like_escape(values: &[Value]) -> Result<Value> {
     arguments!(values, Value::Text(pattern), Value::Text(escape) => {
-        budget::scan(pattern.len());
-        let (escape, mut changed, mut is_escaped) = (escape_of(escape)?, String::new(), false);
-        for c in pattern.chars() {
-            let is_escape = c == escape && !is_escaped;
-            if is_escape || c == '\\' && !is_escaped {
-                changed.push('\\');
-            }
-            changed.extend((!is_escape).then_some(c));
-            is_escaped = is_escape;
-        }
-        Ok(Value::Text(changed))
+        Ok(Value::Text(with_backslash(pattern, escape_of(escape)?)))
     })
 }
 
@@ -176,12 +227,15 @@ fn like_all(arguments: &[Evaluated], fold: bool) -> Option<ArrayRef> {
     };
     let pattern = pattern.array.as_string_opt::<i32>()?.iter().next()??;
     let texts = texts.array.as_string_opt::<i32>()?;
-    let found = with(
-        Dialect::Like('\\'),
-        pattern,
-        Options::with_case(fold),
-        |regex| BooleanArray::from_unary(texts, |text| regex.is_match(text)),
-    );
+    let found = if fold {
+        with_lowered(pattern, '\\', Case::Simple, |regex| {
+            BooleanArray::from_unary(texts, |text| matches_lowered(regex, text, Case::Simple))
+        })
+    } else {
+        with(Dialect::Like('\\'), pattern, Options::default(), |regex| {
+            BooleanArray::from_unary(texts, |text| regex.is_match(text))
+        })
+    };
     Some(Arc::new(found.ok()?))
 }
 

@@ -19,8 +19,8 @@ use regex::{Regex, RegexBuilder};
 
 pub(super) use automaton::Groups;
 use automaton::{Automaton, Matcher};
-pub(super) use syntax::Options;
 use syntax::{Node, Tree};
+pub(super) use syntax::{Options, director, without_director};
 
 /// Memory that one compiled pattern may take, bytes.
 const PATTERN_BYTES_MAX: usize = 4 << 20;
@@ -57,6 +57,10 @@ impl Size {
         match node {
             Node::Char(_) | Node::Assertion(_) | Node::Reference(_) => sum(&[], 0),
             Node::Look { tree, .. } => Size::of(&tree.root),
+            // The two cases of a letter.
+            Node::Class(class) if class.len() <= 8 && !class.contains(['\\', '^', '-', '.']) => {
+                sum(&[], 0)
+            }
             Node::Class(class) => sum(&[], 1 + class.len() / 64),
             Node::Capture(_, inner) => Size::of(inner),
             Node::Sequence(items) => sum(items, 0),
@@ -96,7 +100,6 @@ impl Pattern {
             let mut printed = String::new();
             tree.root.print(&mut printed);
             let mut builder = RegexBuilder::new(&printed);
-            builder.case_insensitive(tree.ignores_case);
             builder.size_limit(PATTERN_BYTES_MAX).build().ok()
         });
         let pattern = Pattern {

@@ -8,7 +8,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::array::{TEXTS, made};
 use super::pattern::{escape_of, with_regex};
-use super::posix::{Groups, Options, Pattern};
+use super::posix::{Groups, Options, Pattern, director, without_director};
 use super::{Function, INT4, TEXT, TEXT_TYPE, row};
 use crate::size::check_size;
 
@@ -400,8 +400,9 @@ fn similar_substring(values: &[Value]) -> Result<Value> {
     let [Value::Text(text), Value::Text(pattern), Value::Text(escape)] = values else {
         return Err(super::wrong_arguments(values));
     };
+    let (case, pattern) = without_director(pattern).unwrap_or((Default::default(), pattern));
     let source = similar(pattern, escape_of(escape)?)?;
-    first_match(text, &source)
+    first_match(text, &[director(case), &source].concat())
 }
 
 const B: DataType = DataType::Bool;

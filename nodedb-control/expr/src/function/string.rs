@@ -8,6 +8,7 @@ use nodedb_types::datatype::table::bpchar;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::{Argument, BYTEA, Function, INT4, INT8, TEXT, TEXT_TYPE, arguments, row};
+use crate::case::Case;
 use crate::size::check_size;
 
 fn text(s: impl Into<String>) -> Result<Value> {
@@ -115,36 +116,6 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Value> {
     text(index.and_then(|index| parts.nth(index)).unwrap_or(""))
 }
 
-fn initcap(s: &str) -> String {
-    let mut out = String::with_capacity(s.len());
-    let mut inside = false;
-    for c in ticking(s.chars()) {
-        if inside {
-            out.push(lower(c));
-        } else {
-            out.push(upper(c));
-        }
-        inside = c.is_alphanumeric();
-    }
-    out
-}
-
-/// The character in upper case where that is one character, else itself, as the C library has it: ß
-/// stays.
-fn upper(c: char) -> char {
-    single(c.to_uppercase()).unwrap_or(c)
-}
-
-fn lower(c: char) -> char {
-    // Only İ has a longer form, which begins with the i that it becomes.
-    c.to_lowercase().next().unwrap_or(c)
-}
-
-fn single(mut chars: impl Iterator<Item = char>) -> Option<char> {
-    let first = chars.next();
-    first.filter(|_| chars.next().is_none())
-}
-
 fn translate(s: &str, from: &str, to: &str) -> String {
     let (mut table, mut to) = (HashMap::new(), to.chars());
     for c in ticking(from.chars()) {
@@ -232,21 +203,21 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "lower",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(ticking(s.chars()).map(lower).collect::<String>())),
+        |v| arguments!(v, Value::Text(s) => text(Case::Simple.lower(s))),
         "in lower case",
     ),
     row(
         "upper",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(ticking(s.chars()).map(upper).collect::<String>())),
+        |v| arguments!(v, Value::Text(s) => text(Case::Simple.upper(s))),
         "in upper case",
     ),
     row(
         "initcap",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(initcap(s))),
+        |v| arguments!(v, Value::Text(s) => text(Case::Simple.capitalized(s))),
         "each word's first letter in upper case",
     ),
     row(

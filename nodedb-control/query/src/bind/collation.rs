@@ -5,27 +5,30 @@
 //! one, and that over the default.
 //!
 //! A nondeterministic collation also applies where text is tested for equality ([`equate`]). What cannot follow it is
-//! refused ([`refuse_nondeterministic`]).
+//! refused ([`refuse_nondeterministic`]). A collation also says which letters there are, and their cases ([`letters_of`]).
 
 use std::collections::HashMap;
 
+use nodedb_expr::case::Case;
 use nodedb_expr::collation::{
     DEFAULT, checked_collation, is_by_code_point, is_collatable, is_nondeterministic,
 };
-use nodedb_expr::expr::{ColumnId, Expr};
+use nodedb_expr::expr::{ColumnId, Expr, Unknown};
 use nodedb_expr::function::collation::{
-    BYTE_KEY, COLLATE, EQUALITY_KEY, KEY, ROW_KEY, TEXT_OF_KEY, byte_key_type,
+    BYTE_KEY, CASE_MAPPINGS, COLLATE, COLLATED_ILIKE, EQUALITY_KEY, KEY, ROW_KEY, TEXT_OF_KEY,
+    byte_key_type, regex_director,
 };
 use nodedb_expr::rel::{Rel, SortKey};
 use nodedb_types::datatype::table::pseudo::RECORD;
-use nodedb_types::datatype::table::string::CHAR;
+use nodedb_types::datatype::table::string::{CHAR, NAME};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
+use sqlparser::tokenizer::Span;
 
-use super::Binder;
 use super::record::{accessed_field, call};
 use super::state::Statement;
+use super::{Binder, type_of};
 
 /// A non-default collation that the binder has derived for an expression. This type cannot represent the default collation.
 /// A collation that a user has created is identified by its order, a slash and its name.
@@ -51,6 +54,8 @@ pub(super) struct Collations {
     pub are_used: bool,
     /// Whether a clause such as `COLLATE "C"` was discarded, because nothing before it had another order.
     has_discarded_clause: bool,
+    /// Whether such a clause has a collation whose letters are those of ASCII.
+    has_discarded_letters: bool,
 }
 
 impl Collations {
@@ -140,7 +145,9 @@ pub(super) fn collate(
     let name = checked_collation(name, of, created)?.unwrap_or(DEFAULT.to_owned());
     let name = identity(binder, &name);
     if is_by_code_point(parts(&name).0) && !binder.statement.rows.collations.are_used {
-        binder.statement.rows.collations.has_discarded_clause = true;
+        let all = &mut binder.statement.rows.collations;
+        all.has_discarded_clause = true;
+        all.has_discarded_letters |= Case::of(parts(&name).0) == Case::Ascii;
         return Ok(bound);
     }
     binder.statement.rows.collations.are_used = true;
@@ -158,10 +165,7 @@ pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
     // Otherwise a clause that changes no order is discarded.
     binder.statement.rows.collations.are_used = true;
     let bound = binder.expr(e)?;
-    let name = match (
-        super::type_of(&bound),
-        collation_of(&binder.statement, &bound),
-    ) {
+    let name = match (type_of(&bound), collation_of(&binder.statement, &bound)) {
         (Some(of), _) if !is_collatable(of.element_or_self()) => {
             let message = format!("collations are not supported by type {}", of.plain_name());
             return Err(Failure::new(SqlState::DatatypeMismatch, message));
@@ -595,6 +599,82 @@ pub(super) fn check_call(statement: &Statement, name: &str, arguments: &[Expr]) 
         Some(_) => refuse_nondeterministic(statement, what, arguments),
         None => Ok(()),
     }
+}
+
+/// Whether the result of a call depends on which letters there are, or on their cases.
+fn depends_on_letters(name: &str, arguments: &[Expr]) -> bool {
+    let is_text = |at: usize| {
+        let of = arguments.get(at).map(type_of);
+        of.is_some_and(|of| of.is_none_or(is_collatable))
+    };
+    match (name, arguments) {
+        ("lower" | "upper" | "initcap" | "~~*" | "~*", _) => is_text(0),
+        // A pattern without classes and options stays as it is, so that an index can look up its prefix.
+        (
+            "~",
+            [
+                _,
+                Expr::Constant(Value::Text(pattern), _) | Expr::Unknown(Unknown::Text(pattern, _)),
+            ],
+        ) => {
+            let mut escaped = pattern.split('\\').skip(1);
+            let has_class = escaped.any(|rest| rest.starts_with(char::is_alphabetic));
+            is_text(0) && (has_class || pattern.contains("[:") || pattern.contains("(?"))
+        }
+        ("~" | "substring", _) => is_text(0) && is_text(1),
+        _ => name.starts_with("regexp_") && is_text(1),
+    }
+}
+
+/// Whether a text is computed from a `name`, whose collation is `C`.
+fn is_of_names(e: &Expr) -> bool {
+    type_of(e).is_some_and(|of| of == NAME || of.is_string() && e.children().any(is_of_names))
+}
+
+/// Returns the order of a call's collation, if its letters matter to the call and are not those of the default.
+pub(super) fn letters_of(
+    statement: &mut Statement,
+    name: &str,
+    arguments: &[Expr],
+) -> Result<Option<String>> {
+    if !depends_on_letters(name, arguments) {
+        return Ok(None);
+    }
+    // The statement is then bound again, with all its clauses.
+    let all = &mut statement.rows.collations;
+    all.are_used |= all.has_discarded_letters;
+    let typed = arguments.iter().filter(|e| !e.is_unknown());
+    let order = common(statement, typed).map(determined).transpose()?;
+    let order = order.or_else(|| arguments.iter().any(is_of_names).then(|| "C".to_owned()));
+    Ok(order.filter(|own| Case::of(own) != Case::Simple))
+}
+
+/// Makes a call use the letters of the collation `order`. Returns the call that replaces it. For a regular expression it
+/// changes the pattern instead, and returns `None`.
+pub(super) fn with_letters(
+    binder: &mut Binder<'_>,
+    name: &str,
+    arguments: &mut Vec<Expr>,
+    order: &str,
+) -> Result<Option<Expr>> {
+    let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
+    let (function, returns) = match CASE_MAPPINGS.iter().find(|own| own.name == name) {
+        Some(function) => (function, DataType::Text(None)),
+        None if name == COLLATED_ILIKE.name => {
+            arguments.resize(3, text("\\"));
+            (&COLLATED_ILIKE, DataType::Bool)
+        }
+        // This `substring` takes positions.
+        None if !arguments[1].data_type().is_string() => return Ok(None),
+        None => {
+            let pattern = std::mem::replace(&mut arguments[1], Expr::bool(true));
+            let both = vec![text(regex_director(Case::of(order))), pattern];
+            arguments[1] = binder.call("||", both, Span::empty())?;
+            return Ok(None);
+        }
+    };
+    arguments.push(text(order));
+    Ok(Some(call(function, std::mem::take(arguments), returns)))
 }
 
 /// Keeps one of the rows that are equal in the columns `on`, if one of these has a nondeterministic collation. `order`

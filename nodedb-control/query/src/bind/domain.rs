@@ -251,8 +251,6 @@ pub(super) fn in_domain(
         return Ok(value);
     }
     let (id, data_type) = (binder.column_id(), value.data_type());
-    let collation = domains().next_back().and_then(|own| own.collation.as_ref());
-    super::collation::declare(binder, id, collation);
     let (value, shared) = binder.share(value);
     let name = chain
         .last()
@@ -265,6 +263,10 @@ pub(super) fn in_domain(
     for (own, check) in
         checks.flat_map(|(own, domain)| domain.checks.iter().map(move |check| (own, check)))
     {
+        // `VALUE` has the collation of the base type, and not that of the domain.
+        let base = own.as_domain().map(|domain| domain.base);
+        let collation = base.and_then(|base| collation_of(binder.context, base));
+        super::collation::declare(binder, id, collation.as_ref());
         let bind = |binder: &mut Binder<'_>| condition(binder, &check.condition, id, data_type);
         let condition = as_owner(binder, own, |binder| {
             binder.nested(|binder| resolve::unresolved(binder, bind))

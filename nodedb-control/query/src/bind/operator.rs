@@ -243,12 +243,18 @@ impl Binder<'_> {
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         extension::require(self, name, &types).map_err(|f| self.at(f, span))?;
         let resolved = resolve(name, &types).map_err(|f| self.at(f, span))?;
+        let letters = collation::letters_of(&mut self.statement, name, &arguments)?;
         let mut arguments = arguments
             .into_iter()
             .zip(&resolved.arguments)
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
         collation::check_call(&self.statement, name, &arguments)?;
+        if let Some(order) = letters.filter(|_| resolved.arguments[0].is_string())
+            && let Some(call) = collation::with_letters(self, name, &mut arguments, &order)?
+        {
+            return Ok(call);
+        }
         // A function that takes a text search configuration or dictionary uses it, and does not print its name.
         let used = usize::from(matches!(
             resolved.function.arguments,

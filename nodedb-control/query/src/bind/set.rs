@@ -365,11 +365,16 @@ impl Binder<'_> {
         if !fits {
             return Err(undefined(name, &types));
         }
+        let letters = super::collation::letters_of(&mut self.statement, name, &arguments)?;
         let mut arguments = arguments
             .into_iter()
             .zip(function.arguments)
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
+        super::collation::check_call(&self.statement, name, &arguments)?;
+        if let Some(order) = letters {
+            super::collation::with_letters(self, name, &mut arguments, &order)?;
+        }
         setting::encode_configuration(self, &mut arguments);
         Ok(SetCall {
             kind: SetCallKind::Function(function),

@@ -14,7 +14,8 @@ use nodedb_types::{Failure, Result};
 use regex_syntax::ParserBuilder;
 use regex_syntax::hir::{Class, HirKind};
 
-use super::syntax::{Assertion, Node, Preference, Tree, too_big};
+use super::syntax::{Assertion, Node, Preference, Tree, WordEdge, too_big};
+use crate::case::Case;
 
 /// Most states: bounds multiply, as in `(a{200}){200}`.
 const STATES_MAX: usize = 100_000;
@@ -128,7 +129,7 @@ pub(super) struct Automaton {
     looks: Vec<Look>,
     /// The groups that back references name.
     referenced: Vec<usize>,
-    ignores_case: bool,
+    ignored_case: Option<Case>,
 }
 
 /// A lookaround constraint.
@@ -158,7 +159,6 @@ impl Automaton {
             edges: Vec::new(),
             classes: Vec::new(),
             known: HashMap::new(),
-            ignores_case: tree.ignores_case,
             looks: Vec::new(),
             built: HashMap::new(),
             marks_groups: !tree.referenced.is_empty(),
@@ -173,7 +173,7 @@ impl Automaton {
             groups: tree.groups,
             looks: builder.looks,
             referenced: tree.referenced.clone(),
-            ignores_case: tree.ignores_case,
+            ignored_case: tree.ignored_case,
         })
     }
 
@@ -207,7 +207,6 @@ struct Builder {
     /// Their indexes by the address of their trees. A bound repeats its body.
     built: HashMap<*const Tree, usize>,
     marks_groups: bool,
-    ignores_case: bool,
 }
 
 impl Builder {
@@ -239,9 +238,7 @@ impl Builder {
             return Ok(Label::Class(*at));
         }
         budget::spend(256 * source.len());
-        let mut parser = ParserBuilder::new()
-            .case_insensitive(self.ignores_case)
-            .build();
+        let mut parser = ParserBuilder::new().build();
         let parsed = parser.parse(&source);
         let parsed = parsed.map_err(|_| Failure::internal("an invalid character class"))?;
         self.classes.push(match parsed.kind() {
@@ -643,15 +640,21 @@ impl Matcher<'_> {
 
 fn holds(assertion: Assertion, text: &str, at: usize) -> bool {
     let (before, after) = (text[..at].chars().next_back(), text[at..].chars().next());
-    let is_word = |c: Option<char>| c.is_some_and(regex_syntax::is_word_character);
     match assertion {
         Assertion::TextStart => before.is_none(),
         Assertion::TextEnd => after.is_none(),
         Assertion::LineStart => before.is_none_or(|c| c == '\n'),
         Assertion::LineEnd => after.is_none_or(|c| c == '\n'),
-        Assertion::WordStart => !is_word(before) && is_word(after),
-        Assertion::WordEnd => is_word(before) && !is_word(after),
-        Assertion::WordBoundary => is_word(before) != is_word(after),
-        Assertion::NotWordBoundary => is_word(before) == is_word(after),
+        Assertion::Word { edge, is_ascii } => {
+            let is_word =
+                |c: char| regex_syntax::is_word_character(c) && (c.is_ascii() || !is_ascii);
+            let (ends, starts) = (before.is_some_and(is_word), after.is_some_and(is_word));
+            match edge {
+                WordEdge::Start => !ends && starts,
+                WordEdge::End => ends && !starts,
+                WordEdge::Either => ends != starts,
+                WordEdge::Neither => ends == starts,
+            }
+        }
     }
 }

@@ -9,6 +9,7 @@ use nodedb_types::budget;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::dialect::{self, Dialect};
+use crate::case::{Case, Language};
 
 /// Largest count of a bound such as `{2,5}`: PostgreSQL's figure.
 const COUNT_MAX: u32 = 255;
@@ -18,6 +19,29 @@ const DEPTH_MAX: usize = 60;
 const ATOMS_MAX: usize = 100_000;
 /// Most lookaround constraints: each has an automaton, and a flag for each byte of the text.
 const LOOKS_MAX: usize = 64;
+
+/// No later character has another case.
+const LAST_CASED: char = '\u{1E943}';
+
+/// The binder puts one of these before a pattern whose collation has other letters than the default. No valid pattern
+/// begins like this.
+const DIRECTORS: [(&str, Case); 3] = [
+    ("***C", Case::Ascii),
+    ("***T", Case::SimpleTurkic),
+    ("***U", Case::Full(Language::Other)),
+];
+
+pub fn director(case: Case) -> &'static str {
+    let is_its = |own: Case| own == case || matches!((own, case), (Case::Full(_), Case::Full(_)));
+    let found = DIRECTORS.iter().find(|(_, own)| is_its(*own));
+    found.map_or("", |(text, _)| text)
+}
+
+/// Splits a pattern into the letters that its [`director`] names, and the rest.
+pub fn without_director(pattern: &str) -> Option<(Case, &str)> {
+    let mut all = DIRECTORS.iter();
+    all.find_map(|(text, case)| Some((*case, pattern.strip_prefix(text)?)))
+}
 
 /// The options of a regular expression, set by a function's flags or by flags at the start of the pattern.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -32,9 +56,17 @@ pub struct Options {
     /// No character is special.
     is_literal: bool,
     dialect: Dialect,
+    case: Case,
 }
 
 impl Options {
+    pub(crate) fn ignoring_ascii_case() -> Options {
+        Options {
+            case: Case::Ascii,
+            ..Options::with_case(true)
+        }
+    }
+
     pub(crate) fn with_case(ignores_case: bool) -> Options {
         Options {
             ignores_case,
@@ -68,10 +100,15 @@ pub(super) enum Assertion {
     TextEnd,
     LineStart,
     LineEnd,
-    WordStart,
-    WordEnd,
-    WordBoundary,
-    NotWordBoundary,
+    Word { edge: WordEdge, is_ascii: bool },
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum WordEdge {
+    Start,
+    End,
+    Either,
+    Neither,
 }
 
 /// Which of several possible matches is taken.
@@ -117,7 +154,8 @@ pub(super) struct Tree {
     pub referenced: Vec<usize>,
     /// Whether the `regex` crate supports all constructs of the pattern.
     pub is_regular: bool,
-    pub ignores_case: bool,
+    /// Set if back references ignore case. The other nodes have both cases of their letters.
+    pub ignored_case: Option<Case>,
 }
 
 impl Node {
@@ -126,16 +164,19 @@ impl Node {
         match self {
             Node::Char(c) => push_char(*c, out),
             Node::Class(class) => out.push_str(class),
-            Node::Assertion(assertion) => out.push_str(match assertion {
-                Assertion::TextStart => r"\A",
-                Assertion::TextEnd => r"\z",
-                Assertion::LineStart => "(?m:^)",
-                Assertion::LineEnd => "(?m:$)",
-                Assertion::WordStart => r"\b{start}",
-                Assertion::WordEnd => r"\b{end}",
-                Assertion::WordBoundary => r"\b",
-                Assertion::NotWordBoundary => r"\B",
-            }),
+            Node::Assertion(Assertion::TextStart) => out.push_str(r"\A"),
+            Node::Assertion(Assertion::TextEnd) => out.push_str(r"\z"),
+            Node::Assertion(Assertion::LineStart) => out.push_str("(?m:^)"),
+            Node::Assertion(Assertion::LineEnd) => out.push_str("(?m:$)"),
+            Node::Assertion(Assertion::Word { edge, is_ascii }) => {
+                let test = match edge {
+                    WordEdge::Start => r"\b{start}",
+                    WordEdge::End => r"\b{end}",
+                    WordEdge::Either => r"\b",
+                    WordEdge::Neither => r"\B",
+                };
+                out.extend([if *is_ascii { "(?-u:" } else { "(?:" }, test, ")"]);
+            }
             Node::Look { .. } | Node::Reference(_) => {
                 unreachable!("only a regular pattern is printed")
             }
@@ -198,7 +239,7 @@ fn named_class(name: &str) -> Option<&'static str> {
     Some(match name {
         "alpha" => r"\p{Alphabetic}",
         "alnum" => r"\p{Alphabetic}\p{Nd}",
-        "word" => r"\w",
+        "word" => r"\p{Alphabetic}\p{Nd}_",
         "digit" => "0-9",
         "xdigit" => "0-9A-Fa-f",
         "upper" => r"\p{Uppercase}",
@@ -218,6 +259,8 @@ fn named_class(name: &str) -> Option<&'static str> {
 /// Parses a regular expression. Fails with 2201B if it is invalid, and with 54000 if it is too big.
 pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
     let translated;
+    let (case, pattern) = without_director(pattern).unwrap_or((options.case, pattern));
+    let options = Options { case, ..options };
     let mut parser = Parser {
         rest: pattern,
         options,
@@ -233,7 +276,7 @@ pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
         if parser.rest.len() > ATOMS_MAX {
             return Err(too_big());
         }
-        Node::Sequence(parser.rest.chars().map(Node::Char).collect())
+        Node::Sequence(parser.rest.chars().map(|c| parser.letter(c)).collect())
     } else {
         if parser.options.dialect != Dialect::Advanced {
             translated = dialect::translate(parser.rest, parser.options.dialect);
@@ -246,7 +289,7 @@ pub(super) fn parse(pattern: &str, options: Options) -> Result<Tree> {
         groups: parser.groups,
         is_regular: parser.looks == 0 && parser.referenced.is_empty(),
         referenced: parser.referenced,
-        ignores_case: parser.options.ignores_case,
+        ignored_case: parser.options.ignores_case.then_some(case),
     })
 }
 
@@ -276,6 +319,55 @@ impl Parser<'_> {
         let c = chars.next();
         self.rest = chars.as_str();
         c
+    }
+
+    /// The characters that `c` matches, if case is ignored and `c` has another one.
+    fn cases(&self, c: char) -> Option<[char; 2]> {
+        let case = self.options.case;
+        let both = self
+            .options
+            .ignores_case
+            .then(|| [case.lower_char(c), case.upper_char(c)]);
+        both.filter(|both| *both != [c; 2])
+    }
+
+    fn letter(&self, c: char) -> Node {
+        match self.cases(c) {
+            Some([lower, upper]) => Node::Class(String::from_iter(['[', lower, upper, ']'])),
+            None => Node::Char(c),
+        }
+    }
+
+    fn word_edge(&self, edge: WordEdge) -> Node {
+        let is_ascii = self.options.case == Case::Ascii;
+        Node::Assertion(Assertion::Word { edge, is_ascii })
+    }
+
+    /// The class `[:name:]` among the letters of the collation.
+    fn class(&self, name: &str, is_negated: bool) -> Option<Node> {
+        let members = match (name, self.options.case) {
+            ("upper" | "lower", _) if self.options.ignores_case => named_class("alpha")?,
+            ("digit", Case::Full(_)) => r"\p{Nd}",
+            _ => named_class(name)?,
+        };
+        let not = if is_negated { "^" } else { "" };
+        Some(Node::Class(match self.options.case {
+            Case::Ascii if name != "cntrl" => format!(r"[{not}[{members}]&&[\x00-\x7F]]"),
+            _ => format!("[{not}{members}]"),
+        }))
+    }
+
+    /// Appends a range to a class, with the other cases of its letters.
+    fn push_range(&mut self, low: char, high: char, class: &mut String) {
+        push_char(low, class);
+        class.push('-');
+        push_char(high, class);
+        if self.options.ignores_case {
+            let cases = budget::ticking(low..=high.min(LAST_CASED)).filter_map(|c| self.cases(c));
+            let before = class.len();
+            class.extend(cases.flatten().filter(|c| !(low..=high).contains(c)));
+            self.atoms += (class.len() - before) / 8;
+        }
     }
 
     /// `***=`, `***:` and options such as `(?i)`.
@@ -437,11 +529,14 @@ impl Parser<'_> {
                 self.closed.push(number);
                 Node::Capture(number, Box::new(inner))
             }
-            '[' if self.take("[:<:]]") => Node::Assertion(Assertion::WordStart),
-            '[' if self.take("[:>:]]") => Node::Assertion(Assertion::WordEnd),
+            '[' if self.take("[:<:]]") => self.word_edge(WordEdge::Start),
+            '[' if self.take("[:>:]]") => self.word_edge(WordEdge::End),
             '[' => self.bracket()?,
-            '\\' => self.escape()?,
-            c => Node::Char(c),
+            '\\' => match self.escape()? {
+                Node::Char(c) => self.letter(c),
+                other => other,
+            },
+            c => self.letter(c),
         })
     }
 
@@ -457,7 +552,7 @@ impl Parser<'_> {
             groups: 0,
             referenced: Vec::new(),
             is_regular: false,
-            ignores_case: self.options.ignores_case,
+            ignored_case: None,
         });
         self.is_in_look = around;
         Ok(Node::Look {
@@ -472,9 +567,8 @@ impl Parser<'_> {
         let from = self.rest;
         let c = self.next_char().ok_or_else(bad_escape)?;
         let class = |name: &str| {
-            let not = if c.is_ascii_uppercase() { "^" } else { "" };
-            let members = named_class(name).unwrap_or_default();
-            Ok(Node::Class(format!("[{not}{members}]")))
+            self.class(name, c.is_ascii_uppercase())
+                .ok_or_else(bad_escape)
         };
         let code = match c {
             'd' | 'D' => return class("digit"),
@@ -482,10 +576,10 @@ impl Parser<'_> {
             'w' | 'W' => return class("word"),
             'A' => return Ok(Node::Assertion(Assertion::TextStart)),
             'Z' => return Ok(Node::Assertion(Assertion::TextEnd)),
-            'm' => return Ok(Node::Assertion(Assertion::WordStart)),
-            'M' => return Ok(Node::Assertion(Assertion::WordEnd)),
-            'y' => return Ok(Node::Assertion(Assertion::WordBoundary)),
-            'Y' => return Ok(Node::Assertion(Assertion::NotWordBoundary)),
+            'm' => return Ok(self.word_edge(WordEdge::Start)),
+            'M' => return Ok(self.word_edge(WordEdge::End)),
+            'y' => return Ok(self.word_edge(WordEdge::Either)),
+            'Y' => return Ok(self.word_edge(WordEdge::Neither)),
             'a' => 0x07,
             // Most other dialects read these two as word boundaries.
             'b' => 0x08,
@@ -562,15 +656,14 @@ impl Parser<'_> {
                 Node::Char(low) if self.is_at_range() => {
                     self.next_char();
                     match self.member()? {
-                        Node::Char(high) if low <= high => {
-                            push_char(low, &mut class);
-                            class.push('-');
-                            push_char(high, &mut class);
-                        }
+                        Node::Char(high) if low <= high => self.push_range(low, high, &mut class),
                         _ => return Err(bad_range()),
                     }
                 }
-                Node::Char(c) => push_char(c, &mut class),
+                Node::Char(c) => match self.cases(c) {
+                    Some(both) => class.extend(both),
+                    None => push_char(c, &mut class),
+                },
                 _ => return Err(bad_escape()),
             }
         }
@@ -594,8 +687,8 @@ impl Parser<'_> {
         self.rest = rest;
         let mut chars = name.chars();
         match (end, chars.next(), chars.next()) {
-            (":]", ..) => named_class(name)
-                .map(|members| Node::Class(format!("[{members}]")))
+            (":]", ..) => self
+                .class(name, false)
                 .ok_or_else(|| invalid("invalid character class")),
             (_, Some(c), None) => Ok(Node::Char(c)),
             _ => dialect::named_character(name)

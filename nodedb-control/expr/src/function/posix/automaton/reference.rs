@@ -75,7 +75,8 @@ impl Matcher<'_> {
             Label::Reference(number) => {
                 let (wanted, mut next) = (&self.text[groups[number].clone()?], rest.chars());
                 let is_same = |a: char, b: char| {
-                    a == b || self.automaton.ignores_case && a.to_lowercase().eq(b.to_lowercase())
+                    let ignored = self.automaton.ignored_case;
+                    a == b || ignored.is_some_and(|case| case.lower_char(a) == case.lower_char(b))
                 };
                 let is_there = budget::ticking(wanted.chars())
                     .all(|a| next.next().is_some_and(|b| is_same(a, b)));
