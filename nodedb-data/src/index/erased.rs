@@ -175,6 +175,7 @@ pub trait DynIndexMethod {
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
     fn takes_unread(&self, value: &OutOfLine) -> bool;
     fn unread(&self) -> Option<(usize, Option<&RowSet>)>;
+    fn unindexed(&self, source: Option<&Source>) -> Option<&RowSet>;
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()>;
     fn source(&self, op: &IndexOp) -> Result<Source>;
     fn estimate(&self, source: &Source) -> Estimate;
@@ -331,6 +332,11 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn unread(&self) -> Option<(usize, Option<&RowSet>)> {
         self.method.as_ref().ok()?.unread()
+    }
+
+    fn unindexed(&self, source: Option<&Source>) -> Option<&RowSet> {
+        let source = source.map(|source| own::<E::Source>(&*source.0));
+        self.method.as_ref().ok()?.unindexed(source)
     }
 
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {

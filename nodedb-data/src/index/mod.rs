@@ -247,6 +247,12 @@ pub trait IndexMethod: 'static {
         None
     }
 
+    /// The rows that have no entry because it would be too long. A query tests them as it tests changed rows. Returns
+    /// `None` if `source` is false for all of them.
+    fn unindexed(&self, _source: Option<&Self::Source>) -> Option<&RowSet> {
+        None
+    }
+
     /// Waits until the index can accept another row (backpressure). An index with a backlog does some of its background
     /// work in this call, because a busy core has no time for [`IndexMethod::work`].
     fn poll_ready(&mut self, turn: &Turn<'_>) -> Poll<()> {

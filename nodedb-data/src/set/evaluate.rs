@@ -235,7 +235,7 @@ impl Part {
                     if let Some(wanted) = wanted {
                         rows.intersect(wanted);
                     }
-                    rows.subtract(&self.rows.changed_since(cx.snapshot(), scope.block)?);
+                    rows.subtract(&self.changed_since(cx, scope.block)?);
                     let rest = Box::pin(self.row_wise(cx, leaf, scope.block, &rows)).await?;
                     truth.yes.union(&rest.yes);
                 }
@@ -255,7 +255,7 @@ impl Part {
                 };
                 // Other terms have seen the applied version of these, which is not the visible
                 // one: an expression must not meet rows that the terms before it would refuse.
-                rows.subtract(&self.rows.changed_since(cx.snapshot(), scope.block)?);
+                rows.subtract(&self.changed_since(cx, scope.block)?);
                 Box::pin(self.row_wise(cx, leaf, scope.block, &rows)).await?
             }
         };

@@ -140,14 +140,14 @@ impl<'a> Reader<'a> {
 
     /// Finds U. What changes meanwhile comes after the mark.
     async fn start(&mut self, part: &Part) -> Result<()> {
-        let (snapshot, mark) = (self.cx.snapshot(), part.rows.mark());
+        let mark = part.rows.mark();
         self.sink.skipped = RowSet::new();
         self.sink.taken = RowSetBuilder::default();
         let mut from = Some(0);
         while let Some(first) = from
-            && let Some(block) = part.rows.next_changed_block(snapshot, first)?
+            && let Some(block) = part.next_changed_block(self.cx, first)?
         {
-            let changed = part.rows.changed_since(snapshot, block)?;
+            let changed = part.changed_since(self.cx, block)?;
             self.sink.skipped.add_block(block, changed);
             from = block.checked_add(1);
             self.cx.spend(BLOCK_OPERATION).await?;

@@ -4,7 +4,8 @@
 //!
 //! Indexes hold only the latest applied version, and MVCC is done here. With U the rows committed
 //! after the snapshot, the answer is `(E(latest) − U) ∪ { r ∈ U : the visible version satisfies the
-//! whole predicate }`. U is taken after the block's last set was read.
+//! whole predicate }`. U is taken after the block's last set was read. It also has the rows whose
+//! entry is too long for an index of the query.
 
 mod columns;
 mod context;

@@ -80,6 +80,8 @@ pub(super) struct Part {
     pub(super) is_observable: bool,
     /// The result of [`Part::own_mismatches`], once it is known.
     pub(super) mismatches: OnceCell<RowSet>,
+    /// The rows that an index of the query has no entry for. They count as changed.
+    unindexed: Option<Box<RowSet>>,
 }
 
 /// One predicate (source) of a set query, prepared for one shard.
@@ -186,6 +188,26 @@ impl Expression {
     }
 }
 
+/// Collects the rows that the query's indexes lack. A row that joins them later has changed after the snapshot.
+fn unindexed(query: &SetQuery, leaves: &[Leaf], rows: &dyn Rows) -> Option<Box<RowSet>> {
+    let walked = match query.order {
+        Order::Index { index, .. } => index.and_then(|index| rows.index(index)),
+        _ => None,
+    };
+    let asked = leaves.iter().filter_map(|leaf| match leaf.form() {
+        Form::Index { method, source } => Some((method, Some(source))),
+        _ => None,
+    });
+    let mut all: Option<Box<RowSet>> = None;
+    for (method, source) in asked.chain(walked.iter().map(|method| (method, None))) {
+        let (method, source) = (method.borrow(), source.map(RefCell::borrow));
+        if let Some(own) = method.unindexed(source.as_deref()) {
+            all.get_or_insert_default().union(own);
+        }
+    }
+    all
+}
+
 pub(super) fn truth_at(values: &BooleanArray, row: usize) -> Option<bool> {
     values.is_valid(row).then(|| values.value(row))
 }
@@ -269,6 +291,7 @@ impl Part {
     fn of_leaves(query: &SetQuery, leaves: Vec<Leaf>, rows: Rc<dyn Rows>) -> Result<Part> {
         let mut part = Part {
             collection: rows.collection(),
+            unindexed: unindexed(query, &leaves, &*rows),
             rows,
             leaves,
             set: SetExpr::Nothing,
@@ -292,6 +315,22 @@ impl Part {
             _ => part.arrange(&query.set)?.0,
         };
         Ok(part)
+    }
+
+    /// Returns the rows of a block for which the indexes may be wrong (the set U).
+    pub(super) fn changed_since(&self, cx: &Context, block: u16) -> Result<BlockSet> {
+        let mut changed = self.rows.changed_since(cx.snapshot(), block)?;
+        if let Some(rows) = self.unindexed.as_ref().and_then(|all| all.block(block)) {
+            changed.union(rows);
+        }
+        Ok(changed)
+    }
+
+    /// Returns the first block from `from` on that has rows of U.
+    pub(super) fn next_changed_block(&self, cx: &Context, from: u16) -> Result<Option<u16>> {
+        let changed = self.rows.next_changed_block(cx.snapshot(), from)?;
+        let unindexed = self.unindexed.as_ref().and_then(|all| all.next_block(from));
+        Ok(changed.into_iter().chain(unindexed).min())
     }
 
     /// Improves the order of evaluation where a range of the primary key competes with an index.

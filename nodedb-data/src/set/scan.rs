@@ -124,7 +124,7 @@ impl<'a> Scan<'a> {
         self.from = (u64::from(block) + 1) << 16;
         self.cx.spend(3 * BLOCK_OPERATION).await?;
         let mut steady = stored.block(block).cloned().unwrap_or_default();
-        let mut changed = self.part.rows.changed_since(self.cx.snapshot(), block)?;
+        let mut changed = self.part.changed_since(self.cx, block)?;
         changed.intersect(&steady);
         steady.subtract(&changed);
         Ok(Some(ScanChunk {
@@ -138,7 +138,7 @@ impl<'a> Scan<'a> {
         let (part, cx) = (self.part, self.cx);
         let from = (self.from >> 16) as u16;
         let candidate = part.next_block(cx, self.set, from).await?;
-        let changed = part.rows.next_changed_block(cx.snapshot(), from)?;
+        let changed = part.next_changed_block(cx, from)?;
         let Some(block) = candidate.into_iter().chain(changed).min() else {
             return Ok(None);
         };
@@ -156,7 +156,7 @@ impl<'a> Scan<'a> {
                 .await?;
             steady = truth.yes;
         }
-        let mut changed = part.rows.changed_since(cx.snapshot(), block)?;
+        let mut changed = part.changed_since(cx, block)?;
         if let Some((low, high)) = range.filter(|_| !changed.is_empty()) {
             changed.intersect(&BlockSet::range(low, high));
         }

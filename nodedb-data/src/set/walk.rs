@@ -359,13 +359,13 @@ impl Walk<'_> {
 
     /// Looks at the undecided rows of U as they are now.
     async fn take_changed(&mut self, gather: &mut Gather<'_>) -> Result<()> {
-        let (part, snapshot) = (self.part, self.cx.snapshot());
+        let part = self.part;
         let mut from = Some(0);
         while let Some(first) = from {
-            let Some(block) = part.rows.next_changed_block(snapshot, first)? else {
+            let Some(block) = part.next_changed_block(self.cx, first)? else {
                 break;
             };
-            let mut changed = part.rows.changed_since(snapshot, block)?;
+            let mut changed = part.changed_since(self.cx, block)?;
             if let Some(taken) = self.taken.block(block) {
                 changed.subtract(taken);
             }
@@ -441,7 +441,7 @@ impl Walk<'_> {
                 .evaluate_set(cx, &self.terms.rest, scope, Some(&rows), false)
                 .await?;
             let mut met = truth.yes;
-            met.subtract(&part.rows.changed_since(cx.snapshot(), block)?);
+            met.subtract(&part.changed_since(cx, block)?);
             self.taken.union_block(block, &met);
             gather.add(self.at, part, block, &met).await?;
         }

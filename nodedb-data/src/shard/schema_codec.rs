@@ -254,11 +254,12 @@ pub fn indexed_collection(payload: &[u8]) -> Option<CollectionId> {
 /// Bits of a column's position in an index that tell how the column is sorted.
 const DESCENDING: usize = 1 << 15;
 const NULLS_FIRST: usize = 1 << 14;
-const _: () = assert!(COLUMNS_MAX < NULLS_FIRST);
+const TAKES_LONG_VALUES: usize = 1 << 13;
+const _: () = assert!(COLUMNS_MAX < TAKES_LONG_VALUES);
 
 /// Id (4), collection (4), state (1: 0 write-only, 1 public), name, method, operator class
-/// (flag, then text), column positions (2 each, with [`DESCENDING`] and [`NULLS_FIRST`]), options
-/// (name and value).
+/// (flag, then text), column positions (2 each, with [`DESCENDING`], [`NULLS_FIRST`] and
+/// [`TAKES_LONG_VALUES`]), options (name and value).
 fn put_index(out: &mut Vec<u8>, index: &Index) -> Result<()> {
     out.extend_from_slice(&index.id.0.to_le_bytes());
     out.extend_from_slice(&index.collection.0.to_le_bytes());
@@ -277,7 +278,8 @@ fn put_index(out: &mut Vec<u8>, index: &Index) -> Result<()> {
         let order = index.declared_order(at);
         let flag = |is_set: bool, bit: usize| if is_set { bit } else { 0 };
         let order = flag(order.descending, DESCENDING) | flag(order.nulls_first, NULLS_FIRST);
-        put_position(out, column | order)?;
+        let long = flag(index.properties.takes_long_values, TAKES_LONG_VALUES);
+        put_position(out, column | order | long)?;
     }
     put_count(out, index.options.len())?;
     for (name, value) in &index.options {
@@ -303,9 +305,11 @@ fn index(fields: &mut Fields<'_>) -> Result<Index> {
         None
     };
     let (mut columns, mut orders) = (Vec::new(), Vec::new());
+    let mut properties = nodedb_types::properties::IndexProperties::default();
     for _ in 0..fields.u16()? {
         let column = usize::from(fields.u16()?);
-        columns.push(column & !(DESCENDING | NULLS_FIRST));
+        columns.push(column & !(DESCENDING | NULLS_FIRST | TAKES_LONG_VALUES));
+        properties.takes_long_values |= column & TAKES_LONG_VALUES > 0;
         orders.push(ColumnOrder {
             descending: column & DESCENDING > 0,
             nulls_first: column & NULLS_FIRST > 0,
@@ -319,7 +323,7 @@ fn index(fields: &mut Fields<'_>) -> Result<Index> {
         options.push((fields.text()?, fields.text()?));
     }
     Ok(Index {
-        properties: Default::default(),
+        properties,
         id,
         name,
         collection,

@@ -87,7 +87,8 @@ impl TableIndex {
                 let detail =
                     format!("An indexed value must fit into a row of {ROW_BYTES_MAX} bytes.");
                 // Control rewrites the table for an index that a value fits if other values move.
-                let is_ordered = self.definition.method == "btree";
+                let is_ordered = self.definition.method == "btree"
+                    && !self.definition.properties.takes_long_values;
                 let bytes_max = if is_ordered {
                     KEY_BYTES_MAX
                 } else {

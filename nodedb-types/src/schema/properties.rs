@@ -149,6 +149,9 @@ pub struct IndexProperties {
     /// The number of leading index columns that come from the `WHERE` condition of a partial index. For example, an index
     /// on `(priority) WHERE state = 'new'` is stored as one on `(state, priority)`, and has 1 here.
     pub condition_columns: usize,
+    /// Whether an ordered index accepts a row whose entry is too long, and leaves it to queries to test that row. A partial
+    /// index does, because it has entries for the rows outside of its condition too.
+    pub takes_long_values: bool,
 }
 
 /// An `EXCLUDE` constraint, which forbids conflicting rows. Each indexed column has an operator. Two rows conflict

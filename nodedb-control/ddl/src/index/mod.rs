@@ -118,6 +118,9 @@ pub fn index(
         guard,
         ..own.clone()
     });
+    // PostgreSQL limits the size only of the entries that a B-tree holds.
+    properties.takes_long_values =
+        contract.method == "btree" && (condition.is_some() || properties.method.is_some());
     let mut included = Vec::new();
     for column in &create.included {
         included.push(named_column(old, &fold(column)?)?);

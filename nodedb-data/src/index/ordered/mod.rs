@@ -4,6 +4,8 @@
 //! Values are stored as canonical, order-preserving bytes (`nodedb_types::key`), so one tree serves
 //! every type and equal values have equal bytes. Rows with NULL are kept in a separate set. They
 //! are unknown to every predicate but `IS NULL`, and sort after all values.
+//!
+//! Some indexes accept a value that is too long for an entry. They only note its row ([`IndexMethod::unindexed`]).
 
 mod composite;
 mod gather;
@@ -60,20 +62,60 @@ struct Content {
     values: Values,
     /// Rows with NULL in the first column.
     nulls: RowSet,
-    /// Their id in snapshots; none once they have changed.
+    /// Rows whose entry would be too long. `None` if the index refuses them.
+    long: Option<RowSet>,
+    /// The id of both sets in snapshots; none once they have changed.
     nulls_id: Option<u64>,
     /// The sets of rows that have been read so far while a snapshot is being loaded.
     loader: Sets,
 }
 
 impl Content {
-    fn new(leaf_bytes: usize, pages: Pages) -> Content {
+    fn new(index: &Index, leaf_bytes: usize, pages: Pages) -> Content {
         Content {
             values: Values::new(leaf_bytes, pages),
             nulls: RowSet::new(),
+            long: index.properties.takes_long_values.then(RowSet::new),
             nulls_id: None,
             loader: Sets::new(),
         }
+    }
+
+    /// Fails with 54000 if the index refuses an entry for its length.
+    fn check(&self, entry: &[u8]) -> Result<()> {
+        match self.long {
+            Some(_) => Ok(()),
+            None => key::check_length(entry),
+        }
+    }
+
+    /// Moves a row from one entry to another.
+    fn replace(
+        &mut self,
+        surrogate: u32,
+        before: Option<&[u8]>,
+        after: Option<&[u8]>,
+    ) -> Result<()> {
+        if let Some(after) = after.filter(|entry| fits(entry)) {
+            self.values.insert(after, surrogate)?;
+        }
+        if let Some(before) = before.filter(|entry| fits(entry) && before != after) {
+            self.values.remove(before, surrogate)?;
+        }
+        let is_long = |entry: Option<&[u8]>| entry.is_some_and(|entry| !fits(entry));
+        if let Some(long) = &mut self.long {
+            let is_changed = if is_long(after) {
+                long.insert(surrogate)
+            } else {
+                is_long(before) && long.remove(surrogate)
+            };
+            self.nulls_id = self.nulls_id.filter(|_| !is_changed);
+        }
+        Ok(())
+    }
+
+    fn unindexed(&self) -> Option<&RowSet> {
+        self.long.as_ref().filter(|rows| !rows.is_empty())
     }
 
     fn insert_null(&mut self, surrogate: u32) {
@@ -88,12 +130,13 @@ impl Content {
         }
     }
 
-    /// The parts are the rows with NULL and the branches.
+    /// The parts are the sets of rows, and the branches.
     fn saved(&mut self) -> IndexSnapshot {
         let id = *self
             .nulls_id
             .get_or_insert_with(|| self.values.pages.part_id());
-        let mut parts = vec![sets_part(id, [(0, &self.nulls)])];
+        let long = self.long.iter().map(|rows| (1, rows));
+        let mut parts = vec![sets_part(id, [(0, &self.nulls)].into_iter().chain(long))];
         parts.extend(self.values.save());
         IndexSnapshot::new(VERSION, &[], parts)
     }
@@ -105,13 +148,22 @@ impl Content {
         }
         part.entries(budget, |reader| read_set_entry(reader, &mut self.loader))?;
         self.nulls = self.loader.remove(&0).unwrap_or_default();
+        if let Some(long) = &mut self.long {
+            *long = self.loader.remove(&1).unwrap_or_default();
+        }
         self.nulls_id = Some(part.id);
         Ok(())
     }
 
     fn bytes(&self) -> usize {
-        self.values.heap_bytes() + self.nulls.heap_bytes()
+        let long = self.long.as_ref().map_or(0, RowSet::heap_bytes);
+        self.values.heap_bytes() + self.nulls.heap_bytes() + long
     }
+}
+
+/// Whether a leaf can hold an entry.
+fn fits(entry: &[u8]) -> bool {
+    entry.len() <= nodedb_types::limits::KEY_BYTES_MAX
 }
 
 /// The sort key of a row in an ordered index: the order-preserving bytes of its value, or NULL.
@@ -119,6 +171,15 @@ impl Content {
 pub(super) enum Order {
     Value(Box<[u8]>),
     Null,
+}
+
+impl Order {
+    fn bytes(&self) -> Option<&[u8]> {
+        match self {
+            Order::Value(bytes) => Some(bytes),
+            Order::Null => None,
+        }
+    }
 }
 
 impl Ordered {
@@ -138,7 +199,7 @@ impl Ordered {
         Ok(Ordered {
             column,
             data_type: collection.columns[column].data_type,
-            content: Content::new(leaf_bytes, pages),
+            content: Content::new(index, leaf_bytes, pages),
             null: key::of(&Value::Null)?.into_boxed_slice(),
             is_digested: index.method == nodedb_bridge::op::ordered::HASH.method,
         })
@@ -161,13 +222,15 @@ impl Ordered {
     fn checked_order(&self, row: &RowView<'_>) -> Result<Order> {
         let order = self.order(row)?;
         if let Order::Value(bytes) = &order {
-            key::check_length(bytes)?;
+            self.content.check(bytes)?;
         }
         Ok(order)
     }
 
     fn pin_entry(&self, surrogate: u32, order: &Order) {
-        if let Order::Value(bytes) = order {
+        if let Order::Value(bytes) = order
+            && fits(bytes)
+        {
             self.content.values.pin(bytes, surrogate);
         }
     }
@@ -268,8 +331,13 @@ pub struct OrderedHashScan {
     after: Option<OrderPosition>,
 }
 
+/// An entry that is too long is in no leaf, so it counts as 0.
 fn entry_hash(surrogate: u32, order: &[u8]) -> u64 {
-    xxh3_64_with_seed(order, u64::from(surrogate))
+    if fits(order) {
+        xxh3_64_with_seed(order, u64::from(surrogate))
+    } else {
+        0
+    }
 }
 
 impl IndexMethod for Ordered {
@@ -292,6 +360,7 @@ impl IndexMethod for Ordered {
         }
         if let Some(row) = after
             && let Order::Value(bytes) = self.order(row)?
+            && fits(&bytes)
         {
             self.content.values.pin_for_new(&bytes, surrogate.get());
         }
@@ -306,7 +375,14 @@ impl IndexMethod for Ordered {
     ) -> Result<()> {
         let before = before.map(|row| self.order(row)).transpose()?;
         let after = after.map(|row| self.checked_order(row)).transpose()?;
-        self.change(surrogate.get(), before.as_slice(), after.as_slice())
+        let (before, after) = (before.as_ref(), after.as_ref());
+        match (before, after) {
+            (_, Some(Order::Null)) => self.content.insert_null(surrogate.get()),
+            (Some(Order::Null), _) => self.content.remove_null(surrogate.get()),
+            _ => {}
+        }
+        let (before, after) = (before.and_then(Order::bytes), after.and_then(Order::bytes));
+        self.content.replace(surrogate.get(), before, after)
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
@@ -322,7 +398,15 @@ impl IndexMethod for Ordered {
     }
 
     fn count(&self, source: &OrderedSource) -> Step<Option<u64>> {
-        source.count(self)
+        match self.unindexed(Some(source)) {
+            Some(_) => Ok(None),
+            None => source.count(self),
+        }
+    }
+
+    fn unindexed(&self, source: Option<&OrderedSource>) -> Option<&RowSet> {
+        let rows = self.content.unindexed();
+        rows.filter(|_| !source.is_some_and(OrderedSource::lists_short_values))
     }
 
     fn poll_next_block(

@@ -12,7 +12,7 @@ use nodedb_types::{Failure, Result, key, threshold};
 use super::gather::{Gathered, LOOKUP, count, estimate};
 use super::node::{BEHIND, FIRST, Key, LAST};
 use super::postings::Postings;
-use super::{Order, Ordered};
+use super::{Order, Ordered, fits};
 use crate::index::step::Step;
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP};
@@ -22,6 +22,8 @@ use crate::row_set::{BlockSet, RowSet};
 const LOOKUPS_MAX: usize = 16;
 /// Several values with at most so many rows each are collected in one pass, which saves the lookups in each block.
 const COLLECTED_ROWS_MAX: u64 = 64;
+/// The values of a longer list are not measured.
+const MEASURED_MAX: usize = 1024;
 
 /// The state for evaluating one predicate, such as `x < 5`, with a single-column `btree` index.
 pub struct OrderedSource {
@@ -83,6 +85,12 @@ impl OrderedSource {
     pub(super) fn count(&self, index: &Ordered) -> Step<Option<u64>> {
         let nulls = self.nulls(index).map_or(0, RowSet::len);
         Ok(count(&index.content.values, &self.ranges)?.map(|rows| rows + nulls))
+    }
+
+    /// Whether the predicate is known to be a list of values that all fit into an entry.
+    pub(super) fn lists_short_values(&self) -> bool {
+        self.for_null.is_none()
+            && matches!(&self.ranges, KeyRanges::Prefixes(list) if list.len() <= MEASURED_MAX && list.iter().all(|value| fits(&value)))
     }
 
     /// The rows with NULL, if the predicate is true for them.

@@ -48,8 +48,7 @@ pub(super) async fn first_rows(
         OrderSource::Index { index: None, .. } => return Ok(None),
         OrderSource::Index { columns, .. } => Some(columns),
     };
-    let is_unchanged =
-        |part: &Part| matches!(part.rows.next_changed_block(cx.snapshot(), 0), Ok(None));
+    let is_unchanged = |part: &Part| matches!(part.next_changed_block(cx, 0), Ok(None));
     if parts.len() > SHARDS_MAX || limit > STRETCH_MAX || !parts.iter().all(is_unchanged) {
         return Ok(None);
     }

@@ -18,10 +18,10 @@ use nodedb_bridge::op::ordered::{Op, readable_columns};
 use nodedb_bridge::plan::Direction;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::ColumnOrder;
-use nodedb_types::{Collection, DataType, Index, Result, Surrogate, key};
+use nodedb_types::{Collection, DataType, Index, Result, Surrogate};
 
 use super::values::LEAF_BYTES;
-use super::{Content, VERSION, Visitor, WalkStart, add_hashes, entry_hash, next_entries};
+use super::{Content, VERSION, Visitor, WalkStart, add_hashes, entry_hash, fits, next_entries};
 use crate::index::pages::Pages;
 use crate::index::snapshot::read_header;
 use crate::index::step::{self, Step};
@@ -29,7 +29,7 @@ use crate::index::{
     EntrySink, Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix,
 };
 use crate::pace::{Budget, INDEX_STEP, Turn};
-use crate::row_set::BlockSet;
+use crate::row_set::{BlockSet, RowSet};
 
 pub use self::source::CompositeSource;
 
@@ -71,7 +71,7 @@ impl Composite {
         Composite {
             columns: index.columns.iter().enumerate().map(column).collect(),
             readable: readable_columns(collection, index),
-            content: Content::new(leaf_bytes, pages),
+            content: Content::new(index, leaf_bytes, pages),
         }
     }
 
@@ -82,7 +82,7 @@ impl Composite {
     /// The entry of a row that is to be added. Fails with 54000 if a leaf cannot hold it.
     fn checked_entry(&self, row: &RowView<'_>) -> Result<Box<[u8]>> {
         let entry = self.entry(row)?;
-        key::check_length(&entry)?;
+        self.content.check(&entry)?;
         Ok(entry)
     }
 
@@ -122,11 +122,17 @@ impl IndexMethod for Composite {
         after: Option<&RowView<'_>>,
     ) -> Result<()> {
         let values = &self.content.values;
-        if let Some(row) = before {
-            values.pin(&self.entry(row)?, surrogate.get());
+        if let Some(row) = before
+            && let entry = self.entry(row)?
+            && fits(&entry)
+        {
+            values.pin(&entry, surrogate.get());
         }
-        if let Some(row) = after {
-            values.pin_for_new(&self.entry(row)?, surrogate.get());
+        if let Some(row) = after
+            && let entry = self.entry(row)?
+            && fits(&entry)
+        {
+            values.pin_for_new(&entry, surrogate.get());
         }
         Ok(())
     }
@@ -146,13 +152,8 @@ impl IndexMethod for Composite {
             (true, false) => self.content.remove_null(row),
             (false, false) => {}
         }
-        if let Some(after) = &after {
-            self.content.values.insert(after, row)?;
-        }
-        if let Some(before) = before.filter(|before| Some(before) != after.as_ref()) {
-            self.content.values.remove(&before, row)?;
-        }
-        Ok(())
+        self.content
+            .replace(row, before.as_deref(), after.as_deref())
     }
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
@@ -168,7 +169,14 @@ impl IndexMethod for Composite {
     }
 
     fn count(&self, source: &CompositeSource) -> Step<Option<u64>> {
-        source.count(self)
+        match self.content.unindexed() {
+            Some(_) => Ok(None),
+            None => source.count(self),
+        }
+    }
+
+    fn unindexed(&self, _: Option<&CompositeSource>) -> Option<&RowSet> {
+        self.content.unindexed()
     }
 
     fn poll_next_block(

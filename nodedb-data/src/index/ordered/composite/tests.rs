@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use nodedb_bridge::op::ordered::{Leading, List, Op};
-use nodedb_types::Value;
+use nodedb_types::{Value, key};
 use proptest::prelude::*;
 
 use super::*;
