@@ -54,6 +54,28 @@ pub(crate) fn operation_raises(e: &Expr) -> bool {
     }
 }
 
+/// Moves the terms of a condition that cannot fail before the first one that reads a text as another type or divides. So in
+/// `x::int > 0 AND x ~ '^[0-9]+$'` the cast sees only digits. PostgreSQL does the same, because it tests cheap terms first.
+pub fn with_guards_first(condition: Expr) -> Expr {
+    let needs_guard = |e: &Expr| match e {
+        Expr::Cast { operand, .. } => {
+            matches!(operand.data_type(), DataType::Text(_) | DataType::Jsonb)
+                && operation_raises(e)
+        }
+        Expr::Call { function, .. } => matches!(function.name, "/" | "%") && operation_raises(e),
+        _ => false,
+    };
+    let is_doubtful = |term: &Expr| term.any(|e| needs_guard(e) && !e.columns().is_empty());
+    if !matches!(condition, Expr::And(_)) || !is_doubtful(&condition) || condition.is_volatile() {
+        return condition;
+    }
+    let mut terms = condition.conjuncts();
+    let later = terms.split_off(terms.iter().position(is_doubtful).unwrap_or(0));
+    let is_total = |term: &Expr| !term.any(operation_raises) && !term.has_subquery();
+    let (guards, others): (Vec<_>, Vec<_>) = later.into_iter().partition(is_total);
+    Expr::all([terms, guards, others].concat())
+}
+
 fn is_total_cast(from: DataType, to: DataType) -> bool {
     match (from, to) {
         (_, DataType::Text(None))

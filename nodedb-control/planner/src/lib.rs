@@ -17,3 +17,5 @@ pub mod live;
 pub mod plan;
 pub mod relational;
 pub mod small;
+
+pub use failing::with_guards_first;

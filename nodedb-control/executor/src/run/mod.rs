@@ -59,6 +59,7 @@ mod stream;
 mod subplan;
 mod temporary;
 mod threads;
+mod unneeded;
 mod variance;
 mod visible_rows;
 mod walk;

@@ -25,7 +25,7 @@ use super::memory::AccountPool;
 use super::physical::Physical;
 use super::temporary::TemporaryFiles;
 use super::visible_rows::Evaluator;
-use super::{Outline, Reports, RunContext, key_subquery, probe};
+use super::{Outline, Reports, RunContext, key_subquery, probe, unneeded};
 
 /// Most memory that a sort keeps for merging what it has put aside: DataFusion's default.
 const SORT_RESERVATION_BYTES_MAX: usize = 10 << 20;
@@ -108,6 +108,35 @@ async fn start(
         std::future::ready(is_open)
     });
     Ok(rows.boxed())
+}
+
+/// Starts a plan, and starts it again if it has failed in a subquery that its rows may not need.
+async fn start_or_repeat(
+    plan: RelationalPlan,
+    context: RunContext,
+    files: Option<TemporaryFiles>,
+) -> Result<BoxStream<'static, Result<RecordBatch>>> {
+    let Some(mut spare) = budget::scope(|| Ok(unneeded::spare(&plan, &context)))? else {
+        return start(plan, context, files).await;
+    };
+    let failure = match start(plan, context.clone(), files.clone()).await {
+        Ok(mut rows) => loop {
+            match rows.next().await {
+                Some(Ok(batch)) if batch.num_rows() == 0 => {}
+                Some(Ok(batch)) => return Ok(stream::iter([Ok(batch)]).chain(rows).boxed()),
+                Some(Err(failure)) => break failure,
+                None => return Ok(stream::empty().boxed()),
+            }
+        },
+        Err(failure) => failure,
+    };
+    if failure.is_of_values()
+        && unneeded::defer_errors(&mut spare, &context, files.as_ref()).await?
+    {
+        start(spare, context, files).await
+    } else {
+        Err(failure)
+    }
 }
 
 /// Counts the tables of a query whose statistics have no row count yet. Nothing is counted for a query with fewer than two
@@ -194,7 +223,7 @@ pub(super) fn run(
         return stream::once(async move { row }).boxed();
     }
     let files = files.map(|all| all.for_query(context.account.temporary_bytes_max()));
-    start(plan, context, files)
+    start_or_repeat(plan, context, files)
         .map(|started| match started {
             Ok(rows) => rows,
             Err(failure) => stream::once(async move { Err(failure) }).boxed(),

@@ -51,6 +51,7 @@ use nodedb_types::{Failure, Result, SqlState};
 pub use demand::{Wanted, of_inputs, of_parts, with_effects};
 pub use graph::{Columns, Graph, for_subqueries, visible};
 pub(crate) use limits::rows_read;
+pub use raising::may_fail_unneeded;
 pub use size::counted_rows;
 pub use unnest::row_number;
 

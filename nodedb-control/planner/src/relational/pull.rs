@@ -14,7 +14,9 @@ use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{JoinKind, Rel, Scan};
 use nodedb_types::DataType;
 
-use super::graph::{Columns, Graph, Named, any_scan, column, filter, join, kept, one_row, visible};
+use super::graph::{
+    Columns, Graph, Named, any_scan, column, extend, filter, join, kept, one_row, visible,
+};
 use super::raising::{operator_raises, plan_raises, raises, raises_on};
 use super::unnest::count_or_zero;
 
@@ -171,12 +173,12 @@ impl Pull<'_> {
 
     /// Pulls the correlated terms out of a filter. Terms that can raise are tested after the others.
     fn filter(&mut self, input: Rel, predicate: Expr) -> Option<Without> {
-        let (input, mut conditions) = self.rel(input)?;
+        let (mut input, mut conditions) = self.rel(input)?;
         let terms = predicate.conjuncts().into_iter();
         let (raising, safe): (Vec<_>, _) = terms.partition(|e| raises_on(&input, e));
         let (outside, mut own) = self.split(safe);
         conditions.extend(outside);
-        // Without a key, a guard would compare all pairs of rows. PostgreSQL also tests such terms first.
+        // Without a key, a guard would compare all pairs of rows.
         let is_keyless = matches!(self.kind, JoinKind::Semi | JoinKind::Anti)
             && !conditions
                 .iter()
@@ -185,7 +187,15 @@ impl Pull<'_> {
         if self.is_guarded || is_keyless || raising.iter().all(|e| self.refers(e)) {
             let (outside, inside) = self.split(raising);
             conditions.extend(outside);
-            own.extend(inside);
+            if self.is_guarded || inside.is_empty() || !inside.iter().all(can_be_tried) {
+                own.extend(inside);
+            } else {
+                input = self.with_errors_kept(
+                    filter(input, std::mem::take(&mut own)),
+                    inside,
+                    &mut conditions,
+                );
+            }
         } else if self.can_test_pairs(&input, &conditions) {
             conditions.extend(raising);
         } else {
@@ -193,6 +203,35 @@ impl Pull<'_> {
         }
         self.are_keys_safe(&input, &conditions)
             .then(|| (filter(input, own), conditions))
+    }
+
+    /// Filters `input` by `terms`, but keeps the rows for which they fail. The join gets a last condition that raises
+    /// the error for such a row, if it satisfies the other `conditions`.
+    fn with_errors_kept(
+        &mut self,
+        input: Rel,
+        terms: Vec<Expr>,
+        conditions: &mut Vec<Expr>,
+    ) -> Rel {
+        let unless = |branches: Vec<(Expr, Expr)>, otherwise| Expr::Case {
+            branches,
+            otherwise: Box::new(otherwise),
+            data_type: DataType::Bool,
+        };
+        let is_true = |term| Expr::Same(Box::new(term), Box::new(Expr::bool(true)));
+        let rejects = |term| (is_true(term).negate(), Expr::bool(false));
+        let holds = unless(terms.into_iter().map(rejects).collect(), Expr::bool(true));
+        let id = self.graph.fresh();
+        let outcome = Expr::column(id, DataType::Bool);
+        let rows = extend(input, vec![(id, holds.clone().into_try())]);
+        conditions.push(unless(vec![(outcome.clone(), Expr::bool(true))], holds));
+        filter(
+            rows,
+            vec![Expr::Coalesce(
+                vec![outcome, Expr::bool(true)],
+                DataType::Bool,
+            )],
+        )
     }
 
     /// Whether terms on the rows of `input` can be tested in the join instead, at about the same cost. That needs a join by
@@ -446,6 +485,11 @@ impl Pull<'_> {
         }
         Some(rel)
     }
+}
+
+/// Whether the error of a term can be caught, and be raised later by evaluating it again.
+fn can_be_tried(term: &Expr) -> bool {
+    !term.is_volatile() && !term.calls_routine()
 }
 
 fn is_equality(e: &Expr) -> bool {

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use nodedb_expr::expr::Expr;
-use nodedb_expr::rel::{AggregateKind, JoinKind, Rel, Scan, SubqueryKind};
+use nodedb_expr::rel::{AggregateKind, JoinKind, Rel, Scan, Subquery, SubqueryKind};
 use nodedb_types::DataType;
 
 use super::graph::{Graph, any_scan};
@@ -37,6 +37,14 @@ pub(super) fn node_raises(e: &Expr) -> bool {
         }
         _ => operation_raises(e),
     }
+}
+
+/// Whether a subquery is an uncorrelated `IN`, `ANY` or `EXISTS` that can raise a data error. Its join reads it even if no
+/// row needs it.
+pub fn may_fail_unneeded(subquery: &Subquery) -> bool {
+    subquery.kind != SubqueryKind::Scalar
+        && tree_raises(&subquery.rel)
+        && subquery.rel.outer_columns().is_empty()
 }
 
 /// Whether a relation is known to have at most one row.

@@ -49,7 +49,10 @@ impl Binder<'_> {
         let around = std::mem::replace(&mut self.levels.current.clause, Clause::Named(clause));
         let bound = self.condition(e, what);
         self.levels.current.clause = around;
-        bound
+        match what {
+            "WHERE" | "JOIN/ON" => bound.map(nodedb_planner::with_guards_first),
+            _ => bound,
+        }
     }
 
     /// Binds an expression and resolves its type if that is still unknown.
@@ -354,10 +357,8 @@ impl Binder<'_> {
                 }
             }
             UnaryOperator::Minus => {
-                if let ast::Expr::Value(value) = e
-                    && let ast::Value::Number(text, _) = &value.value
-                {
-                    return number(&format!("-{text}"));
+                if let Some((digits, is_negative)) = signed_literal(e) {
+                    return number(&[if is_negative { "" } else { "-" }, digits].concat());
                 }
                 self.function_of("-", &[e], e.start())
             }
@@ -622,6 +623,29 @@ impl Binder<'_> {
             Some(operand) => Ok(operand.around(case)),
             None => Ok(case),
         }
+    }
+}
+
+/// The digits of a numeric literal, and whether it is negative. Its minus signs belong to it, also across parentheses, so
+/// they decide its type.
+fn signed_literal(mut e: &ast::Expr) -> Option<(&str, bool)> {
+    let mut is_negative = false;
+    loop {
+        e = match e {
+            ast::Expr::Nested(inner) => inner,
+            ast::Expr::UnaryOp {
+                op: UnaryOperator::Minus,
+                expr,
+            } => {
+                is_negative = !is_negative;
+                expr
+            }
+            ast::Expr::Value(value) if let ast::Value::Number(text, _) = &value.value => {
+                let digits = text.trim_start_matches('-');
+                return Some((digits, is_negative != (digits.len() < text.len())));
+            }
+            _ => return None,
+        };
     }
 }
 
