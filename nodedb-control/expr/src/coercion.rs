@@ -36,6 +36,15 @@ pub fn plain(data_type: DataType) -> DataType {
     }
 }
 
+/// Returns the type to cast to in order to read a value for a column of the type `of`. It keeps all that decides how a
+/// literal is read, such as the fields of an interval. It has no length, because a cast cuts what an assignment refuses.
+pub fn uncut(of: DataType) -> DataType {
+    match of.element_or_self() {
+        DataType::BPCHAR | DataType::Rounded(..) => of,
+        _ => plain(of),
+    }
+}
+
 /// Whether the values of `of` are values of [`plain`]`(of)` as they are. A `bpchar` must lose its trailing blanks first.
 pub fn passes_as_plain(of: DataType) -> bool {
     of.element_or_self() != DataType::BPCHAR

@@ -148,10 +148,12 @@ fn numeric(array: &dyn Array, row: usize, declared: bool) -> Result<Numeric> {
         }
         _ => Numeric::from_i64(integer(array, row)?),
     };
-    Ok(if declared {
-        number
-    } else {
+    // A value of a narrower type keeps its scale. Only a column of the widest type pads values of all scales.
+    let is_padded = !declared && matches!(array.data_type(), Arrow::Decimal256(..));
+    Ok(if is_padded {
         number.normalized()
+    } else {
+        number
     })
 }
 
@@ -287,7 +289,7 @@ mod tests {
             out
         };
         assert_eq!(show(Some((10, 3))), "1.500");
-        assert_eq!(show(None), "1.5");
+        assert_eq!(show(None), "1.500");
         let big = UInt64Array::from(vec![u64::MAX, 7]);
         assert_eq!(code(value_at(&big, 0, &DataType::Int8)), "22003");
         assert_eq!(value_at(&big, 1, &DataType::Int2).unwrap(), Value::Int2(7));

@@ -238,7 +238,7 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
         return Ok(Value::Null);
     };
     // A cast would cut a value that is too long. An assignment refuses it, as when a row is written (C1).
-    let unlimited = nodedb_expr::coercion::plain(column.data_type);
+    let unlimited = nodedb_expr::coercion::uncut(column.data_type);
     let value = sql!(
         "CAST({} AS {})",
         Sql::stored(default)?,
@@ -249,9 +249,8 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
     // Unlike the table's rules, the statement's own default calls routines as the current role.
     let (run_as, reader) = (ddl.validating(&collection.name), ddl.reader());
     match run_as.first_row(&reader, &query).await? {
-        Some(row) => {
-            value_at(RecordBatch::column(&row, 0), 0, &unlimited)?.coerce(&column.data_type)
-        }
+        Some(row) => value_at(RecordBatch::column(&row, 0), 0, &unlimited.unrounded())?
+            .coerce(&column.data_type),
         None => Err(Failure::internal("an expression without a value")),
     }
 }
@@ -535,7 +534,8 @@ fn compute_again(
 /// numeric column is no integer, but can be cast to one.
 fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
     let is_text = old.is_string();
-    let is_same = old.plain_name() == column.data_type.plain_name();
+    let is_same = old.plain_name() == column.data_type.plain_name()
+        && old.interval_fields() == column.data_type.interval_fields();
     let Some(default) = column.default.as_mut().filter(|_| !is_text && !is_same) else {
         return Ok(());
     };
@@ -545,6 +545,8 @@ fn pin_default_type(column: &mut Column, old: DataType) -> Result<()> {
     {
         let old = match old {
             DataType::Numeric(_) => DataType::Numeric(None),
+            // The fields of an interval decide what a bare number means.
+            with_fields if with_fields.interval_fields().is_some() => with_fields,
             other => other.unrounded(),
         };
         *default =

@@ -29,7 +29,7 @@ pub(super) fn round_seconds(
     };
     Ok(match binder.convert(e, to.unrounded(), explicit)? {
         e if matches!(to, DataType::Rounded(_, PRECISION_MAX)) => e,
-        Expr::Constant(value, of) => Expr::Constant(value.coerce(&to)?, of),
+        Expr::Constant(value, _) => super::sized_constant(value.coerce(&to)?, to.unrounded()),
         e => Expr::Cast {
             operand: Box::new(e),
             to,

@@ -31,11 +31,7 @@ pub(super) async fn evaluate(
             return Err(Failure::unsupported(what));
         }
         // A text that is too long is refused below, where a cast would cut it.
-        let uncut = if matches!(types[at], nodedb_types::DataType::Text(_)) {
-            nodedb_types::DataType::Text(None)
-        } else {
-            types[at]
-        };
+        let uncut = nodedb_expr::coercion::uncut(types[at]);
         casts.push((
             sql!("CAST({} AS {})", Sql::expression(e), Sql::data_type(&uncut)),
             types[at],
@@ -55,7 +51,7 @@ pub(super) async fn evaluate(
         let row = run_as.first_row(&ddl.reader(), &query).await?;
         let row = row.ok_or_else(|| Failure::internal("an expression without a value"))?;
         for (column, (_, wanted, uncut)) in row.columns().iter().zip(part) {
-            values.push(value_at(column, 0, uncut)?.coerce(wanted)?);
+            values.push(value_at(column, 0, &uncut.unrounded())?.coerce(wanted)?);
         }
     }
     let bound = encoded(&positions, &values)?;
