@@ -118,7 +118,7 @@ pub trait NameLookup {
     /// `column` is 0 for the object itself.
     fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str>;
 
-    /// Returns the OID of a table, followed by the OIDs of its partition ancestors. The list is empty unless the table is
+    /// Returns the OID of a table or an index, followed by the OIDs of its partition ancestors. The list is empty unless it is
     /// partitioned or a partition.
     fn ancestors(&self, oid: i64) -> Vec<i64>;
 

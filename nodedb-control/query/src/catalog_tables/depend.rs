@@ -39,6 +39,8 @@ const INTERNAL: &str = "i";
 const MEMBER: &str = "e";
 /// It is the copy that a partition has of the other.
 const OF_PARTITION: &str = "P";
+/// It is such a copy, and the other is its partition.
+const IN_PARTITION: &str = "S";
 
 pub(super) struct Edge {
     pub dependent: Object,
@@ -237,6 +239,17 @@ impl Graph<'_> {
                 .chain(listed.index.condition.as_deref())
                 .collect();
             texts.iter().for_each(|text| self.on_expression(own, text));
+            if let Some(parent) = listed.parent(&self.snapshot.catalog) {
+                let key = |index| Object("pg_constraint", constraint::oid_of_index(index), 0);
+                let keys = listed
+                    .index
+                    .is_constraint()
+                    .then(|| (key(&listed), key(&parent)));
+                for (part, whole) in [(own, relation(parent.oid))].into_iter().chain(keys) {
+                    self.add(part, whole, OF_PARTITION);
+                    self.add(part, relation(table_oid(table)), IN_PARTITION);
+                }
+            }
             if listed.index.is_constraint() {
                 self.add(
                     own,

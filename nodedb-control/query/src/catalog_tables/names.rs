@@ -482,7 +482,15 @@ impl NameLookup for Lookup {
         let first = self
             .table(oid)
             .filter(|table| table.is_partitioned() || table.bound().is_some());
-        std::iter::successors(first.cloned(), |own| self.snapshot.catalog.parent(own))
+        let catalog = &self.snapshot.catalog;
+        if self.table(oid).is_none() {
+            let is_in_tree =
+                |own: &&Listed| own.table.is_partitioned() || own.parent(catalog).is_some();
+            let first = self.index(oid).filter(is_in_tree).cloned();
+            let all = std::iter::successors(first, |own| own.parent(catalog));
+            return all.map(|own| own.oid).collect();
+        }
+        std::iter::successors(first.cloned(), |own| catalog.parent(own))
             .map(|own| nodedb_expr::oid::table_oid(&own))
             .collect()
     }
