@@ -244,9 +244,41 @@ pub(super) fn in_domain(
     value: Expr,
     domain: CollectionId,
 ) -> Result<Expr> {
+    in_constraints(binder, value, domain, true)
+}
+
+/// Wraps a value in a check of a domain's `NOT NULL` alone.
+pub(super) fn not_null_in(
+    context: &BindContext<'_>,
+    value: Expr,
+    domain: CollectionId,
+) -> Result<Expr> {
+    let chain = domain_chain(context, domain)?;
+    let not_null = chain
+        .iter()
+        .filter_map(|one| one.as_domain())
+        .any(|own| own.not_null);
+    let (Some(own), true) = (chain.last(), not_null) else {
+        return Ok(value);
+    };
+    let data_type = value.data_type();
+    Ok(call(
+        &DOMAIN_CHECK,
+        vec![value, text(&own.name.wanted()), Expr::bool(true)],
+        data_type,
+    ))
+}
+
+/// Works like [`in_domain`], but leaves out `NOT NULL` unless `with_not_null` is set.
+pub(super) fn in_constraints(
+    binder: &mut Binder<'_>,
+    value: Expr,
+    domain: CollectionId,
+    with_not_null: bool,
+) -> Result<Expr> {
     let chain = domain_chain(binder.context, domain)?;
     let domains = || chain.iter().filter_map(|one| one.as_domain());
-    let not_null = domains().any(|domain| domain.not_null);
+    let not_null = with_not_null && domains().any(|domain| domain.not_null);
     if !not_null && domains().all(|domain| domain.checks.is_empty()) {
         return Ok(value);
     }
@@ -359,4 +391,21 @@ pub(super) fn checks(
         }
     }
     Ok(conditions)
+}
+
+/// Removes from the `conditions` of an `UPDATE` the [`checks`] of the columns that keep their values. These may violate a
+/// `NOT VALID` constraint.
+pub(super) fn keep_of_assigned(
+    conditions: &mut Vec<(String, Expr)>,
+    table: &Collection,
+    assigned: &[usize],
+) {
+    let is_kept = |at: usize| !assigned.contains(&at) && !table.columns[at].is_generated;
+    let of_domains = conditions.split_off(table.checks.len()).into_iter();
+    conditions.extend(of_domains.filter(|(name, _)| !table.column(name).is_some_and(is_kept)));
+}
+
+/// Whether the values of a type are rows of a table or a view, or arrays of them.
+pub(super) fn is_of_relation(of: DataType) -> bool {
+    matches!(of.element_or_self(), DataType::Record(row) if !row.is_composite() && !row.is_anonymous())
 }

@@ -5,11 +5,12 @@ use nodedb_expr::function::populate::POPULATE;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::{Rel, SetCall};
 use nodedb_types::datatype::table::json::JSON;
-use nodedb_types::datatype::{Field, RowType};
+use nodedb_types::datatype::{Declared, Field, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
+use super::declared::declared_of;
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
 use super::record::call;
@@ -53,10 +54,31 @@ impl Populate<'_> {
 pub(super) fn bind_call(
     binder: &mut Binder<'_>,
     function: Populate<'_>,
+    first: Option<&ast::Expr>,
     arguments: Vec<Expr>,
 ) -> Result<Expr> {
+    let base = domain_of_base(binder, function, first, &arguments);
     let value = unchecked_call(binder, function, arguments, None)?;
-    domain::in_fields(binder, value)
+    match base {
+        Some(base) if function.is_set => {
+            domain::in_declared(binder, value, base.array().unwrap_or(base))
+        }
+        Some(base) => domain::in_declared(binder, value, base),
+        None => domain::in_fields(binder, value),
+    }
+}
+
+/// The type of the row that a call begins with, if that is a domain. `first` is the first argument as it was written.
+fn domain_of_base(
+    binder: &mut Binder<'_>,
+    function: Populate<'_>,
+    first: Option<&ast::Expr>,
+    arguments: &[Expr],
+) -> Option<Declared> {
+    let base = arguments
+        .first()
+        .filter(|e| function.has_base && !e.is_unknown())?;
+    Some(declared_of(binder, first?, base)).filter(|own| own.domain.is_some())
 }
 
 /// Builds the call without the checks of its fields' domains. `listed` is the row type of its column definition list.
@@ -128,6 +150,7 @@ fn unchecked_call(
 pub(super) fn relation(
     binder: &mut Binder<'_>,
     function: Populate<'_>,
+    first: Option<&ast::Expr>,
     arguments: Vec<Expr>,
     ordinality: Option<NamedColumn>,
     alias: Option<&ast::TableAlias>,
@@ -153,6 +176,7 @@ pub(super) fn relation(
         let message = "a column definition list is required for functions returning \"record\"";
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
+    let base = domain_of_base(binder, function, first, &arguments);
     let (id, value) = (
         binder.column_id(),
         unchecked_call(binder, function, arguments, listed)?,
@@ -178,7 +202,11 @@ pub(super) fn relation(
             rows: vec![values],
         }
     };
-    let rel = match domain::in_fields(binder, Expr::column(id, row))? {
+    let checked = match base {
+        Some(base) => domain::in_declared(binder, Expr::column(id, row), base)?,
+        None => domain::in_fields(binder, Expr::column(id, row))?,
+    };
+    let rel = match checked {
         Expr::Column { .. } => rel,
         checked => Rel::Filter {
             input: Box::new(rel),

@@ -193,10 +193,11 @@ impl Binder<'_> {
                 element = of;
                 return Ok(Some(call));
             }
+            let first = list.first().copied();
             let arguments = list.into_iter().map(|e| self.expr(e));
             let arguments = arguments.collect::<Result<_>>()?;
             if let Some(function) = Populate::named(name) {
-                let rows = populate::bind_call(self, function, arguments)?;
+                let rows = populate::bind_call(self, function, first, arguments)?;
                 return Ok(Some(self.unnested(rows)?.0));
             }
             self.set_parts(name, arguments).map(Some)
@@ -448,7 +449,11 @@ impl Binder<'_> {
         }
         if let Some(function) = Populate::named(&function) {
             let ordinality = with_ordinality.then(|| self.ordinality());
-            let relation = populate::relation(self, function, bound, ordinality, alias);
+            let first = match arguments.first() {
+                Some(ast::FunctionArg::Unnamed(ast::FunctionArgExpr::Expr(e))) => Some(e),
+                _ => None,
+            };
+            let relation = populate::relation(self, function, first, bound, ordinality, alias);
             return relation.map_err(|f| self.at(f, span));
         }
         if let Some(parts) = record(&function) {

@@ -259,7 +259,7 @@ impl Binder<'_> {
                     bound => bound?,
                 };
                 if let Some(function) = Populate::named(&name) {
-                    return populate::bind_call(self, function, bound)
+                    return populate::bind_call(self, function, arguments.first().copied(), bound)
                         .map_err(|f| self.at(f, span));
                 }
                 if overloads(&name).is_empty()

@@ -1,5 +1,6 @@
 //! Assignments to variables, fields and elements, and of rows to lists of targets.
 
+use std::rc::Rc;
 use std::sync::{Arc, LazyLock};
 
 use nodedb_expr::expr::simple::assigned;
@@ -143,24 +144,23 @@ impl Machine<'_> {
         if let VariableType::Row(layout) = &code.types[slot]
             && layout.has_domain
         {
-            let given = row
-                .layout
-                .as_ref()
-                .map(|own| own.fields.clone())
-                .unwrap_or_default();
-            row = row.converted(layout, self.session.style())?;
-            for (at, (field, value)) in layout
-                .fields
-                .iter()
-                .zip(row.values.iter().flatten())
-                .enumerate()
-            {
-                if given.get(at).map(Field::declared) != Some(field.declared()) {
-                    Box::pin(self.check_domain(field.declared(), value)).await?;
-                }
-            }
+            row = self.checked_row(row, layout).await?;
         }
         self.frame.set_row(slot, row, self.session.style())
+    }
+
+    /// Converts a row to `layout`, and checks each field against its domain unless it has that domain already.
+    pub(super) async fn checked_row(&mut self, row: Row, layout: &Rc<Layout>) -> Result<Row> {
+        let given = row.layout.as_ref().map(|own| own.fields.clone());
+        let given = given.unwrap_or_default();
+        let row = row.converted(layout, self.session.style())?;
+        let values = row.values.iter().flatten();
+        for (at, (field, value)) in layout.fields.iter().zip(values).enumerate() {
+            if given.get(at).map(Field::declared) != Some(field.declared()) {
+                Box::pin(self.check_domain(field.declared(), value)).await?;
+            }
+        }
+        Ok(row)
     }
 
     /// Fails with 23514 or 23502 if `value` violates a constraint of a domain in the type `declared`.

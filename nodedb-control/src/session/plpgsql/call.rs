@@ -116,7 +116,7 @@ pub(in crate::session) async fn run_plpgsql(
     }
     machine.output = Some(Output::new(&callee));
     let operand = machine.run().await?;
-    machine.result(operand).map_err(casting)
+    machine.result(operand).await.map_err(casting)
 }
 
 /// The body with the types of one call site, from the worker's cache if it is there.

@@ -101,18 +101,28 @@ impl<'a> Machine<'a> {
     }
 
     /// An operand as a value of the result's type. `mismatch`: the message for a row with other fields.
-    fn returned(&self, operand: Content, mismatch: &str) -> Result<Value> {
+    async fn returned(&mut self, operand: Content, mismatch: &str) -> Result<Value> {
         let (output, style) = (self.output()?, self.session.style());
         if !matches!(output.callee.returns, DataType::Record(_)) {
             return assigned(operand.to_value()?, &output.callee.returns, style);
         }
         let row = row_of(operand)?;
-        match (&output.layout, &row.layout) {
+        match (output.layout.clone(), &row.layout) {
             (Some(expected), Some(given)) if row.values.is_some() && given.of != expected.of => {
                 check_fields(&given.fields, &expected.types(), mismatch)?;
-                row.converted(expected, style)?.to_value()
+                self.as_result(row, &expected).await
             }
             _ => row.to_value(),
+        }
+    }
+
+    /// Converts a row to the type of the result. The caller checks the domains of a composite type, but not those of a
+    /// table's row.
+    async fn as_result(&mut self, row: Row, layout: &Rc<Layout>) -> Result<Value> {
+        if layout.has_domain && !layout.of.is_composite() {
+            Box::pin(self.checked_row(row, layout)).await?.to_value()
+        } else {
+            row.converted(layout, self.session.style())?.to_value()
         }
     }
 
@@ -133,17 +143,20 @@ impl<'a> Machine<'a> {
     /// Builds the result of a finished PL/pgSQL call. `operand` is the value that was given to `RETURN`. Without one, the
     /// result is void or consists of the output parameters. A set-returning function returns the rows that it has
     /// collected.
-    pub fn result(&mut self, operand: Option<Content>) -> Result<Returned> {
+    pub async fn result(&mut self, operand: Option<Content>) -> Result<Returned> {
         let callee = self.output()?.callee;
         if callee.routine.returns_set {
             let rows = self.output.take().map(|output| output.rows);
             return Ok(Returned::Set(rows.unwrap_or_default()));
         }
         Ok(Returned::Value(match operand {
-            Some(operand) => self.returned(
-                operand,
-                "returned record type does not match expected record type",
-            )?,
+            Some(operand) => {
+                self.returned(
+                    operand,
+                    "returned record type does not match expected record type",
+                )
+                .await?
+            }
             None if callee.returns_void() && callee.routine.kind == RoutineKind::Function => void(),
             None => self.output_parameters()?,
         }))
@@ -163,7 +176,8 @@ impl<'a> Machine<'a> {
         let row = match operand {
             Some(operand) => {
                 let operand = self.operand(operand).await?;
-                self.returned(operand, "wrong record type supplied in RETURN NEXT")?
+                self.returned(operand, "wrong record type supplied in RETURN NEXT")
+                    .await?
             }
             None => self.output_parameters()?,
         };
@@ -202,14 +216,13 @@ impl<'a> Machine<'a> {
                 .next_row()
                 .await
                 .map_err(|failure| ready.failed(failure))?;
-            let style = self.session.style();
             let value = match (&row.values, &layout, returns) {
                 (None, ..) => break,
-                (_, Some(layout), _) => row.converted(layout, style)?.to_value()?,
+                (_, Some(layout), _) => self.as_result(row, layout).await?,
                 (_, None, DataType::Record(_)) => row.to_value()?,
                 (_, None, _) => {
                     let only = row.into_fields().next().transpose()?;
-                    assigned(only.unwrap_or(Value::Null), &returns, style)?
+                    assigned(only.unwrap_or(Value::Null), &returns, self.session.style())?
                 }
             };
             self.add_row(value)?;

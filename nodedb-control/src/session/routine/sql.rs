@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::RecordBatch;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::routine::Callee;
+use nodedb_expr::routine::{Callee, Declared};
 use nodedb_planner::plan::Projection;
 use nodedb_query::BindContext;
 use nodedb_query::Variables;
@@ -115,7 +115,9 @@ fn conversion(
     callee: &Callee,
     columns: Option<&[ResultColumn]>,
 ) -> Result<Option<Projection>> {
-    if matches!(columns, Some([only]) if only.data_type == callee.returns) {
+    let is_domain = matches!(callee.routine.returns, Declared::Named { .. })
+        && !callee.returns.needs_definition();
+    if !is_domain && matches!(columns, Some([only]) if only.data_type == callee.returns) {
         return Ok(None);
     }
     let context = BindContext {

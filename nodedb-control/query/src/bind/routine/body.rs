@@ -6,16 +6,17 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::coercion::casts_on_assignment;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::routine::{Callee, Form, Routine, RoutineKind};
+use nodedb_expr::volatility::Volatility;
 use nodedb_planner::plan::Projection;
 use nodedb_sql::parse::Statement;
-use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::pseudo::RECORD;
+use nodedb_types::datatype::{Declared, RowType};
 use nodedb_types::{DataType, Failure, Result, SqlState, budget};
 use sqlparser::ast;
 
 use super::overload::Actual;
 use crate::bind::resolve::Resolver;
-use crate::bind::{Binder, Variables, bind_with, lock};
+use crate::bind::{Binder, Variables, bind_with, domain, lock};
 use crate::context::BindContext;
 
 impl Variables {
@@ -66,7 +67,12 @@ pub fn result_of(
                 && matches!(only.data_type, DataType::Record(_))
                 && casts_on_assignment(only.data_type, callee.returns) =>
         {
-            binder.coerce(values.remove(0), callee.returns)?
+            let row = binder.coerce(values.remove(0), callee.returns)?;
+            if only.data_type != callee.returns && domain::is_of_relation(callee.returns) {
+                checked(&mut binder, row, callee.returns.into())?
+            } else {
+                row
+            }
         }
         (returns, _) if returns == RECORD => {
             let fields = columns.iter().map(|c| (c.name.clone(), c.data_type));
@@ -91,10 +97,31 @@ pub fn result_of(
                 };
                 return mismatch(format!("Final statement returns too {amount} columns."));
             }
+            let fields = row
+                .fields()
+                .filter(|_| domain::is_of_relation(callee.returns));
+            let fields = fields.unwrap_or_default();
+            for ((value, column), field) in values.iter_mut().zip(columns).zip(fields.iter()) {
+                if field.declared().has_domain() && column.declared() != field.declared() {
+                    let converted = binder.coerce(value.clone(), field.data_type)?;
+                    *value = checked(&mut binder, converted, field.declared())?;
+                }
+            }
             binder.make_row(row, values)?
         }
         (to, [only]) if casts_on_assignment(only.data_type, to) => {
-            binder.coerce(values.remove(0), to)?
+            let value = binder.coerce(values.remove(0), to)?;
+            match binder
+                .domain_of(&callee.routine.returns)
+                .filter(|own| *own != only.declared())
+            {
+                Some(Declared {
+                    domain: Some(id),
+                    is_domain_array: false,
+                    ..
+                }) => domain::not_null_in(context, value, id)?,
+                _ => value,
+            }
         }
         (_, [only]) => {
             return mismatch(format!(
@@ -106,6 +133,21 @@ pub fn result_of(
     };
     let column = ResultColumn::plain(String::new(), result.data_type());
     Ok(Projection::new(vec![column], vec![result]))
+}
+
+/// Adds the checks of the domains in `declared` to a value that becomes a table's row or a field of it. The caller of a
+/// routine checks all other results, but a table's row may be one that the table has.
+fn checked(binder: &mut Binder<'_>, value: Expr, declared: Declared) -> Result<Expr> {
+    let checked = domain::in_declared(binder, value, declared)?;
+    let needs_session = checked.any(|e| match e {
+        Expr::Call { function, .. } => function.volatility != Volatility::Immutable,
+        other => matches!(other, Expr::Access { .. } | Expr::Routine { .. }),
+    });
+    if needs_session {
+        let what = "a result that must be converted to this domain in a table's row type";
+        return Err(Failure::unsupported(what).with_hint("Cast the value to the domain."));
+    }
+    Ok(checked)
 }
 
 /// Validates the body of a SQL routine as far as possible without calling it. The routine is already in the catalog, so the

@@ -179,13 +179,20 @@ impl Binder<'_> {
             return Ok(Some(call));
         }
         let written = self.written_arguments(&list.args, Self::expr)?;
+        let domains = written.given.domains.clone();
         let chosen = match self.choose(&call.name, &routines, written, RoutineKind::Function)? {
             Choice::Routine(chosen) => chosen,
             Choice::BuiltIn(arguments) => return self.call(&name, arguments, span).map(Some),
             Choice::Other => return Ok(None),
         };
         if !chosen.callee.routine.returns_set {
-            return self.scalar_call(chosen).map(Some);
+            let returned = overload::domain_of_result(&chosen.callee, &chosen.positions, &domains);
+            let call = self.scalar_call(chosen)?;
+            return match returned {
+                // An outer join gives NULL in any domain, and the routine may pass it on.
+                Some(id) => domain::in_constraints(self, call, id, false).map(Some),
+                None => Ok(Some(call)),
+            };
         }
         let routine = chosen.callee.routine.clone();
         let (id, call) = (self.column_id(), self.routine_rows(chosen));
@@ -210,7 +217,23 @@ impl Binder<'_> {
         }
         super::read_scope::note_call(self);
         let callee = Arc::new(callee);
-        self.as_result(Expr::Routine { callee, arguments }, &routine)
+        let call = Expr::Routine { callee, arguments };
+        match self.domain_of(&routine.returns) {
+            // A body without a row gives NULL. [`body::result_of`] checks that a row has none.
+            Some(
+                own @ user_type::Declared {
+                    domain: Some(id),
+                    is_domain_array: false,
+                    ..
+                },
+            ) if routine.language == nodedb_expr::routine::Language::Sql
+                && !own.data_type.needs_definition() =>
+            {
+                let checked = domain::in_constraints(self, call, id, false)?;
+                Ok(domain::collated(self, checked, own))
+            }
+            _ => self.as_result(call, &routine),
+        }
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
@@ -289,6 +312,7 @@ impl Binder<'_> {
     ) -> Result<Written> {
         let invalid = |message: String| Err(Failure::new(SqlState::SyntaxError, message));
         let (mut values, mut types, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        let mut domains = Vec::new();
         let mut is_variadic = false;
         for argument in list {
             if is_variadic {
@@ -319,8 +343,16 @@ impl Binder<'_> {
                 }
                 _ => names.push(name),
             }
+            let mut domain = None;
             let value = match value {
-                FunctionArgExpr::Expr(e) => bind(self, unmarked(e))?,
+                FunctionArgExpr::Expr(e) => {
+                    let written = unmarked(e);
+                    let value = bind(self, written)?;
+                    if !value.is_unknown() {
+                        domain = super::declared::declared_of(self, written, &value).domain;
+                    }
+                    value
+                }
                 FunctionArgExpr::QualifiedWildcard(relation) => {
                     let parts = name_parts(relation)?.into_iter().cloned();
                     bind(self, &ast::Expr::CompoundIdentifier(parts.collect()))?
@@ -330,8 +362,10 @@ impl Binder<'_> {
             // A field of a document takes the type that is wanted.
             types.push(type_of(&value).filter(|_| !document::is_field(&self.statement, &value)));
             values.push(value);
+            domains.push(domain);
         }
         let given = Given {
+            domains,
             types,
             names,
             is_variadic,
@@ -357,6 +391,16 @@ impl Binder<'_> {
             candidates.extend(built_in(&name, given).map(|own| Candidate { rank, ..own }));
         }
         let mut best = overload::best(candidates, &given.types);
+        let is_variable = |at: usize| {
+            let is_in_routine = self.statement.variables.in_scope.is_some();
+            is_in_routine && matches!(written.values[at], Expr::Parameter(..))
+        };
+        overload::by_domains(
+            &mut best,
+            given,
+            |own| self.domain_of(own)?.domain,
+            is_variable,
+        )?;
         let shown = || shown_call(schema.as_deref(), &name, given);
         let what = kind.name();
         let failure = match (best.pop(), best.is_empty()) {
@@ -597,13 +641,19 @@ impl Binder<'_> {
         }
     }
 
-    /// A restricted session can make up a table's row. A `SECURITY DEFINER` routine may rely on the domains of its columns.
-    fn as_trusted_argument(&mut self, value: Expr, routine: &Routine) -> Result<Expr> {
+    /// Checks the domains of a table's row that the call has made of something else. A restricted session can also make one
+    /// up in other ways, and a `SECURITY DEFINER` routine may rely on them.
+    fn as_row_argument(
+        &mut self,
+        value: Expr,
+        routine: &Routine,
+        is_converted: bool,
+    ) -> Result<Expr> {
         let of = value.data_type();
-        let is_of_table =
-            matches!(of.element_or_self(), DataType::Record(row) if !row.is_composite());
         let is_trusted = routine.attributes.is_security_definer;
-        if is_of_table && is_trusted && super::end_user::is_restricted(self) {
+        if domain::is_of_relation(of)
+            && (is_converted || is_trusted && super::end_user::is_restricted(self))
+        {
             domain::in_declared(self, value, of.into())
         } else {
             Ok(value)
@@ -686,6 +736,9 @@ impl Binder<'_> {
         let mut arguments = Vec::new();
         for (at, mut given) in values.into_iter().enumerate() {
             let to = callee.parameters[at];
+            let is_converted = given
+                .iter()
+                .any(|e| type_of(e).map(|of| of.element_or_self()) != Some(to.element_or_self()));
             let value = match to {
                 DataType::Array(element) if list == Some(&at) => self.packed(given, element)?,
                 _ => match given.pop() {
@@ -696,7 +749,7 @@ impl Binder<'_> {
             let parameter = &callee.routine.parameters[at];
             if parameter.mode.is_input() {
                 let value = self.as_declared(value, &parameter.declared)?;
-                arguments.push(self.as_trusted_argument(value, &callee.routine)?);
+                arguments.push(self.as_row_argument(value, &callee.routine, is_converted)?);
             }
         }
         callee.collation = collation::common_name(&self.statement, &arguments);

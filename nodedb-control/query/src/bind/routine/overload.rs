@@ -6,10 +6,10 @@
 use std::sync::Arc;
 
 use nodedb_expr::coercion::{casts_implicitly, category, common_type, is_preferred, plain};
-use nodedb_expr::routine::{Mode, Polymorphic, Routine, RoutineKind, Shape};
+use nodedb_expr::routine::{Callee, Declared, Mode, Polymorphic, Routine, RoutineKind, Shape};
 use nodedb_expr::type_name::array_type;
 use nodedb_types::datatype::table::range::{KINDS, Kind};
-use nodedb_types::{DataType, Failure, Result, SqlState};
+use nodedb_types::{CollectionId, DataType, Failure, Result, SqlState};
 
 /// The parameter type that an argument is converted to.
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -49,6 +49,8 @@ impl Wanted {
 pub(super) struct Given {
     /// The type of each argument. `None` for a literal or parameter of unknown type.
     pub types: Vec<Option<DataType>>,
+    /// The domain of each argument, as far as it is known.
+    pub domains: Vec<Option<CollectionId>>,
     pub names: Vec<Option<String>>,
     /// Whether the last argument is marked `VARIADIC`.
     pub is_variadic: bool,
@@ -276,6 +278,59 @@ fn by_category(all: &mut Vec<Candidate>, types: &[Option<DataType>]) {
             wanted.category() == *category && (wanted.is_preferred() || !has_preferred)
         }))
     });
+}
+
+/// The domain that a result of type `anyelement` gets from an argument. `positions` has the parameter of each argument.
+pub(super) fn domain_of_result(
+    callee: &Callee,
+    positions: &[usize],
+    domains: &[Option<CollectionId>],
+) -> Option<CollectionId> {
+    let routine = &callee.routine;
+    let is_element = matches!(routine.returns, Declared::Polymorphic(own) if !own.is_compatible);
+    if !is_element || matches!(callee.returns, DataType::Array(_)) {
+        return None;
+    }
+    let is_same = |at: &usize| routine.parameters[*at].declared == routine.returns;
+    *domains.get(positions.iter().position(is_same)?)?
+}
+
+/// Chooses among overloads that differ only in domains: an argument fits its own domain best. Fails with 0A000 if that
+/// depends on a variable, which does not know its domain.
+pub(super) fn by_domains(
+    all: &mut Vec<Candidate>,
+    given: &Given,
+    domain_of: impl Fn(&Declared) -> Option<CollectionId>,
+    is_variable: impl Fn(usize) -> bool,
+) -> Result<()> {
+    if all.len() < 2 || all.iter().any(|own| own.wanted != all[0].wanted) {
+        return Ok(());
+    }
+    let wanted = |own: &Candidate, at: usize| {
+        domain_of(&own.routine.as_ref()?.parameters[own.positions[at]].declared)
+    };
+    let differs = |at: &usize| {
+        all.iter()
+            .any(|own| wanted(own, *at) != wanted(&all[0], *at))
+    };
+    let typed = (0..given.types.len()).filter(|at| given.types[*at].is_some());
+    let deciding = Vec::from_iter(typed.filter(differs));
+    if deciding
+        .iter()
+        .any(|at| is_variable(*at) && given.domains[*at].is_none())
+    {
+        let what = "a variable as the argument of overloads that differ only in a domain";
+        return Err(
+            Failure::unsupported(what).with_hint("Select it in a subquery, cast to its type.")
+        );
+    }
+    keep_most(all, |own| {
+        deciding
+            .iter()
+            .filter(|at| wanted(own, **at) == given.domains[**at])
+            .count()
+    });
+    Ok(())
 }
 
 fn keep_most(all: &mut Vec<Candidate>, score: impl Fn(&Candidate) -> usize) {

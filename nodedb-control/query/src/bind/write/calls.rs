@@ -31,17 +31,15 @@ pub(super) struct Calls {
 }
 
 impl WriteTemplate {
-    /// In a restricted session, has the domains checked before `BEFORE` and `INSTEAD OF` triggers too. A trigger may rely
-    /// on them, and never store the row (S1).
+    /// Has the domains checked before `BEFORE` and `INSTEAD OF` triggers too. A trigger may rely on them, and never store
+    /// the row (S1).
     pub(super) fn note_domains(&mut self, binder: &mut Binder<'_>) -> Result<()> {
-        let (context, table) = (binder.context, &self.collection);
+        let table = &self.collection;
         let is_early = self
             .triggers
             .as_deref()
             .is_some_and(Triggers::is_row_by_row);
-        let inputs = &context.session.inputs;
-        let is_guarded = inputs.is_restricted || inputs.is_in_trusted_routine();
-        if !is_guarded || !is_early || self.command == Command::Delete {
+        if !is_early || self.command == Command::Delete {
             return Ok(());
         }
         let is_assigned = |at: usize| match &self.kind {

@@ -2,20 +2,23 @@
 
 use super::*;
 use super::{check_query, inline_trigger, temporal, trigger};
-use crate::bind::{define, history, policy};
+use crate::bind::{define, domain, history, policy};
+
+/// The items of an UPDATE's FROM clause.
+fn joined_items(update: &ast::Update) -> &[ast::TableWithJoins] {
+    use ast::UpdateTableFromKind::{AfterSet, BeforeSet};
+    match &update.from {
+        None => &[],
+        Some(AfterSet(items) | BeforeSet(items)) => items,
+    }
+}
 
 impl Binder<'_> {
     pub(in crate::bind) fn update(&mut self, update: &ast::Update) -> Result<BoundWrite> {
         refuse_update_clauses(update)?;
         let target = self.target_factor(&update.table.relation, Command::Update)?;
         let (scan, collection) = (&target.scan, &target.scan.collection);
-        let from = match &update.from {
-            None => &[][..],
-            Some(
-                ast::UpdateTableFromKind::AfterSet(items)
-                | ast::UpdateTableFromKind::BeforeSet(items),
-            ) => &items[..],
-        };
+        let from = joined_items(update);
         self.levels.scopes.push(target.scope());
         let condition = update.selection.as_ref();
         let bound = self.change(&target, from, condition, Some(&update.assignments));
@@ -60,8 +63,14 @@ impl Binder<'_> {
             trigger::note_cascades(self, collection, &[Event::Update], &assigned);
             assignments = Some(all);
         }
+        let mut checks = define::checks_of(self, collection, &target.table)?;
+        let may_change_others = triggers
+            .as_deref()
+            .is_some_and(|own| own.is_row_by_row() || scan.partitions.is_some());
+        if !may_change_others && portion.is_none() {
+            domain::keep_of_assigned(&mut checks, collection, &assigned);
+        }
         let watched = self.watched(collection, assigned, Command::Update, triggers.as_deref());
-        let checks = define::checks_of(self, collection, &target.table)?;
         let returned = update.returning.as_deref();
         let (returning, columns) = self.returning(returned, scope, scan, Command::Update, false)?;
         let command = PolicyCommand::Update;

@@ -175,6 +175,13 @@ pub(super) fn as_assignments(
             .pins
             .append(&mut inner.statement.rows.pins);
     }
+    // The statement's own value must satisfy the domain of its column, too.
+    let is_unchecked = |(at, value): &(usize, Expr)| {
+        table.columns[*at].declared().has_domain() && row.new[*at].as_ref() != Some(value)
+    };
+    if assignments.iter().any(is_unchecked) {
+        return None;
+    }
     let changed = row.new.into_iter().enumerate();
     Some(
         changed
