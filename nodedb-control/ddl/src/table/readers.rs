@@ -105,8 +105,18 @@ impl Readers {
     pub fn is_view_changed(&self, ddl: &DdlContext, view: &Arc<View>) -> bool {
         let before = self.views.iter().find(|(id, _)| *id == view.id);
         let both = before.zip(of_view(ddl, view));
-        both.is_some_and(|((_, before), after)| self.differ(before, &after, true))
-            || self.dumpable_views.contains(&view.id) && is_view_shadowed(ddl, view)
+        // An incremental view would have old rows beside new ones.
+        let is_kept = ddl
+            .catalog()
+            .collection(&view.name)
+            .is_some_and(|own| own.consumer().is_some());
+        let has_other_row = |(before, after): (&Resolution, &Resolution)| {
+            matches!(before, Resolution::Row { .. }) && before != after
+        };
+        both.is_some_and(|((_, before), after)| {
+            self.differ(before, &after, true)
+                || is_kept && before.iter().zip(&after).any(has_other_row)
+        }) || self.dumpable_views.contains(&view.id) && is_view_shadowed(ddl, view)
     }
 
     /// Returns the row policies whose meaning the `ALTER TABLE` has changed. Such a policy is still valid SQL, but a name
@@ -128,7 +138,9 @@ impl Readers {
 
     /// `is_own`: a field whose table is not recorded may belong to the altered table.
     fn differ(&self, before: &[Resolution], after: &[Resolution], is_own: bool) -> bool {
-        let is_same = |(before, after)| before == after || self.follows_field(before, after);
+        let is_same = |(before, after): (&Resolution, &Resolution)| {
+            after.means_same(before) || self.follows_field(before, after)
+        };
         before.len() != after.len()
             || !before.iter().zip(after).all(is_same)
             || after.iter().any(|after| self.misses_field(after, is_own))

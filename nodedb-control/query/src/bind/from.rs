@@ -720,6 +720,7 @@ pub(super) fn named(
         scalar: false,
         document: None,
         renamed: Default::default(),
+        source: None,
         system: Vec::new(),
     })
 }

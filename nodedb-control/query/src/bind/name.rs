@@ -43,6 +43,8 @@ pub(super) struct NamedRelation {
     /// document.
     pub document: Option<ColumnId>,
     pub renamed: Renamed,
+    /// The table or view that it reads. It is set only while the names of a definition are resolved.
+    pub source: Option<nodedb_types::RelationName>,
     /// The system columns, such as `tableoid`, if this `FROM` item is not a direct table scan. A query can name them, but
     /// `*` does not include them.
     pub system: Vec<NamedColumn>,
@@ -151,6 +153,7 @@ impl Scope {
             scalar: false,
             document: None,
             renamed: Renamed::default(),
+            source: None,
             system: Vec::new(),
         });
         Ok(())

@@ -227,6 +227,7 @@ pub(super) fn new_policy(
         scan: None,
         scalar: false,
         renamed: resolve::renamed_own(&binder.definition, collection, columns),
+        source: None,
         system: Vec::new(),
         document: collection.document().map(|at| columns[at]),
     };

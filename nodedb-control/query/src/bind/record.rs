@@ -358,7 +358,10 @@ impl Binder<'_> {
         let fields = row_type.fields().unwrap_or_default();
         let mut named = (0..fields.len()).filter(|at| fields[*at].name == name);
         let (code, message) = match (named.next(), named.next()) {
-            (Some(at), None) => return Ok(field_at(row, at, fields[at].data_type)),
+            (Some(at), None) => {
+                resolution::record_fields(&mut self.definition, &fields[at..=at]);
+                return Ok(field_at(row, at, fields[at].data_type));
+            }
             (Some(_), Some(_)) => (
                 SqlState::AmbiguousColumn,
                 format!("column reference \"{name}\" is ambiguous"),
@@ -385,6 +388,7 @@ impl Binder<'_> {
             };
             return Err(Failure::new(SqlState::WrongObjectType, message));
         };
+        resolution::record_fields(&mut self.definition, &fields);
         let names = fields.iter().map(|field| field.name.clone());
         let row = match constructed(row) {
             Ok(given) => return Ok(names.zip(given).collect()),
@@ -468,7 +472,8 @@ impl Binder<'_> {
         }
         self.count_expressions(relation.columns.len())?;
         self.statement.permissions.names_all(&relation.columns);
-        resolution::record_star(self, &relation.columns);
+        resolution::record_row(&mut self.definition, depth, &relation);
+        super::view::read_whole_row(&mut self.source, &relation);
         resolve::note_whole_row(&mut self.definition, written, &relation);
         let columns = relation.columns.iter();
         let fields: Vec<_> = columns

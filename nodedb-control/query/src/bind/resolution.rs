@@ -8,10 +8,11 @@ use std::sync::Arc;
 
 use nodedb_expr::rel::ColumnId;
 use nodedb_types::access::Condition;
+use nodedb_types::datatype::Field;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, RelationName, Result};
 
-use super::name::{NamedColumn, Scope};
+use super::name::{NamedColumn, NamedRelation, Scope};
 use super::state::OptionalDefinition;
 use super::{Binder, define, policy, view};
 use crate::context::BindContext;
@@ -39,6 +40,23 @@ pub enum Resolution {
     /// The number of columns on which a `NATURAL` or `USING` join matches rows. It is recorded to detect a schema change
     /// that alters the join's meaning.
     Join(usize),
+    /// The name resolves to the whole row of a `FROM` item, which has these columns now.
+    Row {
+        depth: usize,
+        columns: Vec<(String, DataType)>,
+    },
+    /// A field that is taken from a row, with the family of its type.
+    Attribute(Cow<'static, str>),
+}
+
+impl Resolution {
+    /// Whether a name means what it has meant `before`. A whole row does so with other columns too.
+    pub fn means_same(&self, before: &Resolution) -> bool {
+        match (self, before) {
+            (Resolution::Row { depth, .. }, Resolution::Row { depth: other, .. }) => depth == other,
+            _ => self == before,
+        }
+    }
 }
 
 /// Identifies the `FROM` item, such as a table or subquery, in which a column name of a view or row policy was found.
@@ -128,6 +146,29 @@ pub(super) fn record_star(binder: &mut Binder<'_>, columns: &[NamedColumn]) {
         };
         let depth = binder.levels.scopes.iter().rev().position(has_it);
         record_column(binder, depth.unwrap_or(0), column.id, None);
+    }
+}
+
+/// Records that a name resolved to the whole row of `relation`, which belongs to the query `depth` levels further out.
+pub(super) fn record_row(
+    definition: &mut OptionalDefinition,
+    depth: usize,
+    relation: &NamedRelation,
+) {
+    if let Some(resolutions) = definition.resolutions_mut() {
+        let columns = relation.columns.iter();
+        let columns = columns
+            .map(|own| (own.name.clone(), own.data_type))
+            .collect();
+        resolutions.push(Resolution::Row { depth, columns });
+    }
+}
+
+/// Records the fields that are taken from a row.
+pub(super) fn record_fields(definition: &mut OptionalDefinition, fields: &[Field]) {
+    if let Some(resolutions) = definition.resolutions_mut() {
+        let families = fields.iter().map(|field| family(field.data_type));
+        resolutions.extend(families.map(Resolution::Attribute));
     }
 }
 

@@ -389,6 +389,7 @@ pub(super) fn note_relation(
     let Some(at) = parts.last().map(|last| last.span.start) else {
         return Ok(());
     };
+    relation.source = Some(name.clone());
     let rename = resolver
         .rename
         .as_ref()

@@ -216,6 +216,17 @@ pub(super) fn depend_on(source: &mut Source, relation: RelationName) {
     }
 }
 
+/// The width of a relation whose whole row a definition reads. It sees all columns, also those that are added later.
+const ALL_COLUMNS: usize = u16::MAX as usize;
+
+/// Records that the definition being bound reads the whole row of `relation`.
+pub(super) fn read_whole_row(source: &mut Source, relation: &NamedRelation) {
+    let mut all = source.reads.iter_mut();
+    if let Some((_, width)) = all.find(|(name, _)| relation.source.as_ref() == Some(name)) {
+        *width = ALL_COLUMNS;
+    }
+}
+
 /// Returns how many columns of `relation` the view or row policy being bound can see. `width` is the relation's current
 /// number of columns.
 pub(super) fn width_in_view(source: &mut Source, relation: &RelationName, width: usize) -> usize {
@@ -227,7 +238,7 @@ pub(super) fn width_in_view(source: &mut Source, relation: &RelationName, width:
     };
     // System tables cannot be dropped or changed.
     match source.reads.iter_mut().find(|(name, _)| name == relation) {
-        Some((_, known)) => *known = width,
+        Some((_, known)) => *known = width.max(*known),
         None if relation.schema() != PG_CATALOG => source.reads.push((relation.clone(), width)),
         None => {}
     }

@@ -324,6 +324,7 @@ fn system_column() -> Failure {
 fn excluded_of_table(table: &Collection, proposed: &[NamedColumn]) -> NamedRelation {
     NamedRelation {
         renamed: Default::default(),
+        source: None,
         system: Vec::new(),
         name: "excluded".to_owned(),
         schema: None,
