@@ -1,8 +1,15 @@
 //! Names of relations and schemas, and suggestions for mistyped names.
 
+mod search_path;
+
 use std::fmt;
 use std::ops::Deref;
 use std::sync::Arc;
+
+pub use search_path::{NameResolver, SearchPath, Sought};
+
+/// The schema of the built-in objects.
+pub const PG_CATALOG: &str = "pg_catalog";
 
 /// The default schema for unqualified names. It always exists.
 pub const PUBLIC: &str = "public";
@@ -111,91 +118,6 @@ impl fmt::Debug for RelationName {
 /// The schema of the temporary tables of a session.
 pub fn temporary_schema(session: u64) -> Arc<str> {
     format!("{TEMPORARY}{session}").into()
-}
-
-/// The schemas in which an unqualified name is looked up, in order.
-#[derive(Clone, PartialEq, Eq, Hash, Debug)]
-pub struct SearchPath {
-    /// The schema of the session's temporary tables. It is searched first, unless `schemas` lists `pg_temp`.
-    pub temporary: Option<Arc<str>>,
-    pub schemas: Vec<Arc<str>>,
-    /// Names of other sessions' temporary tables are taken as well: they do not come from a user.
-    is_of_definitions: bool,
-}
-
-/// That of definitions which the catalog keeps: they name every schema but `public`.
-impl Default for SearchPath {
-    fn default() -> SearchPath {
-        SearchPath {
-            is_of_definitions: true,
-            ..SearchPath::of(vec![PUBLIC.into()])
-        }
-    }
-}
-
-impl SearchPath {
-    pub fn of(schemas: Vec<Arc<str>>) -> SearchPath {
-        SearchPath {
-            temporary: None,
-            schemas,
-            is_of_definitions: false,
-        }
-    }
-
-    /// Returns the memory used by the path's schema names, in bytes.
-    pub fn bytes(&self) -> usize {
-        self.schemas
-            .iter()
-            .map(|name| name.len() + 3 * size_of_val(name))
-            .sum()
-    }
-
-    /// Whether this search path is for SQL that is stored in the catalog, such as a view's query. False for the search path
-    /// of a client's own statements.
-    pub fn is_of_definitions(&self) -> bool {
-        self.is_of_definitions
-    }
-
-    /// Sets the schema of the session's temporary tables.
-    #[must_use]
-    pub fn with_temporary(mut self, temporary: Option<Arc<str>>) -> SearchPath {
-        self.temporary = temporary;
-        self
-    }
-
-    /// Resolves a relation name against this search path. An unqualified name gets the first schema for which `exists`
-    /// returns true. If there is no match, it gets a placeholder schema, so a later lookup fails.
-    pub fn find(
-        &self,
-        schema: Option<&str>,
-        name: &str,
-        exists: impl Fn(&RelationName) -> bool,
-    ) -> RelationName {
-        let own = self.temporary.as_deref();
-        match schema {
-            Some(OWN_TEMPORARY) => RelationName::new(own.unwrap_or(NOWHERE), name),
-            // Those of another session cannot be read.
-            Some(schema)
-                if schema.starts_with(TEMPORARY)
-                    && own != Some(schema)
-                    && !self.is_of_definitions =>
-            {
-                RelationName::new(NOWHERE, name)
-            }
-            Some(schema) => RelationName::new(schema, name),
-            None => {
-                let is_placed = self.schemas.iter().any(|name| &**name == OWN_TEMPORARY);
-                let named = self.schemas.iter().filter_map(|name| match &**name {
-                    OWN_TEMPORARY => own,
-                    name => Some(name),
-                });
-                let all = own.filter(|_| !is_placed).into_iter().chain(named);
-                let mut all = all.map(|schema| RelationName::new(schema, name));
-                let found = all.find(exists);
-                found.unwrap_or_else(|| RelationName::new(NOWHERE, name))
-            }
-        }
-    }
 }
 
 /// Returns the name most similar to `wanted`, for a "did you mean" hint. `None` if no name is close enough.

@@ -379,7 +379,10 @@ pub(super) async fn lock_to_drop(
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<bool> {
-    let table = match ddl.table(name, |_| ddl.may_drop(name), stop).await {
+    // Temporary tables go with the session, whatever its role is by then.
+    let is_own = ddl.context.info.inputs.path.is_own_temporary(name.schema());
+    let may = |_: &Collection| if is_own { Ok(()) } else { ddl.may_drop(name) };
+    let table = match ddl.table(name, may, stop).await {
         Err(failure) if failure.code() == SqlState::UndefinedTable => return Ok(false),
         Err(failure) if failure.code() == SqlState::WrongObjectType => return Ok(false),
         table => table?,

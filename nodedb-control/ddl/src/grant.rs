@@ -99,10 +99,6 @@ impl DdlContext {
 
     /// Fails with 42501 if a relation exists and belongs to another role. An index belongs to the owner of its table.
     pub(super) fn owns_relation(&self, name: &RelationName) -> Result<()> {
-        // Temporary tables go with the session, whatever its role is by then.
-        if Some(name.schema()) == self.context.info.inputs.path.temporary.as_deref() {
-            return Ok(());
-        }
         let catalog = self.catalog();
         let of = |index: &Arc<nodedb_types::Index>| catalog.collection_by_id(index.collection);
         let found = if let Some(table) = catalog.collection(name) {

@@ -142,6 +142,7 @@ fn reads(
 ) -> Result<Vec<RelationName>> {
     let mut all = Vec::new();
     for written in [&clauses.using, &clauses.check].into_iter().flatten() {
+        ddl.catalog().check_schemas_in(written)?;
         let condition = ddl.bind(|context| nodedb_query::policy_condition(of, written, context))?;
         all.extend(condition.reads.into_iter().map(|(name, _)| name));
     }

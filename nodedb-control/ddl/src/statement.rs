@@ -15,6 +15,7 @@ use nodedb_sql::statement::sequence::{Action, SequenceStatement};
 use nodedb_sql::statement::table::CreateTable;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::budget;
+use nodedb_types::name::SearchPath;
 
 use nodedb_types::{Failure, Result, SqlState};
 use sqlparser::ast;
@@ -145,9 +146,7 @@ async fn create_schema(
         super::owner::give_object(ddl, grant::Object::Schema(schema.clone()), role, stop).await?;
     }
     let within = &ddl.with_info(|info| {
-        Arc::make_mut(&mut info.inputs.path)
-            .schemas
-            .insert(0, schema.as_str().into());
+        info.inputs.path = Arc::new(SearchPath::clone(&info.inputs.path).with_first(&schema));
         info.role = role.map_or(info.role, |role| role.id);
     });
     // Each kind may need those before it.

@@ -21,7 +21,7 @@ use icu_collator::{Collator, CollatorBorrowed};
 use icu_locale_core::Locale;
 use nodedb_sql::name::ident;
 use nodedb_types::datatype::table::citext::CITEXT;
-use nodedb_types::name::SearchPath;
+use nodedb_types::name::{NameResolver, SearchPath, Sought};
 use nodedb_types::quote::quoted;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, budget};
 use sqlparser::ast::ObjectName;
@@ -177,10 +177,14 @@ pub fn stored_name(schema: Option<&str>, name: &str) -> String {
     }
 }
 
-/// Returns the SQL for a stored name. It has a schema unless `path` finds the collation. `created` are those of users.
-pub fn shown(stored: &str, created: &[Arc<UserCollation>], path: &SearchPath) -> String {
+/// Returns the SQL for a stored name. It has a schema unless `names` finds the collation. `created` are those of users.
+pub fn shown(
+    stored: &str,
+    created: &[Arc<UserCollation>],
+    names: &NameResolver<'_, impl Fn(&str) -> bool>,
+) -> String {
     let name = full_name(stored);
-    match resolve(&ident(&name).into(), created, path, |_| Ok(())) {
+    match find(None, name.to_string(), created, names) {
         Ok(found) if found == stored => quoted(&name),
         _ => qualified(&name),
     }
@@ -198,15 +202,25 @@ pub fn resolve<'a>(
     if let Some(schema) = &schema {
         may_use(schema)?;
     }
+    let names = path.resolver(|schema| may_use(schema).is_ok());
+    find(schema.as_deref(), name, created, &names)
+}
+
+fn find<'a>(
+    schema: Option<&str>,
+    name: String,
+    created: impl IntoIterator<Item = &'a Arc<UserCollation>>,
+    names: &NameResolver<'_, impl Fn(&str) -> bool>,
+) -> Result<String> {
     let namesakes = Vec::from_iter(created.into_iter().filter(|own| *own.name == *name));
     let within = |schema: &str| namesakes.iter().find(|own| own.name.schema() == schema);
-    let own = match &schema {
+    let own = match schema {
         Some(schema) => within(schema),
-        None => (path.schemas.iter())
-            .find_map(|schema| within(schema).filter(|_| may_use(schema).is_ok()))
+        None => (names.search(Sought::Other, within).next())
+            .map(|(_, own)| own)
             .filter(|own| !is_by_code_point(&name) && !is_alias_of_itself(&name, &own.order)),
     };
-    match (own, schema.as_deref()) {
+    match (own, schema) {
         (Some(own), _) => Ok(qualified(&own.name)),
         (None, None | Some(PG_CATALOG)) if is_built_in(&name) => Ok(name),
         _ => Err(undefined(&name)),

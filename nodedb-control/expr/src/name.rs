@@ -6,7 +6,7 @@ use nodedb_types::{Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 use sqlparser::tokenizer::Span;
 
-pub const PG_CATALOG: &str = "pg_catalog";
+pub use nodedb_types::name::PG_CATALOG;
 
 pub const INFORMATION_SCHEMA: &str = "information_schema";
 

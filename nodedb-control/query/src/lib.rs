@@ -32,6 +32,7 @@ pub use bind::{
 pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
 pub use bind::{
     CallSite, check_body, declared_type, has_built_in_meaning, is_built_in, result_of, routine_of,
+    routines_in,
 };
 pub use bind::{
     Conflict, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,

@@ -519,14 +519,9 @@ impl Settings {
         &self.style
     }
 
-    /// The search path of statements that run as `current_role`, without the session's temporary schema. `$user` stands for
-    /// that role and not for the session's user, who could otherwise capture the names of a `SECURITY DEFINER` routine (S3).
+    /// The search path of statements that run as `current_role`, without the session's temporary schema.
     pub fn path(&self, current_role: &Arc<str>) -> SearchPath {
-        let expand = |name: &Arc<str>| match &**name {
-            "$user" => current_role.clone(),
-            _ => name.clone(),
-        };
-        SearchPath::of(self.path.iter().map(expand).collect())
+        SearchPath::of_role(&self.path, current_role)
     }
 
     /// Sets the isolation level and access mode that `SHOW` reports for the current transaction, as in

@@ -91,6 +91,28 @@ pub(super) struct Login {
     pub event_depth: u8,
 }
 
+/// The roles that a session has taken. Settings hold their names, which can change.
+#[derive(Default)]
+pub(super) struct TakenRoles {
+    /// The role that `SET ROLE` has checked, and the name under which it did so.
+    taken: Option<(RoleId, Arc<str>)>,
+    /// The role that each name has meant when it was last set, oldest first.
+    named: Vec<(Arc<str>, RoleId)>,
+}
+
+impl TakenRoles {
+    /// Beyond this number the oldest name is forgotten, and means the role that has it now.
+    const NAMES_MAX: usize = 32;
+
+    fn remember(&mut self, name: &str, id: RoleId) {
+        self.named.retain(|(own, _)| **own != *name);
+        if self.named.len() == Self::NAMES_MAX {
+            self.named.remove(0);
+        }
+        self.named.push((name.into(), id));
+    }
+}
+
 fn not_owner(kind: &str, name: &str) -> Failure {
     let message = format!("must be owner of {kind} {name}");
     Failure::new(SqlState::InsufficientPrivilege, message)
@@ -181,19 +203,28 @@ impl Session {
     pub(super) fn take_role(&mut self) {
         let catalog = self.worker.catalog.load();
         if *self.login.name != *self.settings.session_user() {
-            let name = self.settings.session_user().to_owned();
-            self.login.id = self.may_become(&name).unwrap_or(NOBODY);
-            self.login.name = name.as_str().into();
-            Arc::make_mut(&mut self.info).session_user = name;
+            let name: Arc<str> = self.settings.session_user().into();
+            let role = self
+                .role_once_named(&name)
+                .and_then(|role| self.may_become(role));
+            (self.login.id, self.login.name) = (role.unwrap_or(NOBODY), name);
+        }
+        let user = self.session_user();
+        if *self.info.session_user != *user {
+            Arc::make_mut(&mut self.info).session_user = user.to_string();
         }
         let name = self.settings.role();
-        self.taken_role.take_if(|(_, own)| Some(&**own) != name);
-        if let Some(name) = name.filter(|_| self.taken_role.is_none()) {
-            // The name may come from the client's first message, or be another role's by now.
-            let id = self.may_take(name).map_or(NOBODY, |role| role.id);
-            self.taken_role = Some((id, name.into()));
+        self.roles.taken.take_if(|(_, own)| Some(&**own) != name);
+        if let Some(name) = name.filter(|_| self.roles.taken.is_none()) {
+            // The name may come from the client's first message, or from a rollback.
+            let role = self
+                .role_once_named(name)
+                .and_then(|role| self.may_take(role));
+            let id = role.unwrap_or(NOBODY);
+            self.roles.remember(name, id);
+            self.roles.taken = Some((id, name.into()));
         }
-        let current = self.definer.as_ref().or(self.taken_role.as_ref());
+        let current = self.definer.as_ref().or(self.roles.taken.as_ref());
         let id = current.map_or(self.login.id, |(id, _)| *id);
         let who = catalog.authority(id);
         self.settings.show_superuser(who.is_superuser);
@@ -210,44 +241,62 @@ impl Session {
         found.map(|own| own.name.clone()).unwrap_or_default()
     }
 
-    /// Takes the new name of the current role, if it was renamed. A session ends if the role of its login is renamed.
+    /// The present name of the session's user.
+    fn session_user(&self) -> Arc<str> {
+        if self.login.id == self.activity().role {
+            self.login.name.clone()
+        } else {
+            self.name_of(self.login.id)
+        }
+    }
+
+    /// Takes the new names of the current role and the session's user, if they were renamed. A session ends if the role of
+    /// its login is renamed.
     pub(super) fn follow_rename(&mut self) {
-        if self.info.role != self.activity().role
-            && self.info.inputs.user != self.name_of(self.info.role)
+        let (first, info) = (self.activity().role, &self.info);
+        if info.role != first && info.inputs.user != self.name_of(info.role)
+            || self.login.id != first && *info.session_user != *self.session_user()
         {
             self.settings_changed();
         }
     }
 
-    /// The role of this name. Fails with 42501 unless the one that has logged in belongs to it.
-    fn may_take(&self, name: &str) -> Result<Arc<Role>> {
-        let catalog = self.catalog();
-        let role = catalog.role(name).ok_or_else(|| {
-            let message = format!("role \"{name}\" does not exist");
-            Failure::new(SqlState::InvalidParameterValue, message)
-        })?;
-        let own = self.login.id;
-        let is_member = catalog.roles_of(own, false).contains(&role.id);
-        if is_member || catalog.authority(own).is_superuser {
+    fn role_named(&self, name: &str) -> Result<RoleId> {
+        self.catalog()
+            .role(name)
+            .map(|role| role.id)
+            .ok_or_else(|| {
+                let message = format!("role \"{name}\" does not exist");
+                Failure::new(SqlState::InvalidParameterValue, message)
+            })
+    }
+
+    /// The role that a restored setting names. It may have been renamed since the setting got that value.
+    fn role_once_named(&self, name: &str) -> Result<RoleId> {
+        let known = self.roles.named.iter().find(|(own, _)| **own == *name);
+        match known.and_then(|(_, id)| self.catalog().role_by_id(*id)) {
+            Some(role) => Ok(role.id),
+            None => self.role_named(name),
+        }
+    }
+
+    /// Fails with 42501 unless the session's user belongs to `role`.
+    fn may_take(&self, role: RoleId) -> Result<RoleId> {
+        let (catalog, own) = (self.catalog(), self.login.id);
+        if catalog.roles_of(own, false).contains(&role) || catalog.authority(own).is_superuser {
             Ok(role)
         } else {
-            let message = format!("permission denied to set role \"{name}\"");
+            let message = format!("permission denied to set role \"{}\"", self.name_of(role));
             Err(Failure::new(SqlState::InsufficientPrivilege, message))
         }
     }
 
-    /// The role that `SET SESSION AUTHORIZATION` names. Fails with 42501 unless the client has logged in as that role or
-    /// as a superuser.
-    fn may_become(&self, name: &str) -> Result<RoleId> {
-        let (catalog, first) = (self.catalog(), self.activity().role);
-        let role = catalog.role(name).ok_or_else(|| {
-            Failure::new(
-                SqlState::InvalidParameterValue,
-                format!("role \"{name}\" does not exist"),
-            )
-        })?;
-        if role.id == first || catalog.authority(first).is_superuser && !self.login.is_of_node {
-            Ok(role.id)
+    /// Checks the role of `SET SESSION AUTHORIZATION`. Fails with 42501 unless the client has logged in as that role or as a
+    /// superuser.
+    fn may_become(&self, role: RoleId) -> Result<RoleId> {
+        let first = self.activity().role;
+        if role == first || self.catalog().authority(first).is_superuser && !self.login.is_of_node {
+            Ok(role)
         } else {
             Err(Failure::new(
                 SqlState::InsufficientPrivilege,
@@ -259,13 +308,13 @@ impl Session {
     /// Checks the `session_authorization` and `role` settings with which the client has started the session. Fails if the
     /// logged-in user may not switch to those roles.
     pub fn check_role(&self) -> Result<()> {
-        self.may_become(self.settings.session_user())?;
+        self.may_become(self.role_named(self.settings.session_user())?)?;
         if self.settings.is_replica() {
             let who = self.catalog().authority(self.activity().role);
             check_may_set(REPLICATION_ROLE, || who.is_superuser)?;
         }
         match self.settings.role() {
-            Some(name) => self.may_take(name).map(drop),
+            Some(name) => self.may_take(self.role_named(name)?).map(drop),
             None => Ok(()),
         }
     }
@@ -316,8 +365,9 @@ impl Session {
         if self.info.text != *self.settings.text() {
             Arc::make_mut(&mut self.info).text = self.settings.text().clone();
         }
-        if self.info.inputs.path.schemas != self.settings.path(&self.info.inputs.user).schemas {
-            self.look_up_in(self.info.inputs.path.temporary.clone());
+        let path = &self.info.inputs.path;
+        if !path.has_schemas_of(&self.settings.path(&self.info.inputs.user)) {
+            self.look_up_in(path.temporary().cloned());
         }
         let application = self.settings.get("application_name").unwrap_or_default();
         let subject = self.principal().subject().map(|own| &*own.name);
@@ -351,10 +401,17 @@ impl Session {
         let role = self.definer.as_ref().map_or(self.info.role, |(id, _)| *id);
         check_may_set(name, || self.catalog().authority(role).is_superuser)?;
         if name.eq_ignore_ascii_case("role") && value != "none" {
-            self.taken_role = Some((self.may_take(value)?.id, value.into()));
+            let id = self.may_take(self.role_named(value)?)?;
+            self.roles.remember(value, id);
+            self.roles.taken = Some((id, value.into()));
         }
         if name.eq_ignore_ascii_case(SESSION_USER) {
-            self.may_become(value)?;
+            let id = self.may_become(self.role_named(value)?)?;
+            self.roles.remember(value, id);
+            if *self.login.name == *value {
+                // The name may be another role's by now.
+                self.login.id = id;
+            }
             self.settings.set("role", "none")?;
         }
         self.charge_settings(name.len() + value.len())?;

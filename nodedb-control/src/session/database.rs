@@ -204,7 +204,7 @@ impl Session {
             settings,
             settings_version: 0,
             info: Arc::new(info),
-            taken_role: None,
+            roles: Default::default(),
             definer: None,
             login: authority::Login {
                 id: role.id,

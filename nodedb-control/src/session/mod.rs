@@ -118,9 +118,8 @@ pub struct Session {
     /// A copy of them for internal statements.
     shared_settings: ShownSettings,
     pub(crate) info: Arc<SessionInfo>,
-    /// The role that `SET ROLE` has checked, and the name under which it did so.
-    taken_role: Option<(RoleId, Arc<str>)>,
-    /// Overrides that role and that of the login while a `SECURITY DEFINER` routine runs.
+    roles: authority::TakenRoles,
+    /// Overrides the role of `SET ROLE` and that of the login while a `SECURITY DEFINER` routine runs.
     definer: routine::Definer,
     login: authority::Login,
     registered: Registered,

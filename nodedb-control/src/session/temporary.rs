@@ -57,26 +57,31 @@ pub(super) fn with_temporary_name(
     session: &mut Session,
     mut statement: SchemaStatement,
 ) -> Result<SchemaStatement> {
-    let name = match &mut statement {
-        SchemaStatement::CreateTable(table) if table.is_temporary => &mut table.name,
-        SchemaStatement::CreateView(view) if view.is_temporary => &mut view.name,
+    let (name, is_temporary) = match &mut statement {
+        SchemaStatement::CreateTable(table) => (&mut table.name, table.is_temporary),
+        SchemaStatement::CreateView(view) => (&mut view.name, view.is_temporary),
         SchemaStatement::Sequence(SequenceStatement {
             name,
-            action: Action::Create {
-                is_temporary: true, ..
-            },
+            action: Action::Create { is_temporary, .. },
             ..
-        }) => name,
+        }) => (name, *is_temporary),
         _ => return Ok(statement),
     };
-    *name = own(name)?;
-    begin_temporary(session)?;
+    if is_temporary {
+        *name = own(name)?;
+    }
+    begin_if_target(session, name)?;
     Ok(statement)
 }
 
-pub(super) fn begin_temporary(session: &mut Session) -> Result<()> {
+/// Gives the session its temporary schema, if a new object of this name goes there.
+pub(super) fn begin_if_target(session: &mut Session, name: &ObjectName) -> Result<()> {
+    let schema = session.catalog().creation_schema(name);
+    if !schema.is_ok_and(|schema| schema == OWN_TEMPORARY) {
+        return Ok(());
+    }
     isolated::check_not_isolated(session, "a temporary object")?;
-    if session.info.inputs.path.temporary.is_none() {
+    if session.info.inputs.path.temporary().is_none() {
         session.look_up_in(Some(temporary_schema(session.registered.id.0)));
     }
     Ok(())
@@ -102,10 +107,10 @@ pub(super) fn watches_commits(session: &Session) -> bool {
 /// Runs the `ON COMMIT` actions of temporary tables, in the transaction that is about to commit.
 pub(super) async fn before_commit(session: &mut Session, deadline: &Deadline) -> Result<()> {
     let catalog = session.catalog();
-    let own = session.info.inputs.path.temporary.as_deref();
+    let path = &session.info.inputs.path;
     let with = |what: AtCommit| -> Vec<RelationName> {
         let all = catalog.all_collections();
-        let all = all.filter(|c| c.at_commit == what && Some(c.name.schema()) == own);
+        let all = all.filter(|c| c.at_commit == what && path.is_own_temporary(c.name.schema()));
         all.map(|c| c.name.clone()).collect()
     };
     let (emptied, dropped) = (with(AtCommit::LosesRows), with(AtCommit::Goes));
@@ -142,7 +147,7 @@ pub(super) async fn before_commit(session: &mut Session, deadline: &Deadline) ->
 
 /// Returns a future that drops all temporary objects of the session. `None` if the session never created any.
 pub(super) fn clear_temporary(session: &mut Session) -> Option<impl Future<Output = ()> + use<>> {
-    let schema = session.info.inputs.path.temporary.clone()?;
+    let schema = session.info.inputs.path.temporary()?.clone();
     session.at_commit = false;
     let deadline = Deadline {
         cancel: Arc::new(Cancel::default()),

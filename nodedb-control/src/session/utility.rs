@@ -508,10 +508,10 @@ impl Session {
 
     fn show_collections(&self) -> Result<Execution> {
         let catalog = self.catalog();
-        let own = self.info.inputs.path.temporary.as_deref();
+
         let values = catalog
             .all_collections()
-            .filter(|c| !c.name.is_temporary() || Some(c.name.schema()) == own)
+            .filter(|c| !catalog.path().is_foreign(c.name.schema()))
             .map(|c| {
                 vec![
                     text(shown(&c.name)),

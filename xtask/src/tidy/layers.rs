@@ -100,7 +100,7 @@ const ORDERS: &[(&str, &str)] = &[
     ("nodedb-client/sync", "digest ledger merge message replica"),
     (
         "nodedb-types",
-        "comment id limits name quote simd sqlstate threshold untrusted_json yield_point access failure acl \
+        "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \
          budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
          arrow_map audit schema sequence wire",
     ),

@@ -134,7 +134,7 @@ impl Uses {
         let seen = ddl.catalog().along(&info.inputs.path, info.role);
         let is_in_reach = |name: &RelationName| {
             if name.is_temporary() {
-                info.inputs.path.temporary.as_deref() == Some(name.schema())
+                info.inputs.path.is_own_temporary(name.schema())
             } else {
                 seen.check_uses(Some(name.schema())).is_ok()
             }

@@ -40,10 +40,7 @@ fn schema_of(ddl: &DdlContext, new: &CreateExtension, package: &Package) -> Resu
     let schema = match &new.schema {
         Some(schema) => fold(schema)?,
         None if *package == PLPGSQL => PG_CATALOG.to_owned(),
-        None => catalog
-            .new_relation(&new.name.clone().into())?
-            .schema()
-            .to_owned(),
+        None => catalog.creation_schema(&new.name.clone().into())?,
     };
     check_schema(ddl, package, &schema).map(|()| schema)
 }

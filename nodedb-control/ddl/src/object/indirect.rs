@@ -14,7 +14,7 @@ use nodedb_transaction::catalog::dependency::Address;
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::routines::callers_of_routine;
-use nodedb_types::name::PUBLIC;
+use nodedb_types::name::{PUBLIC, Sought};
 use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, SqlState, budget};
 
 use crate::change::DdlContext;
@@ -180,11 +180,11 @@ fn affected(before: &Snapshot, now: &Snapshot, names: &[Name]) -> Vec<Arc<Routin
 /// Whether a body has failed because it needs an object that a later statement may create. That is not so if the session's
 /// search path merely does not find one of `names`.
 fn lacks_object(ddl: &DdlContext, failure: &Failure, names: &[Name]) -> bool {
-    let schemas = &ddl.context.info.inputs.path.schemas;
+    let catalog = ddl.catalog();
     let is_out_of_sight = |own: &Name| {
         let mut words = failure.message().split([' ', '(', '"']);
         words.any(|word| word == &*own.name)
-            && schemas.iter().all(|schema| &**schema != own.name.schema())
+            && !catalog.names().searches(Sought::Other, own.name.schema())
     };
     matches!(
         failure.code(),

@@ -10,6 +10,7 @@ use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_types::access::Access;
 use nodedb_types::datetime::parse_interval;
 use nodedb_types::limits::{SCHEDULE_HISTORY, SCHEDULE_HISTORY_MAX};
+use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::Ident;
 
@@ -81,11 +82,12 @@ fn define(ddl: &DdlContext, name: RelationName, new: &CreateSchedule) -> Result<
         return Err(Failure::new(SqlState::InvalidParameterValue, message));
     }
     // Only the schemas that exist: another role could create a missing one, and so choose the tables and functions.
-    let (catalog, schemas) = (ddl.catalog(), ddl.context.info.inputs.path.schemas.iter());
-    let schemas = schemas.filter(|schema| catalog.has_namespace(schema));
-    let path: Vec<_> = schemas
-        .map(|schema| nodedb_sql::name::ident(schema).to_string())
-        .collect();
+    let catalog = ddl.catalog();
+    let mut schemas = catalog
+        .names()
+        .named_schemas(|schema| catalog.has_namespace(schema));
+    schemas.retain(|schema| catalog.has_namespace(schema));
+    let path = SearchPath::of(schemas.into_iter().map(Arc::from).collect());
     let mut schedule = Schedule {
         id: CollectionId(0),
         name,
@@ -95,7 +97,7 @@ fn define(ddl: &DdlContext, name: RelationName, new: &CreateSchedule) -> Result<
         missed: Missed::Once,
         timeout_us: None,
         history: SCHEDULE_HISTORY,
-        search_path: path.join(", "),
+        search_path: path.setting(),
         statement: stored_statement(&new.statement)?,
     };
     for (name, value) in &new.options {

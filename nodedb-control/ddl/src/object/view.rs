@@ -55,6 +55,10 @@ pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -
     let mut notices = Vec::new();
     let mut temporary = new.reads.iter().filter(|(read, _)| read.is_temporary());
     if let Some((read, _)) = temporary.next().filter(|_| !name.is_temporary()) {
+        if statement.name.0.len() > 1 {
+            let message = "cannot create temporary relation in non-temporary schema";
+            return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+        }
         let notice = format!("view \"{name}\" will be a temporary view");
         notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
         name = read.beside(&*name);

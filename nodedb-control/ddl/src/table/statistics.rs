@@ -9,6 +9,7 @@ use nodedb_sql::statement::statistics::{CreateStatistics, StatisticsChange, Stat
 use nodedb_sql::stored::stored_expression;
 use nodedb_sql::{parse, query};
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_types::name::Sought;
 use nodedb_types::properties::ExtendedStatistics;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Expr, ObjectName};
@@ -102,9 +103,11 @@ async fn edit(
 ) -> Result<Outcome> {
     let (catalog, (schema, name)) = (ddl.catalog(), relation(written)?);
     catalog.check_uses(schema.as_deref())?;
-    let name = catalog.path().find(schema.as_deref(), &name, |name| {
-        find(&catalog, name).is_some()
-    });
+    let name = catalog
+        .names()
+        .find(Sought::Other, schema.as_deref(), &name, |name| {
+            find(&catalog, name).is_some()
+        });
     let Some((table, at)) = find(&catalog, &name) else {
         return missing(SqlState::UndefinedObject, WHAT, &name, if_exists);
     };

@@ -213,6 +213,9 @@ pub trait RowLookup {
     /// Whether names without a schema are looked up in the schema with this OID.
     fn searches(&self, schema: i64) -> bool;
 
+    /// Returns the one among these schemas, by their OIDs, in which a name that is no relation or type is found first.
+    fn first_searched(&self, schemas: &[i64]) -> Option<i64>;
+
     /// For each column of a view, whether a write of this kind can set it. `None` if the view cannot pass such a write to the
     /// relation below it. `with_triggers` says whether the `INSTEAD OF` triggers of the views below it count.
     fn updatable_columns(

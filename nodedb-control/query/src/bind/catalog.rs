@@ -77,6 +77,16 @@ fn looked_up(
                 return Ok(None);
             };
             let bound = binder.expr(e)?;
+            // The name in a stored definition is a value, which each reader looks up along its own path.
+            let is_stored = binder.source.path != binder.context.session.inputs.path
+                || binder.definition.is_view()
+                || binder.definition.is_resolving()
+                || binder.is_in_resolved_body();
+            if is_stored && type_of(&bound).is_none() {
+                super::end_user::check_registry(binder, registry)?;
+                return registry::looked_up_later(binder, bound, registry.data_type(), false)
+                    .map(Some);
+            }
             registry::looked_up_as(binder, bound, registry, false).map(Some)
         }
         _ => Ok(None),
@@ -203,17 +213,14 @@ pub(super) fn named_relation(
         }
         check_schema(binder.context, schema.as_deref())?;
         let oid_of = |name: &RelationName| tables::relation_oid(&binder.context.catalog, name);
-        let may_use = |schema: &str| {
-            if binder.has_checked_names() {
-                Ok(())
-            } else {
-                binder.may_use(schema)
-            }
-        };
-        schema.as_deref().map(may_use).transpose()?;
-        let exists = |name: &RelationName| oid_of(name).is_some() && may_use(name.schema()).is_ok();
-        let mut wanted =
-            tables::find_relation(&binder.source.path, schema.as_deref(), &name, exists);
+        if let Some(schema) = schema.as_deref().filter(|_| !binder.has_checked_names()) {
+            binder.may_use(schema)?;
+        }
+        let (names, exists) = (
+            binder.names(binder.has_checked_names()),
+            |name: &RelationName| oid_of(name).is_some(),
+        );
+        let mut wanted = tables::find_relation(&names, schema.as_deref(), &name, exists);
         if schema.is_none() && !exists(&wanted) {
             wanted = RelationName::new(PG_CATALOG, name);
         }
@@ -235,7 +242,6 @@ pub(super) fn named_relation(
             ));
         }
         oid_of(&wanted)
-            .filter(|_| may_use(wanted.schema()).is_ok())
             .map(|oid| (oid, Some(wanted)))
             .ok_or_else(|| no_relation(text))
     };
@@ -245,42 +251,21 @@ pub(super) fn named_relation(
     })
 }
 
-/// The schemas in which names are looked up, of those that exist. `implicit`: also those that the setting
-/// does not name.
-fn searched_schemas(binder: &Binder<'_>, implicit: bool) -> Vec<String> {
-    let known = tables::namespace_names(&binder.context.catalog);
-    let own = binder.source.path.temporary.as_deref();
-    let is_named = |wanted: &str| {
-        binder
-            .source
-            .path
-            .schemas
-            .iter()
-            .any(|name| **name == *wanted)
-    };
-    let mut schemas: Vec<String> = Vec::new();
-    if implicit {
-        schemas.extend(own.filter(|_| !is_named(OWN_TEMPORARY)).map(str::to_owned));
-        if !is_named(PG_CATALOG) {
-            schemas.push(PG_CATALOG.to_owned());
-        }
-    }
-    for name in &binder.source.path.schemas {
-        let found = match &**name {
-            OWN_TEMPORARY => own,
-            name => known.iter().any(|(_, known)| known == name).then_some(name),
-        };
-        if let Some(name) = found.filter(|name| !schemas.iter().any(|seen| seen == name)) {
-            schemas.push(name.to_owned());
-        }
-    }
-    schemas
+/// The existing schemas that the session searches. `implicit`: also those that the setting does not name.
+fn searched_schemas(context: &BindContext<'_>, implicit: bool) -> Vec<String> {
+    let (known, snapshot) = (
+        tables::namespace_names(&context.catalog),
+        context.snapshot(),
+    );
+    let exists = |schema: &str| known.iter().any(|(_, name)| name == schema);
+    let all = snapshot.names().current_schemas(implicit, exists);
+    all.into_iter().map(str::to_owned).collect()
 }
 
 /// The first schema of the search path that exists.
 pub(super) fn current_schema(binder: &mut Binder<'_>) -> Expr {
     binder.statement.has_passing_constants = true;
-    let first = searched_schemas(binder, false).into_iter().next();
+    let first = searched_schemas(binder.context, false).into_iter().next();
     Expr::Constant(first.map_or(Value::Null, Value::Text), NAME)
 }
 
@@ -292,7 +277,7 @@ fn current_schemas(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
     let implicit = binder.coerce(implicit, DataType::Bool)?;
     let data_type = Element::of(NAME).map_or(array::TEXTS, DataType::Array);
     let schemas = |implicit| {
-        let names = Value::from(searched_schemas(binder, implicit)).coerce(&data_type);
+        let names = Value::from(searched_schemas(binder.context, implicit)).coerce(&data_type);
         names.map(|names| Expr::Constant(names, data_type))
     };
     Ok(Some(Expr::Case {

@@ -174,11 +174,12 @@ pub(super) fn name_of(binder: &mut Binder<'_>, e: &ast::Expr) -> Result<Expr> {
         (_, Some(Collation::Implicit(name) | Collation::Explicit(name))) => Some(name),
         (_, None) => Some(DEFAULT.to_owned()),
     };
-    let (created, path) = (
+    let (created, snapshot) = (
         binder.context.catalog.collations(),
-        &binder.context.session.inputs.path,
+        binder.context.snapshot(),
     );
-    let name = name.map(|name| nodedb_expr::collation::shown(parts(&name).1, &created, path));
+    let name =
+        name.map(|name| nodedb_expr::collation::shown(parts(&name).1, &created, &snapshot.names()));
     Ok(Expr::Constant(name.into(), DataType::Text(None)))
 }
 

@@ -10,6 +10,7 @@ use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::cast::cast;
 use nodedb_expr::function::relative_time::is_temporal;
 use nodedb_sql::literals::Literal;
+use nodedb_types::name::Sought;
 use nodedb_types::text::{Style, parse_in};
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, Value};
 use sqlparser::ast;
@@ -54,14 +55,15 @@ pub(crate) fn value_of(literal: Literal<'_>) -> Option<(Value, Option<DataType>)
 
 /// Whether a function treats literal arguments like any other values. `round` and `nextval` are among those that do not.
 pub(crate) fn takes_values(name: &str, context: &BindContext<'_>) -> bool {
-    let mut schemas = context.session.inputs.path.schemas.iter();
-    let is_routine = schemas.any(|schema| {
-        !context
+    let names = context.session.inputs.path.resolver(|_| true);
+    let look = |schema: &str| {
+        context
             .catalog
             .routines_named(&RelationName::new(schema, name))
-            .is_empty()
-    });
-    matches!(name, "lower" | "upper") || is_routine && !super::has_built_in_meaning(name)
+            .pop()
+    };
+    let is_routine = || names.search(Sought::Other, look).next().is_some();
+    matches!(name, "lower" | "upper") || !super::has_built_in_meaning(name) && is_routine()
 }
 
 /// Binds a statement whose parameters stand for literals of the types `types`. Returns `None` if the statement must be

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nodedb_expr::catalog::similar;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{ColumnId, Scan};
-use nodedb_types::name::OWN_TEMPORARY;
+
 use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::Ident;
@@ -201,10 +201,7 @@ impl Binder<'_> {
             [column] => (None, None, column),
             [relation, column] => (None, Some(fold_case(relation)), column),
             [schema, relation, column] => {
-                let schema = match (fold_case(schema), &self.source.path.temporary) {
-                    (own, Some(schema)) if own == OWN_TEMPORARY => schema.to_string(),
-                    (schema, _) => schema,
-                };
+                let schema = self.source.path.qualifier(&fold_case(schema)).to_owned();
                 (Some(schema), Some(fold_case(relation)), column)
             }
             _ => return self.long_name(parts),

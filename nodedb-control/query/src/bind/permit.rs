@@ -10,6 +10,7 @@ use std::sync::Arc;
 use nodedb_expr::name::denied;
 use nodedb_expr::rel::{ColumnId, Rel};
 use nodedb_types::access::{Access, Authority, ObjectKind, Part, Privilege};
+use nodedb_types::name::NameResolver;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 
@@ -381,11 +382,12 @@ impl Binder<'_> {
         }
     }
 
-    /// A view's names were looked up when it was made.
+    /// The names of a view, and of any stored definition that is resolved again, were looked up when it was created.
     fn uses(&self, schema: &str) -> bool {
         let who = self.context.catalog.who();
         let mut unrestricted = who.unrestricted_tables.iter();
         if self.source.view.is_some()
+            || self.source.path.is_of_definitions() && self.definition.is_resolving()
             || who.is_superuser
             || unrestricted.any(|t| t.schema() == schema)
         {
@@ -398,8 +400,8 @@ impl Binder<'_> {
         })
     }
 
-    /// Whether the relation exists and the role may use its schema, so that an unqualified name can resolve to it.
-    pub(super) fn is_in_sight(&self, name: &RelationName) -> bool {
-        self.context.catalog.has_relation(name) && self.uses(name.schema())
+    /// Returns the resolver of the names in the text being bound. With `is_stored` they need no privileges.
+    pub(super) fn names(&self, is_stored: bool) -> NameResolver<'_, impl Fn(&str) -> bool> {
+        (self.source.path).resolver(move |schema| is_stored || self.uses(schema))
     }
 }

@@ -245,6 +245,8 @@ pub(super) fn new_policy(
             merged: Vec::new(),
         });
         let bound = binder.defining(&own, |binder| {
+            // The author of a new policy needs `USAGE` on the schemas of its names.
+            binder.statement.rows.is_in_definition = binder.source.path.is_of_definitions();
             binder.clause_condition(written, "POLICY", "policy expressions")
         });
         binder.levels.scopes.pop();

@@ -312,8 +312,8 @@ impl Binder<'_> {
 
     /// Resolves a name along the search path to a schema-qualified name. The relation need not exist.
     pub(super) fn relation_name(&self, schema: Option<&str>, name: &str) -> RelationName {
-        catalog_tables::find_relation(&self.source.path, schema, name, |name| {
-            self.is_in_sight(name)
+        catalog_tables::find_relation(&self.names(false), schema, name, |name| {
+            self.context.catalog.has_relation(name)
         })
     }
 

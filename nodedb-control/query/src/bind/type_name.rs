@@ -76,10 +76,9 @@ impl Binder<'_> {
         }
         let exists = |name: &RelationName| {
             let is_relation = catalog.collection(name).is_some() || catalog.view(name).is_some();
-            (is_relation || catalog.user_type(name).is_some())
-                && (is_stored || self.may_use(name.schema()).is_ok())
+            is_relation || catalog.user_type(name).is_some()
         };
-        let name = find_relation(&self.source.path, schema.as_deref(), &name, exists);
+        let name = find_relation(&self.names(is_stored), schema.as_deref(), &name, exists);
         if let Some(found) = catalog.user_type(&name) {
             if let (Some(resolver), None) = (self.definition.resolver_mut(), schema) {
                 let parts = vec![ident(name.schema()), ident(&name)];

@@ -109,7 +109,8 @@ impl ObjectLiteral {
                 return None;
             };
             let exists = |name: &RelationName| snapshot.catalog.has_relation(name);
-            let [meant, other] = [from, to].map(|path| find_relation(path, None, &name, exists));
+            let [meant, other] = [from, to]
+                .map(|path| find_relation(&snapshot.along(path).names(), None, &name, exists));
             (exists(&meant) && meant != other).then(|| qualified(&meant))?
         } else {
             let oid = self.oid(snapshot, from)?;

@@ -55,10 +55,11 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_expr::catalog::{Catalog, ResultColumn, SessionInfo, VirtualTable};
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::datatype::RowType;
 use nodedb_types::datatype::table::identifier::REGPROC;
-use nodedb_types::name::SearchPath;
+use nodedb_types::name::{NameResolver, SearchPath};
 use nodedb_types::{DataType, Failure, Result, Value};
 
 use keys::Keys;
@@ -90,6 +91,19 @@ impl Snapshot {
         let mut copy = self.clone();
         copy.session.inputs.path = path.clone();
         copy
+    }
+
+    /// Whether the current role has `USAGE` on a schema.
+    fn uses(&self, schema: &str) -> bool {
+        let (who, access) = (self.catalog.who(), self.schema_access(schema));
+        let allowed = access.allows(ObjectKind::Schema, &who);
+        allowed.has(Privilege::Usage) || self.session.inputs.path.is_own_temporary(schema)
+    }
+
+    /// Returns the resolver of the session's names. The names of a stored definition need no privileges.
+    pub(crate) fn names(&self) -> NameResolver<'_, impl Fn(&str) -> bool> {
+        let path = &self.session.inputs.path;
+        path.resolver(move |schema| path.is_of_definitions() || self.uses(schema))
     }
 
     /// The collections that are no materialized views.

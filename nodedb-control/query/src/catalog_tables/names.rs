@@ -13,7 +13,7 @@ use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG, check_database, denied, 
 use nodedb_expr::oid::{collection_oid, rule_oid};
 use nodedb_expr::routine::{Declared, Routine};
 use nodedb_types::datatype::STANDARD_DOMAINS;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, Sought};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Trigger;
@@ -77,7 +77,7 @@ impl Names {
         suffix: &str,
     ) {
         let (short, long) = (quoted(name) + suffix, qualified(name) + suffix);
-        let is_own = snapshot.session.inputs.path.temporary.as_deref() == Some(name.schema());
+        let is_own = snapshot.session.inputs.path.is_own_temporary(name.schema());
         let others = [long.clone()]
             .into_iter()
             .chain(is_own.then(|| format!("{OWN_TEMPORARY}.{short}")));
@@ -122,8 +122,7 @@ impl Names {
                 for stored in super::pg_other::collation_names(snapshot) {
                     let name = collation::full_name(&stored);
                     let is_visible =
-                        collation::shown(&stored, &created, &snapshot.session.inputs.path)
-                            == quoted(&name);
+                        collation::shown(&stored, &created, &snapshot.names()) == quoted(&name);
                     names.add_named(snapshot, collation::oid(&stored), &name, is_visible, "");
                 }
             }
@@ -162,25 +161,49 @@ impl Names {
                 name
             }
         };
-        for name in RoutineName::all(&snapshot.catalog, &snapshot.session) {
-            let (oid, inputs) = (routine_oid(&name.routine), name.routine.inputs());
-            let types =
-                Vec::from_iter(inputs.map(|own| super::routine::type_oid(snapshot, &own.declared)));
+        let types_of = |routine: &Routine| {
+            let inputs = routine.inputs();
+            Vec::from_iter(inputs.map(|own| super::routine::type_oid(snapshot, &own.declared)))
+        };
+        let built_in = HashMap::<_, _>::from_iter(
+            built_in::routines()
+                .map(|(oid, own)| (signature_key(&quoted(&own.name), &own.arguments), oid)),
+        );
+        let namesake = |own: &Routine| {
+            built_in
+                .get(&signature_key(&quoted(&own.name), &types_of(own)))
+                .copied()
+        };
+        for name in RoutineName::all(snapshot, |own| namesake(own).is_some()) {
+            let (oid, types) = (routine_oid(&name.routine), types_of(&name.routine));
             self.shown.insert(oid, name.shown(has_types));
-            let spellings = name.accepted(has_types).into_iter();
+            let spellings = name.accepted(snapshot, has_types).into_iter();
             self.accepted
                 .extend(spellings.map(|own| (key(own, &types), oid)));
-            self.hidden.extend((!name.is_visible).then_some(oid));
+            self.hidden.extend(if name.is_visible {
+                namesake(&name.routine)
+            } else {
+                Some(oid)
+            });
         }
         for (oid, own) in built_in::routines() {
             let name = quoted(&own.name);
-            let shown = if has_types {
-                format!("{name}({})", type_list(&own.arguments))
+            let long = format!("{PG_CATALOG}.{name}");
+            let shown = if self.hidden.contains(&oid) {
+                &long
             } else {
-                name.clone()
+                &name
             };
-            let spellings = [format!("{PG_CATALOG}.{name}"), name];
-            self.add(oid, shown, spellings.map(|name| key(name, &own.arguments)));
+            let shown = if has_types {
+                format!("{shown}({})", type_list(&own.arguments))
+            } else {
+                shown.clone()
+            };
+            self.add(
+                oid,
+                shown,
+                [long, name].map(|name| key(name, &own.arguments)),
+            );
         }
     }
 
@@ -223,16 +246,11 @@ fn with_visibility(
     all: Vec<(i64, RelationName)>,
 ) -> Vec<(i64, RelationName, bool)> {
     let known: HashSet<&RelationName> = all.iter().map(|(_, name)| name).collect();
-    let is_visible = |name: &RelationName| {
-        let (path, exists) = (&snapshot.session.inputs.path, |name: &RelationName| {
-            known.contains(name)
-        });
-        let meant = match registry {
-            Registry::Relation => super::find_relation(path, None, name, exists),
-            _ => path.find(None, name, exists),
-        };
-        *name == meant && snapshot.is_in_path(name)
-            || name.schema() == PG_CATALOG && (*name == meant || !known.contains(&meant))
+    let (names, exists) = (snapshot.names(), |name: &RelationName| known.contains(name));
+    let is_visible = |name: &RelationName| match registry {
+        Registry::Relation => super::find_relation(&names, None, name, exists) == *name,
+        Registry::Type => names.is_visible(Sought::RelationOrType, name, exists),
+        _ => names.is_visible(Sought::Other, name, exists),
     };
     all.iter()
         .map(|(oid, name)| (*oid, name.clone(), is_visible(name)))
@@ -417,7 +435,7 @@ impl NameLookup for Lookup {
 
     fn oid_of(&self, registry: Registry, text: &str, must_exist: bool) -> Result<Option<i64>> {
         match written_schema(registry, text) {
-            Some(schema) if schema != OWN_TEMPORARY && !self.uses(&schema) => {
+            Some(schema) if schema != OWN_TEMPORARY && !self.snapshot.uses(&schema) => {
                 Err(denied("schema", &schema))
             }
             _ => self.find_oid(registry, text, must_exist),
@@ -447,10 +465,10 @@ impl NameLookup for Lookup {
     }
 
     fn temporary_schema(&self) -> i64 {
-        let own = self.snapshot.session.inputs.path.temporary.as_deref();
+        let path = &self.snapshot.session.inputs.path;
         namespace_names(&self.snapshot.catalog)
             .into_iter()
-            .find(|(_, name)| Some(&**name) == own)
+            .find(|(_, name)| path.is_own_temporary(name))
             .map_or(0, |(oid, _)| oid)
     }
 

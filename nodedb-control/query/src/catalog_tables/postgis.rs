@@ -93,8 +93,7 @@ fn columns(
         access
             .allows(ObjectKind::Table, &who)
             .has(Privilege::Select)
-            && (!name.is_temporary()
-                || snapshot.session.inputs.path.temporary.as_deref() == Some(name.schema()))
+            && !snapshot.session.inputs.path.is_foreign(name.schema())
     };
     for table in catalog
         .collections()

@@ -122,22 +122,12 @@ impl Lookup {
         })
     }
 
-    pub(super) fn uses(&self, schema: &str) -> bool {
-        let who = self.snapshot.catalog.who();
-        let own = self.snapshot.session.inputs.path.temporary.as_deref();
-        let access = self.snapshot.schema_access(schema);
-        own == Some(schema)
-            || access
-                .allows(ObjectKind::Schema, &who)
-                .has(Privilege::Usage)
-    }
-
     fn check_usage(&self, schema: &str) -> Result<()> {
         if schema == nodedb_types::name::OWN_TEMPORARY {
             return Ok(());
         }
         self.schema(&Value::Text(schema.to_owned()))?;
-        if self.uses(schema) {
+        if self.snapshot.uses(schema) {
             Ok(())
         } else {
             Err(denied("schema", schema))
@@ -189,17 +179,13 @@ impl AccessLookup for Lookup {
             Value::Text(text) => text,
             other => return Err(Failure::internal(format!("a relation named by {other:?}"))),
         };
-        let Snapshot {
-            catalog, session, ..
-        } = &self.snapshot;
+        let catalog = &self.snapshot.catalog;
         let (schema, name) = relation_name(text)?;
         if let Some(schema) = &schema {
             self.check_usage(schema)?;
         }
-        let exists = |name: &RelationName| {
-            known.oids.contains_key(name) && (schema.is_some() || self.uses(name.schema()))
-        };
-        let found = super::find_relation(&session.inputs.path, schema.as_deref(), &name, exists);
+        let exists = |name: &RelationName| known.oids.contains_key(name);
+        let found = super::find_relation(&self.snapshot.names(), schema.as_deref(), &name, exists);
         if let Some(found) = known.oids.get(&found) {
             return Ok(known.by_oid.get(found).cloned());
         }

@@ -3,7 +3,6 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 
-use nodedb_expr::catalog::{Catalog, SessionInfo};
 use nodedb_expr::name::{PG_CATALOG, qualified};
 use nodedb_expr::oid::collection_oid;
 use nodedb_expr::routine::{
@@ -12,7 +11,7 @@ use nodedb_expr::routine::{
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::datatype::RowType;
-use nodedb_types::name::PUBLIC;
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, Sought};
 use nodedb_types::quote::quoted;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, RelationName, Value};
@@ -66,21 +65,21 @@ pub(crate) struct RoutineName {
 }
 
 impl RoutineName {
-    pub(crate) fn all(catalog: &Arc<dyn Catalog>, session: &SessionInfo) -> Vec<RoutineName> {
+    /// `is_built_in` tells whether a built-in function has the name and the parameters of a routine.
+    pub(crate) fn all(
+        snapshot: &Snapshot,
+        is_built_in: impl Fn(&Routine) -> bool,
+    ) -> Vec<RoutineName> {
+        let (catalog, names) = (&snapshot.catalog, snapshot.names());
         let named = |routine: Arc<Routine>| {
             let key = routine.key();
             let has_same = |name: &RelationName| {
                 let mut others = catalog.routines_named(name).into_iter();
-                !name.is_temporary() && others.any(|other| *other.key() == *key)
+                name.schema() == PG_CATALOG && is_built_in(&routine)
+                    || others.any(|other| *other.key() == *key)
             };
             RoutineName {
-                is_visible: session
-                    .inputs
-                    .path
-                    .schemas
-                    .iter()
-                    .any(|schema| **schema == *routine.name.schema())
-                    && session.inputs.path.find(None, &routine.name, has_same) == routine.name,
+                is_visible: names.is_visible(Sought::Other, &routine.name, has_same),
                 is_unique: catalog.routines_named(&routine.name).len() == 1,
                 routine,
             }
@@ -109,11 +108,15 @@ impl RoutineName {
 
     /// Returns each way of writing this routine's name that resolves to the routine. If `has_types` is true, they
     /// resolve to it together with its argument types.
-    pub(crate) fn accepted(&self, has_types: bool) -> Vec<String> {
+    pub(crate) fn accepted(&self, snapshot: &Snapshot, has_types: bool) -> Vec<String> {
         let schemas = [true, false].into_iter();
         let schemas = schemas.filter(|has_schema| *has_schema || self.is_visible);
-        let schemas = schemas.filter(|_| has_types || self.is_unique);
-        schemas.map(|has| self.spelled(has, false)).collect()
+        let (path, name) = (&snapshot.session.inputs.path, &self.routine.name);
+        let alias = path
+            .is_own_temporary(name.schema())
+            .then(|| format!("{OWN_TEMPORARY}.{}", quoted(name)));
+        let all = schemas.map(|has| self.spelled(has, false)).chain(alias);
+        all.filter(|_| has_types || self.is_unique).collect()
     }
 }
 

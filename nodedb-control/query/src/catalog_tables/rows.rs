@@ -6,9 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nodedb_expr::catalog::lookup::{AccessLookup, CatalogRow, Object, RowLookup};
 use nodedb_expr::catalog::{Counted, Fields};
 use nodedb_expr::oid::PG_CATALOG_OID;
+use nodedb_types::Value;
+use nodedb_types::name::Sought;
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Event;
-use nodedb_types::{RelationName, Value};
 
 use super::{Lookup, namespace_names, rows_of};
 
@@ -91,9 +92,21 @@ impl RowLookup for Lookup {
 
     fn searches(&self, schema: i64) -> bool {
         let is_it = |(oid, name): &(i64, String)| {
-            *oid == schema && self.snapshot.is_in_path(&RelationName::new(name, ""))
+            *oid == schema && self.snapshot.names().searches(Sought::RelationOrType, name)
         };
         schema == PG_CATALOG_OID || namespace_names(&self.snapshot.catalog).iter().any(is_it)
+    }
+
+    fn first_searched(&self, schemas: &[i64]) -> Option<i64> {
+        let (known, names) = (
+            namespace_names(&self.snapshot.catalog),
+            self.snapshot.names(),
+        );
+        let look = |schema: &str| {
+            let (oid, _) = known.iter().find(|(_, name)| name == schema)?;
+            schemas.contains(oid).then_some(*oid)
+        };
+        names.search(Sought::Other, look).next().map(|(_, oid)| oid)
     }
 
     fn updatable_columns(

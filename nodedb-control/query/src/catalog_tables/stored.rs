@@ -13,7 +13,7 @@ use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
 use nodedb_types::access::Condition;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, Sought};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Event;
@@ -180,12 +180,12 @@ impl Snapshot {
     }
 
     pub(super) fn sees_public(&self) -> bool {
-        self.session
-            .inputs
-            .path
-            .schemas
-            .iter()
-            .any(|schema| &**schema == PUBLIC)
+        self.searches(PUBLIC)
+    }
+
+    /// Whether a function or an operator without a schema is looked up in `schema`.
+    pub(super) fn searches(&self, schema: &str) -> bool {
+        self.names().searches(Sought::Other, schema)
     }
 
     /// Returns the objects that a stored definition refers to: routines, types, and the relations in its `regclass`
@@ -365,7 +365,8 @@ impl Snapshot {
             _ => return None,
         };
         let mut all = self.catalog.extensions().into_iter();
-        let found = all.find(|own| own.package.name == package && !self.is_in_path(&own.name))?;
+        let found =
+            all.find(|own| own.package.name == package && !self.searches(own.name.schema()))?;
         Some(found.name.schema().to_owned())
     }
 
@@ -373,7 +374,7 @@ impl Snapshot {
     /// relation.
     pub(super) fn shown_name(&self, name: &RelationName) -> String {
         let exists = |other: &RelationName| self.catalog.has_relation(other);
-        let meant = super::find_relation(&self.session.inputs.path, None, name, exists);
+        let meant = super::find_relation(&self.names(), None, name, exists);
         if meant == *name {
             quoted(name)
         } else {
@@ -385,19 +386,11 @@ impl Snapshot {
     pub(super) fn name_in_definition(&self, name: &RelationName, is_pretty: bool) -> String {
         if is_pretty {
             self.shown_name(name)
-        } else if self.session.inputs.path.temporary.as_deref() == Some(name.schema()) {
+        } else if self.session.inputs.path.is_own_temporary(name.schema()) {
             format!("{OWN_TEMPORARY}.{}", quoted(name))
         } else {
             qualified(name)
         }
-    }
-
-    pub(super) fn is_in_path(&self, name: &RelationName) -> bool {
-        let path = &self.session.inputs.path;
-        path.schemas
-            .iter()
-            .chain(&path.temporary)
-            .any(|schema| **schema == *name.schema())
     }
 }
 

@@ -8,6 +8,7 @@ use nodedb_expr::oid::{collection_oid, table_oid};
 use nodedb_sql::name::ident;
 use nodedb_sql::print;
 use nodedb_sql::statement::trigger::{Action, Definition, TriggerStatement};
+use nodedb_types::name::Sought;
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::ReferenceTiming;
 use nodedb_types::trigger::{Event, Timing, Trigger};
@@ -238,10 +239,9 @@ impl Snapshot {
     fn trigger_function(&self, name: &RelationName) -> String {
         let exists = |other: &RelationName| {
             let all = self.catalog.routines_named(other);
-            !other.is_temporary() && all.iter().any(|own| own.inputs().next().is_none())
+            all.iter().any(|own| own.inputs().next().is_none())
         };
-        if name.schema() == PG_CATALOG || self.session.inputs.path.find(None, name, exists) == *name
-        {
+        if name.schema() == PG_CATALOG || self.names().is_visible(Sought::Other, name, exists) {
             quoted(name)
         } else {
             qualified(name)

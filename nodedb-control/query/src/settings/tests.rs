@@ -32,10 +32,7 @@ fn values_are_checked_and_made_canonical() {
     );
     s.set("search_path", "a , \"$user\",\"B \"\"c\"")
         .expect("a path");
-    assert_eq!(
-        s.path(&"you".into()).schemas,
-        ["a", "you", "B \"c"].map(Arc::<str>::from)
-    );
+    assert_eq!(s.path(&"you".into()).setting(), "a, you, \"B \"\"c\"");
     assert_eq!(
         code(s.set("search_path", "a,,b")),
         SqlState::InvalidParameterValue

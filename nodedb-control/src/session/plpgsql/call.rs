@@ -10,7 +10,7 @@ use nodedb_query::plans::cache_bytes_max;
 use nodedb_sql::plpgsql::Body;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::transaction::routine_calls::{Invocation, Returned, TriggerData};
-use nodedb_types::name::SearchPath;
+use nodedb_types::name::{SearchPath, Sought};
 use nodedb_types::{CollectionId, DataType, Failure, Result, RoleId, budget};
 
 use super::compiled::{Compiled, VariableType};
@@ -208,8 +208,11 @@ fn compile(
 
 /// A routine as a context names it: without its schema if that is on the search path.
 fn shown_signature(session: &Session, routine: &Routine) -> String {
-    let mut schemas = session.info.inputs.path.schemas.iter();
-    if schemas.any(|schema| **schema == *routine.name.schema()) {
+    if session
+        .catalog()
+        .names()
+        .searches(Sought::Other, routine.name.schema())
+    {
         routine.key().to_string()
     } else {
         routine.signature()

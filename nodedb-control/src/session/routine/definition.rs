@@ -7,7 +7,7 @@ use nodedb_query::settings::Settings;
 use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineOption, RoutineStatement};
 use nodedb_transaction::node::cancel::Deadline;
-use nodedb_types::name::OWN_TEMPORARY;
+
 use nodedb_types::{Result, budget};
 
 use crate::session::execution::Execution;
@@ -24,9 +24,7 @@ pub(in crate::session) async fn change_routine(
     match &mut statement {
         RoutineStatement::Create(new) => {
             make_canonical(&mut new.options, &mut settings)?;
-            if nodedb_sql::name::relation(&new.name)?.0.as_deref() == Some(OWN_TEMPORARY) {
-                temporary::begin_temporary(session)?;
-            }
+            temporary::begin_if_target(session, &new.name)?;
         }
         RoutineStatement::Alter(_, Alteration::Options(options)) => {
             make_canonical(options, &mut settings)?
@@ -39,7 +37,7 @@ pub(in crate::session) async fn change_routine(
     }
     let path = settings.path(&session.info.inputs.user);
     let path = checks_body.then(|| {
-        path.with_temporary(session.info.inputs.path.temporary.clone())
+        path.with_temporary(session.info.inputs.path.temporary().cloned())
             .into()
     });
     let task =

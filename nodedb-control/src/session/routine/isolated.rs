@@ -8,8 +8,8 @@
 use std::sync::Arc;
 
 use nodedb_query::settings::Settings;
-use nodedb_sql::name::ident;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+
+use nodedb_types::name::SearchPath;
 use nodedb_types::{Failure, RelationName, Result, RoleId, SqlState};
 
 use super::Definer;
@@ -57,7 +57,7 @@ impl<'s> Isolated<'s> {
             let message = "the role as which a trigger has to run was dropped";
             Failure::new(SqlState::UndefinedObject, message)
         })?;
-        let temporary = session.info.inputs.path.temporary.clone();
+        let temporary = session.info.inputs.path.temporary().cloned();
         scope.around = Some(Box::new(Around {
             definer: session.definer.replace((role.id, role.name.clone())),
             settings: session.settings.clone(),
@@ -67,13 +67,8 @@ impl<'s> Isolated<'s> {
             random_seed: session.inner.random_seed.take(),
             was_isolated: session.inner.is_isolated.replace(true),
         }));
-        let homes = table.into_iter().chain(routine);
-        let homes = homes.filter(|name| !name.is_temporary());
-        let mut path: Vec<&str> = homes.map(RelationName::schema).collect();
-        path.extend([PUBLIC, OWN_TEMPORARY]);
-        path.dedup();
-        let path: Vec<String> = path.iter().map(|own| ident(own).to_string()).collect();
-        session.settings.set("search_path", &path.join(", "))?;
+        let path = SearchPath::of_owner(table.into_iter().chain(routine));
+        session.settings.set("search_path", &path.setting())?;
         if session.settings.system_time().is_some() {
             session.settings.restore("system_time", "");
         }

@@ -284,7 +284,7 @@ impl Snapshot {
         Edits::default().text_with(&expression, &mut |part| {
             let (location, literal) = ObjectLiteral::of(part)?;
             let other =
-                self.bind_as_node(|context| context.respelled_literal(&literal, from, to))?;
+                self.bind_as_role(|context| context.respelled_literal(&literal, from, to))?;
             edits.operands.insert(location, other);
             None
         });

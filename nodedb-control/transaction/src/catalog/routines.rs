@@ -14,7 +14,7 @@ use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};
 use nodedb_types::access::Authority;
 use nodedb_types::datetime::TimeZone;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::name::{PG_CATALOG, PUBLIC, Sought};
 use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId};
 use sqlparser::ast::{Expr, ObjectNamePart};
 
@@ -59,22 +59,20 @@ impl Snapshot {
     /// Returns the routines that a call of this name could refer to, in search path order.
     pub fn routines_called(&self, schema: Option<&str>, name: &str) -> Result<Vec<Arc<Routine>>> {
         self.check_uses(schema)?;
-        let names = match schema {
-            Some(_) => vec![self.path().find(schema, name, |_| true)],
-            None => {
-                let schemas = self.path().schemas.iter().map(|schema| &**schema);
-                let usable =
-                    schemas.filter(|s| *s != OWN_TEMPORARY && self.check_uses(Some(s)).is_ok());
-                usable
-                    .map(|schema| RelationName::new(schema, name))
-                    .collect()
-            }
+        let within = |schema: &str| {
+            Vec::from_iter(
+                self.routines_named(&RelationName::new(schema, name))
+                    .cloned(),
+            )
         };
-        Ok(names
-            .iter()
-            .flat_map(|name| self.routines_named(name))
-            .cloned()
-            .collect())
+        if let Some(schema) = schema {
+            return Ok(within(self.path().qualifier(schema)));
+        }
+        let (names, look) = (self.names(), |schema: &str| {
+            Some(within(schema)).filter(|all| !all.is_empty())
+        });
+        let found = names.search(Sought::Other, look);
+        Ok(found.flat_map(|(_, all)| all).collect())
     }
 
     /// Fails with 42501 if an expression names a routine, a type, a collation or the object of a literal such as
@@ -122,7 +120,7 @@ impl Snapshot {
             let [ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
                 return None;
             };
-            let schema = self.stored_schema(&lowered(name));
+            let schema = self.stored_schema(&lowered(name), part);
             let schema = schema.map_err(|failure| checked = Err(failure)).ok()??;
             let mut call = call.clone();
             call.name
@@ -142,8 +140,13 @@ impl Snapshot {
 
     /// The schema that a call of this name needs in a stored expression, where a name alone means a built-in function or a
     /// routine of `public`.
-    fn stored_schema(&self, name: &str) -> Result<Option<String>> {
+    fn stored_schema(&self, name: &str, call: &Expr) -> Result<Option<String>> {
         let (found, public) = (self.routines_called(None, name)?, RelationName::from(name));
+        if let Some(chosen) = self.chosen_among(&found, call) {
+            let schema = chosen.name.schema();
+            let is_plain = schema == PUBLIC && !nodedb_query::has_built_in_meaning(name);
+            return Ok((!is_plain).then(|| schema.to_owned()));
+        }
         let is_in_sight = found.iter().any(|routine| routine.name == public);
         let mut unseen = self.routines_named(&public).filter(|_| !is_in_sight);
         let is_built_in = nodedb_query::is_built_in(name)
@@ -155,13 +158,26 @@ impl Snapshot {
                 let owner = routine.access.owner;
                 Some(owner) != self.role && !self.authority(owner).is_superuser
             };
-            return Ok(unseen.any(is_foreign).then(|| "pg_catalog".to_owned()));
+            return Ok(unseen.any(is_foreign).then(|| PG_CATALOG.to_owned()));
         }
         if found.is_empty() && unseen.next().is_some() {
             self.check_uses(Some(PUBLIC))?;
         }
         let schema = found.first().map(|routine| routine.name.schema());
         Ok(schema.filter(|own| *own != PUBLIC).map(str::to_owned))
+    }
+
+    /// Returns the routine that a call means, if its name alone does not tell the schema. `found` are the routines of that
+    /// name. `None` if it means a built-in function, or if the types of its arguments depend on columns.
+    fn chosen_among<'r>(&self, found: &'r [Arc<Routine>], call: &Expr) -> Option<&'r Arc<Routine>> {
+        let first = &found.first()?.name;
+        if found.iter().all(|own| own.name == *first) && !nodedb_query::is_built_in(first) {
+            return None;
+        }
+        let last = self
+            .bind_as_role(|context| nodedb_query::routines_in(call, context))?
+            .pop()?;
+        found.iter().find(|own| own.id == last)
     }
 }
 
@@ -183,13 +199,17 @@ fn session_of_node(catalog: &Snapshot) -> SessionInfo {
 
 /// A context with the node's own authority. It only resolves names and binds; nothing that is bound in it runs (S2).
 fn context_of_node<'a>(catalog: &Snapshot, session: &'a SessionInfo) -> BindContext<'a> {
+    context_of(catalog, session, Authority::of_node())
+}
+
+fn context_of<'a>(catalog: &Snapshot, session: &'a SessionInfo, who: Authority) -> BindContext<'a> {
     BindContext {
         catalog: Arc::new(SessionCatalog {
             snapshot: Arc::new(catalog.clone()),
             settings: Vec::new(),
             sessions: Arc::new(NoSessions),
             files: None,
-            who: Arc::new(Authority::of_node()),
+            who: Arc::new(who),
         }),
         session,
         text: "",
@@ -200,6 +220,16 @@ impl Snapshot {
     /// Calls `bind` with a context that has no session and sees every object.
     pub(super) fn bind_as_node<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> T) -> T {
         bind(&context_of_node(self, &session_of_node(self)))
+    }
+
+    /// Calls `bind` with a context that has no session, but the role and the search path of this snapshot.
+    pub(super) fn bind_as_role<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> T) -> T {
+        let mut session = session_of_node(self);
+        session.inputs.path = Arc::new(self.path().clone());
+        let who = self
+            .role
+            .map_or_else(Authority::of_node, |role| self.authority(role));
+        bind(&context_of(self, &session, who))
     }
 }
 

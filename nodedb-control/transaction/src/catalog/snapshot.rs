@@ -2,6 +2,7 @@
 
 mod filled;
 mod invalid;
+mod names;
 mod partitions;
 mod shared;
 mod types;
@@ -16,16 +17,16 @@ use nodedb_expr::catalog::{
     Catalog, Counted, Fields, Files, SequenceState, Setting, StateView, SystemTable, VirtualTable,
 };
 use nodedb_expr::extension::Extension;
-use nodedb_expr::name::denied;
+
 use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::routine::Routine;
 use nodedb_expr::statistics::ScanStatistics;
 use nodedb_expr::text_search::configuration::UserConfiguration;
 use nodedb_expr::user_type::UserType;
-use nodedb_sql::name;
-use nodedb_types::access::{Access, Authority, ObjectKind, Privilege};
+
+use nodedb_types::access::{Access, Authority};
 use nodedb_types::database::Database;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
+use nodedb_types::name::{PUBLIC, SearchPath};
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Reference, Stream, View};
 use nodedb_types::sequence::Sequence;
@@ -33,7 +34,6 @@ use nodedb_types::{
     Collection, CollectionId, CommitTs, DatabaseId, Failure, Index, IndexId, NamespaceId,
     RelationName, Result, RoleId, SequenceId, SqlState, StreamId,
 };
-use sqlparser::ast;
 
 use super::audit;
 use super::consumer::is_feed;
@@ -161,81 +161,6 @@ impl Snapshot {
             path: path.clone(),
             role: Some(role),
             ..self.clone()
-        }
-    }
-
-    /// Whether the role may name what is in a schema.
-    fn uses(&self, schema: &str) -> bool {
-        let Some(role) = self.role.filter(|role| *role != RoleId::OWNER) else {
-            return true;
-        };
-        let who = self.authority(role);
-        let schema = self.schema(schema);
-        schema.is_none_or(|schema| {
-            let may = schema.access.allows(ObjectKind::Schema, &who);
-            may.has(Privilege::Usage)
-        })
-    }
-
-    /// Fails with 42501 if the current role lacks the `USAGE` privilege on `schema`. `None`, which stands for an
-    /// unqualified name, always passes.
-    pub fn check_uses(&self, schema: Option<&str>) -> Result<()> {
-        match schema.filter(|schema| !self.uses(schema)) {
-            Some(schema) => Err(denied("schema", schema)),
-            None => Ok(()),
-        }
-    }
-
-    /// Qualifies the name of a table or other relation with its schema, using the search path. It is not an error if no
-    /// such relation exists.
-    pub fn relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
-        let (schema, name) = name::relation(name)?;
-        self.check_uses(schema.as_deref())?;
-        Ok(self.find(schema.as_deref(), &name))
-    }
-
-    /// Parses and resolves a relation name that is given as text, as in a function argument. The relation need not exist.
-    pub fn relation_in(&self, text: &str) -> Result<RelationName> {
-        let (schema, name) = nodedb_expr::name::relation_name(text)?;
-        self.check_uses(schema.as_deref())?;
-        Ok(self.find(schema.as_deref(), &name))
-    }
-
-    /// Resolves a relation name, using the search path if `schema` is `None`. The relation need not exist.
-    pub fn find(&self, schema: Option<&str>, name: &str) -> RelationName {
-        let is_seen = |name: &RelationName| self.has_relation(name) && self.uses(name.schema());
-        nodedb_query::find_relation(&self.path, schema, name, is_seen)
-    }
-
-    /// Resolves the name of a relation that is about to be created. Fails with 3F000 if there is no schema to create it in.
-    pub fn new_relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
-        let (schema, name) = name::relation(name)?;
-        let failed = |message: String| Err(Failure::new(SqlState::InvalidSchemaName, message));
-        match schema {
-            Some(own) if own == OWN_TEMPORARY => match &self.path.temporary {
-                Some(own) => Ok(RelationName::new(own, name)),
-                None => Err(
-                    Failure::unsupported("a first temporary table under this name")
-                        .with_hint("Use CREATE TEMPORARY TABLE."),
-                ),
-            },
-            Some(schema) if self.path.temporary.as_deref() == Some(&schema) => {
-                Ok(RelationName::new(&schema, name))
-            }
-            Some(schema) if self.has_namespace(&schema) => Ok(RelationName::new(&schema, name)),
-            Some(schema) => failed(format!("schema \"{schema}\" does not exist")),
-            None => {
-                let own = self.path.temporary.as_ref();
-                let named = self.path.schemas.iter();
-                let mut schemas = named.filter_map(|schema| match &**schema {
-                    OWN_TEMPORARY => own,
-                    _ => Some(schema).filter(|schema| self.has_namespace(schema)),
-                });
-                match schemas.next() {
-                    Some(schema) => Ok(RelationName::new(schema, name)),
-                    None => failed("no schema has been selected to create in".to_owned()),
-                }
-            }
         }
     }
 

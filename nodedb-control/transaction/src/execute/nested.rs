@@ -19,7 +19,7 @@ use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::Statement;
 use nodedb_types::access::Authority;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath};
+use nodedb_types::name::SearchPath;
 use nodedb_types::{
     Collection, CollectionId, DataType, Failure, RelationName, Result, RoleId, SqlState, Value,
 };
@@ -394,14 +394,8 @@ impl RunAs {
                 info.text = info.end_user.default_text.clone();
             }
             info.acts_for.get_or_insert(before);
-            let home = self.tables.first().filter(|name| !name.is_temporary());
-            let schemas = [
-                home.map_or(PUBLIC, RelationName::schema),
-                PUBLIC,
-                OWN_TEMPORARY,
-            ];
-            let path = SearchPath::of(schemas.map(Arc::from).to_vec());
-            info.inputs.path = Arc::new(path.with_temporary(info.inputs.path.temporary.clone()));
+            let path = SearchPath::of_owner(self.tables.first());
+            info.inputs.path = Arc::new(path.with_temporary(info.inputs.path.temporary().cloned()));
         }
         if let Some(table) = self.tables.first().filter(|name| name.is_temporary()) {
             reach_temporary(Arc::make_mut(&mut info), table);
@@ -413,8 +407,9 @@ impl RunAs {
 /// Lets an internal statement name `table` even if it is a temporary table of another session. A change of a type or a
 /// function must test or rewrite such tables too.
 pub fn reach_temporary(info: &mut SessionInfo, table: &RelationName) {
-    if table.is_temporary() && info.inputs.path.temporary.as_deref() != Some(table.schema()) {
-        Arc::make_mut(&mut info.inputs.path).temporary = Some(table.schema().into());
+    if info.inputs.path.is_foreign(table.schema()) {
+        let path = SearchPath::clone(&info.inputs.path);
+        info.inputs.path = Arc::new(path.with_temporary(Some(table.schema().into())));
     }
 }
 

@@ -30,7 +30,7 @@ use nodedb_sql::statement::transaction::Modes;
 use nodedb_transaction::catalog::consumer::{Definition, Kind, Position};
 use nodedb_transaction::node::Worker;
 use nodedb_types::limits::{CONSUMER_CALL_MS_MAX, CONSUMER_LOCK_WAIT_MS};
-use nodedb_types::name::PUBLIC;
+use nodedb_types::name::SearchPath;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use self::dead_letters::Letter;
@@ -149,8 +149,7 @@ pub(crate) fn session_of(worker: &Rc<Worker>, consumer: &Definition) -> Result<S
     let catalog = worker.catalog.load();
     let mut tables = catalog.all_collections();
     let table = tables.find(|table| table.triggers.iter().any(|own| own.id == consumer.id));
-    let schema = table.map_or(PUBLIC, |table| table.name.schema());
-    let path = format!("{}, {PUBLIC}", nodedb_sql::name::ident(schema));
+    let path = SearchPath::of_owner(table.map(|table| &table.name)).setting();
     let settings = [
         ("lock_timeout", &*lock_wait),
         ("search_path", &*path),

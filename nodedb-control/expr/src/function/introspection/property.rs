@@ -27,13 +27,13 @@ static TREE: Columns = Columns::new(&[
 
 #[rustfmt::skip]
 pub(in crate::function) static FUNCTIONS: &[Function] = &[
-    look("pg_collation_is_visible", &[INT8], B, |v, l| is_visible("pg_collation", "collnamespace", v, l), VISIBLE),
+    look("pg_collation_is_visible", &[INT8], B, |v, l| is_first("pg_collation", "collname", "collnamespace", v, l), VISIBLE),
     look("pg_conversion_is_visible", &[INT8], B, |v, l| is_visible("pg_conversion", "connamespace", v, l), VISIBLE),
     look("pg_opclass_is_visible", &[INT8], B, |v, l| is_visible("pg_opclass", "opcnamespace", v, l), VISIBLE),
     look("pg_operator_is_visible", &[INT8], B, |v, l| is_visible("pg_operator", "oprnamespace", v, l), VISIBLE),
     look("pg_opfamily_is_visible", &[INT8], B, |v, l| is_visible("pg_opfamily", "opfnamespace", v, l), VISIBLE),
-    look("pg_statistics_obj_is_visible", &[INT8], B, |v, l| is_visible("pg_statistic_ext", "stxnamespace", v, l), VISIBLE),
-    look("pg_ts_config_is_visible", &[INT8], B, |v, l| is_visible("pg_ts_config", "cfgnamespace", v, l), VISIBLE),
+    look("pg_statistics_obj_is_visible", &[INT8], B, |v, l| is_first("pg_statistic_ext", "stxname", "stxnamespace", v, l), VISIBLE),
+    look("pg_ts_config_is_visible", &[INT8], B, |v, l| is_first("pg_ts_config", "cfgname", "cfgnamespace", v, l), VISIBLE),
     look("pg_ts_dict_is_visible", &[INT8], B, |v, l| is_visible("pg_ts_dict", "dictnamespace", v, l), VISIBLE),
     look("pg_ts_parser_is_visible", &[INT8], B, |v, l| is_visible("pg_ts_parser", "prsnamespace", v, l), VISIBLE),
     look("pg_ts_template_is_visible", &[INT8], B, |v, l| is_visible("pg_ts_template", "tmplnamespace", v, l), VISIBLE),
@@ -58,6 +58,23 @@ fn is_visible(
     lookup: &dyn CatalogLookup,
 ) -> Result<Value> {
     arguments!(values, Value::Int8(oid) => Ok(lookup.row(table, *oid).map(|own| lookup.searches(own.number(schema))).into()))
+}
+
+/// Works like [`is_visible`] for a kind of object of which several schemas can have one with the same name.
+fn is_first(
+    table: &'static str,
+    name: &'static str,
+    schema: &str,
+    values: &[Value],
+    lookup: &dyn CatalogLookup,
+) -> Result<Value> {
+    let is_found = |oid: i64| {
+        let own = lookup.row(table, oid)?;
+        let namesakes = lookup.rows(table, name, &Value::Text(own.text(name)));
+        let schemas = Vec::from_iter(namesakes.iter().map(|other| other.number(schema)));
+        Some(lookup.first_searched(&schemas) == Some(own.number(schema)))
+    };
+    arguments!(values, Value::Int8(oid) => Ok(is_found(*oid).into()))
 }
 
 /// Returns `answer` if the object exists, and fails with 42704 otherwise.

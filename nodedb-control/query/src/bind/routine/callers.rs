@@ -59,6 +59,19 @@ pub(in crate::bind) fn need_index(binder: &Binder<'_>, table: &Collection, index
     }
 }
 
+/// Returns the routines that an expression without columns calls along the session's search path. A call comes after those
+/// in its arguments. `None` if the expression does not bind.
+pub fn routines_in(
+    e: &sqlparser::ast::Expr,
+    context: &BindContext<'_>,
+) -> Option<Vec<CollectionId>> {
+    let mut binder = Binder::new(context, &[]);
+    binder.definition.begin().is_view = true;
+    binder.definition.begin().resolver = Some(Resolver::qualifying(None));
+    budget::scope(|| binder.beside(e)).ok()?;
+    Some(binder.statement.routines.named().collect())
+}
+
 impl CallSite<'_> {
     pub fn text(&self) -> &str {
         match self {

@@ -40,7 +40,7 @@ use nodedb_sql::print::Edits;
 use nodedb_sql::{extension, name, parse};
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::datatype::RowType;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::name::{PUBLIC, SearchPath, Sought};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use sqlparser::tokenizer::{Location, Span};
@@ -260,19 +260,17 @@ impl Binder<'_> {
         let is_stored =
             || self.statement.routines.is_of_row || self.source.path.is_of_definitions();
         if let Some(schema) = schema {
-            let mut found = named(
-                self.source
-                    .path
-                    .find(Some(&schema), &name, |_| true)
-                    .schema(),
-            );
+            let mut found = named(self.source.path.qualifier(&schema));
             if found.is_empty() && super::extension::is_in_schema(self.context, &schema, &name) {
                 found = nodedb_expr::routine::postgis::named(&name);
             }
             // A quoted body is only text, so nobody has checked its names.
             let state = &self.statement.routines;
             let is_quoted = !state.inlining.is_empty() && !state.is_resolved;
-            if !found.is_empty() && (!is_stored() || is_quoted && !state.is_unchecked) {
+            // Some built-in functions are written with a schema that need not be usable.
+            let is_routine =
+                || !found.is_empty() || schema != "auth" && !has_built_in_meaning(&name);
+            if (!is_stored() || is_quoted && !state.is_unchecked) && is_routine() {
                 self.may_use(&schema)?;
             }
             return Ok(found.into_iter().map(|routine| (1, routine)).collect());
@@ -280,29 +278,30 @@ impl Binder<'_> {
         if KEYWORDS.contains(&&*name) && name_parts(written)?[0].quote_style.is_none() {
             return Ok(Vec::new());
         }
-        let path = self.source.path.schemas.iter().map(|schema| &**schema);
         // The server's own statements have no positions, and must not call a user's overload of `count` (S2).
         let written = name_parts(written)?[0];
         let is_internal = written.span == Span::empty() && written.quote_style.is_none();
-        let is_resolved = is_internal || self.is_in_resolved_body();
-        let schemas: Vec<&str> = if is_resolved {
-            Vec::new()
-        } else if self.statement.routines.is_of_row
-            && self.statement.routines.inlining.is_empty()
-            && !self.statement.routines.is_of_statement
-        {
-            vec![PUBLIC]
-        } else {
-            path.filter(|schema| *schema != OWN_TEMPORARY).collect()
-        };
+        if is_internal || self.is_in_resolved_body() {
+            return Ok(named(PG_CATALOG).into_iter().map(|own| (0, own)).collect());
+        }
+        let path = self.path_of_calls();
+        let names = path.resolver(|schema| is_stored() || self.may_use(schema).is_ok());
+        let look = |schema: &str| Some(named(schema)).filter(|found| !found.is_empty());
         let mut all = Vec::new();
-        for (rank, schema) in [PG_CATALOG].into_iter().chain(schemas).enumerate() {
-            let found = named(schema);
-            if !found.is_empty() && (is_stored() || self.may_use(schema).is_ok()) {
-                all.extend(found.into_iter().map(|routine| (rank, routine)));
-            }
+        for (rank, found) in names.search(Sought::Other, look) {
+            all.extend(found.into_iter().map(|routine| (rank, routine)));
         }
         Ok(all)
+    }
+
+    /// The path along which the names of routines are looked up. A rule of a table has that of stored definitions.
+    fn path_of_calls(&self) -> Arc<SearchPath> {
+        let state = &self.statement.routines;
+        if state.is_in_row_expression() && !state.is_of_statement {
+            Arc::default()
+        } else {
+            self.source.path.clone()
+        }
     }
 
     fn written_arguments(
@@ -441,8 +440,10 @@ impl Binder<'_> {
     /// The place of a built-in function among the routines of its name, as [`Binder::routines_called`] counts. `None` if
     /// the name cannot mean it.
     fn rank_of_built_in(&self, schema: Option<&str>, name: &str) -> Option<usize> {
+        let path = self.path_of_calls();
+        let rank = |schema: &str| path.resolver(|_| true).rank(Sought::Other, schema);
         let Some(package) = Package::of_function(name) else {
-            return schema.is_none().then_some(0);
+            return rank(PG_CATALOG).filter(|_| schema.is_none());
         };
         let mut installed = self.context.catalog.extensions().into_iter();
         let extension = installed.find(|extension| extension.package == package)?;
@@ -450,24 +451,8 @@ impl Binder<'_> {
         match schema {
             Some(schema) => (schema == home).then_some(0),
             // A stored definition names the schema of a routine that has the name of such a function.
-            None if self.statement.routines.is_of_row
-                || self.source.path.is_of_definitions()
-                || home == PG_CATALOG =>
-            {
-                Some(0)
-            }
-            None => {
-                let mut path = self
-                    .source
-                    .path
-                    .schemas
-                    .iter()
-                    .filter(|schema| &***schema != OWN_TEMPORARY);
-                Some(
-                    path.position(|schema| &**schema == home)
-                        .map_or(usize::MAX, |at| at + 1),
-                )
-            }
+            None if self.statement.routines.is_of_row || path.is_of_definitions() => Some(0),
+            None => Some(rank(home).unwrap_or(usize::MAX)),
         }
     }
 

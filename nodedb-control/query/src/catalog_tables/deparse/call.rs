@@ -7,7 +7,7 @@ use nodedb_expr::function::resolve::resolve;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_expr::routine::{Declared, Mode, Routine, RoutineKind};
 use nodedb_types::RelationName;
-use nodedb_types::name::PUBLIC;
+use nodedb_types::name::{PUBLIC, Sought};
 
 use super::super::Snapshot;
 use super::super::routine::type_oid;
@@ -82,11 +82,6 @@ impl Snapshot {
                 .map(|_| PG_CATALOG.to_owned()),
         }
     }
-
-    fn searches(&self, schema: &str) -> bool {
-        let mut path = self.session.inputs.path.schemas.iter();
-        schema == PG_CATALOG || path.any(|own| **own == *schema)
-    }
 }
 
 /// Resolves a built-in function of `auth`, such as `auth.uid()`.
@@ -144,20 +139,12 @@ impl Analyzer<'_> {
 
     /// Whether the session's search path finds the overload `chosen` for arguments that already have its types.
     fn is_found(&self, name: &str, chosen: &Candidate, given: &Given<'_>) -> Option<bool> {
-        let path = self
-            .snapshot
-            .session
-            .inputs
-            .path
-            .schemas
-            .iter()
-            .map(|own| &**own);
-        let is_implied = path.clone().all(|schema| schema != PG_CATALOG);
-        if is_implied && chosen.schema == PG_CATALOG {
+        let names = self.snapshot.names();
+        if chosen.schema == PG_CATALOG && names.rank(Sought::Other, PG_CATALOG) == Some(0) {
             return Some(true);
         }
         let mut all = Vec::new();
-        for schema in is_implied.then_some(PG_CATALOG).into_iter().chain(path) {
+        for (_, schema) in names.search(Sought::Other, Some) {
             let built_in = self.built_in(name, given).into_iter();
             all.extend(built_in.filter(|own| own.schema == schema));
             all.extend(self.user_defined(schema, name, given)?);

@@ -165,7 +165,12 @@ impl Analyzer<'_> {
     /// Finds the relation that a stored definition names.
     pub fn stored_relation(&self, schema: Option<&str>, name: &str) -> Option<RelationName> {
         let exists = |name: &RelationName| self.snapshot.catalog.has_relation(name);
-        let found = find_relation(&SearchPath::default(), schema, name, exists);
+        let found = find_relation(
+            &SearchPath::default().resolver(|_| true),
+            schema,
+            name,
+            exists,
+        );
         (exists(&found) || is_system_relation(found.schema(), &found)).then_some(found)
     }
 

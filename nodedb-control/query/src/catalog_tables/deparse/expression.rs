@@ -58,11 +58,12 @@ impl Analyzer<'_> {
             } => self.written_cast(e, expr, data_type),
             Expr::Collate { expr, collation } => {
                 let (schema, own) = schema_and_name(collation)?;
-                let (created, path) = (
-                    self.snapshot.catalog.collations(),
-                    &self.snapshot.session.inputs.path,
+                let created = self.snapshot.catalog.collations();
+                let collation = shown(
+                    &stored_name(schema.as_deref(), &own),
+                    &created,
+                    &self.snapshot.names(),
                 );
-                let collation = shown(&stored_name(schema.as_deref(), &own), &created, path);
                 let operand = self.expr(expr)?;
                 let of = operand.of.clone();
                 Some(Node::new(Kind::Collate(operand, collation), of))

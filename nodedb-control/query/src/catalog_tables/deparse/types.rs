@@ -6,7 +6,7 @@ use nodedb_expr::name::{PG_CATALOG, qualified, schema_and_name};
 use nodedb_expr::type_name::{array_type, data_type};
 use nodedb_expr::user_type::{Body, UserType, is_built_in};
 use nodedb_types::datatype::oid::object_of;
-use nodedb_types::name::PUBLIC;
+use nodedb_types::name::{PUBLIC, Sought};
 use nodedb_types::quote::quoted;
 use nodedb_types::{Column, DataType, RelationName};
 use sqlparser::ast;
@@ -272,7 +272,9 @@ impl Snapshot {
                 || catalog.collection(other).is_some()
                 || catalog.view(other).is_some()
         };
-        let is_found = self.session.inputs.path.find(None, name, exists) == *name;
+        let is_found = self
+            .names()
+            .is_visible(Sought::RelationOrType, name, exists);
         if is_found && !is_built_in(name) || name.schema() == PG_CATALOG {
             quoted(name)
         } else {

@@ -7,6 +7,7 @@ use nodedb_expr::text_search::TextSettings;
 use nodedb_expr::text_search::configuration::UserConfiguration;
 use nodedb_types::datatype::Registry;
 use nodedb_types::datatype::table::regconfig::Dictionary;
+use nodedb_types::name::Sought;
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 use serde_json::{Map, Value as Json, json};
 
@@ -105,11 +106,10 @@ impl Snapshot {
             return None;
         }
         let (schema, name) = relation_name(text).ok()?;
-        let exists = |name: &RelationName| {
-            self.object(Kind::Configuration, name).is_some()
-                && self.check_uses(Some(name.schema())).is_ok()
-        };
-        let found = self.path().find(schema.as_deref(), &name, exists);
+        let exists = |name: &RelationName| self.object(Kind::Configuration, name).is_some();
+        let found = self
+            .names()
+            .find(Sought::Other, schema.as_deref(), &name, exists);
         self.check_uses(Some(found.schema())).ok()?;
         self.configurations().find(|own| own.name == found)
     }

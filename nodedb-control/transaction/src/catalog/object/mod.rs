@@ -34,6 +34,7 @@ use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::user_type::UserType;
 use nodedb_sql::name;
 use nodedb_types::access::Access;
+use nodedb_types::name::Sought;
 use nodedb_types::schema::View;
 use nodedb_types::{CollectionId, DatabaseId, RelationName, Result, Value};
 use serde_json::{Map, Value as Json, json};
@@ -190,7 +191,9 @@ impl Snapshot {
         }
         self.check_uses(schema.as_deref())?;
         let exists = |name: &RelationName| self.object(kind, name).is_some();
-        Ok(self.path().find(schema.as_deref(), &name, exists))
+        Ok(self
+            .names()
+            .find(Sought::Other, schema.as_deref(), &name, exists))
     }
 }
 

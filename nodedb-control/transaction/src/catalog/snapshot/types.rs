@@ -10,6 +10,7 @@ use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::user_type::{Declared, UserType, declared};
 use nodedb_sql::name;
 use nodedb_types::datatype::{RowType, oid};
+use nodedb_types::name::Sought;
 use nodedb_types::schema::View;
 use nodedb_types::value::Element;
 use nodedb_types::{Collection, CollectionId, DataType, RelationName, Result};
@@ -43,9 +44,11 @@ impl Snapshot {
         self.check_uses(schema.as_deref())?;
         let exists = |name: &RelationName| {
             let is_relation = self.collection(name).is_some() || self.view(name).is_some();
-            (is_relation || self.user_type(name).is_some()) && self.uses(name.schema())
+            is_relation || self.user_type(name).is_some()
         };
-        Ok(self.path.find(schema.as_deref(), &name, exists))
+        Ok(self
+            .names()
+            .find(Sought::RelationOrType, schema.as_deref(), &name, exists))
     }
 
     /// Resolves a type name in a declaration. Returns the data type, and also the domain if the name refers to one.
