@@ -72,7 +72,7 @@ impl Privilege {
 
     /// Looks up a privilege by its SQL keyword, ignoring case. `TEMP` is short for `TEMPORARY`.
     pub fn named(word: &str) -> Option<Privilege> {
-        let word = word.to_uppercase();
+        let word = word.to_ascii_uppercase();
         let word = if word == "TEMP" { "TEMPORARY" } else { &word };
         Privilege::ALL.into_iter().find(|p| p.word() == word)
     }

@@ -36,9 +36,8 @@ pub struct Routines {
 /// Whether SQL may call a routine. It is enough that its name stands before a parenthesis, or ends a string such as
 /// `'f'::regproc`.
 fn may_call(sql: &str, routine: &Row) -> bool {
-    // `str::to_lowercase` would depend on what follows a sigma.
-    let lower = |text: &str| String::from_iter(text.chars().flat_map(char::to_lowercase));
-    let (name, sql) = (lower(routine.text(2).trim_matches('"')), lower(sql));
+    let name = routine.text(2).trim_matches('"').to_ascii_lowercase();
+    let sql = sql.to_ascii_lowercase();
     sql.match_indices(&name).any(|(at, _)| {
         let is_in_word = sql[..at].ends_with(|c: char| c.is_alphanumeric() || c == '_');
         let after = sql[at + name.len()..].trim_start_matches(['"', ' ']);

@@ -35,7 +35,7 @@ fn mentions(statement: &Statement<'_>, phrase: &str) -> bool {
     let spaced = |text: &str| {
         let words = text.split(|c: char| !c.is_alphanumeric() && c != '_');
         let words = Vec::from_iter(words.filter(|word| !word.is_empty()));
-        format!(" {} ", words.join(" ").to_lowercase())
+        format!(" {} ", words.join(" ").to_ascii_lowercase())
     };
     spaced(statement.sql).contains(&spaced(phrase))
 }

@@ -41,11 +41,11 @@ impl Target {
     pub async fn use_public(&self, statements: impl Iterator<Item = &String>) -> Result<()> {
         let text = String::from_iter(statements.map(String::as_str));
         let text = text
-            .to_lowercase()
+            .to_ascii_lowercase()
             .replace(|c: char| c == '"' || c.is_whitespace(), "");
         for routine in ask(&self.0, FOREIGN_ROUTINES).await? {
             let (name, owner) = (routine.text(0), routine.text(1));
-            if text.contains(&format!("{}(", name.to_lowercase())) {
+            if text.contains(&format!("{}(", name.to_ascii_lowercase())) {
                 bail!(
                     "the import could call function public.{name} of role {owner}; nothing was imported\n  Import into a new database."
                 );

@@ -28,7 +28,7 @@ pub fn names_in(text: &str, separator: char) -> Option<Vec<String>> {
                 let (word, behind) = rest.split_at(end);
                 let word = word.trim_end();
                 let is_word = !word.is_empty() && !word.contains(char::is_whitespace);
-                (is_word.then(|| word.to_lowercase())?, behind)
+                (is_word.then(|| word.to_ascii_lowercase())?, behind)
             }
             Some(quoted) => {
                 let mut name = String::new();

@@ -148,7 +148,8 @@ pub(crate) fn check_show(name: &str) -> Result<()> {
 
 /// Whether a setting says who the session is. No code can change such a setting in a restricted session.
 pub fn is_identity(name: &str) -> bool {
-    has(&["role", "session_authorization"], name) || name.to_lowercase().starts_with("request.jwt")
+    has(&["role", "session_authorization"], name)
+        || name.to_ascii_lowercase().starts_with("request.jwt")
 }
 
 /// Whether a restricted session may call a built-in function.

@@ -678,7 +678,7 @@ fn own_name(name: &str) -> Option<String> {
         first && characters.all(|c| c.is_alphanumeric() || "_$".contains(c))
     };
     let is_own = name.contains('.') && name.split('.').all(is_word);
-    let name = name.to_lowercase();
+    let name = name.to_ascii_lowercase();
     (is_own && TABLE.iter().all(|known| known.name != name)).then_some(name)
 }
 

@@ -5,8 +5,8 @@ use nodedb_types::quote::quoted;
 use nodedb_types::{Failure, RelationName, Result, SqlState, budget};
 use sqlparser::ast::{Ident, ObjectName, ObjectNamePart};
 
-/// Returns an identifier's name, in lower case unless it is quoted. As in PostgreSQL, it is truncated to
-/// [`NAME_BYTES_MAX`].
+/// Returns an identifier's name. Its ASCII letters are in lower case unless it is quoted. As in PostgreSQL, other letters stay
+/// as they are, and it is truncated to [`NAME_BYTES_MAX`].
 pub fn lowered(ident: &Ident) -> String {
     let mut name = field(ident);
     name.truncate(name.floor_char_boundary(NAME_BYTES_MAX));
@@ -19,7 +19,7 @@ pub fn field(ident: &Ident) -> String {
     budget::scan(ident.value.len());
     match ident.quote_style {
         Some(_) => ident.value.clone(),
-        None => ident.value.to_lowercase(),
+        None => ident.value.to_ascii_lowercase(),
     }
 }
 

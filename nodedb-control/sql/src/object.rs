@@ -16,7 +16,7 @@ pub(crate) fn object(parser: &mut Parser) -> Result<Expr, ParserError> {
         let key = match parser.ahead(0) {
             Token::SingleQuotedString(key) => key.clone(),
             Token::Word(word) if word.quote_style.is_some() => unescaped(&word.value),
-            Token::Word(word) => word.value.to_lowercase(),
+            Token::Word(word) => word.value.to_ascii_lowercase(),
             _ => return parser.expected_ref("a key", parser.peek_token_ref()),
         };
         let key = string(parser, key);

@@ -325,7 +325,7 @@ impl Session {
         if self.principal().is_restricted() && restricted::is_identity(name) {
             return Err(restricted::refused(format_args!("changing \"{name}\"")));
         }
-        if ["role", SESSION_USER].contains(&&*name.to_lowercase()) && self.definer.is_some() {
+        if ["role", SESSION_USER].contains(&&*name.to_ascii_lowercase()) && self.definer.is_some() {
             let message =
                 format!("cannot set parameter \"{name}\" within security-definer function");
             return Err(Failure::new(SqlState::InsufficientPrivilege, message));

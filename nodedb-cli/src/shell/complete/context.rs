@@ -133,7 +133,7 @@ fn in_command(line: &str) -> (usize, Vec<Wanted>) {
         }
         (Some(Argument::File), _) => Wanted::Files,
         (Some(Argument::Statement), _) => Wanted::Keywords(words::next_of_statement(&list(
-            &before[1..].join(" ").to_lowercase(),
+            &before[1..].join(" ").to_ascii_lowercase(),
         ))),
         _ => return (start, Vec::new()),
     };
@@ -362,7 +362,7 @@ impl Context<'_> {
             .before
             .iter()
             .filter(|token| !is_any(token, &modifiers));
-        let leading = Vec::from_iter(leading.map(|token| token.text.to_lowercase()));
+        let leading = Vec::from_iter(leading.map(|token| token.text.to_ascii_lowercase()));
         let next = words::next_of_statement(&leading);
         let mut wanted = Vec::new();
         if !next.is_empty() {

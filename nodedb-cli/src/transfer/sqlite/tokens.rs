@@ -196,7 +196,7 @@ impl Names {
             Token::Quoted(own) | Token::String(own) if own == name => Some(true),
             _ => None,
         });
-        let lower = name.to_lowercase();
+        let lower = name.to_ascii_lowercase();
         let spelled = quoted(if is_quoted == Some(true) {
             name
         } else {
@@ -207,12 +207,12 @@ impl Names {
     }
 
     pub fn get(&self, name: &str) -> Option<&String> {
-        self.spelled.get(&name.to_lowercase())
+        self.spelled.get(&name.to_ascii_lowercase())
     }
 
     /// Notes that a column is a boolean in the target. SQLite's expressions compare it with 0 and 1.
     pub fn add_boolean(&mut self, name: &str) {
-        self.booleans.insert(name.to_lowercase());
+        self.booleans.insert(name.to_ascii_lowercase());
     }
 
     /// Whether the token after `before` is compared with a boolean column, by an operator or in a list of `IN`.
@@ -231,7 +231,7 @@ impl Names {
             [.., column, word, open] if word.is("in") && open.is("(") => column,
             _ => return false,
         };
-        matches!(column, Token::Word(name) | Token::Quoted(name) if self.booleans.contains(&name.to_lowercase()))
+        matches!(column, Token::Word(name) | Token::Quoted(name) if self.booleans.contains(&name.to_ascii_lowercase()))
     }
 
     /// Adds the names from `others` that are missing in this map.

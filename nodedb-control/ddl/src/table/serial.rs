@@ -39,7 +39,7 @@ fn serial_type(written: &ast::DataType) -> Option<ast::DataType> {
     if !modifiers.is_empty() {
         return None;
     }
-    Some(match name.to_string().to_lowercase().as_str() {
+    Some(match name.to_string().to_ascii_lowercase().as_str() {
         "smallserial" | "serial2" => ast::DataType::SmallInt(None),
         "serial" | "serial4" => ast::DataType::Integer(None),
         "bigserial" | "serial8" => ast::DataType::BigInt(None),

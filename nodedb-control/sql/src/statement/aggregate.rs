@@ -87,7 +87,7 @@ fn read_clause(
     clauses: &mut Clauses,
     inputs: &mut Vec<ParameterDefinition>,
 ) -> ParseResult<()> {
-    let name = fold(&parser.name()?)?.to_lowercase();
+    let name = fold(&parser.name()?)?.to_ascii_lowercase();
     let has_value = parser.eat("=");
     match &*name {
         "sfunc" | "sfunc1" => clauses.transition = Some(function(parser)?),

@@ -62,7 +62,7 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
     let Token::Word(word) = &kind.token else {
         return Ok(parser.expected("a kind of object", kind)?);
     };
-    let subject = match word.value.to_lowercase().as_str() {
+    let subject = match word.value.to_ascii_lowercase().as_str() {
         "table" | "collection" => Subject::Table(parser.qualified_name()?),
         "view" => Subject::View(parser.qualified_name()?),
         "materialized" => {

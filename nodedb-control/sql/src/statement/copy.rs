@@ -134,7 +134,7 @@ fn is_end(token: &Token) -> bool {
 
 /// `name`, `name value` or `name (columns)`.
 fn option(parser: &mut Parser) -> ParseResult<(String, CopyValue)> {
-    let name = parser.name()?.value.to_lowercase();
+    let name = parser.name()?.value.to_ascii_lowercase();
     let value = match parser.peek_token_ref().token {
         ref token if is_end(token) => CopyValue::None,
         Token::LParen => CopyValue::Columns(parser.names()?),
@@ -152,7 +152,7 @@ fn text(parser: &mut Parser) -> ParseResult<String> {
         Token::Number(number, _) => Ok(number),
         Token::Word(word) => Ok(match word.quote_style {
             Some(_) => word.value,
-            None => word.value.to_lowercase(),
+            None => word.value.to_ascii_lowercase(),
         }),
         _ => Ok(parser.expected("a value", next)?),
     }

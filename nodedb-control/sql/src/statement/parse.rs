@@ -335,7 +335,7 @@ fn check_numbers(text: &str, tokens: &[TokenWithSpan]) -> Result<()> {
             let is_free = |name: String| quoted(&name) == name || !name.is_ascii();
             word.quote_style.is_none()
                 && pair[0].span.end == pair[1].span.start
-                && is_free(word.value.to_lowercase())
+                && is_free(word.value.to_ascii_lowercase())
         }
         _ => false,
     };
@@ -477,7 +477,7 @@ pub fn typed_literals(text: &str) -> Vec<(String, String)> {
             _ => before.last(),
         };
         if let Some(Token::Word(name)) = name {
-            all.push((name.value.to_lowercase(), string.clone()));
+            all.push((name.value.to_ascii_lowercase(), string.clone()));
         }
     }
     all

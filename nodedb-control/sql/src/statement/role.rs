@@ -161,7 +161,7 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
     parser.eat("with");
     loop {
         let next = match &parser.peek_token_ref().token {
-            Token::Word(word) if word.quote_style.is_none() => word.value.to_lowercase(),
+            Token::Word(word) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
             _ => return Ok(options),
         };
         let bare = next.strip_prefix("no").unwrap_or(&next);

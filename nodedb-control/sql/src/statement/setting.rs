@@ -96,7 +96,7 @@ fn call<'a>(item: &'a SelectItem, of: &str) -> Option<Call<'a>> {
     let Expr::Function(function) = whole else {
         return None;
     };
-    let called = function.name.to_string().to_lowercase();
+    let called = function.name.to_string().to_ascii_lowercase();
     let FunctionArguments::List(list) = &function.args else {
         return None;
     };

@@ -92,7 +92,7 @@ fn type_label(declared: &ast::DataType) -> String {
                 type_label(element)
             }
             ast::DataType::Custom(name, _) if let Ok((_, name, _)) = schema_and_name(name) => name,
-            _ => declared.to_string().to_lowercase(),
+            _ => declared.to_string().to_ascii_lowercase(),
         },
     }
 }

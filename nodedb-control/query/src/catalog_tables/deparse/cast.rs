@@ -141,7 +141,7 @@ impl Analyzer<'_> {
         if is_time
             && MOMENTS
                 .iter()
-                .any(|word| text.to_lowercase().contains(word))
+                .any(|word| text.to_ascii_lowercase().contains(word))
         {
             return None;
         }
@@ -292,7 +292,7 @@ impl Analyzer<'_> {
         if let ast::DataType::Interval { fields, precision } = to
             && (fields.is_some() || precision.is_some())
         {
-            let name = print::text(to).to_lowercase().replace(" (", "(");
+            let name = print::text(to).to_ascii_lowercase().replace(" (", "(");
             return self.qualified_interval(whole, operand, name);
         }
         let to = self.snapshot.written_type(to)?;

@@ -147,7 +147,7 @@ impl Analyzer<'_> {
             .or(interval.leading_precision);
         let digits = digits.map(|digits| format!("({digits})"));
         let (last, digits) = (last.unwrap_or_default(), digits.unwrap_or_default());
-        let type_name = format!("interval {first}{last}{digits}").to_lowercase();
+        let type_name = format!("interval {first}{last}{digits}").to_ascii_lowercase();
         self.qualified_interval(whole, &interval.value, type_name)
     }
 

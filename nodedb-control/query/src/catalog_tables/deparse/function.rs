@@ -116,7 +116,7 @@ impl Analyzer<'_> {
             FunctionArguments::List(list) => list,
         };
         if let Some(word) = word {
-            let upper = word.value.to_uppercase();
+            let upper = word.value.to_ascii_uppercase();
             match (&*upper, unnamed(&list.args).as_deref()) {
                 ("COALESCE" | "GREATEST" | "LEAST" | "GROUPING" | "NULLIF" | "NORMALIZE", all) => {
                     return self.keyword_call(&upper, all?);
