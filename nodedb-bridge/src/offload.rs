@@ -49,6 +49,8 @@ thread_local! {
     static INLINE_NS: Cell<u64> = const { Cell::new(INLINE_NS_MAX) };
     /// The CPU time after which an attempt on this thread is abandoned.
     static ATTEMPT_NS: Cell<u64> = const { Cell::new(ATTEMPT_NS_MAX) };
+    /// What reviews the task that is being polled, if that runs under [`interruptible`].
+    static STEP: RefCell<Option<Rc<Step>>> = const { RefCell::new(None) };
 }
 
 /// Sets for whom the calling worker computes from now on. The computations of an end user leave it sooner.
@@ -72,6 +74,65 @@ pub async fn with_longer_scopes<T>(factor: u64, task: impl Future<Output = T>) -
     std::future::poll_fn(|cx| {
         let _restore = Restore(INLINE_NS.replace(factor * INLINE_NS_MAX));
         task.as_mut().poll(cx)
+    })
+    .await
+}
+
+/// The limits of the code between two awaits of a task.
+struct Step {
+    check: Box<dyn Fn() -> Result<()>>,
+    factor: Option<u64>,
+    /// The thread's CPU time at the first review since the last await.
+    started_ns: Cell<Option<u64>>,
+}
+
+fn review_step(_: usize) -> Result<()> {
+    let Some(step) = STEP.with_borrow(Clone::clone) else {
+        return Ok(());
+    };
+    (step.check)()?;
+    let Some(factor) = step.factor else {
+        return Ok(());
+    };
+    let (now_ns, most_ns) = (schedule::thread_cpu_ns(), factor * INLINE_NS.get());
+    let started_ns = step.started_ns.get().unwrap_or(now_ns);
+    step.started_ns.set(Some(started_ns));
+    if now_ns - started_ns <= most_ns {
+        return Ok(());
+    }
+    let failure = Failure::new(
+        SqlState::StatementTooComplex,
+        "the statement is too complex",
+    );
+    let ms = most_ns / 1_000_000;
+    Err(failure.with_detail(format!("One of its steps needs more than {ms} ms.")))
+}
+
+/// Runs `task` so that its code can be interrupted between two awaits too, wherever it calls [`budget::tick`] or enters a
+/// scope (P5). It ends with the error of `check`, or with 54001 if it computes for longer than `factor` scopes may without
+/// an await.
+pub async fn interruptible<T>(
+    check: Box<dyn Fn() -> Result<()>>,
+    factor: Option<u64>,
+    task: impl Future<Output = Result<T>>,
+) -> Result<T> {
+    struct Restore(Option<Rc<Step>>);
+    impl Drop for Restore {
+        fn drop(&mut self) {
+            STEP.set(self.0.take());
+        }
+    }
+    let step = Rc::new(Step {
+        check,
+        factor,
+        started_ns: Cell::new(None),
+    });
+    let mut task = std::pin::pin!(task);
+    std::future::poll_fn(|cx| {
+        let _restore = Restore(STEP.replace(Some(step.clone())));
+        step.started_ns.set(None);
+        let polled = budget::supervise(review_step, || task.as_mut().poll(cx));
+        polled.unwrap_or_else(|failure| std::task::Poll::Ready(Err(failure)))
     })
     .await
 }

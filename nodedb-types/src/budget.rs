@@ -159,9 +159,10 @@ pub fn optional<T>(work: impl FnOnce() -> T) -> Option<T> {
 ///
 /// A scope inside `work` still has its own limits and returns its own error. The caller must not be in a scope.
 pub fn supervise<T>(check: fn(usize) -> Result<()>, work: impl FnOnce() -> T) -> Result<T> {
-    STATE.with(|state| state.check.set(check));
-    run(Mode::Supervised, || Ok(work()))
-        .unwrap_or_else(|| Err(Failure::internal("supervised work was given up")))
+    let outer = STATE.with(|state| state.check.replace(check));
+    let outcome = run(Mode::Supervised, || Ok(work()));
+    STATE.with(|state| state.check.set(outer));
+    outcome.unwrap_or_else(|| Err(Failure::internal("supervised work was given up")))
 }
 
 fn run<T>(mode: Mode, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {

@@ -361,6 +361,9 @@ pub const ATTEMPT_UNITS_MAX: usize = 1 << 16;
 /// The CPU time limit, in nanoseconds, for a computation that runs directly on a worker or a core and cannot move to a
 /// separate thread. It blocks other sessions while it runs, so beyond the limit its statement fails with 54001.
 pub const INLINE_NS_MAX: u64 = 500_000_000;
+/// How many times [`INLINE_NS_MAX`] a schema change may compute before it lets its worker's other sessions run. It binds
+/// many definitions one after another. Beyond the limit it fails with 54001, unless a superuser runs it.
+pub const SCHEMA_STEP_FACTOR: u64 = 10;
 /// The bytes that one computation, such as evaluating an expression on a batch, may allocate without counting against a
 /// memory limit. So expressions still work when a statement's joins and sorts have taken all its memory.
 pub const SCOPE_FREE_BYTES: usize = 4 << 20;

@@ -785,6 +785,7 @@ pub struct View {
     pub access: Access,
     pub options: ViewOptions,
     pub triggers: crate::trigger::Triggers,
+    pub uses: crate::properties::Uses,
 }
 
 /// The catalog definition of a SQL schema (`CREATE SCHEMA`), such as `public`.

@@ -17,13 +17,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::offload;
 use nodedb_expr::catalog::Files;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::object::Kind;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{Command, Cursor, StatementContext};
-use nodedb_types::limits::SCHEMA_CHANGE_ATTEMPTS_MAX;
+use nodedb_types::limits::{SCHEMA_CHANGE_ATTEMPTS_MAX, SCHEMA_STEP_FACTOR};
 use nodedb_types::{CollectionId, DatabaseId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::change::DdlContext;
@@ -174,7 +175,10 @@ pub async fn run<T>(
             finish(&ddl, &before, stop).await?;
             Ok(output)
         };
-        let outcome: Result<T> = Box::pin(whole).await;
+        let deadline = ddl.context.deadline.clone();
+        let factor = (!ddl.who().is_superuser).then_some(SCHEMA_STEP_FACTOR);
+        let check = Box::new(move || deadline.check());
+        let outcome: Result<T> = offload::interruptible(check, factor, Box::pin(whole)).await;
         // Types are locked last. Until then, the binder can meet a column whose type is gone.
         let has_lost_type =
             matches!(&outcome, Err(f) if f.code() == SqlState::Internal) && ddl.has_lost_type();
@@ -283,6 +287,7 @@ fn finish<'a>(
         Box::pin(object::indirect::after_statement(ddl, before, stop)).await?;
         Box::pin(object::user_type::check_cascaded(ddl, before, stop)).await?;
         Box::pin(ddl.lock_changed(stop)).await?;
+
         Box::pin(object::hold_used(ddl, before, stop)).await
     })
 }

@@ -53,6 +53,7 @@ pub struct Domain {
     pub default: Option<String>,
     /// The domain's named CHECK constraints, which are conditions on `VALUE`.
     pub checks: Vec<Check>,
+    pub uses: nodedb_types::properties::Uses,
 }
 
 impl Composite {

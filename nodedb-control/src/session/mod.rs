@@ -100,7 +100,7 @@ use nodedb_transaction::transaction::{
 use nodedb_transaction::write::{self, word};
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::text::Style;
-use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use authority::redacted;

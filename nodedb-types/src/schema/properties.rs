@@ -1,5 +1,8 @@
 //! The parts of the definitions of tables and indexes that only the control plane reads.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use crate::history::Versioning;
 use crate::id::{CollectionId, IndexId};
 use crate::partition::{Partition, Partitioning};
@@ -9,8 +12,49 @@ use crate::sharding::Sharding;
 /// PostgreSQL's storage parameters, as names and values. They are kept for the catalog and for dumps, and have no effect.
 pub type StorageParameters = Vec<(String, String)>;
 
+/// The objects that the stored SQL of a definition was bound to.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Used {
+    /// The ids of its routines, extensions, types and collations.
+    pub ids: BTreeSet<CollectionId>,
+    /// The names of the built-in functions that it calls. These have no ids, but a new routine can overload them.
+    pub built_in: BTreeSet<String>,
+}
+
+/// The record of what a table, a view or a domain uses. It is `None` for a definition without SQL, and until the statement
+/// that creates the definition ends.
+///
+/// The record follows from the rest of the definition, so all records compare as equal.
+#[derive(Clone, Debug, Default)]
+pub struct Uses(pub Option<Arc<Used>>);
+
+impl PartialEq for Uses {
+    fn eq(&self, _: &Uses) -> bool {
+        true
+    }
+}
+
+impl Uses {
+    /// Returns the ids in the record.
+    pub fn ids(&self) -> impl Iterator<Item = CollectionId> {
+        self.0.iter().flat_map(|own| &own.ids).copied()
+    }
+
+    /// Whether the definition may use the object with this id.
+    pub fn may_use(&self, id: CollectionId) -> bool {
+        self.0.as_ref().is_none_or(|own| own.ids.contains(&id))
+    }
+
+    /// Whether the definition may use one of these objects.
+    pub fn may_use_any(&self, ids: &BTreeSet<CollectionId>) -> bool {
+        (self.0.as_ref()).is_none_or(|own| !own.ids.is_disjoint(ids))
+    }
+}
+
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct TableProperties {
+    /// What the stored SQL of the table and of its indexes uses.
+    pub uses: Uses,
     /// The id that the table was created with, if a table rewrite has since given it a new id. `None` otherwise.
     pub first_id: Option<CollectionId>,
     /// Whether the table was declared `UNLOGGED`. It is still as durable as any other table.

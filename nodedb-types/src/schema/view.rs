@@ -188,6 +188,7 @@ impl Collection {
             access: self.access.clone(),
             options: ViewOptions::default(),
             triggers: Vec::new(),
+            uses: self.properties.uses.clone(),
         })
     }
 

@@ -16,7 +16,7 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::mentions::Mentions;
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{Expr, ObjectName};
 
 use super::user_type::definitions::{Edit, edit_all, edit_body, edited};
@@ -206,7 +206,7 @@ impl Renamed<'_> {
 }
 
 impl Edit for Renamed<'_> {
-    fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
+    fn text(&self, _: RoleId, place: Place<'_>, text: &str) -> Result<String> {
         if self.is_in(text) {
             edited(place, text, &|part, edits| self.edit(part, edits))
         } else {

@@ -6,12 +6,12 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::routine::{Form, Routine, Words, written_calls};
+use nodedb_expr::routine::{Form, Routine};
 use nodedb_query::RowRule;
 use nodedb_sql::sql;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::dependency::Address;
-use nodedb_transaction::catalog::object::{Kind, Object};
+use nodedb_transaction::catalog::object::{KeyedRoutine, Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::routines::callers_of_routine;
 use nodedb_types::name::{PUBLIC, Sought};
@@ -68,37 +68,14 @@ impl Name {
 
     /// Whether a routine may have this name. Without a schema, that is looked for in the routine's own schema, in `public`
     /// and in the search path that the routine sets.
-    fn is_in(&self, routine: &Routine) -> bool {
-        let (schema, lowered) = (self.name.schema(), self.name.to_lowercase());
-        let settings = routine
-            .attributes
-            .settings
-            .iter()
-            .map(|(_, value)| &**value);
-        let texts = || {
-            routine
-                .bound_texts()
-                .chain([&*routine.source])
-                .chain(settings.clone())
-        };
-        if routine.form != Form::Quoted && !self.is_altered
-            || !texts().any(|text| text.to_lowercase().contains(&lowered))
-        {
-            return false;
-        }
-        let mut words = Words::default();
-        texts().for_each(|text| words.add(text));
-        let is_in_reach = [PUBLIC, routine.name.schema()].contains(&schema) || words.has(schema);
-        let is_meant = |written: Option<String>| {
-            written.is_none_or(|own| schema.to_lowercase().ends_with(&own))
-        };
-        is_in_reach
+    fn is_in(&self, KeyedRoutine { routine, body, .. }: &KeyedRoutine) -> bool {
+        let schema = self.name.schema();
+        (routine.form == Form::Quoted || self.is_altered)
+            && ([PUBLIC, routine.name.schema()].contains(&schema) || body.has(schema))
             && match self.kind {
-                Kind::Routine => written_calls(&routine.source, &self.name)
-                    .into_iter()
-                    .any(is_meant),
-                Kind::Collation => words.has(&self.name) && words.has("collate"),
-                _ => words.has(&self.name),
+                Kind::Routine => body.calls(&self.name),
+                Kind::Collation => body.has(&self.name) && body.has("collate"),
+                _ => body.has(&self.name),
             }
     }
 }
@@ -159,13 +136,14 @@ pub(crate) async fn after_statement(
 /// Returns the immutable routines whose results may depend on one of `names`.
 fn affected(before: &Snapshot, now: &Snapshot, names: &[Name]) -> Vec<Arc<Routine>> {
     let mut all = Vec::new();
-    for routine in now.all_routines() {
+    for keyed in now.keyed_routines() {
+        let routine = &keyed.routine;
         // A role must not block the statements of another one by naming objects that it cannot use.
         let may_use = |own: &Name| {
             let seen = now.along(&Arc::default(), routine.access.owner);
             seen.check_uses(Some(own.name.schema())).is_ok()
         };
-        if names.iter().any(|own| own.is_in(routine) && may_use(own))
+        if names.iter().any(|own| own.is_in(keyed) && may_use(own))
             && before.routine(&routine.key()).is_some()
         {
             all.extend(routine.is_immutable().then(|| routine.clone()));

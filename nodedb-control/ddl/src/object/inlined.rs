@@ -10,27 +10,19 @@ use nodedb_expr::routine::{Form, Language, Routine};
 use nodedb_query::Derived;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::dependency::{Address, Part};
-use nodedb_transaction::catalog::object::Object;
+use nodedb_transaction::catalog::object::{KeyedRoutine, Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::routines::broken_callers;
-use nodedb_types::{Failure, RelationName, Result, SqlState};
+use nodedb_transaction::catalog::uses::{Callees, Holder};
+use nodedb_types::{CollectionId, Failure, RelationName, Result, SqlState};
 
+use super::recorded;
+use crate::attempt::Definition;
 use crate::change::DdlContext;
-use crate::locks;
 use crate::stop::Stop;
 
 fn is_quoted_sql(routine: &Routine) -> bool {
     routine.language == Language::Sql && routine.form == Form::Quoted
-}
-
-/// Whether the body of a routine has a name as a word of its own.
-pub(super) fn mentions(routine: &Routine, name: &str) -> bool {
-    let plain = |text: &str| text.to_lowercase().replace('"', "");
-    let (body, name) = (plain(&routine.source), plain(name));
-    let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
-    body.match_indices(&name).any(|(at, _)| {
-        !body[..at].ends_with(is_in_word) && !body[at + name.len()..].starts_with(is_in_word)
-    })
 }
 
 /// Locks the types that the bodies of these routines may refer to, so that the types do not change before the commit. The
@@ -38,19 +30,16 @@ pub(super) fn mentions(routine: &Routine, name: &str) -> bool {
 pub(super) async fn hold_types(
     ddl: &DdlContext,
     before: &Snapshot,
-    routines: &[&Routine],
+    routines: &[&KeyedRoutine],
     stop: &mut Stop,
 ) -> Result<()> {
-    let changes = ddl
-        .command
-        .transaction
-        .schema
-        .since(ddl.command.transaction_ref.command);
+    let changes = recorded::changes(ddl);
+    let quoted = Vec::from_iter(routines.iter().filter(|own| is_quoted_sql(&own.routine)));
     for old in before.all_types() {
-        let names_it = |own: &&Routine| is_quoted_sql(own) && mentions(own, &old.name);
         let changes_it = |change: &Change| matches!(change, Change::PutObject(own) | Change::DropObject(own) if own.header().id == old.id);
-        if routines.iter().any(names_it) && !changes.iter().any(changes_it) {
-            ddl.share(locks::relation(old.id), stop).await?;
+        if quoted.iter().any(|own| own.body.has(&old.name)) && !changes.iter().any(changes_it) {
+            ddl.rely_on(Definition::Object(Kind::Type, old.name.clone()), stop)
+                .await?;
             if ddl.catalog().type_by_id(old.id) != Some(old) {
                 return Err(ddl.outdated());
             }
@@ -62,12 +51,7 @@ pub(super) async fn hold_types(
 /// The names that a statement has given or taken away. `None` if it has changed an extension, which has many.
 fn changed_names(ddl: &DdlContext, before: &Snapshot) -> Option<BTreeSet<RelationName>> {
     let mut all = BTreeSet::new();
-    for change in ddl
-        .command
-        .transaction
-        .schema
-        .since(ddl.command.transaction_ref.command)
-    {
+    for change in recorded::changes(ddl) {
         let table = |id| before.collection_by_id(id).map(|own| own.name.clone());
         let names = match &change {
             Change::PutObject(Object::Extension(_)) | Change::DropObject(Object::Extension(_)) => {
@@ -105,14 +89,14 @@ fn changed_names(ddl: &DdlContext, before: &Snapshot) -> Option<BTreeSet<Relatio
 pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let now = ddl.catalog();
     let mut routines: Vec<_> = now
-        .all_routines()
-        .filter(|own| is_quoted_sql(own))
+        .keyed_routines()
+        .filter(|own| is_quoted_sql(&own.routine))
         .collect();
     if routines.is_empty() {
         return Ok(());
     }
     if let Some(names) = changed_names(ddl, before) {
-        routines.retain(|own| names.iter().any(|name| mentions(own, name)));
+        routines.retain(|own| names.iter().any(|name| own.body.has(name)));
     }
     if routines.is_empty() {
         return Ok(());
@@ -124,7 +108,7 @@ pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let before = Arc::new(newer.fold(before.clone(), |all, own| {
         all.with_object(Object::routine(own.clone()))
     }));
-    let names: Vec<&str> = routines.iter().map(|own| &*own.name).collect();
+    let names: Vec<&str> = routines.iter().map(|own| &*own.routine.name).collect();
     let inlines = |caller: &Address| match caller {
         Address::Part(_, part, _) => !matches!(part, Part::Default | Part::Policy),
         Address::Table(_) | Address::OfType(..) => true,
@@ -133,7 +117,7 @@ pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
     let broken = broken_callers(&now, &before, &names)
         .into_iter()
         .find(inlines);
-    let user = match broken.or_else(|| computed_differently(ddl, &before)) {
+    let user = match broken.or_else(|| computed_differently(ddl, &before, &names)) {
         None => return Ok(()),
         // The difference may come from the other transaction.
         Some(_) if ddl.has_catalog_changed() => return Err(ddl.outdated()),
@@ -144,10 +128,19 @@ pub(super) fn refuse_broken(ddl: &DdlContext, before: &Snapshot) -> Result<()> {
         .with_hint("Replace the function first, or drop the object that calls it."))
 }
 
-/// A table whose stored values would be others than in `before`, because a name means another type now.
-fn computed_differently(ddl: &DdlContext, before: &Arc<Snapshot>) -> Option<Address> {
+/// A table whose stored values would be others than in `before`, because a name in the body of one of the functions `names`
+/// means another type now.
+fn computed_differently(
+    ddl: &DdlContext,
+    before: &Arc<Snapshot>,
+    names: &[&str],
+) -> Option<Address> {
     let now = ddl.catalog();
-    let mut tables = now.all_collections();
+    // No routine has this id.
+    let callees = Callees::named(&now, CollectionId(0), names);
+    let mut tables = now
+        .all_collections()
+        .filter(|table| callees.may_be_called_by(Holder::Table(table)));
     let found = tables.find(|table| {
         let differs = || -> Result<bool> {
             let old = ddl.bind_in(before, |context| Derived::of(table, context))?;

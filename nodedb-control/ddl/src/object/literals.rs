@@ -18,7 +18,7 @@ use nodedb_transaction::catalog::object::Kind;
 use nodedb_transaction::catalog::{Snapshot, serial};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result};
+use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId};
 use sqlparser::ast::{Expr, Value};
 
 use super::routine;
@@ -74,7 +74,7 @@ impl Renamed {
 }
 
 impl Edit for Renamed {
-    fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
+    fn text(&self, _: RoleId, place: Place<'_>, text: &str) -> Result<String> {
         if self.is_in(text) {
             edited(place, text, &|part, edits| self.edit(part, edits))
         } else {

@@ -13,6 +13,7 @@ pub mod model;
 pub(super) mod named;
 pub(super) mod owned;
 pub mod property_graph;
+mod recorded;
 pub mod routine;
 pub mod schedule;
 pub mod user_type;
@@ -83,9 +84,10 @@ pub(super) fn undefined(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Fa
     }
 }
 
-/// Locks the types, routines and extensions that a statement's new definitions use. `before` is the catalog at the start of
-/// the statement. If one of the objects has changed since then, the attempt ends and the statement runs again.
+/// Records and locks the types, routines and extensions that a statement's new definitions use. `before` is the catalog at the
+/// start of the statement. If one of the objects has changed since then, the attempt ends and the statement runs again.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
+    Box::pin(recorded::store(ddl, before, stop)).await?;
     called::refuse_temporary(ddl)?;
     inlined::refuse_broken(ddl, before)?;
     literals::hold(ddl, before, stop).await?;

@@ -20,6 +20,7 @@ use nodedb_sql::statement::user_type::{
 use nodedb_transaction::catalog::dependency::{Address, Part};
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
+use nodedb_transaction::catalog::uses::implied_types;
 use nodedb_transaction::catalog::{Snapshot, type_use};
 use nodedb_types::access::{Access, Privilege};
 use nodedb_types::datatype::{Enum, Field, Label, oid};
@@ -28,6 +29,8 @@ use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
+use super::recorded;
+use crate::attempt;
 use crate::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::stop::Stop;
 use crate::table::{derived, revalidate, typed};
@@ -210,11 +213,10 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
         }
     }
 
-    let ids: BTreeSet<_> = uses
-        .into_iter()
-        .map(|(_, id)| id)
-        .filter(|id| !own.contains(id))
-        .collect();
+    let named = BTreeSet::from_iter(uses.into_iter().map(|(_, id)| id));
+    let holders = recorded::holders(&recorded::changes(ddl), &now);
+    let mut ids = &named | &implied_types(&known, &holders);
+    ids.retain(|id| !own.contains(id));
     for id in ids {
         ddl.share(locks::relation(id), stop).await?;
         let (old, catalog) = (before.type_by_id(id), ddl.catalog());
@@ -222,7 +224,8 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
             (Some(old), Some(new)) => old.name == new.name && keeps_meaning(&old.body, &new.body),
             _ => false,
         };
-        if !is_same {
+        // An implied type may contain one that the statement itself has changed.
+        if !is_same && (named.contains(&id) || ddl.has_catalog_changed()) {
             return Err(ddl.outdated());
         }
     }

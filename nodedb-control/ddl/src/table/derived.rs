@@ -10,7 +10,7 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::routine::{Attributes, Routine, Words};
+use nodedb_expr::routine::{Attributes, Routine};
 use nodedb_expr::text_search::configuration::UserConfiguration;
 use nodedb_expr::user_type::UserType;
 use nodedb_query::{Derived, RowRule};
@@ -18,6 +18,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::dependency::{Address, edges_to};
+use nodedb_transaction::catalog::object::KeyedRoutine;
 use nodedb_transaction::catalog::routines::callers_of_routine;
 use nodedb_transaction::write::exclusion;
 use nodedb_types::datatype::table::regconfig::REGCONFIG;
@@ -141,19 +142,16 @@ fn may_differ(old: &Routine, new: &Routine) -> bool {
 /// Returns the immutable routines whose bodies may call `routine`, also through others.
 pub(crate) fn immutable_callers(catalog: &Snapshot, routine: &Routine) -> Vec<Arc<Routine>> {
     let (mut names, mut all) = (vec![(routine.id, routine.name.clone())], Vec::new());
-    let mut others = Vec::from_iter(catalog.all_routines().filter(|own| own.id != routine.id));
+    let mut others = Vec::from_iter(
+        catalog
+            .keyed_routines()
+            .filter(|own| own.routine.id != routine.id),
+    );
     while let Some((id, name)) = names.pop() {
-        let lowered = name.to_lowercase();
-        let may_call = |own: &mut &Arc<Routine>| {
-            let mut words = Words::default();
-            let mut texts = own.bound_texts().chain([&*own.source]);
-            if texts.any(|text| text.to_lowercase().contains(&lowered)) {
-                words.add_routine(own);
-            }
-            // An aggregate has only the ids of its functions.
-            words.has(&lowered) || own.requires.routines.contains(&id)
+        let may_call = |own: &mut &KeyedRoutine| {
+            own.body.has(&name) || own.routine.requires.routines.contains(&id)
         };
-        for caller in others.extract_if(.., may_call) {
+        for caller in others.extract_if(.., may_call).map(|own| &own.routine) {
             names.push((caller.id, caller.name.clone()));
             all.extend(caller.is_immutable().then(|| caller.clone()));
         }

@@ -33,7 +33,7 @@ pub use internal::Internal;
 pub use internal::internal_routines;
 pub use library::library;
 pub use nodedb_sql::statement::routine::{Mode, Parallel, RoutineKind};
-pub use words::{Words, written_calls};
+pub use words::Words;
 
 /// A function or a procedure.
 #[derive(Clone, PartialEq, Debug)]

@@ -17,23 +17,6 @@ fn split(text: &str) -> impl Iterator<Item = String> {
     words.filter(|word| !word.is_empty()).map(str::to_lowercase)
 }
 
-/// Finds where a SQL text may call a function `name`. Returns the last word of the schema that each call names, in lower case.
-pub fn written_calls(text: &str, name: &str) -> Vec<Option<String>> {
-    let plain = |text: &str| text.to_lowercase().replace('"', "");
-    let (text, name) = (plain(text), plain(name));
-    let is_in_word = |c: char| c.is_alphanumeric() || c == '_';
-    let call_at = |(at, _): (usize, &str)| {
-        let (before, after) = (&text[..at], text[at + name.len()..].trim_start());
-        // A comment may stand before the parenthesis.
-        let is_call = !before.ends_with(is_in_word)
-            && ["(", "/*", "--"].iter().any(|own| after.starts_with(own));
-        let schema = before.trim_end_matches(' ').strip_suffix('.');
-        let schema = schema.and_then(|own| own.rsplit(|c| !is_in_word(c)).next());
-        is_call.then(|| schema.map(str::to_owned))
-    };
-    text.match_indices(&name).filter_map(call_at).collect()
-}
-
 impl Words {
     pub fn add(&mut self, text: &str) {
         self.0.extend(budget::ticking(split(text)));

@@ -91,10 +91,6 @@ impl DefinitionBinder for Definitions {
         CallSite::Policy(table, condition).with_every_schema(context)
     }
 
-    fn called_routines(&self, view: &View, context: &BindContext<'_>) -> Vec<CollectionId> {
-        CallSite::View(view).routines(context)
-    }
-
     fn columns_of_view(
         &self,
         view: &View,

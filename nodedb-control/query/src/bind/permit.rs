@@ -388,6 +388,7 @@ impl Binder<'_> {
         let mut unrestricted = who.unrestricted_tables.iter();
         if self.source.view.is_some()
             || self.source.path.is_of_definitions() && self.definition.is_resolving()
+            || self.statement.routines.is_unchecked_body()
             || who.is_superuser
             || unrestricted.any(|t| t.schema() == schema)
         {

@@ -36,6 +36,7 @@ pub fn view_of(
         let columns = columns_of(&mut binder, query, names)?;
         stored_query(query)?;
         let view = Arc::new(View {
+            uses: Default::default(),
             id: CollectionId(0),
             name: name.clone(),
             query: binder.definition.take_edits().text(query),

@@ -4,7 +4,9 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
+use nodedb_expr::collation;
 use nodedb_expr::extension::PLPGSQL;
+use nodedb_expr::name::qualified;
 use nodedb_expr::oid::{
     collection_oid, default_oid, policy_oid, rule_oid, sequence_oid, table_oid,
 };
@@ -13,6 +15,7 @@ use nodedb_sql::parse;
 use nodedb_sql::print::Print;
 use nodedb_types::datatype::oid::of_type;
 use nodedb_types::datatype::table::regconfig::Dictionary;
+use nodedb_types::properties::Uses;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, Column, DataType, RelationName};
 
@@ -60,9 +63,15 @@ fn a_type(oid: u32) -> Object {
     Object("pg_type", oid.into(), 0)
 }
 
+fn a_collation(stored: &str) -> Object {
+    Object("pg_collation", collation::oid(stored), 0)
+}
+
 struct Graph<'a> {
     snapshot: &'a Snapshot,
     relations: HashMap<RelationName, i64>,
+    /// The routines, types and collations, by the ids under which definitions record them.
+    used: HashMap<CollectionId, Object>,
     edges: Vec<Edge>,
 }
 
@@ -70,9 +79,23 @@ pub(super) fn edges(snapshot: &Snapshot) -> Vec<Edge> {
     let relations = super::privilege::relations(&snapshot.catalog)
         .into_iter()
         .map(|(oid, own)| (own.name, oid));
+    let catalog = &snapshot.catalog;
+    let routines = catalog
+        .routines()
+        .into_iter()
+        .map(|own| (own.id, Object("pg_proc", routine_oid(&own), 0)));
+    let types = catalog
+        .user_types()
+        .into_iter()
+        .map(|own| (own.id, a_type(own.oid())));
+    let collations = catalog
+        .collations()
+        .into_iter()
+        .map(|own| (own.id, a_collation(&qualified(&own.name))));
     let mut graph = Graph {
         snapshot,
         relations: relations.collect(),
+        used: routines.chain(types).chain(collations).collect(),
         edges: Vec::new(),
     };
     graph.tables();
@@ -121,7 +144,16 @@ impl Graph<'_> {
         }
     }
 
+    fn on_collation(&mut self, object: Object, stored: &str) {
+        if !collation::is_built_in(stored) {
+            self.add(object, a_collation(stored), NORMAL);
+        }
+    }
+
     fn on_column_type(&mut self, object: Object, column: &Column) {
+        if let Some(stored) = &column.collation {
+            self.on_collation(object, stored);
+        }
         match column.domain {
             Some(domain) => self.add(
                 object,
@@ -132,8 +164,8 @@ impl Graph<'_> {
         }
     }
 
-    /// On what a definition names. A call counts for every overload.
-    fn on_tree(&mut self, object: Object, tree: &impl Print) {
+    /// On what an expression names. `uses` tells which overloads its table or domain calls.
+    fn on_tree(&mut self, object: Object, tree: &impl Print, uses: &Uses) {
         let catalog = &self.snapshot.catalog;
         for mention in self.snapshot.mentions(tree) {
             match mention.kind {
@@ -145,6 +177,7 @@ impl Graph<'_> {
                 Kind::Routine => catalog
                     .routines_named(&mention.name)
                     .iter()
+                    .filter(|own| uses.may_use(own.id))
                     .for_each(|own| {
                         self.add(object, Object("pg_proc", routine_oid(own), 0), NORMAL)
                     }),
@@ -152,9 +185,12 @@ impl Graph<'_> {
         }
     }
 
-    fn on_expression(&mut self, object: Object, text: &str) {
+    fn on_expression(&mut self, object: Object, text: &str, uses: &Uses) {
         if let Ok(tree) = parse::expression(text) {
-            self.on_tree(object, &tree);
+            self.on_tree(object, &tree, uses);
+        }
+        for (schema, name) in nodedb_sql::statement::collation::names_in(text) {
+            self.on_collation(object, &collation::stored_name(schema.as_deref(), &name));
         }
         self.on_literals(object, text);
     }
@@ -191,7 +227,7 @@ impl Graph<'_> {
                         column(&table, at),
                         if of.is_generated { INTERNAL } else { AUTOMATIC },
                     );
-                    self.on_expression(default, text);
+                    self.on_expression(default, text, &table.properties.uses);
                     let read = of.is_generated.then(|| columns_in(&table, text));
                     for at in read.into_iter().flatten() {
                         self.add(default, column(&table, at), NORMAL);
@@ -206,7 +242,7 @@ impl Graph<'_> {
                         .reads
                         .iter()
                         .for_each(|(name, _)| self.on_relation(object, name));
-                    self.on_expression(object, &condition.text);
+                    self.on_expression(object, &condition.text, &table.properties.uses);
                     self.on_late_keys(object, &condition.text, names(&condition.reads));
                 }
             }
@@ -216,6 +252,9 @@ impl Graph<'_> {
             self.add(object, relation(table_oid(&table)), AUTOMATIC);
             for at in trigger.columns.iter() {
                 self.add(object, column(&table, *at), NORMAL);
+            }
+            if let Some(text) = &trigger.condition {
+                self.on_expression(object, text, &table.properties.uses);
             }
             // `pg_dump` writes no statement for the copies in between, so the first original is needed too.
             let catalog = &self.snapshot.catalog;
@@ -238,7 +277,9 @@ impl Graph<'_> {
                 .expressions()
                 .chain(listed.index.condition.as_deref())
                 .collect();
-            texts.iter().for_each(|text| self.on_expression(own, text));
+            texts
+                .iter()
+                .for_each(|text| self.on_expression(own, text, &table.properties.uses));
             if let Some(parent) = listed.parent(&self.snapshot.catalog) {
                 let key = |index| Object("pg_constraint", constraint::oid_of_index(index), 0);
                 let keys = listed
@@ -276,10 +317,13 @@ impl Graph<'_> {
             }
             match &constraint.kind {
                 ConstraintKind::Indexed(_) => {}
-                ConstraintKind::Check(_, check) => self.on_expression(own, &check.condition),
+                ConstraintKind::Check(table, check) => {
+                    self.on_expression(own, &check.condition, &table.properties.uses)
+                }
                 ConstraintKind::OfDomain(domain, check) => {
                     self.add(own, a_type(domain.oid()), AUTOMATIC);
-                    self.on_expression(own, &check.condition);
+                    let uses = domain.as_domain().map(|own| own.uses.clone());
+                    self.on_expression(own, &check.condition, &uses.unwrap_or_default());
                 }
                 ConstraintKind::Foreign(_, key, to) => {
                     key.to_columns
@@ -392,7 +436,6 @@ impl Graph<'_> {
     }
 
     fn views(&mut self) {
-        let routines = self.snapshot.catalog.routines();
         for (oid, view) in all_views(self.snapshot) {
             let rule = Object("pg_rewrite", rule_oid(oid), 0);
             self.add(rule, relation(oid), INTERNAL);
@@ -406,16 +449,9 @@ impl Graph<'_> {
             self.on_columns_of_view(rule, &view);
             self.on_indexes(rule, &view);
             self.on_literals(rule, &view.query);
-            if routines
-                .iter()
-                .any(|routine| view.query.contains(&*routine.name))
-            {
-                for called in self
-                    .snapshot
-                    .binder
-                    .called_routines(&view, &self.snapshot.context())
-                {
-                    self.add(rule, Object("pg_proc", collection_oid(called), 0), NORMAL);
+            for id in view.uses.ids() {
+                if let Some(used) = self.used.get(&id).copied() {
+                    self.add(rule, used, NORMAL);
                 }
             }
         }
@@ -473,7 +509,7 @@ impl Graph<'_> {
                     domain
                         .default
                         .iter()
-                        .for_each(|text| self.on_expression(object, text));
+                        .for_each(|text| self.on_expression(object, text, &domain.uses));
                 }
                 Body::Composite(composite) => {
                     self.add(relation(collection_oid(own.id)), object, INTERNAL);
@@ -498,6 +534,11 @@ impl Graph<'_> {
             routine
                 .bound_texts()
                 .for_each(|text| self.on_literals(own, text));
+            for name in &routine.requires.relations {
+                if let Some(used) = self.snapshot.catalog.user_type(name) {
+                    self.add(own, a_type(used.oid()), NORMAL);
+                }
+            }
             self.on_late_keys(own, &routine.source, routine.requires.relations.iter());
             for called in routine
                 .requires

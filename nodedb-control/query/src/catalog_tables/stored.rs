@@ -47,9 +47,6 @@ pub(crate) trait DefinitionBinder: Send + Sync {
         context: &BindContext<'_>,
     ) -> Result<String>;
 
-    /// The routines that a view calls.
-    fn called_routines(&self, view: &View, context: &BindContext<'_>) -> Vec<CollectionId>;
-
     /// The relation and the name of each column that a view refers to.
     fn columns_of_view(
         &self,

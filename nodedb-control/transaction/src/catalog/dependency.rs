@@ -142,6 +142,7 @@ pub struct Edge {
 /// For a part of a table, this finds only references in literals, such as `'name'::regclass`. The binder finds a
 /// column's dependents separately, and passes them to `ddl::cascade`.
 pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
+    nodedb_types::budget::spend(catalog.all_collections().size_hint().0);
     let mut indirect = Vec::new();
     let mut dependents = match required {
         Address::Schema(name) => contents(catalog, name),

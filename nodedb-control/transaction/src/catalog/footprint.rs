@@ -12,6 +12,7 @@ use nodedb_bridge::budget::share::Claimant;
 use nodedb_types::limits::{DEFINITION_BYTES_MIN, DEFINITION_COPIES};
 use nodedb_types::{Collection, CollectionId, DatabaseId, Index, Result, RoleId, Value, budget};
 
+use super::object::Object;
 use super::pending::Change;
 use super::{Snapshot, namespace, sequence, stream, system};
 
@@ -82,7 +83,13 @@ impl Footprints {
                 self.measure(new.clone(), || sequence::sequence_row(new, ANY))
             }
             Change::MakeNamespace(new) => self.measure(new.clone(), || namespace::row(new, ANY)),
-            Change::PutObject(new) => self.measure(new.shared(), || new.row(ANY)),
+            Change::PutObject(new) => {
+                let index = match new {
+                    Object::Routine(own) => own.body.bytes(),
+                    _ => 0,
+                };
+                Ok(index + self.measure(new.shared(), || new.row(ANY))?)
+            }
             Change::ChangeStream(new) | Change::PutFeed { feed: new, .. } => {
                 let options = || Ok(stream::options_row(new)?.unwrap_or_default());
                 self.measure(new.clone(), options)

@@ -42,6 +42,7 @@ static SEED: std::sync::LazyLock<u64> = std::sync::LazyLock::new(|| {
 impl Mentions {
     /// Returns what the text of a stored definition mentions.
     pub fn of(text: &str) -> Arc<Mentions> {
+        budget::scan(text.len());
         if !text.contains('\'') && !text.contains("COLLATE") {
             return Arc::default();
         }

@@ -21,6 +21,7 @@
 
 pub(crate) mod access;
 pub mod audit;
+pub mod body;
 pub(crate) mod comment;
 pub mod consumer;
 pub mod database;
@@ -52,6 +53,7 @@ pub mod topic;
 pub mod trigger;
 mod trust;
 pub mod type_use;
+pub mod uses;
 pub mod webhook;
 
 pub use published::{Catalogs, Published};

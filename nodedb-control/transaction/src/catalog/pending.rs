@@ -83,7 +83,8 @@ pub enum Leftover {
 }
 
 impl Change {
-    fn apply(&self, to: Snapshot) -> Snapshot {
+    /// Returns the catalog `to` with this change.
+    pub fn apply(&self, to: Snapshot) -> Snapshot {
         match self {
             Change::MakeCollection(collection) | Change::ChangeCollection(collection) => {
                 to.with_collection(collection.clone())

@@ -16,6 +16,7 @@ use super::database::pairs;
 const MEMBER: &str = "properties";
 
 pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProperties) {
+    super::uses::put(definition, &own.uses);
     if *own == TableProperties::default() {
         return;
     }
@@ -59,6 +60,7 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
 pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
     let own = &definition[MEMBER];
     Some(TableProperties {
+        uses: super::uses::member(definition)?,
         first_id: own["first_id"].as_u64().map(|id| CollectionId(id as u32)),
         is_unlogged: own["unlogged"] == true,
         replica_identity: match &own["replica_identity"] {

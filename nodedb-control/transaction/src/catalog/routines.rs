@@ -5,7 +5,7 @@ use std::sync::Arc;
 use nodedb_expr::catalog::{SessionInfo, VirtualTable};
 use nodedb_expr::extension::Package;
 use nodedb_expr::function::registry::written_schema;
-use nodedb_expr::routine::{Form, Language, Routine};
+use nodedb_expr::routine::{Form, Routine};
 use nodedb_expr::user_type::UserType;
 use nodedb_query::BindContext;
 use nodedb_query::CallSite;
@@ -20,8 +20,9 @@ use sqlparser::ast::{Expr, ObjectNamePart};
 
 use super::Snapshot;
 use super::dependency::{Address, Part};
-use super::object::{Kind, Object};
+use super::object::{KeyedRoutine, Kind, Object};
 use super::snapshot::{SessionCatalog, SessionTables};
+use super::uses::{Callees, Holder};
 
 impl Snapshot {
     /// Iterates over all functions and procedures (overloads) with this name.
@@ -53,7 +54,16 @@ impl Snapshot {
     }
 
     pub fn all_routines(&self) -> impl Iterator<Item = &Arc<Routine>> {
-        self.all_objects().filter_map(Object::as_routine)
+        self.keyed_routines().map(|own| &own.routine)
+    }
+
+    /// Iterates over all routines, each with the index of the names in its body.
+    pub fn keyed_routines(&self) -> impl Iterator<Item = &KeyedRoutine> {
+        self.objects_of(Kind::Routine)
+            .filter_map(|object| match object {
+                Object::Routine(own) => Some(&**own),
+                _ => None,
+            })
     }
 
     /// Returns the routines that a call of this name could refer to, in search path order.
@@ -237,8 +247,6 @@ impl Snapshot {
 struct Search<'a> {
     catalog: &'a Snapshot,
     id: CollectionId,
-    /// A text that has none of these words cannot call it, and is not bound.
-    words: Vec<String>,
     context: BindContext<'a>,
     /// The catalog without the routine. If it is given, the definitions that the routine has made invalid count too.
     before: Option<BindContext<'a>>,
@@ -280,42 +288,56 @@ fn search(
     let search = Search {
         catalog,
         id,
-        words: inlining_names(catalog, names),
         context: context(catalog),
         before: before.map(context),
     };
-    let views = catalog
+    // Only the definitions that have recorded one of these names are bound, to tell the part and the overload.
+    let callees = Callees::named(catalog, id, names);
+    let may_call = |holder: Holder<'_>| callees.may_be_called_by(holder);
+    let mut all = Vec::new();
+    for view in catalog
         .stored_queries()
-        .filter(|view| search.finds(CallSite::View(view)));
-    let mut all: Vec<Address> = views.map(|view| catalog.address_of_query(view)).collect();
-    let routines = catalog
-        .all_routines()
-        .filter(|other| other.id != id && search.is_called_by(other));
-    all.extend(routines.map(|other| Address::Object(Kind::Routine, other.key())));
-    all.extend(
-        catalog
-            .all_collections()
-            .flat_map(|table| search.parts_of(table)),
-    );
-    all.extend(
-        catalog
-            .all_types()
-            .flat_map(|own| search.parts_of_domain(own)),
-    );
-    for view in catalog.all_views() {
+        .filter(|view| may_call(Holder::View(view)))
+    {
         let mut defaults = view.defaults.values();
-        if defaults.any(|text| search.finds(CallSite::Default(text))) {
+        if search.finds(CallSite::View(view))
+            || defaults.any(|text| search.finds(CallSite::Default(text)))
+        {
             all.push(catalog.address_of_query(view));
         }
     }
-    let views = catalog.all_views().filter(|view| !view.triggers.is_empty());
+    for other in catalog
+        .keyed_routines()
+        .filter(|other| other.routine.id != id)
+    {
+        if other.routine.requires.routines.contains(&id)
+            || may_call(Holder::Routine(other)) && search.is_called_by(&other.routine)
+        {
+            all.push(Address::Object(Kind::Routine, other.routine.key()));
+        }
+    }
     for table in catalog
         .all_collections()
-        .cloned()
-        .chain(views.map(|view| Arc::new(view.as_table())))
+        .filter(|table| may_call(Holder::Table(table)))
     {
+        all.extend(search.parts_of(table));
+    }
+    for own in catalog
+        .all_types()
+        .filter(|own| may_call(Holder::Type(own)))
+    {
+        all.extend(search.parts_of_domain(own));
+    }
+    let views = catalog.all_views().filter(|view| !view.triggers.is_empty());
+    let views = views.map(|view| (Arc::new(view.as_table()), may_call(Holder::View(view))));
+    let tables = catalog
+        .all_collections()
+        .filter(|table| !table.triggers.is_empty());
+    let tables = tables.map(|table| (table.clone(), may_call(Holder::Table(table))));
+    for (table, is_candidate) in tables.chain(views) {
         let calls_it = |trigger: &&Arc<nodedb_types::trigger::Trigger>| {
-            let in_condition = |text: &String| search.finds(CallSite::When(&table, text));
+            let in_condition =
+                |text: &String| is_candidate && search.finds(CallSite::When(&table, text));
             trigger.routine == id || trigger.condition.as_ref().is_some_and(in_condition)
         };
         let triggers = table.triggers.iter().filter(calls_it);
@@ -326,40 +348,18 @@ fn search(
     all
 }
 
-/// The names of functions, and those of the functions into which they may be inlined.
-fn inlining_names(catalog: &Snapshot, names: &[&str]) -> Vec<String> {
-    let word = |name: &str| name.to_lowercase().replace('"', "\"\"");
-    let (mut words, mut at) = (names.iter().map(|name| word(name)).collect::<Vec<_>>(), 0);
-    while let Some(callee) = words.get(at).cloned() {
-        at += 1;
-        for other in catalog
-            .all_routines()
-            .filter(|other| other.language == Language::Sql)
-        {
-            if other.source.to_lowercase().contains(&callee) && !words.contains(&word(&other.name))
-            {
-                words.push(word(&other.name));
-            }
-        }
-    }
-    words
-}
-
 impl Search<'_> {
     fn finds(&self, caller: CallSite<'_>) -> bool {
-        let text = caller.text().to_lowercase();
         let is_broken =
             |before: &BindContext<'_>| !caller.is_valid(&self.context) && caller.is_valid(before);
-        self.words.iter().any(|word| text.contains(word))
-            && (caller.routines(&self.context).contains(&self.id)
-                || self.before.as_ref().is_some_and(is_broken))
+        caller.routines(&self.context).contains(&self.id)
+            || self.before.as_ref().is_some_and(is_broken)
     }
 
-    /// Whether a routine has called it since it was created, or would from now on.
+    /// Whether the defaults or the unquoted body of a routine would call it now.
     fn is_called_by(&self, routine: &Arc<Routine>) -> bool {
         let mut defaults = routine.parameters.iter().flat_map(|own| &own.default);
-        routine.requires.routines.contains(&self.id)
-            || routine.form != Form::Quoted && self.finds(CallSite::Body(routine))
+        routine.form != Form::Quoted && self.finds(CallSite::Body(routine))
             || defaults.any(|text| self.finds(CallSite::Default(text)))
     }
 

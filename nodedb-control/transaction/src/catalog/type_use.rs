@@ -285,18 +285,41 @@ pub fn of_routine(catalog: &Snapshot, routine: &Routine) -> Vec<Use> {
         .collect()
 }
 
+/// Whether the SQL of a table may name the type `id`. The filters of its change streams are not in its record.
+pub fn may_name(catalog: &Snapshot, table: &Collection, id: CollectionId) -> bool {
+    table.properties.uses.may_use(id) || has_filter(catalog, table)
+}
+
+/// Whether a change stream of a table has a filter.
+pub fn has_filter(catalog: &Snapshot, table: &Collection) -> bool {
+    (catalog.streams_of(table.id)).any(|stream| stream.options.filter.is_some())
+}
+
 /// Returns the catalog objects, and parts of objects, that depend on the named type.
 pub fn dependents(catalog: &Snapshot, name: &RelationName) -> Vec<Address> {
     let Some(required) = catalog.user_type(name) else {
         return Vec::new();
     };
-    let types = catalog.all_types().flat_map(|own| of_type(catalog, own));
-    let tables = catalog
-        .all_collections()
-        .flat_map(|table| of_table(catalog, table));
-    let views = catalog
-        .stored_queries()
-        .flat_map(|view| of_view(catalog, view));
+    let id = required.id;
+    let is_it = |of: Declared| of.object() == Some(id);
+    let types = catalog.all_types().filter(|own| {
+        own.as_domain()
+            .is_none_or(|domain| is_it(domain.base) || domain.uses.may_use(id))
+    });
+    let types = types.flat_map(|own| of_type(catalog, own));
+    let tables = catalog.all_collections().filter(|table| {
+        table
+            .columns
+            .iter()
+            .any(|own| is_it(own.declared()) || is_it(own.data_type.into()))
+            || table.properties.of_type == Some(id)
+            || may_name(catalog, table, id)
+    });
+    let tables = tables.flat_map(|table| of_table(catalog, table));
+    let views = catalog.stored_queries().filter(|view| {
+        view.columns.iter().any(|(_, of)| is_it((*of).into())) || view.uses.may_use(id)
+    });
+    let views = views.flat_map(|view| of_view(catalog, view));
     let uses = types
         .chain(tables)
         .chain(views)

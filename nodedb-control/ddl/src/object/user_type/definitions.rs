@@ -4,21 +4,21 @@
 use std::sync::Arc;
 
 use nodedb_bridge::port::TableEvent;
-use nodedb_expr::routine::{Declared, Form, Routine, written_calls};
+use nodedb_expr::routine::{Declared, Form, Routine};
 use nodedb_expr::user_type::{Body, Domain, UserType};
 use nodedb_query::{BindContext, Place, rebound, with_renamed_routine};
 use nodedb_sql::parse;
 use nodedb_sql::print::{Edits, Print};
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::body::BodyNames;
 use nodedb_transaction::catalog::dependency::{Address, Part};
 use nodedb_transaction::catalog::object::{Kind, Object};
-use nodedb_transaction::catalog::type_use::{needed_by, stored_name, with_type_names};
-use nodedb_types::access::Authority;
-use nodedb_types::name::PUBLIC;
+use nodedb_transaction::catalog::type_use::{self, needed_by, stored_name, with_type_names};
+use nodedb_transaction::catalog::uses::{Callees, Carriers, Holder};
 use nodedb_types::schema::{Stream, View};
 use nodedb_types::trigger::{Trigger, Triggers};
 use nodedb_types::value::Element;
-use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result, SqlState};
+use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::Expr;
 
 use crate::change::DdlContext;
@@ -31,8 +31,13 @@ type Reword<'a> = &'a dyn Fn(Place<'_>, &str) -> Result<String>;
 
 /// A change of all stored definitions. Only their texts change, unless the other methods are implemented.
 pub(crate) trait Edit {
-    /// Returns the new text of an expression or a query.
-    fn text(&self, place: Place<'_>, text: &str) -> Result<String>;
+    /// Whether a definition can be affected. The others are not read.
+    fn concerns(&self, _: Holder<'_>) -> bool {
+        true
+    }
+
+    /// Returns the new text of an expression or a query in a definition of `owner`.
+    fn text(&self, owner: RoleId, place: Place<'_>, text: &str) -> Result<String>;
 
     fn table(&self, _: &mut Collection) {}
 
@@ -46,9 +51,22 @@ pub(crate) trait Edit {
     }
 }
 
-impl<F: Fn(Place<'_>, &str) -> Result<String>> Edit for F {
-    fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
-        self(place, text)
+/// Gives the new text of a definition of a role.
+type RewordOwned<'a> = &'a dyn Fn(RoleId, Place<'_>, &str) -> Result<String>;
+
+/// A change of the texts of the definitions that depend on one object.
+struct OfDependents<'a> {
+    concerns: &'a dyn Fn(Holder<'_>) -> bool,
+    reword: RewordOwned<'a>,
+}
+
+impl Edit for OfDependents<'_> {
+    fn concerns(&self, holder: Holder<'_>) -> bool {
+        (self.concerns)(holder)
+    }
+
+    fn text(&self, owner: RoleId, place: Place<'_>, text: &str) -> Result<String> {
+        (self.reword)(owner, place, text)
     }
 }
 
@@ -105,18 +123,31 @@ pub(super) async fn rename_type(
     to: &RelationName,
     stop: &mut Stop,
 ) -> Result<()> {
-    let reword = |place: Place<'_>, text: &str| {
+    let catalog = ddl.catalog();
+    let Some(renamed) = catalog.user_type(from).or(catalog.user_type(to)) else {
+        return Ok(());
+    };
+    let concerns = |holder: Holder<'_>| match holder {
+        Holder::Table(table) => type_use::may_name(&ddl.catalog(), table, renamed.id),
+        Holder::Routine(own) => own.body.has(from),
+        other => other.uses().is_some_and(|uses| uses.may_use(renamed.id)),
+    };
+    let reword = |_: RoleId, place: Place<'_>, text: &str| {
         let is_query = matches!(place, Place::View(_));
         Ok(with_type_names(text, is_query, |written| {
             (stored_name(written)? == *from).then(|| to.clone())
         }))
     };
-    edit_all(ddl, &reword, stop).await
+    let edit = OfDependents {
+        concerns: &concerns,
+        reword: &reword,
+    };
+    edit_all(ddl, &edit, stop).await
 }
 
 /// Runs `rename`, which gives a locked routine the name `to`, and writes that name into the definitions that call it.
 ///
-/// The definitions of all roles are bound to tell overloads apart. Nothing of them runs, and their errors are not shown (S2).
+/// They are bound as their owners to tell overloads apart. Nothing of them runs, and their errors are not shown (S2).
 /// Fails with 55000 if one that may call the routine does not bind, because another routine could take its call over (S3).
 pub(crate) async fn rename_routine(
     ddl: &DdlContext,
@@ -124,23 +155,23 @@ pub(crate) async fn rename_routine(
     rename: impl Future<Output = Result<()>>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let schema = old.name.schema().to_lowercase();
-    let reword = |place: Place<'_>, text: &str| {
+    let callees = Callees::named(&ddl.catalog(), old.id, &[&*old.name]);
+    let reword = |owner: RoleId, place: Place<'_>, text: &str| {
         let bind =
             |context: &BindContext<'_>| with_renamed_routine(place, text, (old.id, to), context);
-        let calls = written_calls(text, &old.name);
-        if calls.is_empty() {
-            return Ok(text.to_owned());
-        }
-        let may_call =
-            |written: &Option<String>| schema.ends_with(written.as_deref().unwrap_or(PUBLIC));
-        match ddl.bind_as(Authority::of_node(), bind) {
-            Err(_) if calls.iter().any(may_call) => Err(invalid_caller(old, place)),
+        match ddl.bind_as(ddl.catalog().authority(owner), bind) {
+            Err(_) if BodyNames::of_texts([text]).calls(&old.name) => {
+                Err(invalid_caller(old, place))
+            }
             Err(_) => Ok(text.to_owned()),
             renamed => renamed,
         }
     };
-    let reworded = Reworded::locked(ddl, &reword, stop).await?;
+    let edit = OfDependents {
+        concerns: &|holder| callees.may_be_called_by(holder),
+        reword: &reword,
+    };
+    let reworded = Reworded::locked(ddl, &edit, stop).await?;
     rename.await?;
     reworded.store(ddl).await
 }
@@ -166,6 +197,8 @@ fn invalid_caller(routine: &Routine, place: Place<'_>) -> Failure {
 /// Stores a new version of a type whose values now have a different text form. It also rewrites the literals of that type
 /// in stored definitions. Fails with 0A000 if a definition would no longer bind, or if its result types would change.
 ///
+/// Only the definitions that can have a value of the type are bound, each as its owner (S2).
+///
 /// `dropped` is the attribute that a cascade removes. Views that need the attribute are dropped too, and the returned
 /// notices name them.
 pub(super) async fn replace_with_literals(
@@ -178,32 +211,46 @@ pub(super) async fn replace_with_literals(
         new.name.clone(),
         Snapshot::clone(&ddl.catalog()).with_object(Object::Type(Arc::new(new.clone()))),
     );
-    let bind = |place: Place<'_>, text: &str| {
-        ddl.bind_as(Authority::of_node(), |context| {
+    let bind = |owner: RoleId, place: Place<'_>, text: &str| {
+        ddl.bind_as(ddl.catalog().authority(owner), |context| {
             rebound(place, text, &|of| after.linked(of), context)
         })
     };
+    let carriers = Carriers::of(&ddl.catalog(), &new);
+    let concerns = |holder: Holder<'_>| {
+        carriers.reach(holder)
+            || matches!(holder, Holder::Table(own) if type_use::has_filter(&ddl.catalog(), own))
+    };
     let types = || -> Result<Vec<_>> {
         let all = std::cell::RefCell::new(Vec::new());
-        Reworded::of(&ddl.catalog(), &|place: Place<'_>,
-                                       text: &str|
-         -> Result<String> {
+        let note = |owner: RoleId, place: Place<'_>, text: &str| {
             let view = match &place {
                 Place::View(own) => Some(view::address(ddl, own)),
                 _ => None,
             };
-            let types = bind(place, text).map(|(types, _)| types);
+            let types = bind(owner, place, text).map(|(types, _)| types);
             all.borrow_mut().push((text.to_owned(), view, types));
             Ok(text.to_owned())
-        })?;
+        };
+        Reworded::of(
+            &ddl.catalog(),
+            &OfDependents {
+                concerns: &concerns,
+                reword: &note,
+            },
+        )?;
         Ok(all.into_inner())
     };
-    let reword = |place: Place<'_>, text: &str| match bind(place, text) {
+    let reword = |owner: RoleId, place: Place<'_>, text: &str| match bind(owner, place, text) {
         Ok((_, reworded)) => reworded,
         // It is reported below if this change breaks it.
         Err(_) => Ok(text.to_owned()),
     };
-    let reworded = Reworded::locked(ddl, &reword, stop).await?;
+    let edit = OfDependents {
+        concerns: &concerns,
+        reword: &reword,
+    };
+    let reworded = Reworded::locked(ddl, &edit, stop).await?;
     let catalog = ddl.catalog();
     if let Some(user) = catalog
         .all_routines()
@@ -270,9 +317,12 @@ impl Reworded {
     }
 
     fn of(catalog: &Snapshot, edit: &dyn Edit) -> Result<Reworded> {
-        let reword: Reword<'_> = &|place, text| edit.text(place, text);
         let mut all = Reworded::default();
-        for table in catalog.all_collections() {
+        for table in catalog
+            .all_collections()
+            .filter(|own| edit.concerns(Holder::Table(own)))
+        {
+            let reword: Reword<'_> = &|place, text| edit.text(table.access.owner, place, text);
             let mut new = of_table(table, reword)?;
             edit.table(&mut new);
             all.tables.extend((new != **table).then_some(new));
@@ -302,14 +352,22 @@ impl Reworded {
                 }
             }
         }
-        for view in catalog.stored_queries() {
+        for view in catalog
+            .stored_queries()
+            .filter(|own| edit.concerns(Holder::View(own)))
+        {
+            let reword: Reword<'_> = &|place, text| edit.text(view.access.owner, place, text);
             let mut new = View::clone(view);
             new.query = reword(Place::View(view), &view.query)?;
             new.triggers = of_triggers(&view.as_table(), reword)?;
             edit.view(&mut new);
             all.views.extend((new != **view).then_some(new));
         }
-        for own in catalog.all_types() {
+        for own in catalog
+            .all_types()
+            .filter(|own| edit.concerns(Holder::Type(own)))
+        {
+            let reword: Reword<'_> = &|place, text| edit.text(own.access.owner, place, text);
             let mut new = UserType::clone(own);
             if let Body::Domain(domain) = &mut new.body {
                 edit.domain(domain);
@@ -323,7 +381,11 @@ impl Reworded {
             }
             all.domains.extend((new != **own).then_some(new));
         }
-        for old in catalog.all_routines() {
+        let routines = catalog
+            .keyed_routines()
+            .filter(|own| edit.concerns(Holder::Routine(own)));
+        for old in routines.map(|own| &own.routine) {
+            let reword: Reword<'_> = &|place, text| edit.text(old.access.owner, place, text);
             let mut new = of_routine(catalog, old, reword)?;
             edit.routine(&mut new)?;
             all.routines.extend((new != **old).then_some(new));

@@ -45,6 +45,7 @@ pub(super) fn define(
         not_null: false,
         default: None,
         checks: Vec::new(),
+        uses: Default::default(),
     };
     for (at, clause) in clauses.iter().enumerate() {
         let conflict = clauses[..at]

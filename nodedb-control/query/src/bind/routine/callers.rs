@@ -39,6 +39,11 @@ impl RoutineState {
         self.is_of_row && self.inlining.is_empty()
     }
 
+    /// Whether the binder is in a function that it inlines into a rule of a table which will not be evaluated.
+    pub(in crate::bind) fn is_unchecked_body(&self) -> bool {
+        self.is_unchecked && self.is_of_row && self.is_inlining()
+    }
+
     /// Returns the routines that the definition being resolved calls directly.
     pub(super) fn named(&self) -> impl Iterator<Item = CollectionId> {
         let named = self.called.iter().filter(|(_, is_named)| *is_named);
@@ -88,18 +93,20 @@ impl CallSite<'_> {
     /// Returns the ids of the user-defined routines that this stored definition calls, or none if it does not bind.
     /// Indirect calls are included only for `OfRow`, `OfValue` and `When`, the expressions that are evaluated for each row.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
+        self.bound_routines(context).unwrap_or_default()
+    }
+
+    /// Works like [`CallSite::routines`], but returns `None` if the definition does not bind.
+    pub fn bound_routines(self, context: &BindContext<'_>) -> Option<Vec<CollectionId>> {
         let mut binder = self.binder(context);
-        match (budget::scope(|| self.bind(&mut binder)), self) {
-            (Err(_), _) => Vec::new(),
-            (Ok(()), CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)) => binder
-                .statement
-                .routines
-                .called
-                .iter()
-                .map(|(id, _)| *id)
-                .collect(),
-            (Ok(()), _) => binder.statement.routines.named().collect(),
-        }
+        budget::scope(|| self.bind(&mut binder)).ok()?;
+        let state = &binder.statement.routines;
+        Some(match self {
+            CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..) => {
+                state.called_ids().collect()
+            }
+            _ => state.named().collect(),
+        })
     }
 
     /// Whether this stored definition, such as a view or a default, still binds against the catalog in `context`.

@@ -276,6 +276,7 @@ mod tests {
             access: Access::default(),
             options: Default::default(),
             triggers: Vec::new(),
+            uses: Default::default(),
         }))
     }
 

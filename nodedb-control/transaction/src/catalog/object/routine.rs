@@ -14,6 +14,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
+use crate::catalog::body::BodyNames;
 use crate::catalog::dependency::Address;
 use crate::catalog::{Snapshot, comment, routines};
 
@@ -23,6 +24,7 @@ use crate::catalog::{Snapshot, comment, routines};
 pub struct KeyedRoutine {
     key: RelationName,
     pub routine: Arc<Routine>,
+    pub body: BodyNames,
 }
 
 pub(super) static ENTRY: Entry<KeyedRoutine> = Entry {
@@ -112,8 +114,8 @@ fn dependents(catalog: &Snapshot, key: &RelationName) -> Vec<Address> {
 
 impl Object {
     pub fn routine(routine: Arc<Routine>) -> Object {
-        let key = routine.key();
-        Object::Routine(Arc::new(KeyedRoutine { key, routine }))
+        let (key, body) = (routine.key(), BodyNames::of(&routine));
+        Object::Routine(Arc::new(KeyedRoutine { key, routine, body }))
     }
 
     pub fn as_routine(&self) -> Option<&Arc<Routine>> {

@@ -78,7 +78,7 @@ fn encode<'a>(own: &'a UserType, definition: &mut Map<String, Json>) -> &'a str 
                 .checks
                 .iter()
                 .map(|check| json!([check.name, check.condition, check.is_valid]));
-            let domain = json!({
+            let mut domain = json!({
                 "type": own.base.data_type.spelling(),
                 "over": own.base.domain.map(|id| id.0),
                 "collation": own.collation,
@@ -86,6 +86,9 @@ fn encode<'a>(own: &'a UserType, definition: &mut Map<String, Json>) -> &'a str 
                 "default": own.default,
                 "checks": checks.collect::<Json>(),
             });
+            if let Json::Object(members) = &mut domain {
+                crate::catalog::uses::put(members, &own.uses);
+            }
             put("domain", domain)
         }
     };
@@ -166,5 +169,6 @@ fn domain(own: &Json) -> Option<Domain> {
         not_null: own["not_null"].as_bool()?,
         default: own["default"].as_str().map(str::to_owned),
         checks: each(&own["checks"], check)?,
+        uses: crate::catalog::uses::member(own)?,
     })
 }

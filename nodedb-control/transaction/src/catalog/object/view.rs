@@ -11,7 +11,7 @@ use serde_json::{Map, Value as Json, json};
 
 use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
 use super::{Header, Kind, Object, Stored};
-use crate::catalog::{Snapshot, access, comment, dependency};
+use crate::catalog::{Snapshot, access, comment, dependency, uses};
 
 pub(super) static ENTRY: Entry<View> = Entry {
     rules: Rules {
@@ -71,6 +71,7 @@ pub(super) fn encode<'a>(view: &'a View, definition: &mut Map<String, Json>) -> 
         definition.insert("options".to_owned(), json!(options));
     }
     crate::catalog::trigger::put(definition, &view.triggers);
+    uses::put(definition, &view.uses);
     &view.query
 }
 
@@ -116,6 +117,7 @@ pub(super) fn decode(stored: Stored<'_>) -> Option<Object> {
         access: stored.access,
         triggers: crate::catalog::trigger::member(stored.definition)?,
         options,
+        uses: uses::member(stored.definition)?,
     })))
 }
 
