@@ -83,7 +83,7 @@ impl Definition {
     }
 
     /// The id of its lock. `None` if the catalog does not have it.
-    fn lock_id(&self, catalog: &Snapshot) -> Option<CollectionId> {
+    pub(super) fn lock_id(&self, catalog: &Snapshot) -> Option<CollectionId> {
         Some(match self {
             Definition::Table(id) => locks::relation(catalog.collection_by_id(*id)?.id),
             Definition::Object(kind, name) => {
@@ -130,6 +130,12 @@ pub(super) struct Attempt {
     /// Makes the cores keep the row versions from before the attempt. It also shows that the transaction has not ended.
     undo_point: Cursor,
     files: Option<Arc<RemoteFiles>>,
+}
+
+impl Attempt {
+    pub(super) fn start(&self) -> &Snapshot {
+        &self.start
+    }
 }
 
 /// The newest published catalog. That of a database which is being created does not follow the changes of roles itself.
@@ -182,6 +188,12 @@ pub async fn run<T>(
         // Types are locked last. Until then, the binder can meet a column whose type is gone.
         let has_lost_type =
             matches!(&outcome, Err(f) if f.code() == SqlState::Internal) && ddl.has_lost_type();
+        if (ddl.command.transaction.schema)
+            .check_borrowed(&ddl.context.worker.catalog)
+            .is_err()
+        {
+            ddl.attempt.is_outdated.set(true);
+        }
         let has_opened_files = match &files {
             Some(files) => files.open_wanted(&ddl.context).await?,
             None => false,
@@ -212,11 +224,16 @@ impl DdlContext {
 
     /// Locks a definition until the transaction has ended and its catalog changes are published. If the definition has
     /// changed since this attempt of the statement began, the statement starts over. A definition that does not exist is
-    /// not locked.
+    /// not locked. The lock of a role is only borrowed unless the current role administers it.
     pub(super) async fn lock(&self, definition: Definition) -> Result<()> {
         self.attempt.undo_point.check()?;
         if self.attempt.current.borrow().contains(&definition) {
             return Ok(());
+        }
+        if let Definition::Role(id) = definition
+            && !self.may_hold_role(id)
+        {
+            return Box::pin(self.borrow_role(id)).await;
         }
         let find = || {
             let own = definition.lock_id(&self.command.transaction.catalog());
@@ -287,7 +304,6 @@ fn finish<'a>(
         Box::pin(object::indirect::after_statement(ddl, before, stop)).await?;
         Box::pin(object::user_type::check_cascaded(ddl, before, stop)).await?;
         Box::pin(ddl.lock_changed(stop)).await?;
-
         Box::pin(object::hold_used(ddl, before, stop)).await
     })
 }

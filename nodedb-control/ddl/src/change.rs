@@ -7,7 +7,6 @@
 //! A change runs as a task of its own, so a client that disconnects does not leave half of it. A cancel request or the
 //! end of its session stops it while it waits for a lock or builds an index ([`Stop`]). It holds no lock of the whole node.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -299,6 +298,18 @@ impl DdlContext {
         may(&table).map(|()| table)
     }
 
+    /// Locks the table that a new foreign key references, with its partitions. Fails with 42501 before it waits, unless the
+    /// role has the `REFERENCES` privilege.
+    pub(super) async fn lock_referenced(&self, key: &Reference, stop: &mut Stop) -> Result<()> {
+        let found = self.catalog().collection_by_id(key.to).cloned();
+        let name = found.ok_or_else(|| self.outdated())?.name.clone();
+        let to = self
+            .table(&name, |to| self.may_refer(to, &key.to_columns), stop)
+            .await?;
+        key_value::check_referred(&to)?;
+        super::table::partition::referenced::lock_leaves(self, &to, key, stop).await
+    }
+
     pub(super) async fn unname(&self, names: Vec<RelationName>) -> Result<()> {
         for name in names {
             self.delete(system::NAMES, self.name_key(&name.spelling()))
@@ -340,14 +351,12 @@ pub fn create_collection<'a>(
             ddl.name(vec![index.name.clone()], stop).await?;
         }
         // A referenced table must not be dropped meanwhile, and later deletes there must see the new foreign keys.
-        let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
-        for id in referred.into_iter().filter(|id| *id != collection.id) {
-            let to = ddl.lock_exclusive(id, stop).await?;
-            key_value::check_referred(&to)?;
-            for reference in collection.references.iter().filter(|r| r.to == id) {
-                ddl.may_refer(&to, &reference.to_columns)?;
-                super::table::partition::referenced::lock_leaves(ddl, &to, reference, stop).await?;
-            }
+        for reference in collection
+            .references
+            .iter()
+            .filter(|r| r.to != collection.id)
+        {
+            ddl.lock_referenced(reference, stop).await?;
         }
         super::table::sync::invalidate_references(&mut collection, &ddl.catalog());
         let worker = ddl.worker();

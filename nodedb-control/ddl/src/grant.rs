@@ -100,7 +100,7 @@ impl DdlContext {
     /// Fails with 42501 if a relation exists and belongs to another role. An index belongs to the owner of its table.
     pub(super) fn owns_relation(&self, name: &RelationName) -> Result<()> {
         let catalog = self.catalog();
-        let of = |index: &Arc<nodedb_types::Index>| catalog.collection_by_id(index.collection);
+
         let found = if let Some(table) = catalog.collection(name) {
             Some((&table.access, table.kind_name()))
         } else if let Some(object) = catalog.relation_object(name) {
@@ -108,7 +108,7 @@ impl DdlContext {
         } else if let Some(sequence) = catalog.sequence(name) {
             Some((&sequence.definition.access, "sequence"))
         } else {
-            let table = catalog.index(name).and_then(of);
+            let table = catalog.table_of_index(name);
             table.map(|table| (&table.access, "index"))
         };
         found.map_or(Ok(()), |(access, kind)| self.owns(access, kind, name))

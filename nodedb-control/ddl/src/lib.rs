@@ -2,6 +2,7 @@
 
 pub mod access_token;
 pub mod attempt;
+mod borrow;
 pub mod cascade;
 pub mod change;
 pub mod comment;

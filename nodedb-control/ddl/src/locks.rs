@@ -5,7 +5,8 @@
 //! [`DdlContext::lock`] takes those of definitions.
 
 use std::collections::BTreeSet;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::LazyLock;
 
 use futures::future::LocalBoxFuture;
 use nodedb_transaction::catalog::object::Object;
@@ -17,8 +18,8 @@ use nodedb_types::{
     CollectionId, Failure, NamespaceId, RelationName, Result, RoleId, SequenceId, SqlState,
 };
 
+use super::attempt::Definition;
 use super::change::DdlContext;
-use super::object;
 use super::stop::Stop;
 
 /// The cluster version that introduced the predefined roles, except `pg_run_redis_scripts`.
@@ -52,7 +53,9 @@ pub(super) fn schema(id: NamespaceId) -> CollectionId {
 
 /// Returns the id of the lock that is needed to create a routine with this name. Two names may map to the same lock.
 pub(super) fn routine_name(name: &RelationName) -> CollectionId {
-    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(name);
+    // A secret key keeps a role from choosing a name that has the lock of another role's.
+    static KEY: LazyLock<RandomState> = LazyLock::new(RandomState::new);
+    let hash = KEY.hash_one(name);
     CollectionId(ROUTINE_NAMES | hash as u32 & ID_MASK)
 }
 
@@ -148,17 +151,18 @@ impl DdlContext {
                 if let Some(found) = catalog.relation_object(&name).map(Object::header)
                     && locked.insert(found.id)
                 {
-                    object::lock(self, found.kind, &name, stop).await?;
+                    self.refer_to(Definition::Object(found.kind, name), stop)
+                        .await?;
                 } else if catalog
                     .sequence(&name)
                     .is_some_and(|found| locked.insert(sequence(found.definition.id)))
                 {
-                    super::sequence::lock_named(self, &name, stop).await?;
+                    self.refer_to(Definition::Sequence(name), stop).await?;
                 } else if let Some(table) = catalog
                     .collection(&name)
                     .filter(|table| locked.insert(table.id))
                 {
-                    self.hold(table.id, stop).await?;
+                    self.refer_to(Definition::Table(table.id), stop).await?;
                 }
             }
             if locked.len() == count {
@@ -195,8 +199,17 @@ impl DdlContext {
                 &format!("role \"{}\"", role.name),
             )?;
         }
-        self.share(CollectionId(EXISTING_ROLES | id.0 & ID_MASK), stop)
-            .await?;
+        let (lock, is_entitled) = (
+            CollectionId(EXISTING_ROLES | id.0 & ID_MASK),
+            self.who().has_role(id) || self.may_hold_role(id),
+        );
+        self.keep(
+            lock,
+            is_entitled,
+            move |now| now.role_by_id(id).is_some(),
+            stop,
+        )
+        .await?;
         match self.catalog().role_by_id(id) {
             Some(_) => Ok(()),
             None => Err(Failure::new(

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_expr::name::denied;
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::dependency::contents;
 use nodedb_transaction::catalog::namespace::row;
 use nodedb_transaction::catalog::pending::Change;
@@ -39,7 +40,11 @@ pub(super) async fn share(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Resu
         return Ok(());
     }
     let namespace = ddl.catalog().schema(name).ok_or_else(|| undefined(name))?;
-    ddl.share(lock_id(&namespace), stop).await?;
+    let (own, id) = (name.to_owned(), namespace.id);
+    let is_intact = move |now: &Snapshot| now.schema(&own).is_some_and(|new| new.id == id);
+    let is_entitled = namespace.access.is_owned_by(&ddl.who()) || !is_intact(ddl.attempt.start());
+    ddl.keep(lock_id(&namespace), is_entitled, is_intact, stop)
+        .await?;
     if ddl
         .catalog()
         .schema(name)

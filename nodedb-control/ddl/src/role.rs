@@ -3,9 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::FutureExt;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_sql::statement::database::StoredSetting;
 use nodedb_sql::statement::role::Options;
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::role::row;
 use nodedb_transaction::catalog::system;
@@ -13,6 +15,8 @@ use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::persist::store;
 use nodedb_transaction::random::random;
+use nodedb_transaction::transaction::{Command, StatementContext};
+use nodedb_transaction::write::write_system;
 use nodedb_types::datetime::parse_timestamptz_in;
 use nodedb_types::limits::{ROW_BYTES_MAX, SETTINGS_BYTES_MAX};
 use nodedb_types::role::{OWNER, Right, Role};
@@ -201,13 +205,35 @@ pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
     ddl.lock(Definition::Role(role.id)).await?;
     let values = row(&role)?;
     check_size(ddl, &role, &values)?;
-    let replaced = store::row_replace(system::ROLES, &values)?;
-    // The superuser has no row before something of it is changed.
-    if ddl.write(system::ROLES, vec![replaced]).await? == 0 {
-        let new = store::row_write(system::ROLES, &values)?;
-        ddl.write(system::ROLES, vec![new]).await?;
+    let (id, command) = (role.id, &ddl.command);
+    super::quota::charge_pending(ddl)?;
+    if ddl.may_hold_role(id) {
+        write_row(&ddl.context, command, &values).await?;
+    } else {
+        // A later statement may change the role again, so the commit writes its newest version.
+        let write = move |context: StatementContext, command: Command| {
+            let written = async move {
+                match command.transaction.catalog().role_by_id(id) {
+                    Some(role) => write_row(&context, &command, &row(&role)?).await,
+                    None => Ok(()),
+                }
+            };
+            written.boxed_local()
+        };
+        let postponed = &command.transaction.deferred.borrowed_writes;
+        postponed.add(command.transaction_ref.command, Box::new(write));
     }
     ddl.note(Change::MakeRole(Arc::new(role)));
+    Ok(())
+}
+
+async fn write_row(context: &StatementContext, command: &Command, values: &[Value]) -> Result<()> {
+    let replaced = store::row_replace(system::ROLES, values)?;
+    // The superuser has no row before something of it is changed.
+    if write_system(context, command, system::ROLES, vec![replaced]).await? == 0 {
+        let new = store::row_write(system::ROLES, values)?;
+        write_system(context, command, system::ROLES, vec![new]).await?;
+    }
     Ok(())
 }
 
@@ -232,7 +258,17 @@ pub(super) async fn held(
 pub(super) async fn keep_memberships(ddl: &DdlContext, of: RoleId, stop: &mut Stop) -> Result<()> {
     let above = ddl.catalog().roles_of(of, false);
     for id in &above {
-        ddl.share(locks::role(*id), stop).await?;
+        let id = *id;
+        let memberships =
+            move |catalog: &Snapshot| catalog.role_by_id(id).map(|own| own.member_of.clone());
+        let old = memberships(ddl.attempt.start());
+        ddl.keep(
+            locks::role(id),
+            ddl.may_hold_role(id),
+            move |now| memberships(now) == old,
+            stop,
+        )
+        .await?;
     }
     if ddl.catalog().roles_of(of, false) == above {
         Ok(())

@@ -126,7 +126,7 @@ pub async fn make_owned(
 /// Locks the sequences that a default calls, so that they are not dropped before the commit.
 pub(super) async fn lock_called(ddl: &DdlContext, default: &str, stop: &mut Stop) -> Result<()> {
     for name in serial::called(default, serial::kept).0 {
-        lock_named(ddl, &name, stop).await?;
+        ddl.refer_to(Definition::Sequence(name), stop).await?;
     }
     Ok(())
 }

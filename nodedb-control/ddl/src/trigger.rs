@@ -371,7 +371,7 @@ async fn lock_function(
     {
         return Err(nodedb_expr::name::denied("function", &found.name));
     }
-    let routine = super::object::routine::lock(ddl, &found.key(), stop)
+    let routine = super::object::routine::refer_to(ddl, &found.key(), stop)
         .await?
         .ok_or_else(missing)?;
     if !routine.is_trigger() {

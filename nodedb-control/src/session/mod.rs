@@ -269,6 +269,7 @@ impl Session {
             Some(done) => (done.snapshot, Some(done.bound), done.memory),
             None => (self.catalog(), None, None),
         };
+        self.check_borrowed(&parsed.statement)?;
         end_user::check_statement(self, &parsed)?;
         self.check_tables(&parsed, &snapshot)?;
         let catalog_version = snapshot.version();

@@ -68,6 +68,15 @@ pub enum Status {
     Failed,
 }
 
+fn ends_or_undoes(statement: &Statement) -> bool {
+    matches!(
+        statement,
+        Statement::Transaction(
+            Control::Commit { .. } | Control::Rollback { .. } | Control::RollbackTo(_)
+        )
+    )
+}
+
 impl Session {
     pub fn status(&self) -> Status {
         match &self.block {
@@ -221,21 +230,25 @@ impl Session {
             .note_transaction(begun_us, self.block.has_failed);
     }
 
+    /// Fails with 40001 if the transaction's schema changes have become void, unless the statement ends them.
+    pub(super) fn check_borrowed(&self, statement: &Statement) -> Result<()> {
+        match self.transaction() {
+            Some(open) if !ends_or_undoes(statement) => {
+                open.schema.check_borrowed(&self.worker.catalog)
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Fails with 25P02 if the transaction has failed, unless the statement ends it or rolls back to a savepoint.
     pub(super) fn admit(&self, statement: &Statement) -> Result<()> {
-        let ends = matches!(
-            statement,
-            Statement::Transaction(
-                Control::Commit { .. } | Control::Rollback { .. } | Control::RollbackTo(_)
-            )
-        );
-        if self.block.has_failed && !ends {
+        if self.block.has_failed && !ends_or_undoes(statement) {
             Err(Failure::new(
                 SqlState::InFailedTransaction,
                 "current transaction is aborted, commands ignored until end of transaction block",
             ))
         } else {
-            Ok(())
+            self.check_borrowed(statement)
         }
     }
 

@@ -11,8 +11,9 @@ use nodedb_expr::extension::{PLPGSQL, Package};
 use nodedb_expr::name::qualified;
 use nodedb_expr::routine::{Declared, Language, Routine};
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::body::BodyNames;
 use nodedb_transaction::catalog::mentions::Mentions;
-use nodedb_transaction::catalog::object::{KeyedRoutine, Kind, Object};
+use nodedb_transaction::catalog::object::{KeyedRoutine, Kind};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::uses::Holder;
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result};
@@ -74,6 +75,9 @@ impl Needs {
 
     fn add_routine(&mut self, routine: &Routine) {
         self.ids.extend(&routine.requires.routines);
+        let defaults = routine.parameters.iter();
+        let defaults = BodyNames::of_texts(defaults.filter_map(|own| own.default.as_deref()));
+        self.built_in.extend(defaults.built_in);
         for text in routine.bound_texts() {
             self.collations
                 .extend(Mentions::of(text).collations.iter().cloned());
@@ -207,8 +211,10 @@ pub async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Resul
         used.iter()
             .any(|new| before.routine_by_id(new.routine.id).is_none())
     };
-    let is_known =
-        |new: &Arc<Routine>| uses.own.contains(&new.id) || before.routine(&new.key()).is_some();
+    let is_known = |new: &Arc<Routine>| {
+        let old = before.routine(&new.key());
+        uses.own.contains(&new.id) || old.is_some_and(|old| old.parameters == new.parameters)
+    };
     let is_current = routines.iter().all(|old| is_kept(&old.routine))
         && names
             .iter()

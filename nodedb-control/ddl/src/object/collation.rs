@@ -21,8 +21,8 @@ use sqlparser::ast::{Expr, ObjectName};
 
 use super::user_type::definitions::{Edit, edit_all, edit_body, edited};
 use super::{named, owned};
+use crate::attempt::Definition;
 use crate::change::{DdlContext, Outcome, duplicate, exists};
-use crate::locks;
 use crate::stop::Stop;
 
 const KIND: Kind = Kind::Collation;
@@ -256,7 +256,8 @@ pub(crate) async fn describe(
 
 /// Locks a collation that a new definition uses. The statement starts over if it was dropped or renamed meanwhile.
 pub(super) async fn hold(ddl: &DdlContext, own: &UserCollation, stop: &mut Stop) -> Result<()> {
-    ddl.share(locks::relation(own.id), stop).await?;
+    ddl.rely_on(Definition::Object(KIND, own.name.clone()), stop)
+        .await?;
     let catalog = ddl.catalog();
     let is_kept = catalog
         .collations()

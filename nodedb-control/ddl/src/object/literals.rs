@@ -18,13 +18,13 @@ use nodedb_transaction::catalog::object::Kind;
 use nodedb_transaction::catalog::{Snapshot, serial};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, Failure, RelationName, Result, RoleId};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId};
 use sqlparser::ast::{Expr, Value};
 
 use super::routine;
 use super::user_type::definitions::{Edit, edit_all, edit_body, edited};
+use crate::attempt::Definition;
 use crate::change::DdlContext;
-use crate::locks;
 use crate::stop::Stop;
 
 /// Literals whose objects were renamed, each with its new text.
@@ -180,8 +180,8 @@ pub(super) async fn hold(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -
         let named = now.named_by(&reference.literal);
         if !old.contains(&(&reference.definition, &reference.literal.text)) {
             check_new(reference, named.as_ref())?;
-            if let Some(lock) = named.as_ref().and_then(|named| lock_of(&now, named)) {
-                ddl.share(lock, stop).await?;
+            if let Some(definition) = named.as_ref().and_then(|named| definition_of(&now, named)) {
+                ddl.rely_on(definition, stop).await?;
                 // Stored values may have been computed with a configuration's old dictionaries.
                 let is_changed = matches!(&named, Some(Address::Object(kind @ Kind::Configuration, name))
                     if ddl.has_catalog_changed() && before.object(*kind, name) != ddl.catalog().object(*kind, name));
@@ -225,14 +225,14 @@ fn check_new(reference: &Reference, named: Option<&Address>) -> Result<()> {
     Ok(())
 }
 
-/// The lock that a statement takes before it drops or renames an object.
-fn lock_of(catalog: &Snapshot, object: &Address) -> Option<CollectionId> {
+/// The definition that a statement locks before it drops or renames an object.
+fn definition_of(catalog: &Snapshot, object: &Address) -> Option<Definition> {
     Some(match object {
-        Address::Schema(name) => locks::schema(catalog.schema(name)?.id),
-        Address::Sequence(name) => locks::sequence(catalog.sequence(name)?.definition.id),
-        Address::Object(kind, name) => locks::relation(catalog.object(*kind, name)?.header().id),
+        Address::Schema(name) => Definition::Schema(name.clone()),
+        Address::Sequence(name) => Definition::Sequence(name.clone()),
+        Address::Object(kind, name) => Definition::Object(*kind, name.clone()),
         Address::Table(name) | Address::Part(name, ..) => {
-            locks::relation(catalog.collection(name)?.id)
+            Definition::Table(catalog.collection(name)?.id)
         }
         Address::OfType(..) => return None,
     })

@@ -16,6 +16,7 @@ use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 
 use super::owned;
+use crate::attempt::Definition;
 use crate::change::{DdlContext, Outcome, exists};
 use crate::stop::Stop;
 
@@ -60,7 +61,8 @@ pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -
 
 /// Locks a model until the transaction ends. Fails with 42704 if it does not exist.
 pub(crate) async fn lock(ddl: &DdlContext, name: &str, stop: &mut Stop) -> Result<Model> {
-    super::lock(ddl, Kind::Model, &Model::key(name), stop).await?;
+    ddl.refer_to(Definition::Object(Kind::Model, Model::key(name)), stop)
+        .await?;
     ddl.catalog().model(name).map(|model| Model::clone(model))
 }
 

@@ -625,6 +625,17 @@ pub async fn lock(
     Ok(object.as_ref().and_then(Object::as_routine).cloned())
 }
 
+/// Works like [`lock`] for a definition that only refers to the routine. The lock of another role's routine is borrowed.
+pub async fn refer_to(
+    ddl: &DdlContext,
+    key: &RelationName,
+    stop: &mut Stop,
+) -> Result<Option<Arc<Routine>>> {
+    let definition = crate::attempt::Definition::Object(Kind::Routine, key.clone());
+    ddl.refer_to(definition, stop).await?;
+    Ok(ddl.catalog().routine(key).cloned())
+}
+
 /// Replaces the stored definition of a locked routine.
 pub async fn replace(ddl: &DdlContext, routine: Routine) -> Result<()> {
     super::replace(ddl, Object::routine(Arc::new(routine))).await

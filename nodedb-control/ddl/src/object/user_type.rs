@@ -29,12 +29,11 @@ use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
-use super::recorded;
 use crate::attempt;
 use crate::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::stop::Stop;
 use crate::table::{derived, revalidate, typed};
-use crate::{grant, locks, owner};
+use crate::{grant, owner};
 
 pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) -> Result<Outcome> {
     if let Action::Create(definition) = &statement.action {
@@ -218,7 +217,13 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
     let mut ids = &named | &implied_types(&known, &holders);
     ids.retain(|id| !own.contains(id));
     for id in ids {
-        ddl.share(locks::relation(id), stop).await?;
+        if let Some(old) = before.type_by_id(id) {
+            ddl.rely_on(
+                attempt::Definition::Object(Kind::Type, old.name.clone()),
+                stop,
+            )
+            .await?;
+        }
         let (old, catalog) = (before.type_by_id(id), ddl.catalog());
         let is_same = match (old, catalog.type_by_id(id)) {
             (Some(old), Some(new)) => old.name == new.name && keeps_meaning(&old.body, &new.body),

@@ -3,7 +3,9 @@
 //! New objects already exist on the cores, under ids that no other session knows. The transaction's session sees the
 //! published catalog with these changes. Other sessions see them after the commit.
 
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::budget::account::{Charge, MemoryAccount};
@@ -13,7 +15,7 @@ use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
 use nodedb_types::role::Role;
 use nodedb_types::schema::{Namespace, Stream};
-use nodedb_types::{Collection, CollectionId, CommitTs, Index, IndexId, Result};
+use nodedb_types::{Collection, CollectionId, CommitTs, Failure, Index, IndexId, Result, SqlState};
 
 use super::Catalogs;
 use super::object::Object;
@@ -141,6 +143,34 @@ impl Change {
     }
 }
 
+/// A lock that a transaction needs for its schema changes, but takes only when it commits. Until then others can change what
+/// the lock protects, and the transaction fails if they do.
+#[derive(Clone)]
+pub struct BorrowedLock {
+    pub id: CollectionId,
+    pub is_exclusive: bool,
+    /// Whether a published catalog still has what the transaction relies on.
+    pub is_intact: Rc<dyn Fn(&Snapshot) -> bool>,
+}
+
+/// A [`BorrowedLock`] of a transaction.
+struct Borrowed {
+    /// The first statement that has borrowed it.
+    command: CommandNumber,
+    lock: BorrowedLock,
+    /// Its test has failed once. That is final, because statements may have run without the transaction's schema changes.
+    is_void: Cell<bool>,
+}
+
+impl Borrowed {
+    fn is_intact(&self, published: &Snapshot) -> bool {
+        if !(self.lock.is_intact)(published) {
+            self.is_void.set(true);
+        }
+        !self.is_void.get()
+    }
+}
+
 /// The uncommitted schema changes of one transaction. Each change is stored with the number of the statement that made it.
 #[derive(Default)]
 pub struct Pending {
@@ -150,6 +180,8 @@ pub struct Pending {
     /// The memory of the first changes, one charge for each.
     charges: RefCell<Vec<Charge>>,
     account: OnceCell<Arc<MemoryAccount>>,
+    /// By the id of the lock, and by whether it is exclusive.
+    borrowed: RefCell<BTreeMap<(CollectionId, bool), Borrowed>>,
 }
 
 impl Pending {
@@ -159,6 +191,54 @@ impl Pending {
 
     pub fn note(&self, command: CommandNumber, change: Change) {
         self.changes.borrow_mut().push((command, change));
+    }
+
+    /// Notes a lock that the commit must take. Its test must pass for the catalog `published`.
+    pub fn borrow(&self, command: CommandNumber, lock: BorrowedLock, published: &Snapshot) {
+        let (mut all, key) = (self.borrowed.borrow_mut(), (lock.id, lock.is_exclusive));
+        match all.get_mut(&key) {
+            // The newer test covers more, such as an index that was created in between.
+            Some(known) if known.is_intact(published) => known.lock = lock,
+            Some(_) => {}
+            None => {
+                let new = Borrowed {
+                    command,
+                    lock,
+                    is_void: Cell::new(false),
+                };
+                all.insert(key, new);
+            }
+        }
+    }
+
+    pub fn has_borrowed(&self) -> bool {
+        !self.borrowed.borrow().is_empty()
+    }
+
+    pub fn borrowed(&self) -> Vec<BorrowedLock> {
+        let all = self.borrowed.borrow();
+        all.values().map(|own| own.lock.clone()).collect()
+    }
+
+    /// Fails with 40001 if another transaction has changed something that a borrowed lock stands for.
+    pub fn check_borrowed(&self, published: &Published) -> Result<()> {
+        if !self.has_borrowed() {
+            return Ok(());
+        }
+        let published = published.load();
+        let is_known =
+            matches!(&*self.seen.borrow(), Some((version, ..)) if *version == published.version());
+        if is_known || self.is_intact(&published) {
+            return Ok(());
+        }
+        let message = "could not serialize access due to a concurrent schema change";
+        Err(Failure::new(SqlState::SerializationFailure, message)
+            .with_detail("An object that the transaction's schema changes rely on was changed by a role with more rights to it."))
+    }
+
+    fn is_intact(&self, published: &Snapshot) -> bool {
+        let all = self.borrowed.borrow();
+        all.values().all(|own| own.is_intact(published))
     }
 
     /// Charges a memory account for the pending schema changes that have not been charged yet. `bytes` gives the size of a
@@ -184,7 +264,8 @@ impl Pending {
         own.map(|(_, change)| change.clone()).collect()
     }
 
-    /// Returns the newest committed catalog with this transaction's uncommitted schema changes applied.
+    /// Returns the newest committed catalog with this transaction's uncommitted schema changes applied. They are left out once
+    /// [`Pending::check_borrowed`] fails, because they could restore a revoked privilege or call another role's code (S3).
     pub fn catalog(&self, published: &Published, clock: &Clock) -> Arc<Snapshot> {
         let published = published.load();
         if self.is_empty() {
@@ -194,6 +275,7 @@ impl Pending {
         let mut seen = self.seen.borrow_mut();
         let (applied, before) = match seen.take() {
             Some((of, applied, catalog)) if of == version => (applied, catalog),
+            _ if !self.is_intact(&published) => return published,
             _ => (0, published),
         };
         let catalog = if applied == count {
@@ -312,6 +394,7 @@ impl Pending {
         all.change(published, next);
         self.seen.take();
         self.charges.take();
+        self.borrowed.take();
         let changes = self.changes.take();
         let steps = changes
             .iter()
@@ -322,6 +405,9 @@ impl Pending {
     /// Rolls back the schema changes that the transaction made in statement number `from` and later statements. Returns the
     /// resources that the caller must still release, such as the storage of a table whose creation was undone.
     pub fn undo(&self, from: CommandNumber) -> Vec<Leftover> {
+        self.borrowed
+            .borrow_mut()
+            .retain(|_, own| own.command < from);
         let mut changes = self.changes.borrow_mut();
         let kept = changes.partition_point(|(command, _)| *command < from);
         let undone = changes.split_off(kept);

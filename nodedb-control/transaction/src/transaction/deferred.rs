@@ -89,6 +89,7 @@ pub struct Deferred {
     /// The numbers of written rows, which the commit adds to the planner's statistics.
     pub(super) changes: RefCell<nodedb_expr::statistics::UncommittedChanges>,
     pub replay: super::replay::Replay,
+    pub borrowed_writes: super::locks::borrowed::Writes,
     entries: RefCell<Vec<Entry>>,
     /// At least so many entries at the start of the queue have passed.
     passed: Cell<usize>,
@@ -192,6 +193,7 @@ impl Deferred {
     /// Undoes the effects of the statements numbered `from` and later on the deferred checks. Checks that they queued are
     /// removed. Checks that passed during those statements become pending again.
     pub(super) fn undo(&self, from: CommandNumber) {
+        self.borrowed_writes.undo(from);
         let mut entries = self.entries.borrow_mut();
         let first = entries.partition_point(|entry| entry.command_max < from);
         entries

@@ -523,6 +523,17 @@ impl Transaction {
         })
     }
 
+    /// Completes what statements have left to the commit, as far as that can add rows.
+    async fn settle(self: &Rc<Self>, context: &StatementContext) -> Result<()> {
+        if !self.deferred.messages.is_empty() {
+            Err(Failure::internal("a commit without its messages"))
+        } else if self.schema.has_borrowed() {
+            Box::pin(locks::borrowed::settle(context, self)).await
+        } else {
+            Ok(())
+        }
+    }
+
     /// Commits the transaction: all its writes become durable and visible, or none does. `context` is that of the statement
     /// that commits.
     pub fn commit<'a>(
@@ -531,15 +542,16 @@ impl Transaction {
     ) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.end_cursors();
-            if !self.deferred.messages.is_empty() {
+            if let Err(failure) = self.settle(context).await {
                 self.roll_back().await;
-                return Err(Failure::internal("a commit without its messages"));
+                return Err(failure);
             }
             if let Some(calls) = &context.sequences {
                 let notifications = calls.notifications.take();
                 self.outbox
                     .notify(self.last.get(), notifications, || context.account())?;
             }
+
             if self.shards.borrow().writes == 0 {
                 self.commit_without_rows(context).await;
                 return Ok(());

@@ -6,8 +6,8 @@ use arrow::array::RecordBatch;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind};
 use nodedb_sql::{name, sql};
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::dependency::{self, Address};
-use nodedb_transaction::catalog::{Snapshot, key_value};
 use nodedb_transaction::execute::nested::{RunAs, as_stored};
 use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::arrow_map::value_at;
@@ -250,11 +250,7 @@ pub(in crate::table) async fn enforce(
     }
     let mut changed = Collection::clone(&collection);
     for reference in references {
-        let to = ddl.lock_exclusive(reference.to, stop).await?;
-
-        key_value::check_referred(&to)?;
-        ddl.may_refer(&to, &reference.to_columns)?;
-        super::super::partition::referenced::lock_leaves(ddl, &to, &reference, stop).await?;
+        ddl.lock_referenced(&reference, stop).await?;
         if reference.is_valid {
             refers(ddl, &collection, &reference).await?;
         }

@@ -8,7 +8,7 @@ use std::any::Any;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures::future::{Either, LocalBoxFuture, select};
+use futures::future::{Either, FutureExt, LocalBoxFuture, select};
 use nodedb_bridge::request::Statement;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_types::{CollectionId, DatabaseId, Failure, Result, SessionId, SqlState, TxnId};
@@ -16,7 +16,7 @@ use nodedb_types::{CollectionId, DatabaseId, Failure, Result, SessionId, SqlStat
 use crate::node::Node;
 use crate::node::locks::table::NO_TRANSACTION;
 use crate::transaction::deadlock::unless_deadlocked;
-use crate::transaction::{Command, StatementContext};
+use crate::transaction::{Command, StatementContext, Transaction};
 
 /// A guard for a held table lock. Dropping the guard releases the lock.
 pub struct Held {
@@ -239,4 +239,47 @@ pub fn take<'a>(
         }
         Ok(())
     })
+}
+
+/// Whether a transaction has a lock in this mode or in a stronger one.
+pub(super) fn is_held(
+    context: &StatementContext,
+    transaction: &Transaction,
+    id: CollectionId,
+    is_exclusive: bool,
+) -> bool {
+    let id = in_database(context, id);
+    transaction.has_table_lock(id, true) || transaction.has_table_lock(id, is_exclusive)
+}
+
+/// Takes several locks, each given with whether it is exclusive. It holds none of them while it waits for another. Those
+/// that the transaction has already are left out.
+pub(super) async fn take_together(
+    context: &StatementContext,
+    command: &Command,
+    locks: &[(CollectionId, bool)],
+) -> Result<Vec<Held>> {
+    let (node, who) = (&context.worker.node, command.transaction_ref.txn);
+    let missing = locks
+        .iter()
+        .filter(|&&(id, is_exclusive)| !is_held(context, &command.transaction, id, is_exclusive));
+    let mut locks =
+        Vec::from_iter(missing.map(|&(id, is_exclusive)| (in_database(context, id), is_exclusive)));
+    while let Some(&(id, is_exclusive)) = locks.first() {
+        let entered = enter(node.clone(), id, (who, context.session), is_exclusive);
+        let mut all =
+            vec![unless_deadlocked(context, command, with_lock_timeout(context, entered)).await?];
+        for &(id, is_exclusive) in &locks[1..] {
+            // Dropping the future withdraws the request.
+            match enter(node.clone(), id, (who, context.session), is_exclusive).now_or_never() {
+                Some(held) => all.push(held?),
+                None => break,
+            }
+        }
+        if all.len() == locks.len() {
+            return Ok(all);
+        }
+        locks.swap(0, all.len());
+    }
+    Ok(Vec::new())
 }
