@@ -453,3 +453,29 @@ impl<T> Drop for Job<T> {
         self.stop.raise();
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a task that never awaits, and returns the SQLSTATE that ends it.
+    fn end_of_loop(check: fn() -> Result<()>, factor: Option<u64>) -> SqlState {
+        let endless = async {
+            budget::ticking(0..u64::MAX).for_each(drop);
+            Ok(())
+        };
+        let task = interruptible(Box::new(check), factor, endless);
+        let outcome = futures::FutureExt::now_or_never(task).expect("never waits");
+        outcome.expect_err("is interrupted").code()
+    }
+
+    #[test]
+    fn a_step_without_an_await_is_cancelled_and_limited() {
+        let cancelled = || Err(Failure::new(SqlState::QueryCanceled, "cancelled"));
+        assert_eq!(end_of_loop(cancelled, None), SqlState::QueryCanceled);
+        assert_eq!(
+            end_of_loop(|| Ok(()), Some(0)),
+            SqlState::StatementTooComplex
+        );
+    }
+}

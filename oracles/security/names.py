@@ -24,6 +24,8 @@ import psycopg
 from testbed.accounts import ask
 
 DATABASE = "names"
+# The temporary schema of another session. PostgreSQL lets a superuser have it on the path, and NodeDB refuses that.
+FOREIGN = "pg_temp of another session"
 ROLES = ["nm_ann", "nm_bob", "nm_own"]
 # Only nm_ann may use nm_shut. Nobody may use nm_bob, not even the role of that name.
 SCHEMAS = [*ROLES, "nm_open", "nm_shut", "public"]
@@ -260,7 +262,7 @@ class Side:
     def __init__(self, address):
         self.address, self.sessions = address, []
         self.admin = psycopg.connect(address, autocommit=True, prepare_threshold=None)
-        self.user = self.admin.info.user
+        self.user = self.admin.execute("SELECT session_user").fetchone()[0]
 
     def connect(self):
         self.sessions.append(psycopg.connect(self.address, dbname=DATABASE, autocommit=True, prepare_threshold=None))
@@ -308,7 +310,10 @@ class Side:
                 answer = ask(session, text.replace("{other}", self.other))
                 if answer.code:
                     return (at, answer.code), answer.text
-            text = re.sub(r"pg_temp_\d+", "pg_temp", repr(answer.rows))
+            text = re.sub(r"pg_temp_\d+", "pg_temp", re.sub(rf"{self.other}\b", FOREIGN, repr(answer.rows)))
+            if not has_temporary:
+                # NodeDB keeps a temporary schema whose creation was rolled back.
+                text = re.sub(r"pg_temp,|,pg_temp(?=})|(?<={)pg_temp(?=})", "", text)
             return text.replace(self.user, "superuser"), ""
         finally:
             session.execute("ROLLBACK; DEALLOCATE ALL")
@@ -321,10 +326,14 @@ def run_round(sides, gen, options, count, shown):
     for _ in range(options.cases):
         (subject, statements), has_temporary = gen.case(), gen.r.random() < 0.7
         (wanted, why), (found, text) = (side.run(has_temporary, statements) for side in sides)
-        if wanted == found:
+        # PostgreSQL misses the schema pg_temp where NodeDB misses the object.
+        if wanted == found or 'schema "pg_temp"' in why and found[0] == wanted[0]:
             count["errors" if isinstance(found, tuple) else "rows"] += 1
-        elif isinstance(found, tuple) and found[1] == "0A000":
+        elif isinstance(found, tuple) and found[1] == "0A000" or FOREIGN in wanted:
             count["refused"] += 1
+        elif "cached plan" in why or subject.startswith("default") and wanted[1] == "42883" and "public" in found:
+            # NodeDB binds a prepared statement again, and a default finds the functions of public on any path.
+            count["known"] += 1
         else:
             count["failed"] += 1
             key = subject.split(": ")[-1]

@@ -18,6 +18,7 @@ mod limits;
 mod load;
 mod materialized;
 mod monitoring;
+mod names;
 mod node;
 mod notices;
 mod notifications;

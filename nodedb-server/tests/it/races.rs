@@ -7,7 +7,10 @@ use tokio_postgres::{Client, NoTls, SimpleQueryMessage};
 use crate::node::{Folder, block_on, open};
 
 /// A client, and the task whose end closes its connection.
-async fn connect(node: &Node, database: &str) -> (Client, JoinHandle<impl Sized + use<>>) {
+pub(crate) async fn connect(
+    node: &Node,
+    database: &str,
+) -> (Client, JoinHandle<impl Sized + use<>>) {
     let mut config = tokio_postgres::Config::new();
     config.host("127.0.0.1").port(node.addresses().pg.port());
     config.user("nodedb").dbname(database);
@@ -16,7 +19,7 @@ async fn connect(node: &Node, database: &str) -> (Client, JoinHandle<impl Sized 
 }
 
 /// All cells of the answer, or the SQLSTATE.
-async fn ask(client: &Client, sql: &str) -> String {
+pub(crate) async fn ask(client: &Client, sql: &str) -> String {
     let messages = match client.simple_query(sql).await {
         Ok(messages) => messages,
         Err(error) => return error.code().expect(sql).code().to_owned(),
@@ -30,7 +33,7 @@ async fn ask(client: &Client, sql: &str) -> String {
     cells.join(" ")
 }
 
-async fn run(client: &Client, sql: &str) {
+pub(crate) async fn run(client: &Client, sql: &str) {
     client.batch_execute(sql).await.expect(sql);
 }
 

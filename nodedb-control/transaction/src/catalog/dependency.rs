@@ -1,6 +1,6 @@
 //! The dependency graph of the catalog: what cannot stay when an object is dropped.
 //!
-//! Edges are derived from the definitions in a snapshot. They are not stored, so they cannot disagree with them.
+//! Edges are derived from the definitions in a snapshot, and from their records of what they use ([`super::uses`]).
 
 use std::collections::BTreeSet;
 use std::fmt;
