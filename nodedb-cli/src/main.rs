@@ -238,6 +238,7 @@ struct Demo {
 
 fn main() -> ExitCode {
     allocator::limit_free_memory();
+    nodedb_server::allow_mappings();
     let first = std::env::args().nth(1);
     if let Some(Err(wrong)) = first.as_deref().map(check_is_command) {
         return misused(&wrong);

@@ -31,6 +31,7 @@ pub use node::Node;
 pub use nodedb_bridge::budget::account::unpark_after_peaks;
 pub use nodedb_bridge::budget::{heap_limit, process as process_memory};
 pub use nodedb_bridge::schedule;
+pub use nodedb_data::io::allow_mappings;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_protocol::client_schema;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};

@@ -14,7 +14,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::buf::BufPool;
-use super::{AlignedBuf, Completion, FileId, Io, IoError, IoOp, IoValue, OpenMode, Token};
+use super::{
+    AlignedBuf, Completion, FileId, Io, IoError, IoErrorKind, IoOp, IoValue, Mapping, OpenMode,
+    Token,
+};
 
 /// The handle through which the tasks of one core do file I/O.
 pub struct IoHandle {
@@ -161,6 +164,32 @@ impl IoHandle {
         buffers.into_iter().collect()
     }
 
+    /// Reads a whole file. Returns `None` if it does not exist.
+    pub async fn read_file(&self, path: PathBuf) -> Result<Option<Vec<u8>>, IoError> {
+        const WINDOW_BYTES: usize = 64 << 10;
+        let file = match self.open(path, OpenMode::READ).await {
+            Err(error) if error.kind == IoErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        let mut content = Vec::new();
+        let ended = loop {
+            let buf = self.buffer(WINDOW_BYTES);
+            let (read, buf) = self.read(file, content.len() as u64, buf).await;
+            content.extend_from_slice(&buf[..read.unwrap_or(0)]);
+            self.recycle(buf);
+            if read != Ok(WINDOW_BYTES) {
+                break read;
+            }
+        };
+        self.close(file).await?;
+        ended.map(|_| Some(content))
+    }
+
+    /// Maps the beginning of an open file. See [`Io::map`].
+    pub fn map(&self, file: FileId, bytes: usize) -> Box<dyn Mapping> {
+        self.inner.borrow().io.map(file, bytes)
+    }
+
     /// Writes all of `buf` to the file at `offset`, without a sync. The buffer is handed back even if the write fails.
     pub async fn write(
         &self,
@@ -238,6 +267,14 @@ impl IoHandle {
             .await
             .result
             .map(drop)
+    }
+
+    /// Removes a file, unless it is already gone.
+    pub async fn remove(&self, path: PathBuf) -> Result<(), IoError> {
+        match self.unlink(path).await {
+            Err(error) if error.kind == IoErrorKind::NotFound => Ok(()),
+            result => result,
+        }
     }
 
     pub async fn create_dir(&self, path: impl Into<PathBuf>) -> Result<(), IoError> {

@@ -27,6 +27,7 @@ pub mod buf;
 pub mod drive;
 mod error;
 mod handle;
+mod mapped;
 mod posix;
 pub mod sim;
 pub mod threads;
@@ -35,6 +36,7 @@ pub mod uring;
 pub use buf::AlignedBuf;
 pub use error::{IoError, IoErrorKind, Stage};
 pub use handle::{IoHandle, PendingIo};
+pub use mapped::allow_mappings;
 pub use uring::probe_uring;
 
 /// Identifies an I/O operation in flight. The submitter chooses the token, which must be unique among the operations in
@@ -186,6 +188,13 @@ pub struct Completion {
     pub buf: Option<AlignedBuf>,
 }
 
+/// The beginning of an open file, to which words are written at once and without an operation.
+pub trait Mapping {
+    /// Writes 8 little-endian bytes at `offset`, a multiple of 8. They survive the end of the process, and are durable
+    /// after the next sync of the file. A failure is not reported, and leaves the earlier word.
+    fn store(&self, offset: usize, word: u64);
+}
+
 /// A core's access to files. Owned by one thread and used from it alone.
 pub trait Io {
     /// Starts an I/O operation. The backend may delay it until the next call of [`Io::reap`] or [`Io::wait`].
@@ -201,6 +210,9 @@ pub trait Io {
 
     /// The number of submitted I/O operations whose results `reap` has not returned yet.
     fn in_flight(&self) -> usize;
+
+    /// Maps the first `bytes` bytes of a file that is open for writing and has that length. Use it only at start-up.
+    fn map(&self, file: FileId, bytes: usize) -> Box<dyn Mapping>;
 
     /// True when no operation will ever complete again: the simulated machine has lost power.
     fn halted(&self) -> bool {

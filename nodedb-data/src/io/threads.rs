@@ -15,8 +15,11 @@ use std::time::Duration;
 
 use nodedb_bridge::wake::Wake;
 
+use super::mapped::MappedFile;
 use super::posix::{self, Done};
-use super::{AlignedBuf, Completion, FileId, Io, IoError, IoErrorKind, IoOp, IoValue, Token};
+use super::{
+    AlignedBuf, Completion, FileId, Io, IoError, IoErrorKind, IoOp, IoValue, Mapping, Token,
+};
 
 /// Threads of one core: enough that a read does not wait for a sync.
 const THREADS: usize = 4;
@@ -148,6 +151,10 @@ impl Io for ThreadIo {
                 wake.drain();
             }
         }
+    }
+
+    fn map(&self, file: FileId, bytes: usize) -> Box<dyn Mapping> {
+        Box::new(MappedFile::new(Arc::clone(&self.files[&file]), bytes))
     }
 
     fn in_flight(&self) -> usize {

@@ -30,9 +30,11 @@ use io_uring::types::{Fd, FsyncFlags, SubmitArgs, Timespec};
 use io_uring::{IoUring, Probe, cqueue, opcode, squeue};
 use nodedb_bridge::wake::Wake;
 
+use super::mapped::MappedFile;
 use super::posix::{self, Done};
 use super::{
-    AlignedBuf, Completion, FileId, Io, IoError, IoErrorKind, IoOp, IoValue, OpenMode, Stage, Token,
+    AlignedBuf, Completion, FileId, Io, IoError, IoErrorKind, IoOp, IoValue, Mapping, OpenMode,
+    Stage, Token,
 };
 
 /// Entries of the submission queue; more operations may be in flight, the kernel keeps them.
@@ -442,6 +444,10 @@ impl Io for UringIo {
             Err(error) => panic!("could not wait for io_uring: {error}"),
         }
         self.collect();
+    }
+
+    fn map(&self, file: FileId, bytes: usize) -> Box<dyn Mapping> {
+        Box::new(MappedFile::new(Rc::clone(&self.files[&file]), bytes))
     }
 
     fn in_flight(&self) -> usize {

@@ -253,6 +253,41 @@ impl Disk {
         present
     }
 
+    pub(super) fn store(&mut self, file: Opened, offset: usize, word: u64) {
+        let inode = self.inodes.get_mut(&file.inode);
+        let inode = inode.expect("an open file has an inode");
+        let data = word.to_le_bytes().to_vec();
+        let write = PendingWrite { offset, data };
+        write.apply(&mut inode.now);
+        inode.pending.push(write);
+    }
+
+    pub(super) fn content(&self, path: &Path) -> Option<Vec<u8>> {
+        match self.names.get(path)? {
+            Node::Dir => None,
+            Node::File(id) => Some(self.inodes[id].now.clone()),
+        }
+    }
+
+    pub(super) fn replace(&mut self, path: &Path, content: Option<&[u8]>) {
+        let node = content.map(|content| {
+            let inode = Inode {
+                now: content.to_vec(),
+                durable: content.to_vec(),
+                ..Inode::default()
+            };
+            self.inodes.insert(self.next_inode, inode);
+            self.next_inode += 1;
+            Node::File(self.next_inode - 1)
+        });
+        let change = NameChange {
+            dir: PathBuf::new(),
+            names: vec![(path.to_owned(), node)],
+        };
+        change.apply(&mut self.names);
+        change.apply(&mut self.durable_names);
+    }
+
     pub(super) fn list_files(&self) -> Vec<(PathBuf, u64)> {
         let files = self.names.iter().filter_map(|(path, node)| match node {
             Node::Dir => None,

@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use super::{Completion, Io, IoOp, Token};
+use super::{Completion, FileId, Io, IoOp, Mapping, Token};
 use crate::executor;
 use disk::{Disk, Opened};
 
@@ -149,6 +149,16 @@ impl SimDisk {
         self.disk.borrow_mut().flip_bit(path.as_ref(), byte, bit)
     }
 
+    /// Returns the present content of a file, or `None` if it does not exist.
+    pub fn content(&self, path: impl AsRef<Path>) -> Option<Vec<u8>> {
+        self.disk.borrow().content(path.as_ref())
+    }
+
+    /// Durably replaces a file by one with this content, or removes it for `None`.
+    pub fn replace(&self, path: impl AsRef<Path>, content: Option<&[u8]>) {
+        self.disk.borrow_mut().replace(path.as_ref(), content);
+    }
+
     /// Files that exist now, with their lengths, in ascending order.
     pub fn files(&self) -> Vec<(PathBuf, u64)> {
         self.disk.borrow().list_files()
@@ -229,6 +239,14 @@ impl Io for SimIo {
     /// sooner or later.
     fn wait(&mut self, _timeout: Option<Duration>) {}
 
+    fn map(&self, file: FileId, _: usize) -> Box<dyn Mapping> {
+        Box::new(SimMapping {
+            disk: Rc::clone(&self.disk),
+            run: self.run,
+            file: self.files[file.0 as usize].expect("the file is open"),
+        })
+    }
+
     fn in_flight(&self) -> usize {
         self.queue.len()
     }
@@ -236,6 +254,22 @@ impl Io for SimIo {
     fn halted(&self) -> bool {
         let disk = self.disk.borrow();
         disk.halted || disk.run != self.run
+    }
+}
+
+/// A mapped file of a [`SimDisk`]. Each word is an unsynced write, and is not counted as an operation.
+struct SimMapping {
+    disk: Rc<RefCell<Disk>>,
+    run: u64,
+    file: Opened,
+}
+
+impl Mapping for SimMapping {
+    fn store(&self, offset: usize, word: u64) {
+        let disk = &mut *self.disk.borrow_mut();
+        if !disk.halted && disk.run == self.run {
+            disk.store(self.file, offset, word);
+        }
     }
 }
 
