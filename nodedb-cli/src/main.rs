@@ -100,6 +100,8 @@ enum Command {
     Dump(dump::Dump),
     /// Dump what can be read of a damaged data directory, and list what is lost
     Salvage(salvage::Salvage),
+    /// Let a data directory that has lost the end of its log start without the newest commits
+    AcceptLoss(salvage::AcceptLoss),
     /// Run a file of SQL with rows in it, as ndb dump writes it
     Load(script::Load),
     /// Write types and typed calls for the tables, in TypeScript, Python or Rust
@@ -333,6 +335,7 @@ fn run_client(mut cli: Cli) -> Result<Exit> {
             Some(Command::Check(wanted)) => backup::check(&wanted),
             Some(Command::Import(import)) => import_file(import).await,
             Some(Command::Salvage(wanted)) => salvage::run(&wanted).await,
+            Some(Command::AcceptLoss(wanted)) => salvage::accept(&wanted),
             Some(Command::Demo(demo)) => run_demo(demo).await,
             Some(_) => unreachable!("it needs no runtime"),
             None => {

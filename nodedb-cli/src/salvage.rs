@@ -1,6 +1,8 @@
 //! `ndb salvage`: dumps what can be read of a damaged data directory, and lists what cannot.
 //!
 //! The readable rows are copied into a new data directory. A node in this process opens that, and each database is dumped.
+//!
+//! `ndb accept-loss` changes the damaged directory itself, so that a server starts on it.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -9,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use nodedb_server::salvage::{Losses, LostRows, copy_readable};
+use nodedb_server::backup::time_of;
+use nodedb_server::salvage::{Losses, LostRows, accept_loss, copy_readable};
 
 use crate::dump::{self, Dump};
 use crate::embedded::Embedded;
@@ -21,6 +24,46 @@ pub struct Salvage {
     data_dir: PathBuf,
     /// A new folder for the dumps and the report
     output: PathBuf,
+}
+
+#[derive(Args)]
+pub struct AcceptLoss {
+    /// The data directory of a server that does not start
+    data_dir: PathBuf,
+    /// Change the data directory. Without this, the command only shows what it would give up
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs `ndb accept-loss`. The exit code is 1 if the server still cannot start.
+pub fn accept(wanted: &AcceptLoss) -> Result<Exit> {
+    let loss = accept_loss(&wanted.data_dir, wanted.yes)?;
+    let mut out = std::io::stdout().lock();
+    if loss.problems.is_empty() {
+        writeln!(out, "nothing is missing that a start needs")?;
+        return Ok(Exit::Good);
+    }
+    for problem in &loss.problems {
+        writeln!(out, "{problem}")?;
+    }
+    match loss.until {
+        Some(last) => writeln!(
+            out,
+            "lost: all commits after commit {last} at {}",
+            time_of(last)
+        )?,
+        None => writeln!(out, "no commit is known to be lost")?,
+    }
+    if wanted.yes {
+        writeln!(out, "the loss is accepted, and the server can start")?;
+        Ok(Exit::Good)
+    } else {
+        writeln!(
+            out,
+            "nothing was changed; copy the directory, and then repeat the command with --yes"
+        )?;
+        Ok(Exit::CommandFailed)
+    }
 }
 
 /// The exit code is 1 if something is lost.

@@ -69,6 +69,7 @@ pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
             saved = Instant::now();
             truncate_log(&shared, &members, log_bytes_max).await;
             tokio::spawn(snapshot::discard_if_stale(shared.clone()));
+            tokio::spawn(snapshot::verify_if_damaged(shared.clone()));
         }
         if shared.leading().is_some() && shared.changing.try_lock().is_ok() {
             // A change waits for a majority, which must not stop this loop.

@@ -2,7 +2,8 @@
 //!
 //! Nothing in a log says that a later segment follows, and a shard without a file looks like one
 //! without a checkpoint. So the folder `inventory` has an empty file, an **entry**, for each of them:
-//! `inventory/wal.NAME` stands for `wal/NAME`.
+//! `inventory/wal.NAME` stands for `wal/NAME`. In a cluster, `raft/identity` has one too.
+//! So have the files in `set-aside`, which only a salvage needs and an operator may delete.
 //!
 //! 1. An entry is made when its file is durable, and before a commit depends on that file.
 //! 2. It is removed durably before its file is.
@@ -13,15 +14,10 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-use nodedb_types::{Failure, Result, SqlState};
-
 use crate::io::{Create, IoError, IoErrorKind, IoHandle, OpenMode};
 
 /// The name of the inventory folder in a data directory. The inventory lists the WAL and shard files that must exist.
 pub const FOLDER: &str = "inventory";
-
-/// Files that an error message names. It counts the others.
-const NAMED_MAX: usize = 16;
 
 /// The inventory's folder, and the entry of a file that lies in a folder of a data directory.
 fn entry_of(file: &Path) -> Option<(PathBuf, PathBuf)> {
@@ -98,14 +94,23 @@ pub async fn forget(io: &IoHandle, files: &[PathBuf]) -> Result<(), IoError> {
     }
 }
 
-/// The files that have an entry.
-async fn list(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoError> {
+/// The files that have an entry, and that a start requires.
+pub(crate) async fn list(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoError> {
+    list_of(io, data_dir, &["wal", "store", "raft"]).await
+}
+
+/// The files of these folders that have an entry.
+pub(crate) async fn list_of(
+    io: &IoHandle,
+    data_dir: &Path,
+    folders: &[&str],
+) -> Result<Vec<PathBuf>, IoError> {
     let names = match io.list_dir(data_dir.join(FOLDER)).await {
         Err(error) if error.kind == IoErrorKind::NotFound => Vec::new(),
         names => names?,
     };
     let entries = names.iter().filter_map(|name| name.split_once('.'));
-    let own = entries.filter(|(folder, _)| matches!(*folder, "wal" | "store"));
+    let own = entries.filter(|(folder, _)| folders.contains(folder));
     Ok(own
         .map(|(folder, name)| data_dir.join(folder).join(name))
         .collect())
@@ -136,23 +141,4 @@ pub async fn missing(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>, IoE
         missing.retain(|file| still.contains(file));
     }
     Ok(missing)
-}
-
-/// Fails with XX001 if the list of missing files is not empty. The error names the files.
-pub fn refuse(missing: &[PathBuf]) -> Result<()> {
-    if missing.is_empty() {
-        return Ok(());
-    }
-    let named = missing.iter().take(NAMED_MAX);
-    let mut names: Vec<String> = named.map(|file| file.display().to_string()).collect();
-    if missing.len() > NAMED_MAX {
-        names.push(format!("and {} more", missing.len() - NAMED_MAX));
-    }
-    let message = format!(
-        "files of the data directory are missing or empty: {}",
-        names.join(", ")
-    );
-    Err(Failure::new(SqlState::DataCorrupted, message)
-        .with_detail("They may hold committed transactions.")
-        .with_hint("Put the files back, or restore a backup."))
 }

@@ -19,4 +19,5 @@ pub mod set;
 pub mod shard;
 mod simd;
 pub mod store;
+pub mod verify;
 pub mod wal;

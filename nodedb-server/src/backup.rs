@@ -256,6 +256,8 @@ fn restore_base(backup: &Backup, base: Base, data_dir: &Path, until: CommitTs) -
         match restored.and_then(|()| data_dir::write_manifest(data_dir, &manifest)) {
             Ok(_) => Ok(until),
             Err(failure) => {
+                // Usually it does not exist yet.
+                let _ = fs::remove_file(data_dir.join(nodedb_data::wal::synced::NAME));
                 for made in ["store", "wal", nodedb_data::inventory::FOLDER] {
                     match fs::remove_dir_all(data_dir.join(made)) {
                         Err(e) if e.kind() != ErrorKind::NotFound => {
@@ -279,9 +281,9 @@ fn manifest_of(backup: &Backup) -> Result<Manifest> {
 /// Verifies the backups at a location, or a stopped data directory, by reading every byte.
 pub fn check(storage: &Storage) -> Result<Findings> {
     if let Location::Local(dir) = &storage.location
-        && dir.join("manifest").exists()
+        && crate::verify::is_data_dir(dir)
     {
-        return check_data_dir(dir);
+        return crate::verify::stopped(dir);
     }
     let mut all = Findings::default();
     for own in storage.with_nodes()? {
@@ -306,25 +308,6 @@ pub fn check(storage: &Storage) -> Result<Findings> {
         }
     }
     Ok(all)
-}
-
-fn check_data_dir(dir: &Path) -> Result<Findings> {
-    let (manifest, _lock) = match data_dir::open_stopped(dir) {
-        // Without it nothing else is found.
-        Err(failure) if failure.code() == SqlState::DataCorrupted => {
-            return Ok(Findings {
-                problems: vec![failure.message().to_owned()],
-                files: 1,
-                bytes: 0,
-            });
-        }
-        opened => opened?,
-    };
-    let database = manifest.database_id()?;
-    manifest.key_seed()?;
-    with_io(IoChoice::Threads, async |io| {
-        check::check_data(io, dir, manifest.shards, database).await
-    })
 }
 
 #[cfg(test)]

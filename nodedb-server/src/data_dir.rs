@@ -2,7 +2,8 @@
 //!
 //! The directory has mode 0700. The process that opens it holds `lock` (flock) and writes its id there. `manifest` holds
 //! the format version, the number of shards, the division of row ids among them, the database id, the seed of the key
-//! hash, and a checksum. It is written once, at creation: to a temporary file, which is synced and renamed.
+//! hash, and a checksum. It is written once, at creation: to a temporary file, which is synced and renamed. An empty file
+//! `synced` is made before it, so a manifest without that file shows a loss, and not an interrupted first start.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{ErrorKind, Read, Seek, Write};
@@ -14,6 +15,8 @@ use std::rc::Rc;
 use nodedb_data::core::run::{self, IoChoice};
 use nodedb_data::io::{IoHandle, drive};
 use nodedb_data::store::ids::IdSpace;
+use nodedb_data::verify::Directory;
+use nodedb_data::wal::synced;
 use nodedb_files::location::refuse_url;
 use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{Failure, Result, SqlState, limits};
@@ -21,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 /// The version of the data directory format that this build reads and writes. It also covers the rows of the catalog. A
 /// directory or a backup of any other version is refused.
-pub const FORMAT: u32 = 9;
+pub const FORMAT: u32 = 10;
 
 /// The entries that a file system or a storage system puts into a new volume. A directory with only these counts as empty.
 pub(crate) const VOLUME_ENTRIES: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
@@ -55,6 +58,16 @@ impl Manifest {
 
     pub fn database_id(&self) -> Result<u64> {
         hexadecimal(&self.database)
+    }
+
+    /// Describes the data directory at `path`, which has this manifest, for its verification.
+    pub(crate) fn directory(&self, path: &Path, is_replica: bool) -> Result<Directory> {
+        Ok(Directory {
+            path: path.to_owned(),
+            database: self.database_id()?,
+            shards: self.shards,
+            is_replica,
+        })
     }
 
     pub fn key_seed(&self) -> Result<u64> {
@@ -132,6 +145,7 @@ impl DataDir {
                     seed: format!("{:016x}", random[1]),
                     restored: false,
                 };
+                create_synced(path)?;
                 let text = write_manifest(path, &manifest)?;
                 (manifest, text)
             }
@@ -161,6 +175,7 @@ impl DataDir {
         shards: Option<u16>,
         lock: File,
     ) -> Result<DataDir> {
+        require_data(path)?;
         if let Some(asked) = shards
             && asked != manifest.shards
         {
@@ -181,6 +196,28 @@ impl DataDir {
             _lock: lock,
         })
     }
+}
+
+/// Durably creates the file `synced` without content. The first start fills it.
+fn create_synced(dir: &Path) -> Result<()> {
+    let (path, mut options) = (dir.join(synced::NAME), OpenOptions::new());
+    options.write(true).create(true).truncate(true).mode(0o600);
+    (options.open(&path)).map_err(|e| io("cannot write", &path, &e))?;
+    sync_parent(&path)
+}
+
+/// Fails with XX001 if a directory with a manifest has lost so much that the verifier would take it for a new one.
+pub(crate) fn require_data(path: &Path) -> Result<()> {
+    if path.join(synced::NAME).exists() || path.join("wal").exists() {
+        return Ok(());
+    }
+    let message = format!(
+        "{} has a manifest, but its log and its file {} are missing",
+        path.display(),
+        synced::NAME
+    );
+    Err(Failure::new(SqlState::DataCorrupted, message)
+        .with_hint("Copy the whole data directory again, or restore a backup."))
 }
 
 /// Locks a directory, and restricts its permissions to the owner.
@@ -290,11 +327,9 @@ fn refuse_foreign(path: &Path) -> Result<()> {
     let entries = fs::read_dir(path).map_err(|e| io("cannot read", path, &e))?;
     for entry in entries {
         let entry = entry.map_err(|e| io("cannot read", path, &e))?;
-        if !own
-            .iter()
-            .chain(&VOLUME_ENTRIES)
-            .any(|name| entry.file_name() == *name)
-        {
+        let is_known = (own.iter().chain(&VOLUME_ENTRIES)).any(|name| entry.file_name() == *name);
+        let is_empty = entry.metadata().is_ok_and(|found| found.len() == 0);
+        if !(is_known || entry.file_name() == synced::NAME && is_empty) {
             return Err(refused("is neither a data directory nor empty")
                 .with_hint("Specify a new directory, or one that ndb has created."));
         }
@@ -481,6 +516,20 @@ mod tests {
         drop(again);
         let other = DataDir::open(&path, Some(8), 64, [5, 6]).unwrap_err();
         assert_eq!(other.code(), SqlState::InvalidParameterValue);
+        fs::remove_dir_all(&path).unwrap();
+    }
+
+    #[test]
+    fn a_manifest_alone_is_no_new_database() {
+        let path = fresh("alone");
+        drop(DataDir::open(&path, None, 1, [1, 2]).unwrap());
+        fs::remove_file(path.join(synced::NAME)).unwrap();
+        let failure = DataDir::open(&path, None, 1, [1, 2]).unwrap_err();
+        assert_eq!(failure.code(), SqlState::DataCorrupted);
+        // A first start that was interrupted before it wrote the manifest.
+        fs::remove_file(path.join("manifest")).unwrap();
+        fs::write(path.join(synced::NAME), "").unwrap();
+        DataDir::open(&path, None, 1, [1, 2]).unwrap();
         fs::remove_dir_all(&path).unwrap();
     }
 

@@ -25,6 +25,7 @@ mod temporary;
 pub mod time;
 mod traces;
 mod unix_socket;
+mod verify;
 
 pub use config::Config;
 pub use node::Node;

@@ -1,12 +1,14 @@
-//! Makes a data directory of the readable rows of a damaged one. `nodedb_data::salvage` does the copying.
+//! Makes a data directory of the readable rows of a damaged one, or lets it start with its loss. `nodedb_data::salvage` does
+//! the work.
 
 use std::path::Path;
 
 use nodedb_cluster::LogTail;
 use nodedb_data::core::run::IoChoice;
-use nodedb_data::salvage::{self, Directory};
+use nodedb_data::salvage;
+use nodedb_data::salvage::accept::Plan;
 pub use nodedb_data::salvage::{Losses, LostRows};
-use nodedb_types::Result;
+use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
 use crate::data_dir::{self, Manifest, with_io};
 
@@ -17,18 +19,17 @@ use crate::data_dir::{self, Manifest, with_io};
 pub fn copy_readable(from: &Path, to: &Path) -> Result<Losses> {
     let (stored, _source_lock) = data_dir::open_stopped(from)?;
     let _lock = data_dir::open_empty(to)?;
-    let from = Directory {
-        path: from,
-        database: stored.database_id()?,
+    let from = stored.directory(from, crate::cluster::is_member(from))?;
+    let manifest = Manifest {
+        database: format!("{:016x}", data_dir::random_word()?),
+        restored: true,
+        ..stored
     };
-    let to = Directory {
-        path: to,
-        database: data_dir::random_word()?,
-    };
+    let to = manifest.directory(to, false)?;
     let raft = from.path.join(nodedb_cluster::FOLDER);
     let (mut tail, mut unknown) = (LogTail::default(), None);
     // A cluster acknowledges a commit before it is in a WAL (R1).
-    if crate::cluster::is_member(from.path) {
+    if from.is_replica {
         unknown = Some(match LogTail::open(&raft) {
             Ok(read) => {
                 tail = read;
@@ -42,14 +43,43 @@ pub fn copy_readable(from: &Path, to: &Path) -> Result<Losses> {
             .map_err(|error| data_dir::io("cannot read", &raft, &error))
     };
     let mut losses = with_io(IoChoice::Threads, async |io| {
-        salvage::salvage(io, from, &replicated, to, stored.space(), stored.shards).await
+        salvage::salvage(io, &from, &replicated, &to, manifest.space()).await
     })?;
     losses.unknown.extend(unknown);
-    let manifest = Manifest {
-        database: format!("{:016x}", to.database),
-        restored: true,
-        ..stored
-    };
-    data_dir::write_manifest(to.path, &manifest)?;
+    data_dir::write_manifest(&to.path, &manifest)?;
     Ok(losses)
+}
+
+/// What a data directory has lost.
+pub struct Loss {
+    /// The problems for which a start is refused. Without any, nothing is changed.
+    pub problems: Vec<String>,
+    /// The last commit that is kept. `None` if no commit is known to be lost.
+    pub until: Option<CommitTs>,
+}
+
+/// Finds out how the stopped data directory `dir` can start without what it has lost. With `applies`, changes it so.
+///
+/// Fails with XX001 if no consistent database would remain, and with 55000 for a node of a cluster.
+pub fn accept_loss(dir: &Path, applies: bool) -> Result<Loss> {
+    let (manifest, _lock) = data_dir::open_stopped(dir)?;
+    if crate::cluster::is_member(dir) {
+        let message = format!("{} belongs to a cluster", dir.display());
+        return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
+            "Remove this node, wipe its data directory and join it again. If it is the only node, use ndb salvage.",
+        ));
+    }
+    let directory = manifest.directory(dir, false)?;
+    with_io(IoChoice::Threads, async |io| {
+        let plan = Plan::make(io, directory).await?;
+        if applies && !plan.problems().is_empty() {
+            // Backups may have the lost records, whose LSNs will be used again.
+            crate::backup::forget(dir)?;
+            plan.apply(io).await?;
+        }
+        Ok(Loss {
+            problems: plan.problems().to_vec(),
+            until: plan.until,
+        })
+    })
 }

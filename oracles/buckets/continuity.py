@@ -56,7 +56,7 @@ def rolled_back_volume(trial):
     trial.environment["NODEDB_TEST_THRESHOLDS"] = ""
     server, backup = trial.serve(), f"BACKUP TO '{trial.url}'"
     execute(server, CREATE, other)
-    shutil.copytree(server.data_dir, f"{trial.folder}/snapshot", ignore=shutil.ignore_patterns("reserve", "spare-*"))
+    server.copy_data(f"{trial.folder}/snapshot")
     execute(server, UPDATE, backup)
     server = trial.serve(name="snapshot")
     # After the other backup, the checkpoints remove the log of the first start.

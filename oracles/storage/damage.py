@@ -207,8 +207,10 @@ def salvage_of_a_damaged_version(ndb):
         [path] = [own for own in pathlib.Path(server.data_dir).glob("wal/wal-*") if b"XJKWVYP" in own.read_bytes()]
         content, output = bytearray(path.read_bytes()), pathlib.Path(server.folder, "salvaged")
         # The version follows the magic bytes. See docs/format/wal.md.
-        content[content.rindex(b"NDBW", 0, content.index(b"XJKWVYP")) + 4] ^= 2
-        path.write_bytes(content)
+        frame = content.rindex(b"NDBW", 0, content.index(b"XJKWVYP"))
+        content[frame + 4] ^= 2
+        # A seal behind the frame would show that it is damaged, whatever its version.
+        path.write_bytes(content[: frame + 4096].ljust(len(content), b"\0"))
         status, said = run(ndb, "salvage", server.data_dir, output)
         assert status == 1 and said.count("lost") == 1 and "format version" in said, said
         assert list(dumped_rows((output / "nodedb.sql").read_text())) == [("t", "kept")], said
@@ -270,7 +272,7 @@ def salvage_of_a_member(ndb):
                 db.execute("CHECKPOINT")
                 shutil.rmtree(copy, ignore_errors=True)
                 before = marks_of(data)
-                shutil.copytree(data, copy, ignore=shutil.ignore_patterns("reserve", "spare-*", "raft"))
+                server.copy_data(copy, ["raft"])
                 db.execute("INSERT INTO t SELECT i, repeat('x', 5000) FROM generate_series(1, 30) i")
                 db.execute("DELETE FROM t WHERE id = 1")
                 (copy / "raft").mkdir()

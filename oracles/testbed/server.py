@@ -115,6 +115,15 @@ class Process:
         with open(f"/proc/{self.pid}/status") as status:
             return int(re.search(rf"^{field}:\s*(\d+)", status.read(), re.M)[1])
 
+    def copy_data(self, target, left_out=()):
+        """Copies the data directory as a snapshot of its volume would. The process is paused meanwhile."""
+        self.process.send_signal(signal.SIGSTOP)
+        try:
+            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
+            shutil.copytree(self.data_dir, target, ignore=shutil.ignore_patterns("reserve", "spare-*", *left_out))
+        finally:
+            self.process.send_signal(signal.SIGCONT)
+
     def kill(self):
         """Ends the process at once, so that it flushes nothing."""
         if self.process:

@@ -211,6 +211,55 @@ async fn missing_files_stop_the_start_and_are_named() {
 }
 
 #[tokio::test]
+async fn a_log_that_has_lost_its_end_starts_only_when_the_loss_is_accepted() {
+    let folder = Folder::new("lost-end");
+    let data = folder.path().join("data");
+    let server = start(&data, "2", "").expect("a start");
+    let client = server.connect().await;
+    rows(&client, "CREATE TABLE t (id INT PRIMARY KEY, body TEXT)").await;
+    rows(&client, "CHECKPOINT").await;
+    for (first, body) in [(0, "first"), (100, "second"), (200, "third")] {
+        let fill = format!(
+            "INSERT INTO t SELECT {first} + n, 'the {body} body' FROM generate_series(1, 40) n"
+        );
+        rows(&client, &fill).await;
+    }
+    server.kill();
+    let segment = data.join("wal/wal-00000001-00001-00000000.log");
+    let mut bytes = fs::read(&segment).expect("a segment");
+    let at = position(&bytes, "the second body").expect("its rows");
+    bytes[at..].fill(0);
+    fs::write(&segment, bytes).expect("a segment");
+
+    let refusal = start(&data, "1", "").err().expect("no start");
+    let (check, plan) = (ndb(&["check"], &data), ndb(&["accept-loss"], &data));
+    assert!(!check.0 && !plan.0 && plan.1.contains("lost: all commits after"));
+    for said in [refusal, check.1, plan.1] {
+        let is_named = said.contains(&segment.display().to_string());
+        assert!(is_named && said.contains("lacks the records"), "{said}");
+    }
+    for arguments in [&["accept-loss", "--yes"][..], &["check"]] {
+        let (is_good, said) = ndb(arguments, &data);
+        assert!(is_good, "{said}");
+    }
+    let server = start(&data, "4", "").expect("a start");
+    let client = server.connect().await;
+    assert_eq!(value(&client, "SELECT count(*) FROM t").await, "40");
+
+    // A backup notices an older file, although the cores still write to the one that they have opened.
+    let (shard, older) = (data.join("store/shard-001.data"), data.join("older"));
+    fs::copy(&shard, &older).expect("a copy");
+    fs::rename(&older, &shard).expect("it is put back");
+    let backup = format!("BACKUP TO '{}'", folder.path().join("backup").display());
+    let error = client.simple_query(&backup).await.expect_err("no backup");
+    let said = error.as_db_error().expect("an answer").message();
+    assert!(
+        said.contains("shard-001.data: the file is outdated"),
+        "{said}"
+    );
+}
+
+#[tokio::test]
 async fn a_table_that_cannot_apply_a_record_is_set_aside_until_it_is_dropped() {
     // The first is one record. The second has Prepare records, and one of its rows is large.
     for (update, is_replayed) in [
@@ -251,6 +300,8 @@ async fn a_table_that_cannot_apply_a_record_is_set_aside_until_it_is_dropped() {
             position(&fs::read(path).expect("a copy"), "the skipped text").is_some()
         };
         assert!(copies.iter().any(has_text), "{copies:?}");
+        let entries = files(&data.join("inventory"), "set-aside.table-");
+        assert_eq!(entries.len(), copies.len(), "a salvage misses a lost copy");
 
         let client = server.connect().await;
         rows(
@@ -339,6 +390,9 @@ fn a_member_of_a_cluster_that_has_lost_its_identity_does_not_start_alone() {
     alone.stderr(fs::File::create(data.with_file_name("log")).expect("a log"));
     assert!(Server::launch(&mut alone).is_err());
     assert!(logged(&data).contains("raft/identity"));
+    fs::remove_dir_all(data.join("raft")).expect("it exists");
+    let said = start(&data, "1", "").err().expect("no start");
+    assert!(said.contains("raft/identity"), "{said}");
 }
 
 #[tokio::test]

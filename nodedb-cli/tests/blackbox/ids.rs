@@ -17,9 +17,9 @@ use crate::server::{Folder, Server, Start};
 use crate::workload::random::{Random, setting};
 
 /// What a data directory is made as, see `docs/format/store.md`.
-const MANIFEST: &str = "format = 9\nshards = 4\nextent_ids = 16\nextents = 64\n\
+const MANIFEST: &str = "format = 10\nshards = 4\nextent_ids = 16\nextents = 64\n\
                         database = \"00000000000000aa\"\nseed = \"00000000000000bb\"\n\
-                        crc32c = \"3a788f82\"\n";
+                        crc32c = \"fb6ab0c9\"\n";
 const IDS: i64 = 16 * 64;
 const QUEUES: i64 = 4;
 /// Rows that a queue has at the most.
@@ -174,7 +174,7 @@ async fn ids_return(name: &str, with: &str) {
     let seed = setting("NODEDB_TEST_SEED", 1);
     let kills = setting("NODEDB_TEST_KILLS", by_level(1, 6));
     let folder = Folder::new(name);
-    std::fs::write(folder.path().join("manifest"), MANIFEST).expect("a new data directory");
+    folder.write_manifest(MANIFEST);
     let mut server = start(folder.path(), 0);
     let client = server.connect().await;
     let table = "CREATE TABLE queue (id BIGINT PRIMARY KEY, n INT, s TEXT)";
@@ -261,9 +261,8 @@ async fn fill(client: &Client) {
 
 /// A server whose collections have [`IDS`] row ids.
 fn with_few_ids(folder: &Folder, cores: u32) -> Server {
-    let manifest = folder.path().join("manifest");
-    if !manifest.exists() {
-        std::fs::write(manifest, MANIFEST).expect("a manifest");
+    if !folder.path().join("manifest").exists() {
+        folder.write_manifest(MANIFEST);
     }
     Server::start(folder.path(), Start { cores, io: "auto" })
 }

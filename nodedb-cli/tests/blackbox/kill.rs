@@ -32,9 +32,9 @@ const OPEN_MAX: Duration = Duration::from_secs(2);
 const OPEN_MAX_SHARED: Duration = Duration::from_secs(10);
 
 /// A data directory whose extents are so small that the few rows of the writers are packed into columns.
-const SMALL_EXTENTS: &str = "format = 9\nshards = 4\nextent_ids = 16\nextents = 4096\n\
+const SMALL_EXTENTS: &str = "format = 10\nshards = 4\nextent_ids = 16\nextents = 4096\n\
                              database = \"00000000000000aa\"\nseed = \"00000000000000bb\"\n\
-                             crc32c = \"6364f327\"\n";
+                             crc32c = \"5b70ea85\"\n";
 
 fn start(round: u64) -> Start {
     Start {
@@ -51,7 +51,7 @@ async fn nothing_acknowledged_is_lost_by_kills() {
 #[tokio::test]
 async fn nothing_is_lost_by_kills_while_rows_become_columns() {
     let folder = Folder::new("kill-packed");
-    std::fs::write(folder.path().join("manifest"), SMALL_EXTENTS).expect("a manifest");
+    folder.write_manifest(SMALL_EXTENTS);
     kill_repeatedly(folder).await;
 }
 

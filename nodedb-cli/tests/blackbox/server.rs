@@ -30,6 +30,12 @@ impl Folder {
     pub fn path(&self) -> &Path {
         &self.0
     }
+
+    /// Makes the folder a new data directory with this manifest.
+    pub fn write_manifest(&self, text: &str) {
+        std::fs::write(self.0.join("synced"), "").expect("the file is written");
+        std::fs::write(self.0.join("manifest"), text).expect("the manifest is written");
+    }
 }
 
 impl Drop for Folder {

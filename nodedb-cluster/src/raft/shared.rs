@@ -76,6 +76,8 @@ pub trait Host: Send + Sync {
     fn relay(&self, socket: std::net::TcpStream, opening: Opening, evicted: BoxFuture<'static, ()>);
     /// Returns a reader of the node's data files, for sending them as a Raft snapshot. `None` if the cores are not running.
     fn files(&self) -> Option<Box<dyn SnapshotFiles>>;
+    /// Verifies the files of a received snapshot in `folder`. Unlike the other calls, this one blocks.
+    fn verify_snapshot(&self, folder: &std::path::Path) -> Result<(), Failure>;
     /// The free bytes on the disk of the data directory.
     fn free_bytes(&self) -> u64;
     /// Whether the shards of `replica` have reached the LSN of any of these WAL records.

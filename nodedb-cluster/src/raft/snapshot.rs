@@ -4,6 +4,9 @@
 //! ([`crate::staging`]). A file with the snapshot's position makes them count: from then on a start completes the
 //! exchange.
 //!
+//! Both sides verify the files (W4). A leader that finds damage sends nothing, and has a problem that makes it hand over
+//! (R6). A receiver that finds damage keeps its own files.
+//!
 //! After a broken connection the leader resumes the same transfer, for as long as that makes progress. Meanwhile it holds
 //! its files, and the log after the snapshot ([`crate::catch_up`]).
 
@@ -33,6 +36,11 @@ use crate::wire::{
 /// The longest silence while a piece is sent or received, and the time for installing all.
 const PIECE_MAX: Duration = Duration::from_secs(30);
 const INSTALL_MAX: Duration = Duration::from_secs(600);
+/// The time for installing grows by a second for so many bytes, which the receiver verifies.
+const VERIFIED_BYTES_PER_SECOND: u64 = 4 << 20;
+/// Damaged files are verified again after this time, and after so many times as long as their verification took.
+const DAMAGE_PAUSE: Duration = Duration::from_secs(10);
+const DAMAGE_PAUSE_FACTOR: u32 = 20;
 /// Between two attempts on a disk that is too small: the receiver's, or the leader's.
 const FULL_DISK_PAUSE: Duration = Duration::from_secs(5);
 const ABANDONED_PAUSE: Duration = Duration::from_secs(60);
@@ -40,12 +48,14 @@ const ABANDONED_PAUSE: Duration = Duration::from_secs(60);
 const RESUME_PAUSE: Duration = Duration::from_millis(200);
 const PROGRESS_EVERY: Duration = Duration::from_secs(2);
 
+const DAMAGED: &str = "its files are damaged";
 const ABANDONED: &str = "the leader's disk has no room for the log that it needs to catch up";
 
 /// The data files of a running node, to be sent as a Raft snapshot. They stay consistent until this object is dropped.
 /// Calls may block.
 pub trait SnapshotFiles: Send {
-    /// Decides which data the Raft snapshot will contain, and returns its total size in bytes.
+    /// Decides which data the Raft snapshot will contain, verifies it, and returns its total size in bytes. Fails with
+    /// [`io::ErrorKind::InvalidData`] if the files are damaged.
     fn begin(&mut self) -> io::Result<u64>;
     /// Reads the snapshot piece with this number, counted from 0. Returns `None` after the last piece. A piece has at most
     /// a few MiB.
@@ -59,6 +69,8 @@ pub struct Transfers {
     receiving: tokio::sync::Mutex<Option<Instant>>,
     /// Why the last attempt has failed, and until when that is shown.
     refused: Mutex<Option<(&'static str, Instant)>>,
+    /// While this node's own files are known to be damaged: when they may be verified again.
+    damaged: Mutex<Option<Instant>>,
 }
 
 impl Transfers {
@@ -67,10 +79,11 @@ impl Transfers {
             holds: Holds::default(),
             receiving: staging::is_resumable(data_dir).then(Instant::now).into(),
             refused: Mutex::default(),
+            damaged: Mutex::default(),
         }
     }
 
-    /// Returns the reason why this node cannot lead, if it needs a Raft snapshot first. Otherwise returns `None`.
+    /// Returns the reason why this node cannot lead, if it needs a Raft snapshot first or cannot send one.
     pub fn problem(&self) -> Option<&'static str> {
         match *lock(&self.refused) {
             Some((why, until)) if Instant::now() < until => Some(why),
@@ -78,7 +91,8 @@ impl Transfers {
                 .receiving
                 .try_lock()
                 .err()
-                .map(|_| "it is copying a snapshot"),
+                .map(|_| "it is copying a snapshot")
+                .or_else(|| lock(&self.damaged).map(|_| DAMAGED)),
         }
     }
 }
@@ -123,9 +137,15 @@ impl Sender<'_> {
             }
         }
         within(PIECE_MAX, wire::send(&mut stream, &Piece::End)).await?;
-        match within(INSTALL_MAX, wire::receive(&mut stream, MESSAGE_BYTES_MAX)).await? {
+        let most =
+            INSTALL_MAX + Duration::from_secs(self.transfer.bytes / VERIFIED_BYTES_PER_SECOND);
+        match within(most, wire::receive(&mut stream, MESSAGE_BYTES_MAX)).await? {
             Response::Snapshot(response) => Ok(response),
-            other => Err(other.unexpected()),
+            other => {
+                // The files may have been damaged since they were verified. A new transfer finds that out.
+                self.files = None;
+                Err(other.unexpected())
+            }
         }
     }
 
@@ -165,6 +185,44 @@ impl Sender<'_> {
     }
 }
 
+/// Chooses and verifies this node's files for a snapshot, and returns them with their size. Notes whether they are damaged.
+async fn verified_files(shared: &Shared) -> io::Result<(Box<dyn SnapshotFiles>, u64)> {
+    let (damaged, begun) = (&shared.snapshots.damaged, Instant::now());
+    if let Some(due) = lock(damaged).as_mut() {
+        if begun < *due {
+            return Err(io::Error::other(DAMAGED));
+        }
+        // One verification at a time.
+        *due = begun + INSTALL_MAX;
+    }
+    let verified = match shared.host.files() {
+        Some(files) => blocking(files, |files| files.begin()).await,
+        None => Err(io::ErrorKind::WouldBlock.into()),
+    };
+    let due = Instant::now() + DAMAGE_PAUSE.max(DAMAGE_PAUSE_FACTOR * begun.elapsed());
+    let mut known = lock(damaged);
+    match &verified {
+        Ok(_) => *known = None,
+        Err(error) if error.kind() == io::ErrorKind::InvalidData && known.is_none() => {
+            let hint = "Remove this node, wipe its data directory and join it again. REINDEX repairs an index.";
+            tracing::error!(
+                hint,
+                "this node's files are damaged, so it sends no snapshot: {error}"
+            );
+            *known = Some(due);
+        }
+        Err(_) => *known = known.map(|_| due),
+    }
+    verified
+}
+
+/// Verifies damaged files again from time to time, because `REINDEX` or `DROP TABLE` may have removed the damage.
+pub async fn verify_if_damaged(shared: Arc<Shared>) {
+    if lock(&shared.snapshots.damaged).is_some() && verified_files(&shared).await.is_ok() {
+        tracing::info!("this node's files are no longer damaged");
+    }
+}
+
 pub async fn send(
     shared: &Shared,
     target: NodeId,
@@ -177,8 +235,7 @@ pub async fn send(
     let mut sent = Err(io::ErrorKind::StorageFull.into());
     if !holds.is_abandoned(target) {
         let stream = shared.connect(target, Purpose::Requests).await?;
-        let files = shared.host.files().ok_or(io::ErrorKind::WouldBlock)?;
-        let (files, bytes) = blocking(files, |files| files.begin()).await?;
+        let (files, bytes) = verified_files(shared).await?;
         tracing::info!(node = target, bytes, "sending a snapshot");
         let transfer = Transfer {
             id: u64::from_le_bytes(random()?),
@@ -257,7 +314,7 @@ pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
 
 /// Receives the pieces of a snapshot, and has Raft install it.
 pub async fn receive(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     stream: &mut Stream,
     transfer: Transfer,
 ) -> io::Result<Response> {
@@ -269,11 +326,19 @@ pub async fn receive(
         let why = "its disk has no room for a snapshot";
         refuse(shared, why, FULL_DISK_PAUSE).await?;
     }
+    if matches!(&received, Ok(Response::Refused(_))) {
+        refuse(
+            shared,
+            "it has received a damaged snapshot",
+            FULL_DISK_PAUSE,
+        )
+        .await?;
+    }
     received
 }
 
 async fn copy_and_install(
-    shared: &Shared,
+    shared: &Arc<Shared>,
     stream: &mut Stream,
     transfer: Transfer,
 ) -> io::Result<Response> {
@@ -300,6 +365,13 @@ async fn copy_and_install(
         }
     }
     blocking(staging, Staging::finish).await?;
+    let own = shared.clone();
+    let verify = move || own.host.verify_snapshot(&incoming(&own.data_dir));
+    if let Err(failure) = spawn_blocking(verify).await? {
+        let why = format!("the snapshot is damaged: {}", failure.message());
+        tracing::error!("this node keeps its files, because {why}");
+        return Ok(Response::Refused(why));
+    }
     let snapshot = snapshot_at(transfer.position);
     let installed = shared.raft().install_full_snapshot(transfer.vote, snapshot);
     let response = installed.await.map_err(io::Error::other)?;
@@ -325,6 +397,7 @@ impl Install {
         shared.progress.inherited.store(0, Ordering::SeqCst);
         write_file(&marker(&shared.data_dir), &self.position)?;
         complete(&shared.data_dir, &shared.log)?;
+        *lock(&shared.snapshots.damaged) = None;
         *lock(&shared.resumable) = self.position.clone();
         shared.committed.send_replace(self.position);
         shared.progress.members_changed.notify_one();

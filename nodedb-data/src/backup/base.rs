@@ -8,7 +8,6 @@ use std::rc::Rc;
 
 use nodedb_types::{CommitTs, CoreId, Failure, Result, ShardId, SqlState};
 
-use super::check::check_shard;
 use super::contents::{Base, Contents, Listed, LogEnd, LogFile};
 use super::file::Reader;
 use super::log::{LogCopy, LogFiles};
@@ -19,6 +18,7 @@ use super::restore::stream_retention;
 use super::{Wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
+use crate::verify::CopyCheck;
 use crate::wal::watermarks::Hold;
 
 /// How often a follower asks for its closed timestamp while that is older than its checkpoints.
@@ -58,7 +58,8 @@ pub async fn take(
         source.watermarks.hold_extents(),
     );
     task.cores.checkpoint(&task.cancelled)?;
-    let roots = source.read_roots(io).await?;
+    let mut verifier = source.verifier(io);
+    let roots = source.open_store(&mut verifier).await?;
     let held = hold_roots(io, source, &roots).await?;
     drop(extent_hold);
     let since = roots
@@ -93,10 +94,8 @@ pub async fn take(
 
     for (root, (size, hold)) in roots.iter().zip(held) {
         let path = source.shard_path(root.shard);
-        let problems = check_shard(io, &path, root.shard, root, wanted).await?;
-        if let Some(problem) = problems.first() {
-            return Err(damaged(&path, problem));
-        }
+        let pages = verifier.check_pages(root.shard, wanted).await?;
+        verifier.findings.require_none()?;
         let shard = root.shard;
         let put = |piece, bytes| {
             wanted()?;
@@ -111,7 +110,7 @@ pub async fn take(
         };
         files
             .files
-            .extend(copy_shard(io, &path, root, size, put).await?);
+            .extend(copy_shard(io, &path, root, size, pages, put).await?);
         drop(hold);
     }
     let list = upload.put(Name::BaseList { base: number }, files.encode().into_bytes())?;
@@ -179,6 +178,7 @@ async fn copy_shard(
     path: &Path,
     root: &Root,
     size: u64,
+    mut pages: CopyCheck,
     mut put: impl FnMut(u32, Vec<u8>) -> Result<Listed>,
 ) -> Result<Vec<Listed>> {
     let (mut reader, mut left) = (open_shard(io, path).await?, size);
@@ -189,6 +189,7 @@ async fn copy_shard(
             return Err(damaged(path, "the file has become shorter"));
         }
         let len = left.min(bytes.len() as u64);
+        pages.add(&bytes[..len as usize])?;
         piece.extend_from_slice(&bytes[..len as usize]);
         left -= len;
         if left == 0 || piece.len() >= piece_bytes() {
@@ -200,5 +201,5 @@ async fn copy_shard(
     }
     assert!(piece.is_empty(), "all bytes are stored");
     reader.close().await?;
-    Ok(files)
+    pages.finish().map(|()| files)
 }

@@ -19,7 +19,8 @@ use super::{check_wanted, damaged, file, mark};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::store::extent::BLOCK_BYTES;
-use crate::store::file::{OpenFile, path as shard_path};
+use crate::store::file::path as shard_path;
+use crate::verify::{Directory, Usage, Verifier};
 use crate::wal::watermarks::LogWatermarks;
 
 /// With so many parts of the log in the main list, they move to a sublist.
@@ -54,22 +55,42 @@ impl Source {
         shard_path(&self.data_dir.join("store"), shard)
     }
 
-    /// Reads the root of each shard's newest checkpoint.
-    pub(super) async fn read_roots(&self, io: &Rc<IoHandle>) -> Result<Vec<Root>> {
-        let mut roots = Vec::new();
-        for shard in (0..self.shards).map(ShardId) {
-            let path = self.shard_path(shard);
-            let file = OpenFile::open(io, &path, shard).await?;
-            let blocks = file.read_roots().await?;
-            file.close().await?;
-            let root = Root::newest(&blocks, self.database, shard);
-            roots.push(root.ok_or_else(|| damaged(&path, "it has no checkpoint"))?);
+    fn directory(&self) -> Directory {
+        Directory {
+            path: self.data_dir.clone(),
+            database: self.database,
+            shards: self.shards,
+            is_replica: self.is_replica,
         }
-        assert!(!roots.is_empty(), "a node has shards");
-        Ok(roots)
     }
 
-    async fn check_manifest(&self, io: &Rc<IoHandle>) -> Result<()> {
+    /// Makes a verifier of the node's files. The caller must hold the log and the extents that it verifies.
+    pub fn verifier(&self, io: &Rc<IoHandle>) -> Verifier {
+        let usage = Usage::Running(self.epoch, self.watermarks.synced().clone());
+        Verifier::new(io, self.directory(), usage)
+    }
+
+    /// Reads the root of each shard's newest checkpoint, for a caller that copies only the log.
+    pub(super) async fn read_roots(&self, io: &Rc<IoHandle>) -> Result<Vec<Root>> {
+        self.open_store(&mut Verifier::new(io, self.directory(), Usage::New))
+            .await
+    }
+
+    /// Returns the root of each shard's newest checkpoint. Fails with XX001 if one is missing or outdated.
+    pub(super) async fn open_store(&self, verifier: &mut Verifier) -> Result<Vec<Root>> {
+        verifier.open_store().await?;
+        verifier.findings.require_none()?;
+        assert!(!verifier.roots.is_empty(), "a node has shards");
+        let required = |(root, shard): (&Option<Root>, u16)| {
+            let what = "the file is missing, or has no checkpoint";
+            let lacking = || damaged(&self.shard_path(ShardId(shard)), what);
+            root.clone().ok_or_else(lacking)
+        };
+        verifier.roots.iter().zip(0..).map(required).collect()
+    }
+
+    /// Fails with XX001 unless the file `manifest` is as the node has read it.
+    pub async fn check_manifest(&self, io: &Rc<IoHandle>) -> Result<()> {
         let path = self.data_dir.join("manifest");
         match file::read(io, &path).await? {
             Some(bytes) if bytes == self.manifest.as_bytes() => Ok(()),

@@ -40,6 +40,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_types::{Failure, Result, SqlState};
 
+pub use crate::verify::Wanted;
+
 /// Creates the XX001 error for a damaged file of a backup.
 pub fn damaged(path: &Path, what: impl std::fmt::Display) -> Failure {
     Failure::new(
@@ -47,9 +49,6 @@ pub fn damaged(path: &Path, what: impl std::fmt::Display) -> Failure {
         format!("{}: {what}", path.display()),
     )
 }
-
-/// Long work calls this between its steps, and ends with the error that it returns.
-pub type Wanted<'a> = &'a dyn Fn() -> Result<()>;
 
 /// Fails with 57014 once the backup has been cancelled.
 pub fn check_wanted(cancelled: &AtomicBool) -> Result<()> {

@@ -29,6 +29,7 @@ use crate::io::{Create, IoHandle, OpenMode};
 use crate::shard::manifest::{Manifest, Root};
 use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, open_dir as open_store, path as shard_path};
+use crate::verify::{self, Depth, Directory};
 use crate::wal::codec::{FRAME_ALIGNMENT, FrameHeader, revise_frame};
 use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_wal, segment_name};
 
@@ -56,7 +57,8 @@ impl Backup {
     }
 
     /// Restores the backup into `data_dir`, with all commits up to the timestamp `until`. It creates the folders `store`,
-    /// `wal` and `inventory`. `database` is the id of the new data directory, which is written into the restored files.
+    /// `wal` and `inventory` and the file `synced`, and verifies them.
+    /// `database` is the id of the new data directory, which is written into the restored files.
     /// Panics unless `base` covers `until`.
     pub async fn restore(
         &self,
@@ -93,7 +95,14 @@ impl Backup {
         let wal = open_wal(io, data_dir).await?;
         self.restore_log(io, &log, &needed, &wal, database, until)
             .await?;
-        Ok(io.sync_dir(wal).await?)
+        io.sync_dir(wal).await?;
+        let directory = Directory {
+            path: data_dir.to_owned(),
+            database,
+            shards,
+            is_replica: false,
+        };
+        verify::finish_new(io, directory, Depth::Pages).await
     }
 
     /// Returns the pieces of a base's shards, and the log files that bring the base to `until`, in their order.
@@ -299,7 +308,7 @@ impl Segment {
 }
 
 /// Takes back what was committed after `until` from frames of the log, which begin at `from`.
-fn cut(
+pub(crate) fn cut(
     path: &Path,
     bytes: &mut [u8],
     from: Position,

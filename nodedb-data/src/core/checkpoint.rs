@@ -332,6 +332,8 @@ impl State {
             let from = self.needed_from();
             let snapshot = self.snapshot_between_commits(id).await?;
             self.copy_out_skipped(shard).await?;
+            // The checkpoint may hold a commit whose other parts are only in the log.
+            self.synced().sync().await?;
             let held = || self.watermarks.newest_held(id);
             let is_at_rest = || self.wal().stats().bytes == checkpoint.log_bytes.get();
             let written = shard
@@ -342,6 +344,7 @@ impl State {
                 self.report_invalid(&table);
             }
             let written = written?;
+            self.synced().note_checkpoint(id, shard.last_checkpoint().0);
             if self.is_out_of_space() {
                 shard.release_free_blocks(&self.budget, false).await?;
             }

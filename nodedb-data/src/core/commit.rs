@@ -39,6 +39,9 @@ use crate::wal::{
 /// Idle time after the last write before the log is sealed.
 const SEAL_AFTER_NS: u64 = 20_000_000;
 
+/// Time from a change of the file `synced` to its sync. A power loss can leave the file outdated by twice as much.
+const SYNC_SYNCED_AFTER_NS: u64 = 1_000_000_000;
+
 /// Longest time for which the flush of records is put off while nobody waits for them.
 const LAZY_FLUSH_NS: u64 = 5_000_000;
 /// Pause between two checks of a full disk for space.
@@ -376,6 +379,18 @@ impl State {
         }
     }
 
+    /// The core's background task that makes the file `synced` durable soon after it has changed. No commit waits for it.
+    pub async fn synced_loop(self: Rc<State>) {
+        loop {
+            let change = self.synced().changed().await;
+            let due = self.timers.now_ns() + SYNC_SYNCED_AFTER_NS;
+            self.timers.until(Some(due)).await;
+            if let Err(error) = self.synced().sync_after(change).await {
+                return self.set_read_only(&error.into());
+            }
+        }
+    }
+
     /// Awaits a flush and records its duration. A cluster node gives up the lead if it takes too long (R6).
     async fn timed<T>(&self, flush: impl Future<Output = T>) -> T {
         let note = |since_ns| {
@@ -461,6 +476,9 @@ impl State {
                 }
             }
         }
+        let lsns = durable.iter().flat_map(|work| &work.value().ticket.lsns);
+        self.synced()
+            .note_flush(self.wal().durable_end(), lsns.copied());
         self.to_apply.borrow_mut().extend(durable);
         self.to_apply_signal.notify();
     }

@@ -18,12 +18,13 @@ use nodedb_types::{CollectionId, Failure, Result, ShardId};
 use super::commit::Part;
 use super::state::State;
 use crate::backup::file::NewFile;
+use crate::inventory;
 use crate::io::IoErrorKind;
 use crate::shard::Shard;
 use crate::shard::effect::RowEffect;
 use crate::shard::manifest::SetAsideMark;
 use crate::shard::schema_codec::{SchemaRecord, indexed_collection, placeholder};
-use crate::shard::set_aside::{FOLDER, HEADER, is_of_table};
+use crate::shard::set_aside::{FOLDER, HEADER, copy_prefix, is_of_table};
 use crate::shard::table::Table;
 use crate::store::file::spend_bytes;
 use crate::wal::{Chain, ChainReader, Position, RecordKind};
@@ -155,18 +156,16 @@ impl State {
             _ => io.sync_dir(&**data_dir).await?,
         }
         let number = shard.last_checkpoint().0 + 1;
-        let path = folder.join(format!(
-            "table-{}-shard-{:03}-{number:08}.log",
-            table.0, shard.id.0
-        ));
+        let path = folder.join(format!("{}{number:08}.log", copy_prefix(table, shard.id)));
         let unfinished = path.with_extension("new");
         // An earlier try may have left it.
         let _ = io.unlink(&*unfinished).await;
         let mut file = NewFile::create(io, &unfinished).await?;
         let copied = self.copy_records(shard, table, &mut file).await;
         file.finish_after(copied).await?;
-        io.rename(unfinished, path).await?;
-        Ok(io.sync_dir(folder).await?)
+        io.rename(unfinished, path.clone()).await?;
+        io.sync_dir(folder).await?;
+        Ok(inventory::add(io, &path).await?)
     }
 
     /// Writes the table's rows, the outcomes of their transactions, and the shard's schema steps.

@@ -42,6 +42,7 @@ use crate::shard::intent::IntentOwner;
 use crate::shard::table::Table;
 use crate::store::buffer_pool::BufferPool;
 use crate::wal::Wal;
+use crate::wal::synced::SyncedFile;
 use crate::wal::watermarks::LogWatermarks;
 
 pub struct State {
@@ -115,6 +116,10 @@ impl State {
         self.wal
             .get()
             .expect("the log is open once the recovery is over")
+    }
+
+    pub fn synced(&self) -> &SyncedFile {
+        self.wal().synced.get().expect("it is opened with the log")
     }
 
     /// Returns a shard of this core. Fails with an internal error if the core does not own it, which means that the request

@@ -57,7 +57,7 @@ use crate::wal::reserve::Allowance;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
 use recheck::IndexChecks;
-use record::{fits_a_frame, put_participants};
+use record::{decision_bytes, fits_a_frame, put_participants};
 
 /// Units for checking a staged row.
 const CHECK_UNITS: u32 = 10;
@@ -762,8 +762,11 @@ impl State {
         let lowest = participants.iter().min().copied();
         let shard = lowest.ok_or_else(|| Failure::internal("a decision without participants"))?;
         self.shard(shard)?;
-        let mut payload = Vec::new();
+        let mut payload = Vec::with_capacity(decision_bytes(participants.len()));
         put_participants(&mut payload, participants);
+        // The other cores have voted, so a start that finds this record must find their Prepare records too.
+        let synced = self.watermarks.synced();
+        payload.extend((participants.iter()).flat_map(|own| synced.lsn(*own).0.to_le_bytes()));
         Ok(Draft {
             txn,
             actor,

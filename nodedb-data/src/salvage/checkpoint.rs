@@ -13,7 +13,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{ActorId, CollectionId, CommitTs, Result, ShardId, Surrogate};
 
 use super::target::{RowKeys, Target};
-use super::{Directory, Losses, noted};
+use super::{Losses, noted};
 use crate::backup::file::exists;
 use crate::io::IoHandle;
 use crate::shard::apply::Commit;
@@ -29,6 +29,7 @@ use crate::store::node;
 use crate::store::page_table::{ENTRY_BYTES, GROUP, PageTable, Pageable};
 use crate::store::row_log::pieces::{PIECE, PIECE_BYTES};
 use crate::store::row_log::{Location, Segment, Version};
+use crate::verify::Directory;
 
 /// Where the pages of one structure are.
 #[derive(Default)]
@@ -93,7 +94,7 @@ impl Checkpoint {
     /// Returns `None` if the shard has had no checkpoint. Fails with XX001 if its roots or its manifest are damaged.
     pub async fn open(
         io: &Rc<IoHandle>,
-        from: Directory<'_>,
+        from: &Directory,
         shard: ShardId,
     ) -> Result<Option<Checkpoint>> {
         let path = file::path(&from.path.join("store"), shard);

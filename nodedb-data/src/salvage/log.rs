@@ -14,15 +14,16 @@ use nodedb_types::{CommitTs, Lsn, Result, TxnId};
 
 use super::checkpoint::Checkpoint;
 use super::target::Target;
-use super::{Directory, Losses, Replicated, noted};
-use crate::backup::{damaged, file};
+use super::{Losses, Replicated, noted};
+use crate::backup::damaged;
 use crate::fields::{Fields, malformed};
-use crate::io::{IoErrorKind, IoHandle};
+use crate::io::IoHandle;
 use crate::shard::apply::Commit;
 use crate::shard::effect::Piece;
 use crate::shard::payload::{participants, read_effects};
 use crate::shard::schema_codec::decode_step;
-use crate::shard::set_aside::{FOLDER, HEADER};
+use crate::shard::set_aside::{copies, has_lost_copy, records_of_copy};
+use crate::verify::Directory;
 use crate::wal::codec::decode_record;
 use crate::wal::{Chain, ChainReader, Record, RecordKind, WalError, scan_chains};
 
@@ -31,7 +32,7 @@ type Pieces = BTreeMap<TxnId, Vec<Vec<u8>>>;
 
 pub(super) struct Log<'a> {
     io: &'a Rc<IoHandle>,
-    from: Directory<'a>,
+    from: &'a Directory,
     chains: Vec<Chain>,
     replicated: Replicated<'a>,
     commits: BTreeMap<TxnId, CommitTs>,
@@ -42,7 +43,7 @@ pub(super) struct Log<'a> {
 impl<'a> Log<'a> {
     pub async fn open(
         io: &'a Rc<IoHandle>,
-        from: Directory<'a>,
+        from: &'a Directory,
         replicated: Replicated<'a>,
         losses: &mut Losses,
     ) -> Result<Log<'a>> {
@@ -81,24 +82,10 @@ impl<'a> Log<'a> {
         problems: &mut Vec<String>,
         see: &mut impl AsyncFnMut(&Record<'_>) -> Result<()>,
     ) -> Result<()> {
-        let folder = self.from.path.join(FOLDER);
-        let mut names = match self.io.list_dir(&*folder).await {
-            Err(error) if error.kind == IoErrorKind::NotFound => Vec::new(),
-            names => names?,
-        };
-        names.sort_unstable();
-        for path in names
-            .iter()
-            .filter(|name| name.ends_with(".log"))
-            .map(|name| folder.join(name))
-        {
-            let bytes = file::read(self.io, &path).await?.unwrap_or_default();
-            let checked = bytes
-                .split_last_chunk()
-                .filter(|(body, crc)| crc32c::crc32c(body).to_le_bytes() == **crc);
-            let records = checked
-                .and_then(|(body, _)| body.strip_prefix(HEADER))
-                .ok_or_else(|| damaged(&path, "checksum mismatch"));
+        for path in copies(self.io, &self.from.path).await? {
+            let bytes = self.io.read_file(path.clone()).await?.unwrap_or_default();
+            let records =
+                records_of_copy(&bytes).ok_or_else(|| damaged(&path, "checksum mismatch"));
             let mut rest = noted(problems, "changes of a table that was set aside", records)?
                 .unwrap_or_default();
             while let Some((record, taken)) = decode_record(rest) {
@@ -192,6 +179,7 @@ impl<'a> Log<'a> {
                 .is_some_and(|mark| mark.has_skipped)
         });
         let behind = Vec::from_iter(behind.map(|entry| entry.collection.id));
+        let mut without_copy = behind.clone();
         // The first pass has reported these.
         let known = &mut Vec::new();
         let mut skipped = async |record: &Record<'_>| {
@@ -199,21 +187,28 @@ impl<'a> Log<'a> {
                 && record.header.kind != RecordKind::Schema
                 && behind.contains(&record.header.collection)
             {
+                without_copy.retain(|table| *table != record.header.collection);
                 self.apply(record, target, &mut pieces, losses).await
             } else {
                 Ok(())
             }
         };
         self.each_skipped(known, &mut skipped).await?;
+        for table in behind.iter().filter_map(|id| target.shard.table(*id)) {
+            if without_copy.contains(&table.id)
+                || has_lost_copy(self.io, &self.from.path, table.id, shard).await?
+            {
+                losses.unknown.push(format!(
+                    "changes of \"{}\" in shard {shard}: the folder set-aside lacks them",
+                    table.collection().name
+                ));
+            }
+        }
         let last = Cell::new(stored);
         let mut logged = async |record: &Record<'_>| {
             let header = &record.header;
-            let is_numbered = !matches!(
-                header.kind,
-                RecordKind::Seal | RecordKind::ChainEnd | RecordKind::ManifestNote
-            );
             if header.shard != shard
-                || !is_numbered
+                || !header.kind.is_numbered()
                 || header.lsn <= stored && !open.contains(&header.txn)
             {
                 return Ok(());

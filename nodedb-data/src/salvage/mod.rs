@@ -9,12 +9,12 @@
 //!
 //! The result is made for a dump. Its secondary indexes are invalid, and its unique entries may name lost rows.
 
+pub mod accept;
 mod checkpoint;
 mod log;
 mod target;
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -24,16 +24,10 @@ use crate::backup::file::NewFile;
 use crate::io::IoHandle;
 use crate::shard::checkpoint::CheckpointInfo;
 use crate::store::ids::{IdSpace, ShardIds};
+use crate::verify::{self, Depth, Directory, Usage, Verifier};
 use crate::wal::codec::FRAME_ALIGNMENT;
 use crate::wal::{ChainId, Position, segment_name};
 use crate::{inventory, store, wal};
-
-/// A data directory, with the id from its manifest.
-#[derive(Clone, Copy)]
-pub struct Directory<'a> {
-    pub path: &'a Path,
-    pub database: u64,
-}
 
 /// Returns a batch of the concatenated WAL records at the end of the Raft log, or `None` after the last batch. Batches
 /// count from 0.
@@ -71,18 +65,18 @@ fn noted<T>(list: &mut Vec<String>, what: &str, read: Result<T>) -> Result<Optio
 /// Fails if `to` cannot be written.
 pub async fn salvage(
     io: &Rc<IoHandle>,
-    from: Directory<'_>,
+    from: &Directory,
     replicated: Replicated<'_>,
-    to: Directory<'_>,
+    to: &Directory,
     space: IdSpace,
-    shards: u16,
 ) -> Result<Losses> {
-    let mut losses = Losses::default();
-    for path in inventory::missing(io, from.path).await? {
-        losses
-            .unknown
-            .push(format!("{} is missing", path.display()));
+    let (mut losses, shards) = (Losses::default(), from.shards);
+    let mut verifier = Verifier::new(io, from.clone(), Usage::Stopped);
+    // What keeps the verifier from going on is met again below, and reported there.
+    if verifier.open().await.is_ok() {
+        let _ = verifier.log(Depth::Start).read_all(&|| Ok(())).await;
     }
+    losses.unknown = verifier.findings.problems;
     let mut checkpoints = Vec::new();
     for shard in (0..shards).map(ShardId) {
         let opened = checkpoint::Checkpoint::open(io, from, shard).await;
@@ -106,8 +100,8 @@ pub async fn salvage(
         },
         from: Position::START,
     };
-    inventory::create(io, to.path).await?;
-    let store_dir = store::file::open_dir(io, to.path).await?;
+    inventory::create(io, &to.path).await?;
+    let store_dir = store::file::open_dir(io, &to.path).await?;
     for (shard, own) in (0..shards).map(ShardId).zip(&checkpoints) {
         let mut target = target::Target::new(io, &store_dir, ShardIds::new(space, shard, shards));
         // Every shard has the same tables.
@@ -120,11 +114,12 @@ pub async fn salvage(
         log.replay(own.as_ref(), &mut target, &mut losses).await?;
         target.finish(info, &mut losses).await?;
     }
-    let empty_log = wal::open_dir(io, to.path)
+    let empty_log = wal::open_dir(io, &to.path)
         .await?
         .join(segment_name(info.chain, 0));
     let mut file = NewFile::create(io, &empty_log).await?;
     let written = file.put(&[0; FRAME_ALIGNMENT]).await;
     file.finish_after(written).await?;
+    verify::finish_new(io, to.clone(), Depth::Start).await?;
     Ok(losses)
 }

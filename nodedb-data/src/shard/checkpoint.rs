@@ -15,13 +15,12 @@ use std::path::Path;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 
-use nodedb_types::failure::OTHER_FORMAT_HINT;
 use nodedb_types::{Collection, CommitTs, Failure, Index, IndexId, Lsn, Result, SqlState, TxnId};
 
-pub use self::load::{LoadedShard, load, read_manifest, read_root};
+pub use self::load::{LoadedShard, load, read_manifest};
 use super::Shard;
 use super::manifest::{
-    self, ColumnsEntry, IndexEntry, Manifest, Root, SetAsideMark, SnapshotEntry, TableEntry,
+    ColumnsEntry, IndexEntry, Manifest, Root, SetAsideMark, SnapshotEntry, TableEntry,
 };
 use super::set_aside::{damaged_table, is_of_table};
 use super::table::{Table, TableIndex};

@@ -3,9 +3,7 @@
 //! The byte tables are in `docs/format/store.md`. Every length is checked against the bytes that
 //! exist, and invalid bytes give XX001.
 
-use std::collections::BTreeSet;
 use std::num::NonZeroU64;
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use nodedb_types::{Collection, CommitTs, CoreId, Index, Lsn, Result, ShardId, TxnId};
@@ -13,7 +11,7 @@ use nodedb_types::{Collection, CommitTs, CoreId, Index, Lsn, Result, ShardId, Tx
 use super::schema_codec::{SchemaRecord, decode_step, encode_step, placeholder};
 use crate::fields::{Fields, malformed, put_text};
 use crate::store::extent::{BLOCK_BYTES, Extent};
-use crate::wal::{Chain, ChainId, Position, segment_name};
+use crate::wal::{ChainId, Position};
 
 const MAGIC: [u8; 8] = *b"NDBSTORE";
 pub const VERSION: u32 = 5;
@@ -457,26 +455,6 @@ fn table(fields: &mut Fields<'_>) -> Result<(u32, Extent)> {
         return Err(malformed("a page group number is out of range"));
     }
     Ok((number, extent(fields)?))
-}
-
-/// Returns the paths of WAL segment files that recovery needs but that are missing. For each checkpoint in `roots`, it
-/// checks only the segment at which replay starts. `chains` lists the segments that exist in the directory `wal`.
-pub fn missing_for<'a>(
-    roots: impl Iterator<Item = &'a Root>,
-    chains: &[Chain],
-    wal: &Path,
-) -> Vec<PathBuf> {
-    let lacks = |root: &&Root| {
-        let has =
-            |chain: &Chain| chain.id == root.chain && chain.segments.contains(&root.from.segment());
-        // A later start removes a chain that has no frames.
-        let may_be_empty = root.from == Position::START
-            && chains.iter().any(|chain| chain.id.epoch > root.chain.epoch);
-        !may_be_empty && !chains.iter().any(has)
-    };
-    let path = |root: &Root| wal.join(segment_name(root.chain, root.from.segment()));
-    let missing: BTreeSet<PathBuf> = roots.filter(lacks).map(path).collect();
-    missing.into_iter().collect()
 }
 
 #[cfg(test)]

@@ -124,3 +124,12 @@ pub fn participants(fields: &mut Fields<'_>) -> Result<Vec<ShardId>> {
     let count = fields.u16()?;
     (0..count).map(|_| Ok(ShardId(fields.u16()?))).collect()
 }
+
+/// Decodes a Decision record: each participant, with an LSN that was durable there and covers its Prepare records.
+pub fn read_decision(payload: &[u8]) -> Result<Vec<(ShardId, Lsn)>> {
+    let fields = &mut Fields::new(payload);
+    let shards = participants(fields)?.into_iter();
+    shards
+        .map(|shard| Ok((shard, Lsn(fields.u64()?))))
+        .collect()
+}

@@ -3,13 +3,16 @@
 //! The table stays in the shard and in its checkpoints, as far as it has come, but it is neither read nor changed.
 
 use std::cell::RefCell;
+use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use nodedb_types::limits::CHUNK_IDS;
-use nodedb_types::{Collection, Failure, Result, SqlState};
+use nodedb_types::{Collection, CollectionId, Failure, Result, ShardId, SqlState};
 
 use super::manifest::{SetAsideMark, TableEntry};
 use super::table::Table;
+use crate::inventory;
+use crate::io::{IoErrorKind, IoHandle};
 use crate::pace::{Budget, ROW_READ};
 use crate::store::columns::Columns;
 use crate::store::extent::Extent;
@@ -19,6 +22,46 @@ use crate::store::file::damaged;
 pub const FOLDER: &str = "set-aside";
 /// A file in [`FOLDER`] begins with its magic and the version 1.
 pub const HEADER: &[u8] = b"NDBASIDE\x01\0\0\0";
+
+/// Lists the files with skipped records in a data directory, in the order of their names.
+pub async fn copies(io: &IoHandle, data_dir: &Path) -> Result<Vec<PathBuf>> {
+    let folder = data_dir.join(FOLDER);
+    let names = match io.list_dir(&*folder).await {
+        Err(error) if error.kind == IoErrorKind::NotFound => Vec::new(),
+        names => names?,
+    };
+    let finished = names.iter().filter(|name| name.ends_with(".log"));
+    Ok(finished.map(|name| folder.join(name)).collect())
+}
+
+/// How the names of a table's files in [`FOLDER`] begin.
+pub fn copy_prefix(table: CollectionId, shard: ShardId) -> String {
+    format!("table-{}-shard-{:03}-", table.0, shard.0)
+}
+
+/// Whether the inventory names a file with skipped records of this table that is gone.
+pub async fn has_lost_copy(
+    io: &IoHandle,
+    data_dir: &Path,
+    table: CollectionId,
+    shard: ShardId,
+) -> Result<bool> {
+    let (present, prefix) = (copies(io, data_dir).await?, copy_prefix(table, shard));
+    let is_own = |path: &&PathBuf| {
+        let name = path.file_name().and_then(|name| name.to_str());
+        name.is_some_and(|name| name.starts_with(&prefix))
+    };
+    let listed = inventory::list_of(io, data_dir, &[FOLDER]).await?;
+    let mut own = listed.iter().filter(is_own);
+    Ok(own.any(|path| !present.contains(path)))
+}
+
+/// Returns the records in the bytes of a file in [`FOLDER`], or `None` if the file is damaged.
+pub fn records_of_copy(bytes: &[u8]) -> Option<&[u8]> {
+    let (body, crc) = bytes.split_last_chunk()?;
+    let is_whole = crc32c::crc32c(body).to_le_bytes() == *crc;
+    body.strip_prefix(HEADER).filter(|_| is_whole)
+}
 
 /// Characters of a reason that a checkpoint keeps.
 const REASON_CHARS_MAX: usize = 500;

@@ -83,6 +83,22 @@ impl OpenFile {
         })
     }
 
+    /// Opens a shard's file for reading only. Returns `None` if it does not exist.
+    pub async fn open_existing(
+        io: &Rc<IoHandle>,
+        path: &Path,
+        shard: ShardId,
+    ) -> Result<Option<OpenFile>> {
+        match io.open(path, OpenMode::READ).await {
+            Err(error) if error.kind == IoErrorKind::NotFound => Ok(None),
+            file => Ok(Some(OpenFile {
+                shard,
+                io: io.clone(),
+                file: file?,
+            })),
+        }
+    }
+
     pub async fn close(self) -> Result<()> {
         Ok(self.io.close(self.file).await?)
     }

@@ -239,7 +239,7 @@ impl Chain {
             .collect();
         inventory::forget(io, &paths).await?;
         for (segment, path) in going.into_iter().zip(paths) {
-            io.unlink(path).await?;
+            io.remove(path).await?;
             self.segments.retain(|&kept| kept != segment);
         }
         let removed = before - self.segments.len();

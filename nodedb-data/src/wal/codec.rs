@@ -163,6 +163,16 @@ kinds! {
     ChainEnd = 10,
 }
 
+impl RecordKind {
+    /// Whether records of this kind belong to a shard and have an LSN.
+    pub fn is_numbered(self) -> bool {
+        !matches!(
+            self,
+            RecordKind::Seal | RecordKind::ChainEnd | RecordKind::ManifestNote
+        )
+    }
+}
+
 /// The fields that every WAL record has besides its payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordHeader {

@@ -7,6 +7,7 @@ use nodedb_types::limits::WAL_FRAME_BYTES_MAX;
 use nodedb_types::{Failure, SqlState};
 
 use super::codec::{ChainId, Position, VERSION};
+use super::segment::segment_name;
 use crate::io::IoError;
 
 /// An error in writing or reading the write-ahead log.
@@ -69,8 +70,13 @@ impl From<WalError> for Failure {
                 Failure::new(SqlState::FormatVersion, error.to_string())
                     .with_hint(OTHER_FORMAT_HINT)
             }
-            WalError::Corrupt { .. } => Failure::new(SqlState::DataCorrupted, "the log is damaged")
-                .with_detail(error.to_string()),
+            WalError::Corrupt {
+                chain, position, ..
+            } => {
+                let file = segment_name(chain, position.segment());
+                let message = format!("the log is damaged in wal/{file}");
+                Failure::new(SqlState::DataCorrupted, message).with_detail(error.to_string())
+            }
         }
     }
 }

@@ -21,6 +21,7 @@
 //!   again.
 //! * **Sealing.** Each frame names the durable end at the time of its write, so no frame names the
 //!   newest ones. An idle core therefore writes one more small frame ([`Wal::seal`]).
+//! * **The durable end** ([`synced`]). A chain cannot show that it has lost its own end, so a file beside the log names it.
 //!
 //! The core assigns LSNs and defines the payloads. It also provides the clock and the disk.
 
@@ -34,6 +35,7 @@ pub mod reserve;
 mod segment;
 mod signal;
 mod space;
+pub mod synced;
 pub mod watermarks;
 mod writer;
 

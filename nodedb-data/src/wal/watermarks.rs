@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use nodedb_types::limits::SHARDS_MAX;
 use nodedb_types::{CoreId, ShardId, TxnId};
 
+use crate::wal::synced::SharedSynced;
 use crate::wal::{ChainId, Position};
 
 /// What the last backup has copied of the logs.
@@ -58,6 +59,7 @@ struct Inner {
     consumers_from: Arc<AtomicU64>,
     /// The oldest open transaction of each core: 0 before it is known, the maximum for none.
     open: Box<[AtomicU64]>,
+    synced: Arc<SharedSynced>,
 }
 
 impl LogWatermarks {
@@ -84,7 +86,13 @@ impl LogWatermarks {
             extent_holds: AtomicU32::new(0),
             root_holds: (0..SHARDS_MAX).map(|_| RootHolds::default()).collect(),
             open: (0..cores).map(|_| AtomicU64::new(0)).collect(),
+            synced: Arc::default(),
         }))
+    }
+
+    /// How far the log and the checkpoints are durable.
+    pub fn synced(&self) -> &Arc<SharedSynced> {
+        &self.0.synced
     }
 
     /// The WAL position of the slowest event consumer, which the control plane keeps up to date. The position counts the

@@ -20,7 +20,7 @@
 //! The chain *begins* with the first flush that finds space, which first logs where the older
 //! chains end. Until then every flush fails as on a full disk.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -38,6 +38,7 @@ use super::reserve::Allowance;
 use super::segment::WalConfig;
 use super::signal::Signal;
 use super::space::{NextSegment, Segment, Spare};
+use super::synced::SyncedFile;
 use crate::inventory;
 use crate::io::{FileId, IoError, IoHandle, IoOp};
 
@@ -54,6 +55,8 @@ pub struct Wal<T> {
     flushing: Cell<bool>,
     /// The durations of the flushes. The task that flushes records them, because the WAL has no clock.
     pub syncs: SharedLatencies,
+    /// The file that names the durable end. The task that flushes writes it, because the WAL does not know the LSNs.
+    pub synced: OnceCell<SyncedFile>,
 }
 
 pub(super) struct State<T> {
@@ -184,6 +187,7 @@ impl<T> Wal<T> {
             changed: Signal::default(),
             flushing: Cell::new(false),
             syncs: SharedLatencies::default(),
+            synced: OnceCell::new(),
         };
         match wal.begin().await {
             Ok(()) | Err(WalError::NoSpace) => Ok(Rc::new(wal)),
@@ -445,7 +449,7 @@ impl<T> Wal<T> {
                 segment < self.state.borrow().current().number,
                 "the current segment is never removed"
             );
-            self.io.unlink(self.config.segment_path(segment)).await?;
+            self.io.remove(self.config.segment_path(segment)).await?;
             self.state.borrow_mut().segments.remove(&segment);
         }
         if !unneeded.is_empty() {

@@ -2,32 +2,46 @@
 //!
 //! The result is what a crash would have left, and includes the log that change streams need. While it is read, the
 //! cores remove no log and overwrite nothing that these checkpoints name.
+//!
+//! The files are verified first, and exactly those are sent. The snapshot's file `synced` describes them, so the receiver
+//! notices if anything is missing.
 
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_cluster::link::Blob;
 use nodedb_cluster::{FilePiece, SnapshotFiles};
 use nodedb_data::backup::make::{Source, put_root};
+use nodedb_data::core::run::IoChoice;
+use nodedb_data::io::IoHandle;
 use nodedb_data::shard::manifest::Root;
-use nodedb_data::store::extent::BLOCK_BYTES;
+use nodedb_data::verify::{Depth, Verifier};
 use nodedb_data::wal::watermarks::Hold;
-use nodedb_data::wal::{Position, parse_segment_name};
-use nodedb_types::ShardId;
+use nodedb_data::wal::{segment_name, synced};
+use nodedb_types::{Failure, Result, SqlState};
+
+use crate::data_dir::with_io;
 
 const PIECE_BYTES: u64 = 1 << 20;
 
 struct Part {
     name: String,
     bytes: u64,
-    /// Only so many bytes are read. The rest is zeros.
-    valid: u64,
+    content: Content,
+}
+
+enum Content {
+    /// A small file, which is sent from memory as one piece.
+    Bytes(Vec<u8>),
     /// A shard's file is sent with this root alone.
-    root: Option<Root>,
+    Shard(Root),
+    /// Only so many bytes of a segment are read. The rest is zeros.
+    Segment(u64),
 }
 
 pub(super) struct Files {
@@ -39,14 +53,6 @@ pub(super) struct Files {
     _log_hold: Hold,
     /// Holds the extents of all checkpoints until the roots are chosen, and then only theirs.
     extent_holds: Vec<Hold>,
-}
-
-/// `None` for a file that does not exist.
-fn existing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
-    match result {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
-        other => other.map(Some),
-    }
 }
 
 impl Files {
@@ -62,82 +68,82 @@ impl Files {
         }
     }
 
-    /// `None` for a shard without a checkpoint.
-    fn shard(&self, shard: ShardId) -> io::Result<Option<Part>> {
-        let name = nodedb_data::store::file::path(Path::new("store"), shard);
-        let Some(file) = existing(File::open(self.source.data_dir.join(&name)))? else {
-            return Ok(None);
-        };
-        let mut blocks = [vec![0; BLOCK_BYTES], vec![0; BLOCK_BYTES]];
-        for (at, block) in blocks.iter_mut().enumerate() {
-            // A new file may be shorter.
-            file.read_at(block, (at * BLOCK_BYTES) as u64)?;
+    /// Fails once the planes are closed, because the holds end with them.
+    fn check_open(&self) -> Result<()> {
+        if self.is_open.load(Ordering::SeqCst) {
+            Ok(())
+        } else {
+            let message = "the node has closed its files";
+            Err(Failure::new(SqlState::AdminShutdown, message))
         }
-        let root = Root::newest(&blocks, self.source.database, shard);
-        let bytes = file.metadata()?.len();
-        Ok(root.map(|root| Part {
-            name: name.to_string_lossy().into_owned(),
-            bytes,
-            valid: bytes,
-            root: Some(root),
-        }))
     }
 
-    /// The segments of the WAL. Those of the present chains count as far as they are durable.
-    fn segments(&self) -> io::Result<Vec<Part>> {
-        let ends = self.source.log_ends.iter();
-        let ends: Vec<_> = ends
-            .map(|end| Position::from_bits(end.load(Ordering::SeqCst)))
+    /// Chooses the checkpoints and the log, and reads all of them.
+    async fn verify(&mut self, io: &Rc<IoHandle>) -> Result<Verifier> {
+        self.source.check_manifest(io).await?;
+        let mut verifier = loop {
+            let mut verifier = self.source.verifier(io);
+            verifier.open().await?;
+            let log = verifier.log(Depth::Full);
+            log.read_all(&|| self.check_open()).await?;
+            // This ends: with the hold, the cores begin no further removal.
+            if !verifier.is_outdated().await? {
+                break verifier;
+            }
+        };
+        verifier.findings.require_none()?;
+        let (watermarks, roots) = (&self.source.watermarks, verifier.roots.iter().flatten());
+        self.extent_holds = roots
+            .map(|root| watermarks.hold_root(root.shard, root.sequence))
             .collect();
-        let mut parts = Vec::new();
-        for entry in fs::read_dir(self.source.data_dir.join("wal"))? {
-            let entry = entry?;
-            let name = entry.file_name().to_string_lossy().into_owned();
-            let (Some((chain, segment)), Some(found)) =
-                (parse_segment_name(&name), existing(entry.metadata())?)
-            else {
-                continue;
-            };
-            let end = (chain.epoch == self.source.epoch).then(|| ends[usize::from(chain.core.0)]);
-            let valid = match end {
-                Some(end) if segment > end.segment() => continue,
-                Some(end) if segment == end.segment() => u64::from(end.offset()),
-                _ => found.len(),
-            };
-            parts.push(Part {
-                name: format!("wal/{name}"),
-                bytes: found.len(),
-                valid,
-                root: None,
-            });
-        }
-        Ok(parts)
+        verifier.check_all_pages(&|| self.check_open()).await?;
+        verifier.findings.require_none()?;
+        Ok(verifier)
+    }
+
+    fn add(&mut self, name: String, content: Content) -> io::Result<()> {
+        let bytes = match &content {
+            Content::Bytes(bytes) => bytes.len() as u64,
+            _ => self.source.data_dir.join(&name).metadata()?.len(),
+        };
+        let part = Part {
+            name,
+            bytes,
+            content,
+        };
+        self.parts.push((self.pieces, part));
+        self.pieces += bytes.div_ceil(PIECE_BYTES).max(1);
+        Ok(())
     }
 }
 
 impl SnapshotFiles for Files {
     fn begin(&mut self) -> io::Result<u64> {
-        let bytes = self.source.manifest.len() as u64;
-        let mut parts = vec![Part {
-            name: "manifest".to_owned(),
-            bytes,
-            valid: bytes,
-            root: None,
-        }];
-        let watermarks = &self.source.watermarks;
-        // The roots come first: the log must reach them.
-        for shard in (0..self.source.shards).map(ShardId) {
-            parts.extend(self.shard(shard)?);
+        let verified = with_io(IoChoice::Threads, async |io| {
+            let verifier = self.verify(io).await?;
+            Ok((verifier.found(), verifier.roots, verifier.chains))
+        });
+        self.check_open().map_err(io::Error::other)?;
+        let (found, roots, chains) = verified.map_err(|failure| match failure.code() {
+            // The process is short of descriptors.
+            SqlState::DiskFull => io::Error::other(failure),
+            _ => io::Error::new(ErrorKind::InvalidData, failure),
+        })?;
+        let manifest = self.source.manifest.clone().into_bytes();
+        self.add("manifest".to_owned(), Content::Bytes(manifest))?;
+        let found = found.encode(self.source.database);
+        self.add(synced::NAME.to_owned(), Content::Bytes(found))?;
+        for root in roots.into_iter().flatten() {
+            let name = nodedb_data::store::file::path(Path::new("store"), root.shard);
+            self.add(name.to_string_lossy().into_owned(), Content::Shard(root))?;
         }
-        parts.extend(self.segments()?);
-        let roots = parts.iter().filter_map(|part| part.root.as_ref());
-        self.extent_holds = roots
-            .map(|root| watermarks.hold_root(root.shard, root.sequence))
-            .collect();
-        for part in parts {
-            let pieces = part.bytes.div_ceil(PIECE_BYTES).max(1);
-            self.parts.push((self.pieces, part));
-            self.pieces += pieces;
+        for chain in chains {
+            for segment in chain.segments {
+                let end = chain.end.filter(|end| end.segment() == segment);
+                let valid = end.map_or(u64::MAX, |end| u64::from(end.offset()));
+                let name = format!("wal/{}", segment_name(chain.id, segment));
+                self.add(name, Content::Segment(valid))?;
+            }
         }
         Ok(self.parts.iter().map(|(_, part)| part.bytes).sum())
     }
@@ -149,17 +155,25 @@ impl SnapshotFiles for Files {
         let begun = self.parts.partition_point(|(first, _)| *first <= number);
         let (first, part) = &self.parts[begun - 1];
         let offset = (number - first) * PIECE_BYTES;
-        let file = File::open(self.source.data_dir.join(&part.name))?;
         let mut piece = vec![0; PIECE_BYTES.min(part.bytes - offset) as usize];
-        let valid = piece.len().min(part.valid.saturating_sub(offset) as usize);
-        file.read_exact_at(&mut piece[..valid], offset)?;
-        // After the read: the holds end with the planes.
-        if !self.is_open.load(Ordering::SeqCst) {
-            return Err(io::Error::other("the node has closed its files"));
+        let read = |into: &mut [u8]| {
+            File::open(self.source.data_dir.join(&part.name))?.read_exact_at(into, offset)
+        };
+        match &part.content {
+            Content::Bytes(bytes) => piece.copy_from_slice(bytes),
+            Content::Shard(root) => {
+                read(&mut piece)?;
+                if offset == 0 {
+                    put_root(&mut piece, root).map_err(io::Error::other)?;
+                }
+            }
+            Content::Segment(valid) => {
+                let valid = valid.saturating_sub(offset).min(piece.len() as u64);
+                read(&mut piece[..valid as usize])?;
+            }
         }
-        if let (0, Some(root)) = (offset, &part.root) {
-            put_root(&mut piece, root).map_err(io::Error::other)?;
-        }
+        // The holds must have lasted until after the read.
+        self.check_open().map_err(io::Error::other)?;
         Ok(Some(FilePiece {
             name: part.name.clone(),
             offset,

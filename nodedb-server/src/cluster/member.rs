@@ -4,7 +4,7 @@
 //! closed and opened again from disk, so nothing that was pending needs undoing. Raft and the sockets outlive them.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -92,6 +92,10 @@ impl Host for Server {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let open = open.as_ref()?;
         Some(Box::new(Files::of(&open.source, open.is_open.clone())))
+    }
+
+    fn verify_snapshot(&self, folder: &Path) -> Result<()> {
+        crate::verify::snapshot(folder)
     }
 
     fn free_bytes(&self) -> u64 {
@@ -273,6 +277,9 @@ impl Supervisor {
         let config = &self.setup.config;
         let data_dir = DataDir::under_lock(&config.data_dir, config.shards, &self.lock)?;
         let mut planes = Planes::open(&self.setup, data_dir)?;
+        if let Err(failure) = super::require_identity(&config.data_dir) {
+            return planes.stop().and(Err(failure));
+        }
         let ends = planes.raft_ends.take().expect("the planes are a replica");
         let (node, port) = (&planes.node, Port(self.cluster.handle().clone()));
         let known = cluster::Cluster::new(Box::new(port.clone()), ends.replica.clone());

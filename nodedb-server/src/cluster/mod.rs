@@ -7,10 +7,12 @@ mod ports;
 
 use std::fs::File;
 use std::net::{SocketAddr, TcpListener};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use nodedb_cluster::admin;
 use nodedb_cluster::version::{NEWEST, NodeRecord, OLDEST};
+use nodedb_data::core::run::IoChoice;
+use nodedb_data::inventory;
 use nodedb_types::{Failure, Result, SqlState};
 
 use crate::config::Config;
@@ -55,8 +57,21 @@ pub(crate) fn refuse_lost_identity(data_dir: &Path) -> Result<()> {
     if is_member(data_dir) || admin::last_port(data_dir).is_none() {
         return Ok(());
     }
-    let identity = data_dir.join(nodedb_cluster::FOLDER).join("identity");
-    nodedb_data::inventory::refuse(&[identity])
+    let message = format!("{}: the file is missing", identity_path(data_dir).display());
+    Err(Failure::new(SqlState::DataCorrupted, message).with_hint(
+        "Put the file back. Otherwise remove this node, wipe its data directory and join it again.",
+    ))
+}
+
+fn identity_path(data_dir: &Path) -> PathBuf {
+    data_dir.join(nodedb_cluster::FOLDER).join("identity")
+}
+
+/// Adds the node's identity to the inventory, so that a start also notices the loss of the whole Raft folder.
+fn require_identity(data_dir: &Path) -> Result<()> {
+    data_dir::with_io(IoChoice::Threads, async |io| {
+        Ok(inventory::complete(io, data_dir, &[identity_path(data_dir)]).await?)
+    })
 }
 
 /// Locks the data directory of a cluster node. The directory may be empty if the node is about to join.

@@ -47,7 +47,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-data",
         "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
-         shard backup salvage emit set core",
+         shard verify backup salvage emit set core",
     ),
     ("nodedb-control/dispatch", "collect route disk_quota"),
     (
@@ -84,7 +84,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-server",
-        "data_dir local_models planted time bucket backup log processors config certificate jobs memory \
+        "data_dir verify local_models planted time bucket backup log processors config certificate jobs memory \
          unix_socket reserve sockets temporary traces reload process planes cluster salvage embedded node",
     ),
     (

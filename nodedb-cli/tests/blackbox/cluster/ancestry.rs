@@ -80,6 +80,7 @@ async fn an_older_directory_does_not_vote_and_a_clone_does_not_run() {
         for folder in ["wal", "store", "inventory"] {
             put_back(&copy.join(folder), &cluster.data(outdated).join(folder));
         }
+        fs::copy(copy.join("synced"), cluster.data(outdated).join("synced")).expect("it is copied");
         let said = refusal(&mut cluster.command(outdated));
         assert!(
             said.contains("are missing from the folders wal and store"),

@@ -1,6 +1,6 @@
 //! Crash recovery: loads the checkpoints and replays the logs before the first request.
 //!
-//! Every core reads the roots of all shards and loads its own shards. It then reads the chains of
+//! Every core verifies the files (`crate::verify`) and loads its own shards. It then reads the chains of
 //! earlier starts in order, as far as any shard needs them. It applies the records of its shards
 //! that are newer than their checkpoints, with the code that the running server uses (W2). Then it
 //! begins its own chain, which logs where the older ones end, and resolves what was left open:
@@ -34,18 +34,20 @@ use nodedb_types::{CommitTs, IndexId, Result, SqlState, TxnId};
 
 use crate::core::state::State;
 use crate::core::transaction::Transaction;
-use crate::shard::manifest::missing_for;
 use crate::shard::schema_codec::SchemaRecord;
+use crate::shard::set_aside::DAMAGE_HINT;
+use crate::verify::{Depth, Directory, Usage, Verifier};
 use crate::wal::reserve::Reserve;
-use crate::wal::{
-    Chain, ChainEnd, ChainReader, Position, Wal, WalConfig, open_dir, scan_chains, segment_name,
-};
+use crate::wal::synced::{Synced, SyncedFile};
+use crate::wal::{Chain, ChainEnd, Position, Wal, WalConfig, open_dir, segment_name};
 use crate::{inventory, store};
 use replay::Replay;
-use start::{ReplayFrom, Start};
+use start::Start;
 
 pub use in_doubt::InDoubt;
 pub use replay::gap;
+
+const LOSS_HINT: &str = "Put the files back, or restore a backup. Otherwise, ndb accept-loss shows how the server can start without what is missing, and ndb salvage saves the readable rows.";
 
 /// Runs crash recovery for the core. If it fails, the core stops.
 pub async fn recover(state: Rc<State>, reserve: Option<Arc<Reserve>>) {
@@ -61,7 +63,7 @@ pub async fn recover(state: Rc<State>, reserve: Option<Arc<Reserve>>) {
             state.spawner.spawn(after_beginning(state.clone()));
         }
         Err(failure) if failure.code() == SqlState::DataCorrupted && failure.hint().is_none() => {
-            state.break_with(failure.with_hint(crate::shard::set_aside::DAMAGE_HINT));
+            state.break_with(failure.with_hint(DAMAGE_HINT));
         }
         Err(failure) => state.break_with(failure),
     }
@@ -69,35 +71,24 @@ pub async fn recover(state: Rc<State>, reserve: Option<Arc<Reserve>>) {
 
 async fn recover_all(state: &Rc<State>, reserve: Option<Arc<Reserve>>) -> Result<()> {
     let config = &state.config;
-    // Every core looks for itself: the end of a chain that one of them logs is final.
-    inventory::refuse(&inventory::missing(&state.io, &config.data_dir).await?)?;
+    let directory = Directory {
+        path: config.data_dir.clone(),
+        database: config.database,
+        shards: config.shards,
+        is_replica: state.replication.is_some(),
+    };
+    // Every core verifies all files for itself: the end of a chain that one of them logs is final.
+    let usage = Usage::Starting(config.epoch, state.watermarks.synced().clone());
+    let mut verifier = Verifier::new(&state.io, directory, usage);
+    let start = load_and_replay(state, &mut verifier).await?;
+    let synced = open_synced(state, &verifier).await?;
     let dir = open_dir(&state.io, &config.data_dir).await?;
-    let mut chains = scan_chains(&state.io, &dir, config.database).await?;
-    chains.retain(|chain| chain.id.epoch < config.epoch);
-    let store_dir = store::file::open_dir(&state.io, &config.data_dir).await?;
-    let start = Start::load(state, &store_dir).await?;
-    inventory::refuse(&missing_for(start.roots(), &chains, &dir))?;
-    *state.checkpoint.store_dir.borrow_mut() = store_dir;
-    let mut ends = Vec::new();
-    let mut replay = Replay::new(state, &start);
-    for chain in &mut chains {
-        let end = match start.from(chain) {
-            ReplayFrom::Nowhere => chain.end,
-            ReplayFrom::Beginning => {
-                let from = chain.beginning();
-                Some(read_chain(state, &dir, chain, from, &mut replay).await?)
-            }
-            ReplayFrom::Position(from) => {
-                Some(read_chain(state, &dir, chain, from, &mut replay).await?)
-            }
-        };
-        chain.end = end;
-        ends.extend(end.map(|end| ChainEnd {
-            chain: chain.id,
-            end,
-        }));
-    }
-    replay.finish();
+    let mut chains = verifier.chains;
+    let end_of = |chain: &Chain| {
+        let (chain, end) = (chain.id, chain.end?);
+        Some(ChainEnd { chain, end })
+    };
+    let ends: Vec<ChainEnd> = chains.iter().filter_map(end_of).collect();
     complete_inventory(state, &start, &dir, &chains).await?;
     let mut wal_config = WalConfig::new(dir.clone(), config.database, state.chain());
     wal_config.reserve = reserve;
@@ -105,9 +96,13 @@ async fn recover_all(state: &Rc<State>, reserve: Option<Arc<Reserve>>) -> Result
         wal_config.segment_bytes_max = wal_config.first_segment_bytes;
     }
     let wal = Wal::create(state.io.clone(), wal_config, &ends).await?;
+    let lsns = state.shards.values().map(|own| (own.id, own.last_lsn()));
+    synced.note_flush(wal.durable_end(), lsns);
+    assert!(wal.synced.set(synced).is_ok(), "the log is new");
     state.spawner.spawn(wal.clone().prepare_segments());
     assert!(state.wal.set(wal).is_ok(), "the log is opened once");
     state.spawner.spawn(state.clone().flush_loop());
+    state.spawner.spawn(state.clone().synced_loop());
     state.spawner.spawn(state.clone().apply_loop());
     state.spawner.spawn(state.clone().space_loop());
     state.spawner.spawn(state.clone().reserve_loop());
@@ -127,6 +122,60 @@ async fn recover_all(state: &Rc<State>, reserve: Option<Arc<Reserve>>) -> Result
     }
     *state.checkpoint.older.borrow_mut() = (dir, chains);
     Ok(())
+}
+
+/// Loads the checkpoints, and replays the log while it is verified. Fails with XX001 if anything is missing.
+async fn load_and_replay(state: &State, verifier: &mut Verifier) -> Result<Start> {
+    let hint = match state.replication {
+        Some(_) => DAMAGE_HINT,
+        None => LOSS_HINT,
+    };
+    let require_sound = |verifier: &Verifier| {
+        let sound = verifier.findings.require_none();
+        sound.map_err(|failure| failure.with_hint(hint))
+    };
+    verifier.open().await?;
+    if !verifier.is_sound() {
+        // The log tells which records are missing.
+        verifier.log(Depth::Start).read_all(&|| Ok(())).await?;
+    }
+    require_sound(verifier)?;
+    let store_dir = store::file::open_dir(&state.io, &state.config.data_dir).await?;
+    let start = Start::load(state, &store_dir, verifier).await?;
+    *state.checkpoint.store_dir.borrow_mut() = store_dir;
+    let (mut replay, mut log) = (Replay::new(state, &start), verifier.log(Depth::Start));
+    while let Some((chain, frame)) = log.next().await? {
+        if log.is_sound() {
+            for record in frame.records() {
+                replay.record(&record, chain, frame.position()).await?;
+            }
+        }
+    }
+    log.finish();
+    require_sound(verifier)?;
+    replay.finish();
+    Ok(start)
+}
+
+/// Opens the file `synced`. The first start makes it, before there is anything that it could miss.
+async fn open_synced(state: &State, verifier: &Verifier) -> Result<SyncedFile> {
+    let (io, shared) = (&state.io, state.watermarks.synced());
+    let (path, database, shards) = (
+        &state.config.data_dir,
+        state.config.database,
+        state.config.shards,
+    );
+    // Several cores may get here. They write the same bytes.
+    if verifier.is_unused() && !shared.is_in_use() {
+        Synced::new(shards).write(io, path, database).await?;
+    }
+    let file = SyncedFile::open(io, path, database, shards, state.chain(), shared).await?;
+    for root in verifier.roots.iter().flatten() {
+        if state.shards.contains_key(&root.shard) {
+            file.note_checkpoint(root.shard, root.sequence);
+        }
+    }
+    Ok(file)
 }
 
 /// Makes the inventory if there is none. One core enters the files that this start has found in use.
@@ -167,28 +216,6 @@ async fn after_beginning(state: Rc<State>) {
     let wal = state.wal().clone();
     wal.begun().await;
     state.checkpoint_loop().await;
-}
-
-async fn read_chain(
-    state: &Rc<State>,
-    dir: &std::path::Path,
-    chain: &Chain,
-    from: Position,
-    replay: &mut Replay<'_>,
-) -> Result<Position> {
-    let mut reader = ChainReader::new(
-        state.io.clone(),
-        dir,
-        state.config.database,
-        chain,
-        Some(from),
-    );
-    while let Some(frame) = reader.next().await? {
-        for record in frame.records() {
-            replay.record(&record, chain.id, frame.position()).await?;
-        }
-    }
-    Ok(reader.end())
 }
 
 /// Logs and applies the outcome of every transaction that is prepared here without one.

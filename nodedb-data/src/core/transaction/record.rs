@@ -6,10 +6,15 @@ use nodedb_types::ShardId;
 use crate::core::commit::{Part, RECORDS_BYTES_MAX};
 use crate::shard::effect::RowEffect;
 
+/// The size of a Decision record's payload: the participants, and an LSN for each.
+pub(super) fn decision_bytes(participants: usize) -> usize {
+    2 + participants * (2 + 8)
+}
+
 /// Whether all row changes in `parts` fit into one WAL frame, together with a commit decision for `participants` shards. It
 /// stops adding up sizes once the frame is full.
 pub(super) fn fits_a_frame(parts: &[Part], participants: usize) -> bool {
-    let decision = crate::wal::codec::RECORD_HEADER_BYTES + 2 + participants * 2;
+    let decision = crate::wal::codec::RECORD_HEADER_BYTES + decision_bytes(participants);
     let mut room = RECORDS_BYTES_MAX - decision;
     let mut takes = |bytes: usize| match room.checked_sub(bytes) {
         Some(left) => {

@@ -4,25 +4,6 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-/// Reads the newest valid root block of a shard's file, which describes the last checkpoint. Returns `None` if no
-/// checkpoint was ever completed. Fails with 55N01 if an incompatible release wrote the file.
-pub async fn read_root(file: &StoreFile, database: u64) -> Result<Option<Root>> {
-    let roots = file.read_roots().await?;
-    let newest = Root::newest(&roots, database, file.shard);
-    for (version, is_whole) in roots.iter().filter_map(|block| Root::other_version(block)) {
-        // Beside a root of this version, one that is not whole is damaged.
-        if is_whole || newest.is_none() {
-            let message = format!(
-                "the store of shard {} has format version {version}; this program reads version {}",
-                file.shard,
-                manifest::VERSION
-            );
-            return Err(Failure::new(SqlState::FormatVersion, message).with_hint(OTHER_FORMAT_HINT));
-        }
-    }
-    Ok(newest)
-}
-
 fn of_manifest(failure: Failure) -> Failure {
     match failure.code() {
         SqlState::DataCorrupted => {

@@ -1,0 +1,318 @@
+//! Makes a data directory start again without what it has lost. Only an operator asks for this.
+//!
+//! If a chain has lost its end, later commits of other cores may depend on what is gone. So all commits after the last moment
+//! that every chain reaches are taken back, as a restore does. The result is the database of that moment.
+//!
+//! That is impossible if a checkpoint is lost or holds a later commit, or if a later start has built on the lost records.
+//!
+//! Each file is replaced as a whole, and `synced` comes last. So the work can be repeated after a crash.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
+
+use nodedb_types::{CommitTs, Failure, Lsn, Result, ShardId, SqlState};
+
+use crate::backup::file::{NewFile, exists};
+use crate::backup::restore::cut;
+use crate::inventory;
+use crate::io::IoHandle;
+use crate::pace::Budget;
+use crate::shard::checkpoint::read_manifest;
+use crate::shard::manifest::Root;
+use crate::shard::payload::read_decision;
+use crate::store::file::{ExtentReader, StoreFile, damaged};
+use crate::verify::{self, Depth, Directory, Usage, Verifier};
+use crate::wal::codec::FRAME_ALIGNMENT;
+use crate::wal::{Chain, ChainId, ChainReader, Position, RecordKind, WalError, open_dir, synced};
+
+/// What must change so that a data directory starts.
+pub struct Plan {
+    verifier: Verifier,
+    /// The commits after this one are given up. `None` if no commit is known to be lost.
+    pub until: Option<CommitTs>,
+    /// The shards that lack records on which a decision depends.
+    unprepared: BTreeSet<ShardId>,
+    /// The chains that have lost their ends, each with its new end.
+    ends: BTreeMap<ChainId, Position>,
+    /// For each segment that a start replays: the bytes that it reads, and the newest timestamp in them.
+    segments: BTreeMap<(ChainId, u32), (Range<u32>, CommitTs)>,
+}
+
+fn impossible(why: &str) -> Failure {
+    let message = format!("the server cannot start with this loss: {why}");
+    Failure::new(SqlState::DataCorrupted, message)
+        .with_hint("Restore a backup, or save the readable rows with ndb salvage.")
+}
+
+impl Plan {
+    /// Finds out what a stopped data directory has lost. It changes no file.
+    pub async fn make(io: &Rc<IoHandle>, directory: Directory) -> Result<Plan> {
+        let mut verifier = Verifier::new(io, directory, Usage::Stopped);
+        verifier.open().await?;
+        let (mut segments, mut decisions) = (BTreeMap::new(), Vec::new());
+        let mut log = verifier.log(Depth::Start);
+        while let Some((chain, frame)) = log.next().await? {
+            let at = frame.position();
+            let known = segments.entry((chain, at.segment()));
+            let (bytes, newest) = known.or_insert((at.offset()..0, CommitTs(0)));
+            bytes.end = frame.end().offset();
+            for record in frame.records() {
+                *newest = record.header.commit_ts.max(*newest);
+                if record.header.kind == RecordKind::Decision {
+                    decisions.push((record.header.commit_ts, read_decision(record.payload)?));
+                }
+            }
+        }
+        let undecided = log.finish();
+        let lacks = |(shard, lsn): &(ShardId, Lsn)| {
+            let reached = verifier.reached.get(usize::from(shard.0));
+            reached.is_some_and(|reached| reached < lsn)
+        };
+        decisions.retain(|(_, needed)| needed.iter().any(lacks));
+        let needed = decisions.iter().flat_map(|(_, needed)| needed);
+        let unprepared = needed.filter(|own| lacks(own)).map(|own| own.0).collect();
+        let in_part = decisions.iter().map(|(commit, _)| *commit).chain(undecided);
+        let mut plan = Plan {
+            until: in_part.min().map(|commit| CommitTs(commit.0 - 1)),
+            verifier,
+            unprepared,
+            ends: BTreeMap::new(),
+            segments,
+        };
+        if !plan.verifier.is_sound() {
+            plan.check_possible(io).await?;
+            plan.cut_chains(io).await?;
+        }
+        Ok(plan)
+    }
+
+    /// The problems for which a start is refused.
+    pub fn problems(&self) -> &[String] {
+        &self.verifier.findings.problems
+    }
+
+    fn roots(&self) -> impl Iterator<Item = &Root> {
+        self.verifier.roots.iter().flatten()
+    }
+
+    /// The chains that exist, or that some file says should exist.
+    fn known_chains(&self) -> BTreeSet<ChainId> {
+        let verifier = &self.verifier;
+        let synced = verifier.expected.iter().flat_map(|all| all.ends());
+        let listed = verifier.chains.iter().map(|chain| chain.id);
+        let all = listed.chain(synced.map(|own| own.chain));
+        all.chain(self.roots().map(|root| root.chain)).collect()
+    }
+
+    fn lacks_records(&self, shard: ShardId) -> bool {
+        self.verifier.reached[usize::from(shard.0)] < self.verifier.expected_of(shard).lsn
+            || self.unprepared.contains(&shard)
+    }
+
+    async fn check_possible(&self, io: &IoHandle) -> Result<()> {
+        let verifier = &self.verifier;
+        let raft = verifier.directory.path.join("raft");
+        if verifier.missing.iter().any(|path| path.starts_with(&raft)) {
+            return Err(impossible("the directory has lost its cluster's files"));
+        }
+        for (root, shard) in verifier.roots.iter().zip((0..).map(ShardId)) {
+            let path = verifier.directory.shard_path(shard);
+            let is_lost = match root {
+                Some(root) => {
+                    root.sequence < verifier.expected_of(shard).sequence
+                        && self.lacks_records(shard)
+                }
+                None => verifier.missing.contains(&path) || exists(io, &path).await?,
+            };
+            if is_lost {
+                let why = format!("{} has lost its checkpoint", path.display());
+                return Err(impossible(&why));
+            }
+        }
+        if verifier.has_gap || verifier.short_chains.iter().any(|own| own.is_closed) {
+            return Err(impossible("the log goes on behind missing records"));
+        }
+        if self.segments.is_empty() && self.roots().next().is_none() {
+            return Err(impossible("nothing of the database can be read"));
+        }
+        Ok(())
+    }
+
+    /// Finds the chains of the last start that have lost their ends, and the last moment that they all reach.
+    async fn cut_chains(&mut self, io: &Rc<IoHandle>) -> Result<()> {
+        let mut chains = self.known_chains();
+        let Some(&ChainId { epoch, core }) = chains.last() else {
+            return Ok(());
+        };
+        chains.retain(|id| id.epoch == epoch);
+        for id in chains {
+            let shards = (0..self.verifier.directory.shards).map(ShardId);
+            let mut own = shards.filter(|shard| shard.core(core.0 + 1) == id.core);
+            let lacks_records = own.any(|shard| self.lacks_records(shard));
+            let short = self.verifier.short_chains.iter().find(|own| own.id == id);
+            let (is_short, is_corrupt) = (short.is_some(), short.is_some_and(|own| own.is_corrupt));
+            let end = self.readable_end(io, id).await?;
+            let synced = self.verifier.expected.as_ref().map(|all| all.end_of(id));
+            let from = self
+                .roots()
+                .filter(|root| root.chain == id)
+                .map(|r| r.from)
+                .max();
+            let is_listed = self.verifier.chains.iter().any(|chain| chain.id == id);
+            if !(is_short || lacks_records || !is_listed || Some(end) < synced.max(from)) {
+                continue;
+            }
+            self.ends.insert(id, end);
+            // Otherwise the checkpoints have all that was in the lost part.
+            if lacks_records || is_corrupt || synced.is_none() || self.has_prepared(io, id).await? {
+                let reached = self.moment_of(id);
+                self.until = Some(self.until.map_or(reached, |until| until.min(reached)));
+            }
+        }
+        let is_later = |root: &&Root| self.until.is_some_and(|until| root.clock > until);
+        match self.roots().find(is_later) {
+            Some(root) => Err(impossible(&format!(
+                "the checkpoint of shard {} may hold commits that depend on the lost ones",
+                root.shard
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The end of the last valid frame of a chain before its damage.
+    async fn readable_end(&self, io: &Rc<IoHandle>, id: ChainId) -> Result<Position> {
+        let replayed = self.segments.range((id, 0)..=(id, u32::MAX)).next_back();
+        if let Some(((_, segment), (bytes, _))) = replayed {
+            return Ok(Position::new(*segment, bytes.end));
+        }
+        // The damage begins before the position from which a start replays.
+        let Some(chain) = self.verifier.chains.iter().find(|chain| chain.id == id) else {
+            return Ok(Position::START);
+        };
+        let (directory, last) = (&self.verifier.directory, chain.end.unwrap_or_default());
+        let unbounded = Chain {
+            end: None,
+            ..chain.clone()
+        };
+        let earlier = chain.segments.iter().filter(|own| **own <= last.segment());
+        for from in earlier.rev().map(|segment| Position::new(*segment, 0)) {
+            let (wal, database) = (directory.wal(), directory.database);
+            let mut reader = ChainReader::new(io.clone(), &wal, database, &unbounded, Some(from));
+            loop {
+                match reader.next().await {
+                    Ok(Some(_)) => {}
+                    Ok(None) | Err(WalError::Corrupt { .. }) => break,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            let end = reader.end();
+            reader.close().await?;
+            if end > from {
+                return Ok(end);
+            }
+        }
+        Ok(Position::START)
+    }
+
+    /// Whether a checkpoint needs Prepare records from this chain.
+    async fn has_prepared(&self, io: &Rc<IoHandle>, id: ChainId) -> Result<bool> {
+        let budget = Budget::new(u32::MAX);
+        for root in self.roots().filter(|root| root.chain == id) {
+            let file = self.open_shard(io, root.shard).await?;
+            let manifest = read_manifest(&mut ExtentReader::new(&file, &budget), root).await;
+            file.close().await?;
+            if !manifest?.open.is_empty() {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
+    async fn open_shard(&self, io: &Rc<IoHandle>, shard: ShardId) -> Result<StoreFile> {
+        let dir = self.verifier.directory.path.join("store");
+        let file = StoreFile::open(io, &dir, shard).await?;
+        file.ok_or_else(|| damaged(shard, "its file is gone"))
+    }
+
+    /// The newest timestamp that was taken before the lost records of a chain were appended.
+    fn moment_of(&self, id: ChainId) -> CommitTs {
+        let is_before = |other: ChainId| other == id || other.epoch < id.epoch;
+        let logged = self.segments.iter().filter(|(at, _)| is_before(at.0));
+        let roots = self.roots().filter(|root| is_before(root.chain));
+        let all = logged.map(|(_, (_, newest))| *newest);
+        let newest = all.chain(roots.map(|root| root.clock)).max();
+        newest.unwrap_or_default()
+    }
+
+    /// Changes the files. Afterwards a server starts on them.
+    pub async fn apply(&self, io: &Rc<IoHandle>) -> Result<()> {
+        let directory = &self.verifier.directory;
+        let wal = open_dir(io, &directory.path).await?;
+        let until = self.until.unwrap_or(CommitTs(u64::MAX));
+        for (&(chain, segment), (range, newest)) in &self.segments {
+            if *newest > until {
+                let path = directory.segment_path(chain, segment);
+                let mut bytes = io.read_file(path.clone()).await?.unwrap_or_default();
+                let frames = &mut bytes[range.start as usize..range.end as usize];
+                let from = Position::new(segment, range.start);
+                cut(&path, frames, from, directory.database, until)?;
+                replace(io, &path, &bytes).await?;
+            }
+        }
+        // The commits must be void before the evidence of the loss goes.
+        io.sync_dir(&*wal).await?;
+        let missing = Vec::from_iter(self.verifier.missing.iter().cloned());
+        inventory::forget(io, &missing).await?;
+        for (&id, &end) in &self.ends {
+            self.end_chain(io, id, end).await?;
+        }
+        io.sync_dir(wal).await?;
+        let verifier = verify::verify(io, directory.clone(), Usage::New, Depth::Start).await?;
+        verifier.findings.require_none()?;
+        let bytes = verifier.found().encode(directory.database);
+        replace(io, &directory.path.join(synced::NAME), &bytes).await?;
+        Ok(io.sync_dir(&*directory.path).await?)
+    }
+
+    /// Makes a chain end at `end`, and its checkpoints need nothing behind that.
+    async fn end_chain(&self, io: &Rc<IoHandle>, id: ChainId, end: Position) -> Result<()> {
+        let directory = &self.verifier.directory;
+        for root in self.roots().filter(|r| r.chain == id && r.from > end) {
+            let root = Root {
+                sequence: root.sequence + 1,
+                from: end,
+                ..root.clone()
+            };
+            let file = self.open_shard(io, root.shard).await?;
+            file.write_root(root.sequence, &root.encode()?).await?;
+            file.sync().await?;
+            file.close().await?;
+        }
+        let chain = self.verifier.chains.iter().filter(|chain| chain.id == id);
+        let later = chain.flat_map(|chain| &chain.segments);
+        let later = later.filter(|segment| **segment > end.segment());
+        let later: Vec<PathBuf> = later.map(|own| directory.segment_path(id, *own)).collect();
+        inventory::forget(io, &later).await?;
+        for path in later {
+            io.remove(path).await?;
+        }
+        let path = directory.segment_path(id, end.segment());
+        let mut bytes = io.read_file(path.clone()).await?.unwrap_or_default();
+        bytes.truncate(end.offset() as usize);
+        // An empty file would count as missing.
+        bytes.resize(bytes.len().max(FRAME_ALIGNMENT), 0);
+        replace(io, &path, &bytes).await
+    }
+}
+
+/// Replaces a file as a whole. The caller syncs its folder.
+async fn replace(io: &Rc<IoHandle>, path: &Path, bytes: &[u8]) -> Result<()> {
+    let new = path.with_extension("new");
+    io.remove(new.clone()).await?;
+    let mut file = NewFile::create(io, &new).await?;
+    let written = file.put(bytes).await;
+    file.finish_after(written).await?;
+    Ok(io.rename(new, path).await?)
+}
