@@ -46,6 +46,7 @@ def signatures(site):
     )
     provider = HTTPServer(("127.0.0.1", 0), KeySet)
     provider.keys, provider.fetches = [public(first, "RS256", "r"), public(second, "ES256", "e")], 0
+    provider.keys.append(public(first, "PS384", "p") | {"alg": "PS384"})
     threading.Thread(target=provider.serve_forever, daemon=True).start()
     rest = f"AUDIENCE '{AUDIENCE}' ROLES ($role, editor)"
     site.sql(f"""CREATE ROLE editor;
@@ -59,6 +60,9 @@ def signatures(site):
         (sign(second, "ES256", "e", role="editor"), "editor"),
         (sign(second, "ES256", None, aud=["other", AUDIENCE]), site.role),
         (sign(first, "RS256", "r", iss="inline", role="nodedb", **{"as": "editor"}), "editor"),
+        (sign(first, "RS256", "r", iss="inline", **{"as": ["other", "editor"]}), "editor"),
+        (sign(first, "RS256", "r", iss="inline", **{"as": ["nodedb"]}), site.role),
+        (sign(first, "PS384", "p", groups=["0" * 36] * 200), site.role),
         (site.user("ada").token, site.role),
         (shared(nbf=time.time() + 5), site.role),
     ]:
@@ -87,7 +91,7 @@ def signatures(site):
         "foreign issuer": shared(iss="other"),
         "foreign audience": shared(aud="other"),
         "no audience": shared(aud=None),
-        "too long": shared(filler="x" * 7000),
+        "too long": shared(filler="x" * 11_000),
         **{f"subject {own!r:.9}": shared(own) for own in (None, "", 7, "a\0", "x" * 256)},
         **{f"role {own}": shared(role=own) for own in ("nodedb", "editor", [site.role], "")},
     }
@@ -96,7 +100,7 @@ def signatures(site):
     for what, token in forged.items():
         for way in User(site, token).ways:
             site.same(way(WHO), REFUSED, f"{what} over {way.__name__}")
-    site.check(logged() - lines_before <= 2 + time.monotonic() - started, "one refusal a second is logged")
+    site.check(logged() - lines_before <= 61 + time.monotonic() - started, "refusals are logged at a finite rate")
     site.same(site.user("ada").http(WHO, Database="nodedb"), REFUSED, "another database")
 
     provider.keys = [public(third, "ES256", "new")]

@@ -1,6 +1,6 @@
 //! Verifies the JSON Web Token of an end user (RFC 7519, with the advice of RFC 8725).
 //!
-//! Before the signature is verified, the issuer and the audience only select providers. A provider's kind of key decides the
+//! Before the signature is verified, the issuer and the audience only select providers. A provider's key decides the
 //! algorithm. Keys and URLs in the token's header are never used.
 
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use nodedb_types::{DatabaseId, Failure, Result, SqlState, budget, json, untruste
 use ring::hmac;
 use serde_json::Value as Json;
 
-use super::key_set::{self, Key};
+use super::key_set::{self, Signed};
 use crate::shared::Listening;
 
 /// How far the clock of a provider may be ahead of the server's, in seconds.
@@ -102,26 +102,23 @@ impl Unverified<'_> {
     }
 
     async fn is_signed_with(&self, keys: &Keys, node: &Node) -> Result<bool> {
-        let (algorithm, id) = (self.header["alg"].as_str(), self.header["kid"].as_str());
-        let fits = |key: &Key| {
-            algorithm == Some(key.algorithm())
-                && key.is_named(id)
-                && key.verifies(self.signed, &self.signature)
+        let token = Signed {
+            algorithm: self.header["alg"].as_str().unwrap_or_default(),
+            key_id: self.header["kid"].as_str(),
+            message: self.signed,
+            signature: &self.signature,
         };
-        Ok(match (keys, algorithm) {
-            (Keys::Secret(secret), Some("HS256")) => {
+        Ok(match keys {
+            Keys::Secret(secret) if token.algorithm == "HS256" => {
                 let key = hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes());
                 hmac::verify(&key, self.signed, &self.signature).is_ok()
             }
-            (Keys::Set(set), _) if set.starts_with('{') => {
-                key_set::parse(set.as_bytes()).is_some_and(|all| all.iter().any(fits))
+            Keys::Set(set) if set.starts_with('{') => {
+                key_set::parse(set.as_bytes()).is_some_and(|all| token.is_by(&all))
             }
-            (Keys::Set(url), Some("RS256" | "ES256")) => {
-                node.shared()
-                    .logins
-                    .key_sets
-                    .has_key(node, url, fits)
-                    .await?
+            Keys::Set(url) if key_set::is_supported(token.algorithm) => {
+                let sets = &node.shared().logins.key_sets;
+                sets.has_key(node, url, &token).await?
             }
             _ => false,
         })
@@ -174,12 +171,20 @@ fn admit(
     }) {
         return Err(refused("The token is not valid yet."));
     }
-    let wanted = json.get(&provider.role_claim);
-    let role = provider
+    let mut listed = provider
         .roles
         .iter()
-        .filter_map(|id| catalog.role_by_id(*id))
-        .find(|role| wanted.is_none_or(|name| name.as_str() == Some(&*role.name)));
+        .filter_map(|id| catalog.role_by_id(*id));
+    let role = match json.get(&provider.role_claim) {
+        None => listed.next(),
+        // Most providers list a user's roles or groups, also those of other applications.
+        Some(Json::Array(names)) if provider.role_claim != "role" => {
+            let weakest = listed.next();
+            let is_named = |role: &Arc<Role>| names.iter().any(|name| *name == *role.name);
+            listed.rfind(is_named).or(weakest)
+        }
+        Some(name) => listed.find(|role| *name == *role.name),
+    };
     let role = role
         .ok_or_else(|| refused("The token names a role that its auth provider does not list."))?;
     let basis = Basis::Provider(catalog.database_id(), provider);

@@ -16,7 +16,7 @@ use nodedb_transaction::node::registry::Registry;
 use nodedb_types::limits::KEY_SET_BYTES_MAX;
 use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, RSA_PKCS1_2048_8192_SHA256, RsaPublicKeyComponents, UnparsedPublicKey,
+    self, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm,
 };
 use serde_json::Value as Json;
 use tokio::sync::OwnedMutexGuard;
@@ -30,17 +30,41 @@ const KEPT: Duration = Duration::from_secs(3600);
 /// The least time between two fetches of a set.
 const PAUSE: Duration = Duration::from_secs(2);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The keys of a set that are used. A token without a key id is tried with each.
-const KEYS_MAX: usize = 32;
+/// The keys with which one token is tried. Only a token without a key id can mean many.
+const TRIED_KEYS_MAX: usize = 32;
 
-/// A public key. Its type decides the algorithm, and a token cannot choose another.
+/// The algorithms of RSA keys. A key that names none has the first.
+static RSA: [(&str, &RsaParameters); 6] = [
+    ("RS256", &signature::RSA_PKCS1_2048_8192_SHA256),
+    ("RS384", &signature::RSA_PKCS1_2048_8192_SHA384),
+    ("RS512", &signature::RSA_PKCS1_2048_8192_SHA512),
+    ("PS256", &signature::RSA_PSS_2048_8192_SHA256),
+    ("PS384", &signature::RSA_PSS_2048_8192_SHA384),
+    ("PS512", &signature::RSA_PSS_2048_8192_SHA512),
+];
+
+/// The algorithms of other keys, each with its curve. The last two are two names of one (RFC 8037, RFC 9864).
+static CURVES: [(&str, &str, &dyn VerificationAlgorithm); 4] = [
+    ("ES256", "P-256", &signature::ECDSA_P256_SHA256_FIXED),
+    ("ES384", "P-384", &signature::ECDSA_P384_SHA384_FIXED),
+    ("EdDSA", "Ed25519", &signature::ED25519),
+    ("Ed25519", "Ed25519", &signature::ED25519),
+];
+
+/// Whether a key of a set can have this algorithm.
+pub(super) fn is_supported(algorithm: &str) -> bool {
+    RSA.iter().any(|own| own.0 == algorithm) || CURVES.iter().any(|own| own.0 == algorithm)
+}
+
+/// A public key. The key decides the algorithm, and a token cannot choose another.
 enum Material {
-    Rs256 {
+    Rsa {
+        algorithm: &'static (&'static str, &'static RsaParameters),
         n: Vec<u8>,
         e: Vec<u8>,
     },
-    /// An uncompressed point of the curve P-256.
-    Es256(Vec<u8>),
+    /// The name of a curve, and a point in the form that its algorithm takes.
+    Point(String, Vec<u8>),
 }
 
 pub(super) struct Key {
@@ -51,64 +75,99 @@ pub(super) struct Key {
 impl Key {
     /// Returns `None` for a key of another type or purpose.
     fn read(json: &Json) -> Option<Key> {
+        // Some providers write ordinary Base64, with padding.
         let bytes = |name: &str| {
+            let text = json[name].as_str()?.trim_end_matches('=');
             URL_SAFE_NO_PAD
-                .decode(json[name].as_str()?.trim_end_matches('='))
+                .decode(text.replace('+', "-").replace('/', "_"))
                 .ok()
         };
-        // Some providers write a sign byte.
+        // Some write a sign byte, and some leave out the leading zeros of a coordinate.
         let number = |name: &str| {
             Some(Vec::from_iter(
                 bytes(name)?.into_iter().skip_while(|byte| *byte == 0),
             ))
         };
-        let material = match json["kty"].as_str()? {
-            "RSA" => Material::Rs256 {
+        let point = |width: usize| {
+            let mut point = vec![4];
+            for digits in [number("x")?, number("y")?] {
+                point.resize(point.len() + width.checked_sub(digits.len())?, 0);
+                point.extend(digits);
+            }
+            Some(point)
+        };
+        let allows = |name: &str, wanted: &str| json.get(name).is_none_or(|own| own == wanted);
+        let curve = json["crv"].as_str().unwrap_or_default();
+        let material = match (json["kty"].as_str()?, curve) {
+            ("RSA", _) => Material::Rsa {
+                algorithm: RSA.iter().find(|own| allows("alg", own.0))?,
                 n: number("n")?,
                 e: number("e")?,
             },
-            "EC" if json["crv"] == "P-256" => {
-                Material::Es256([vec![4], bytes("x")?, bytes("y")?].concat())
+            _ if !CURVES
+                .iter()
+                .any(|own| own.1 == curve && allows("alg", own.0)) =>
+            {
+                return None;
             }
+            ("EC", "P-256") => Material::Point(curve.to_owned(), point(32)?),
+            ("EC", "P-384") => Material::Point(curve.to_owned(), point(48)?),
+            ("OKP", "Ed25519") => Material::Point(curve.to_owned(), bytes("x")?),
             _ => return None,
         };
-        let key = Key {
-            id: json["kid"].as_str().map(str::to_owned),
-            material,
-        };
-        let allows = |name: &str, wanted: &str| json.get(name).is_none_or(|own| own == wanted);
-        (allows("use", "sig") && allows("alg", key.algorithm())).then_some(key)
-    }
-
-    pub(super) fn algorithm(&self) -> &'static str {
-        match self.material {
-            Material::Rs256 { .. } => "RS256",
-            Material::Es256(_) => "ES256",
-        }
+        let may_verify = json.get("key_ops").is_none_or(|all| {
+            all.as_array()
+                .is_some_and(|all| all.iter().any(|own| own == "verify"))
+        });
+        let id = json["kid"].as_str().map(str::to_owned);
+        (allows("use", "sig") && may_verify).then_some(Key { id, material })
     }
 
     /// Whether a token whose header has this key id can mean the key.
-    pub(super) fn is_named(&self, id: Option<&str>) -> bool {
-        id.is_none() || self.id.as_deref() == id
+    fn is_named(&self, id: Option<&str>) -> bool {
+        id.is_none() || self.id.is_none() || self.id.as_deref() == id
     }
 
-    pub(super) fn verifies(&self, message: &[u8], signature: &[u8]) -> bool {
-        match &self.material {
-            Material::Rs256 { n, e } => RsaPublicKeyComponents { n, e }
-                .verify(&RSA_PKCS1_2048_8192_SHA256, message, signature)
-                .is_ok(),
-            Material::Es256(point) => UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point)
-                .verify(message, signature)
-                .is_ok(),
-        }
+    /// Returns whether the key has made the signature, or `None` if it has another algorithm.
+    fn verifies(&self, token: &Signed<'_>) -> Option<bool> {
+        let verified = match &self.material {
+            Material::Rsa { algorithm, .. } if algorithm.0 != token.algorithm => return None,
+            Material::Rsa { algorithm, n, e } => {
+                RsaPublicKeyComponents { n, e }.verify(algorithm.1, token.message, token.signature)
+            }
+            Material::Point(curve, point) => {
+                let mut all = CURVES.iter();
+                let own = all.find(|own| own.0 == token.algorithm && own.1 == curve.as_str())?;
+                UnparsedPublicKey::new(own.2, point).verify(token.message, token.signature)
+            }
+        };
+        Some(verified.is_ok())
+    }
+}
+
+/// The signature of a token, with what its header says about the key.
+pub(super) struct Signed<'a> {
+    pub algorithm: &'a str,
+    pub key_id: Option<&'a str>,
+    pub message: &'a [u8],
+    pub signature: &'a [u8],
+}
+
+impl Signed<'_> {
+    /// Whether one of `keys` has made the signature.
+    pub(super) fn is_by(&self, keys: &[Key]) -> bool {
+        let named = keys.iter().filter(|key| key.is_named(self.key_id));
+        let tried = named.filter_map(|key| key.verifies(self));
+        tried.take(TRIED_KEYS_MAX).any(|is_right| is_right)
     }
 }
 
 /// Returns the usable keys of a JSON Web Key Set, or `None` if the text is not one.
 pub(super) fn parse(text: &[u8]) -> Option<Arc<[Key]>> {
+    let text = text.strip_prefix("\u{feff}".as_bytes()).unwrap_or(text);
     let set = untrusted_json::parse(text).ok()?;
     let keys = set["keys"].as_array()?.iter().filter_map(Key::read);
-    Some(keys.take(KEYS_MAX).collect())
+    Some(keys.collect())
 }
 
 /// The fetched key sets by their URLs.
@@ -150,19 +209,14 @@ impl KeySets {
         all.entry(url.to_owned()).or_default().clone()
     }
 
-    /// Whether the set at `url` has a key for which `fits` returns true. If the cached set has none, it is fetched again.
+    /// Whether the set at `url` has the key that has signed a token. If the cached set has none, it is fetched again.
     /// Fails with 57P03 if there is no set.
-    pub(super) async fn has_key(
-        &self,
-        node: &Node,
-        url: &str,
-        fits: impl Fn(&Key) -> bool,
-    ) -> Result<bool> {
+    pub(super) async fn has_key(&self, node: &Node, url: &str, token: &Signed<'_>) -> Result<bool> {
         let cached = self.entry(url);
         let before = lock(&cached.state).clone();
         let is_known = before
             .keys_within(KEPT)
-            .is_some_and(|keys| keys.iter().any(&fits));
+            .is_some_and(|keys| token.is_by(keys));
         if is_known && before.keys_within(FRESH).is_some() {
             return Ok(true);
         }
@@ -176,7 +230,7 @@ impl KeySets {
         let now = lock(&cached.state).clone();
         match now.keys_within(KEPT) {
             Some(_) if now.tried == before.tried => Ok(is_known),
-            Some(keys) => Ok(keys.iter().any(fits)),
+            Some(keys) => Ok(token.is_by(keys)),
             None => Err(Failure::new(
                 SqlState::CannotConnectNow,
                 "the keys of the auth provider could not be fetched",
@@ -240,4 +294,71 @@ fn fetch(registry: &Registry, url: &str) -> Result<Arc<[Key]>> {
             answer.status
         ))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use ring::rand::SystemRandom;
+    use ring::signature::{EcdsaKeyPair, Ed25519KeyPair, KeyPair};
+    use serde_json::json;
+
+    use super::*;
+
+    const MESSAGE: &[u8] = b"header.claims";
+
+    fn accepts(keys: &[Json], algorithm: &str, key_id: Option<&str>, signature: &[u8]) -> bool {
+        let keys = parse(json!({ "keys": keys }).to_string().as_bytes()).expect("a key set");
+        let token = Signed {
+            algorithm,
+            key_id,
+            message: MESSAGE,
+            signature,
+        };
+        token.is_by(&keys)
+    }
+
+    #[test]
+    fn a_key_counts_only_for_its_purpose() {
+        let pair = Ed25519KeyPair::from_seed_unchecked(&[7; 32]).expect("a seed");
+        let signature = pair.sign(MESSAGE);
+        let with = |name: &str, value: Json| {
+            let x = URL_SAFE_NO_PAD.encode(pair.public_key());
+            let mut key = json!({"kty": "OKP", "crv": "Ed25519", "x": x});
+            key[name] = value;
+            key
+        };
+        for (name, value, is_usable) in [
+            ("kid", json!("one"), true),
+            ("kid", json!("two"), false),
+            ("alg", json!("Ed25519"), true),
+            ("alg", json!("ES256"), false),
+            ("use", json!("enc"), false),
+            ("key_ops", json!(["sign", "verify"]), true),
+            ("key_ops", json!(["wrapKey"]), false),
+            ("key_ops", json!([]), false),
+            ("key_ops", json!("verify"), false),
+        ] {
+            let keys = [with(name, value)];
+            let is_accepted = accepts(&keys, "EdDSA", Some("one"), signature.as_ref());
+            assert_eq!(is_accepted, is_usable, "{keys:?}");
+            assert!(!accepts(&keys, "ES256", None, signature.as_ref()));
+        }
+        let many = Vec::from_iter((0..100).map(|id| with("kid", json!(id.to_string()))));
+        assert!(accepts(&many, "EdDSA", Some("99"), signature.as_ref()));
+    }
+
+    #[test]
+    fn a_coordinate_may_have_a_sign_byte() {
+        let (algorithm, random) = (
+            &signature::ECDSA_P384_SHA384_FIXED_SIGNING,
+            SystemRandom::new(),
+        );
+        let pair = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
+        let pair = EcdsaKeyPair::from_pkcs8(algorithm, pair.as_ref(), &random).expect("a key");
+        let (x, y) = pair.public_key().as_ref()[1..].split_at(48);
+        let x = base64::engine::general_purpose::STANDARD.encode([&[0_u8][..], x].concat());
+        let key = json!({"kty": "EC", "crv": "P-384", "x": x, "y": URL_SAFE_NO_PAD.encode(y)});
+        let signature = pair.sign(&random, MESSAGE).expect("a signature");
+        assert!(accepts(&[key], "ES384", None, signature.as_ref()));
+    }
 }
