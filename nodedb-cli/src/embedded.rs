@@ -1,64 +1,122 @@
-//! An embedded node. The process connects to it over loopback, like any other client.
+//! Nodes that a command runs in its own process.
+//!
+//! An [`Embedded`] node has no socket, so no other user of the machine can reach it. A [`Listening`] one is for commands that
+//! need PostgreSQL's protocol.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use anyhow::Result;
-use nodedb_client::Client;
+use nodedb_client::{Client, Dialer};
 use nodedb_server::data_dir::served;
+use nodedb_server::embedded::EmbeddedNode;
 use nodedb_server::log::{self, LevelFilter, LogConfig};
 use nodedb_server::{Addresses, Config, Node};
+use nodedb_types::Failure;
 
 use crate::serve::explained;
 
+/// Starts the log, and returns the settings of a node in `data_dir`.
+fn configure(data_dir: &Path, level: LevelFilter) -> Result<Config> {
+    log::start(&LogConfig {
+        level,
+        ..LogConfig::default()
+    })
+    .map_err(|failure| explained(&failure))?;
+    if nodedb_server::cluster::is_member(data_dir) {
+        anyhow::bail!(
+            "{} belongs to a cluster\n  Start it with ndb serve, and connect with ndb sql.",
+            data_dir.display()
+        );
+    }
+    Ok(Config {
+        data_dir: data_dir.to_owned(),
+        pg_port: 0,
+        http_port: 0,
+        native_port: 0,
+        requires_passwords: true,
+        ..Config::default()
+    })
+}
+
+/// Adds to the failure of a start how to reach the server that has the directory open.
+fn with_server(failure: Failure, data_dir: &Path) -> Failure {
+    match served::url(data_dir) {
+        Some(url) => failure.with_hint(format!(
+            "A server is using the directory. Connect with ndb sql --url {url}."
+        )),
+        None => failure,
+    }
+}
+
 pub struct Embedded {
-    node: Node,
+    /// `None` once it is closed.
+    node: Option<EmbeddedNode>,
     client: Client,
 }
 
 impl Embedded {
-    /// Starts a node inside this process, listening on free ports of 127.0.0.1. Creates `data_dir` if it does not exist.
+    /// Starts a node inside this process. Creates `data_dir` if it does not exist.
     pub async fn open(data_dir: &Path) -> Result<Embedded> {
         // What would be a line of a server's log is of interest here only when something is wrong.
-        Embedded::start(data_dir, LevelFilter::WARN, false).await
-    }
-
-    /// Like [`Embedded::open`], but the node logs nothing and lets nobody in without a password.
-    pub async fn open_private(data_dir: &Path) -> Result<Embedded> {
-        Embedded::start(data_dir, LevelFilter::OFF, true).await
-    }
-
-    async fn start(
-        data_dir: &Path,
-        level: LevelFilter,
-        requires_passwords: bool,
-    ) -> Result<Embedded> {
-        log::start(&LogConfig {
-            level,
-            ..LogConfig::default()
-        })
-        .map_err(|failure| explained(&failure))?;
-        if nodedb_server::cluster::is_member(data_dir) {
-            anyhow::bail!(
-                "{} belongs to a cluster\n  Start it with ndb serve, and connect with ndb sql.",
-                data_dir.display()
-            );
+        let config = configure(data_dir, LevelFilter::WARN)?;
+        let node = EmbeddedNode::open(&config).map_err(|failure| with_server(failure, data_dir))?;
+        let (url, dialer): (_, Dialer) = (
+            format!("ndb://embedded/?pass={}", node.pass()),
+            Arc::new(node.dialer()),
+        );
+        match Client::connect_in_process(&url, &dialer).await {
+            Ok(client) => Ok(Embedded {
+                node: Some(node),
+                client,
+            }),
+            Err(failure) => Ok(node.stop().and(Err(failure))?),
         }
+    }
+
+    pub fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// Stops the node, which ends its sessions and closes its files.
+    pub fn close(mut self) -> Result<()> {
+        let stopped = self.node.take().map_or(Ok(()), EmbeddedNode::stop);
+        stopped.map_err(|failure| explained(&failure))
+    }
+}
+
+impl Drop for Embedded {
+    fn drop(&mut self) {
+        // A caller that needs the outcome uses `close`.
+        let _ = self.node.take().map(EmbeddedNode::stop);
+    }
+}
+
+/// A node inside this process that listens on free ports of 127.0.0.1.
+pub struct Listening {
+    node: Node,
+    client: Client,
+}
+
+impl Listening {
+    /// Starts a node that lets nobody in without a password. Creates `data_dir` if it does not exist.
+    pub async fn open(data_dir: &Path, level: LevelFilter) -> Result<Listening> {
+        Listening::start(&configure(data_dir, level)?).await
+    }
+
+    /// Starts a node that trusts local clients as `ndb serve` does. The caller must tell the user.
+    pub async fn open_to_local_users(data_dir: &Path) -> Result<Listening> {
         let config = Config {
-            data_dir: data_dir.to_owned(),
-            pg_port: 0,
-            http_port: 0,
-            native_port: 0,
-            requires_passwords,
-            ..Config::default()
+            requires_passwords: false,
+            ..configure(data_dir, LevelFilter::WARN)?
         };
-        let node = Node::open(&config).map_err(|failure| match served::url(data_dir) {
-            Some(url) => failure.with_hint(format!(
-                "A server is using the directory. Connect with ndb sql --url {url}."
-            )),
-            None => failure,
-        })?;
+        Listening::start(&config).await
+    }
+
+    async fn start(config: &Config) -> Result<Listening> {
+        let node = Node::open(config).map_err(|failure| with_server(failure, &config.data_dir))?;
         let client = Client::connect_exclusive(node.own_url()).await?;
-        Ok(Embedded { node, client })
+        Ok(Listening { node, client })
     }
 
     pub fn client(&self) -> &Client {
@@ -69,7 +127,13 @@ impl Embedded {
         self.node.addresses()
     }
 
-    /// Stops the embedded node, which ends its sessions and closes its files.
+    /// Returns a URL with which this process logs in as the superuser over PostgreSQL's protocol.
+    pub fn postgres_url(&self) -> String {
+        let (_, pass) = self.node.own_url().rsplit_once('=').unwrap_or_default();
+        format!("postgres://token:{pass}@{}/nodedb", self.addresses().pg)
+    }
+
+    /// Stops the node, which ends its sessions and closes its files.
     pub fn close(self) -> Result<()> {
         drop(self.client);
         self.node.stop().map_err(|failure| explained(&failure))

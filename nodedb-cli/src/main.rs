@@ -39,7 +39,7 @@ use nodedb_server::schedule;
 use nodedb_types::name::similar;
 use nodedb_types::yield_point;
 
-use embedded::Embedded;
+use embedded::{Embedded, Listening};
 use exit::Exit;
 use load::source;
 use load::watch::{Interrupted, Progress};
@@ -507,9 +507,9 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         demo::failover::run(dir.as_ref(), demo.full.as_deref(), demo.check).await?;
         return Ok(Exit::Good);
     }
-    let node = Embedded::open(&demo.data_dir).await?;
-    demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
     if !(std::io::stdin().is_terminal() && std::io::stdout().is_terminal()) {
+        let node = Embedded::open(&demo.data_dir).await?;
+        demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
         let dir = demo.data_dir.display();
         writeln!(
             std::io::stdout(),
@@ -518,11 +518,14 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         node.close()?;
         return Ok(Exit::Good);
     }
+    let node = Listening::open_to_local_users(&demo.data_dir).await?;
+    demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
     let addresses = node.addresses();
     writeln!(
         std::io::stdout(),
         "While this runs, open the console at http://{}/ or connect with:\n  psql -h {} -p {} -d nodedb\n  \
-         curl -H 'Content-Type: application/sql' -d 'SELECT count(*) FROM packages' http://{}/v1/query\n",
+         curl -H 'Content-Type: application/sql' -d 'SELECT count(*) FROM packages' http://{}/v1/query\n\
+         Every user of this machine can do that, as with ndb serve.\n",
         addresses.http,
         addresses.pg.ip(),
         addresses.pg.port(),

@@ -15,7 +15,7 @@ use nodedb_server::backup::time_of;
 use nodedb_server::salvage::{Losses, LostRows, accept_loss, copy_readable};
 
 use crate::dump::{self, Dump};
-use crate::embedded::Embedded;
+use crate::embedded::Listening;
 use crate::exit::Exit;
 
 #[derive(Args)]
@@ -80,7 +80,7 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
     report(&losses, true, BufWriter::new(File::create(&path)?))?;
     report(&losses, false, std::io::stdout())?;
     // Its warnings would be about the indexes and the log that the copy lacks. It may lack the superuser's password too.
-    let node = Embedded::open_private(&copy).await;
+    let node = Listening::open(&copy, nodedb_server::log::LevelFilter::OFF).await;
     let node = node.context("the catalog cannot be used, so only a backup can help")?;
     let dumped = dump_all(&node, output).await;
     node.close()?;
@@ -95,7 +95,7 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
 }
 
 /// Returns whether all databases were dumped.
-async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
+async fn dump_all(node: &Listening, output: &Path) -> Result<bool> {
     // The copy has the stored settings of the databases and the roles.
     for setting in [
         "SET statement_timeout = 0",

@@ -179,6 +179,7 @@ pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
             pg_port: 0,
             http_port: 0,
             native_port: 0,
+            requires_passwords: true,
             ..Config::default()
         };
         Node::open(&config)?.stop()?;

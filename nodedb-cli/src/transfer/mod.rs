@@ -21,7 +21,7 @@ use std::path::Path;
 
 use anyhow::{Result, bail};
 
-use crate::embedded::Embedded;
+use crate::embedded::Listening;
 use crate::exit::Exit;
 use digest::Fractions;
 use target::{Loader, Target};
@@ -129,8 +129,8 @@ async fn run_from(source: impl Source, url: Option<&str>, data_dir: &Path) -> Re
     if let Some(url) = url {
         return copy(source, &Target::connect(url).await?).await;
     }
-    let node = Embedded::open(data_dir).await?;
-    let url = format!("postgres://nodedb@{}/nodedb", node.addresses().pg);
+    let node = Listening::open(data_dir, nodedb_server::log::LevelFilter::WARN).await?;
+    let url = node.postgres_url();
     let copied = copy(source, &Target::connect(&url).await?).await;
     node.close()?;
     copied

@@ -273,7 +273,11 @@ async fn authenticate(
         reply::authentication(&mut socket.out, &Authentication::Cleartext);
         let token = frame::said(&socket.proof().await?).map_err(End::Broken)?;
         let origin = login::in_database(&worker.node, origin, parameter(parameters, "database"));
-        let principal = login::with_token(&worker.node, token.trim_end_matches('\0'), origin);
+        let token = token.trim_end_matches('\0');
+        if let Ok(role) = login::with_pass(&worker.node, token) {
+            return Ok(Principal::unrestricted(role));
+        }
+        let principal = login::with_token(&worker.node, token, origin);
         return principal.await.map_err(End::Broken);
     }
     let certified = socket.stream.certified();
