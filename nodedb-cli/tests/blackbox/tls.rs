@@ -426,6 +426,8 @@ async fn a_client_certificate_names_its_user() {
     std::fs::write(file("ca.pem"), first.pem()).expect("a file");
     let mut command = serving(&file("data"), &["--shards", "4", "--cores", "1"]);
     command.args([Path::new("--tls-client-ca"), &file("ca.pem")]);
+    command.args(["--http-allow-origin", "https://app.example"]);
+    command.args(["--trusted-proxies", "127.0.0.2"]);
     command.args([Path::new("--log-file"), &file("log")]);
     let server = Server::launch(&mut command).expect("it serves");
     let make = "CREATE USER ada SUPERUSER PASSWORD 'x'; CREATE USER eve SUPERUSER PASSWORD 'x'; \
@@ -473,6 +475,23 @@ async fn a_client_certificate_names_its_user() {
         let reply = rest(stream).await;
         let begin = format!("HTTP/1.1 {status}");
         assert!(reply.starts_with(&begin) && reply.contains(said), "{reply}");
+    }
+    // Neither a page of another origin nor the client of a proxy logs in with the certificate.
+    for (from, more) in [(1, "Origin: https://app.example\r\n"), (2, "")] {
+        let socket = tokio::net::TcpSocket::new_v4().expect("a socket");
+        socket
+            .bind(([127, 0, 0, from], 0).into())
+            .expect("an address");
+        let socket = socket.connect(server.http).await.expect("connects");
+        let stream = encrypt_as(Some(&ada), socket, &own, None).await;
+        let mut stream = stream.expect("a handshake");
+        let request = format!(
+            "GET /metrics HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n{more}\r\n",
+            server.http
+        );
+        stream.write_all(request.as_bytes()).await.expect("is sent");
+        let reply = rest(stream).await;
+        assert!(reply.starts_with("HTTP/1.1 401"), "{reply}");
     }
     let url = |user: &str, Identity { certificate, key }: &Identity| {
         let (ca, certificate, key) = (own.display(), certificate.display(), key.display());

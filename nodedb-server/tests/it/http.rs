@@ -162,3 +162,71 @@ fn what_must_not_pass_is_refused() {
     assert!(body.contains("ndb_statements_total "), "{body}");
     node.stop().expect("stops");
 }
+
+#[test]
+fn a_foreign_page_has_only_the_credentials_that_it_sends_itself() {
+    const PAGE: (&str, &str) = ("Origin", "https://app.example");
+    // ada:secret
+    const BASIC: (&str, &str) = ("Authorization", "Basic YWRhOnNlY3JldA==");
+    let folder = Folder::new();
+    let settings = Config {
+        http_allow_origin: PAGE.1.parse().expect("an origin"),
+        ..Config::default()
+    };
+    let node = open_with(&folder, 1, settings);
+    let create = "CREATE USER ada SUPERUSER PASSWORD 'secret'";
+    let run = |own: &[(&str, &str)], sql: &str| {
+        ask(&node, "POST", "/v1/query", &[&[SQL][..], own].concat(), sql).0
+    };
+    // The server has no password yet.
+    assert_eq!(run(&[PAGE], create), 200);
+    assert_eq!(run(&[PAGE, BASIC], "SELECT 1"), 401);
+    assert_eq!(run(&[("Origin", "https://other.example")], "SELECT 1"), 403);
+    assert_eq!(run(&[], "ALTER ROLE nodedb PASSWORD 'other'"), 200);
+    for (method, path, body) in [
+        ("POST", "/v1/query", "SELECT 1"),
+        ("POST", "/write", "cpu load=1"),
+        ("POST", "/v1/transactions", ""),
+        ("GET", "/v1/streams", ""),
+        ("GET", "/metrics", ""),
+    ] {
+        let status =
+            |own: &[(&str, &str)]| ask(&node, method, path, &[&[SQL][..], own].concat(), body).0;
+        assert!(status(&[BASIC]) < 300, "{path}");
+        assert_eq!(
+            [status(&[PAGE]), status(&[PAGE, BASIC])],
+            [401; 2],
+            "{path}"
+        );
+        assert!(
+            status(&[PAGE, ("Authorization", "Token ada:secret")]) < 300,
+            "{path}"
+        );
+        for link in [
+            ("Sec-Fetch-Site", "same-site"),
+            ("Referer", "http://other.example/a"),
+        ] {
+            assert_eq!(status(&[link, BASIC]), 403, "{path}");
+            assert_eq!(ask(&node, "GET", "/openapi.json", &[link], "").0, 200);
+        }
+    }
+    node.stop().expect("stops");
+}
+
+#[test]
+fn only_a_role_that_can_write_points_has_them_decompressed() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    let setup = "CREATE USER eve; CREATE SCHEMA metrics; CREATE TABLE metrics.cpu (load float8)";
+    let sql = |text: &str| assert_eq!(ask(&node, "POST", "/v1/query", &[SQL], text).0, 200);
+    setup.split(';').for_each(sql);
+    let headers = [
+        ("Content-Encoding", "gzip"),
+        ("Authorization", "Token eve:"),
+    ];
+    let write = || ask(&node, "POST", "/write?db=metrics", &headers, "no gzip").0;
+    assert_eq!(write(), 403);
+    sql("GRANT INSERT (load) ON metrics.cpu TO eve");
+    assert_eq!(write(), 400);
+    node.stop().expect("stops");
+}

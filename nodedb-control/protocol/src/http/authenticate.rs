@@ -11,7 +11,7 @@ use axum::response::Response;
 use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::schedule::thread_cpu_ns;
 use nodedb_control::session::may_connect;
-use nodedb_transaction::node::activity::Origin;
+use nodedb_transaction::node::activity::{Origin, Via};
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::{Node, cluster};
 use nodedb_transaction::persist::follower;
@@ -20,7 +20,7 @@ use nodedb_types::role_budget::Limit;
 use nodedb_types::{DatabaseId, Failure, SqlState};
 
 use super::forwarded::is_forwarded;
-use super::listener::Certified;
+use super::listener::{Certified, HEALTH_PATHS};
 use super::{DATABASE_HEADER, Server, failed, problem, routes, sessions};
 use crate::admission::Admission;
 use crate::listener::jwt;
@@ -62,7 +62,7 @@ pub(super) async fn authenticate(
     next: Next,
 ) -> Response {
     let (path, headers) = (request.uri().path(), request.headers());
-    if ["/healthz", "/readyz"].contains(&path) {
+    if HEALTH_PATHS.contains(&path) {
         return next.run(request).await;
     }
     if let Some(cluster) = server.node.cluster()
@@ -119,6 +119,7 @@ pub(super) async fn authenticate(
         }
         Err(failure) => {
             let is_of_script = headers.contains_key(sessions::HEADER)
+                || matches!(origin.via, Via::ForeignPage { .. })
                 || headers
                     .get("sec-fetch-mode")
                     .is_some_and(|mode| mode != "navigate");
@@ -214,6 +215,10 @@ async fn admit(
                 None,
                 user.map_or(How::Nothing, |_| How::Certificate),
             ),
+            Demand::Password(_) if matches!(origin.via, Via::ForeignPage { .. }) => {
+                let hint = "A page of another origin needs a token (Authorization: Bearer) or a login session.";
+                return refused("authentication required", hint);
+            }
             Demand::Password(_) => {
                 let hint = "Send a user and a password (curl -u user), or a token (Authorization: Bearer).";
                 return refused("authentication required", hint);

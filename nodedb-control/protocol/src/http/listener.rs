@@ -43,6 +43,8 @@ pub(super) struct Certified(pub Option<Arc<str>>);
 
 /// The HTTP paths that report on this one node instead of on the database.
 pub(super) const NODE_PATHS: [&str; 3] = ["/healthz", "/readyz", "/metrics"];
+/// The paths of one node that need no login.
+pub(super) const HEALTH_PATHS: [&str; 2] = ["/healthz", "/readyz"];
 /// Bytes of a request that tell whether it is for one of them.
 const REQUEST_START_BYTES: usize = "HEAD /healthz ".len();
 /// Relayed connections that wait for the listener. More are closed.
@@ -180,17 +182,15 @@ async fn connection(
         None => return,
     };
     let origin = stream.origin(node, Protocol::Http);
-    let certified = Certified(stream.certified().map(Arc::from));
     let admission = stream.admission.clone();
     let proxies = stream.proxies(node);
+    // The certificate of a proxy does not identify its clients, whichever headers it adds.
+    let is_proxy = origin.client.is_some_and(|peer| proxies.trusts(peer.ip()));
+    let certified = Certified(stream.certified().filter(|_| !is_proxy).map(Arc::from));
     let answer = service_fn(move |mut request: Request<Incoming>| {
-        // The certificate of a proxy does not identify its clients.
-        let (origin, certified) = match forwarded::origin(&proxies, origin, request.headers()) {
-            Some(forwarded) => (forwarded, Certified(None)),
-            None => (origin, certified.clone()),
-        };
+        let origin = forwarded::origin(&proxies, origin, request.headers()).unwrap_or(origin);
         request.extensions_mut().insert(ConnectInfo(origin));
-        request.extensions_mut().insert(certified);
+        request.extensions_mut().insert(certified.clone());
         request.extensions_mut().insert(proxies.clone());
         request.extensions_mut().insert(admission.clone());
         request.extensions_mut().insert(scope);

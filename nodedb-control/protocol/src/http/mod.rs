@@ -1,12 +1,15 @@
 //! HTTP: queries, transactions, events, uploads, the console and more. [`routes`] has the table.
 //!
-//! A request runs one or more statements in a new session, unless it names a transaction ([`transactions`]). Sessions
-//! cannot move between threads, so the request is passed to a worker. The worker sends the reply back in chunks over a
+//! All connections are served by the listener thread, which runs no statement and decodes no large body (B2).
+//!
+//! A request runs one or more statements in a new session, unless it names a transaction ([`transactions`]). So the
+//! request is passed to a worker. The worker sends the reply back in chunks over a
 //! bounded channel. If the client disconnects, the channel closes and the statement stops.
 //!
 //! The `Host` and `Origin` headers must name this server. That prevents DNS rebinding and cross-site requests. Other
-//! sites can be allowed ([`origins`]).
+//! sites can be allowed ([`origins`]), but never get the credentials that a browser sends by itself ([`ambient`]).
 
+mod ambient;
 mod answer;
 mod authenticate;
 mod body;
@@ -214,42 +217,34 @@ async fn check_host(
             .node
             .is_on_network
             .load(std::sync::atomic::Ordering::Relaxed);
-    let origin = request.headers().get(header::ORIGIN);
-    let origin = origin.filter(|origin| !server.origins.allow(origin));
-    let foreign = origin.is_some_and(|origin| {
-        let origin = origin.to_str().ok().and_then(|o| o.split_once("://"));
-        !origin.is_some_and(|(scheme, from)| {
-            if is_local {
-                is_ours(scheme, from, address) || Some(from) == host && proxies.has_host(from)
-            } else {
-                Some(from) == host
-            }
-        })
-    });
-    if foreign {
-        return cross_origin();
-    }
+    let site = ambient::OwnSite {
+        host,
+        local: is_local.then_some(address),
+        proxies: &proxies,
+    };
+    let is_foreign = site.is_foreign(request.headers());
     let scheme = match client.encryption {
         Some(_) => "https",
         None => "http",
     };
-    match host {
-        Some(host) if !is_local || is_ours(scheme, host, address) => next.run(request).await,
-        Some(host) if proxies.has_host(host) => {
-            request.extensions_mut().insert(authenticate::PublicHost);
-            next.run(request).await
-        }
-        _ => {
-            let failure = Failure::new(
-                SqlState::InvalidAuthorization,
-                "the Host header does not name this server",
-            )
-            .with_hint(format!(
-                "Use {scheme}://{address}, or add the name to --host-names."
-            ));
-            problem(StatusCode::MISDIRECTED_REQUEST, &failure)
-        }
+    let is_direct = host.is_some_and(|host| !is_local || is_ours(scheme, host, address));
+    let is_public = !is_direct && host.is_some_and(|host| proxies.has_host(host));
+    if is_foreign && !ambient::screen(&mut request, client, &server.origins) {
+        return cross_origin();
     }
+    if is_public {
+        request.extensions_mut().insert(authenticate::PublicHost);
+    } else if !is_direct {
+        let failure = Failure::new(
+            SqlState::InvalidAuthorization,
+            "the Host header does not name this server",
+        )
+        .with_hint(format!(
+            "Use {scheme}://{address}, or add the name to --host-names."
+        ));
+        return problem(StatusCode::MISDIRECTED_REQUEST, &failure);
+    }
+    next.run(request).await
 }
 
 fn cross_origin() -> Response {

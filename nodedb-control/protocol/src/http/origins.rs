@@ -1,9 +1,8 @@
 //! Cross-origin resource sharing (CORS): the sites whose pages may use the HTTP interface.
 //!
-//! There is no wildcard. On a server without a password, every request is the superuser's.
+//! There is no wildcard. On a server without a password, a request without credentials is the superuser's.
 //!
-//! Credentials are allowed only for login sessions. A browser also adds a password that it remembers and its certificate to such
-//! a request, and these must not count.
+//! Browsers may send credentials only for login sessions. [`super::ambient`] drops all but the session's cookie.
 
 use std::str::FromStr;
 
@@ -73,7 +72,7 @@ impl Origins {
 /// credentials, and adds the headers that let their pages read all replies.
 pub(super) async fn share(
     State(origins): State<Origins>,
-    mut request: Request,
+    request: Request,
     next: Next,
 ) -> Response {
     let headers = request.headers();
@@ -91,9 +90,6 @@ pub(super) async fn share(
             .as_ref()
             .is_some_and(|all| all.to_str().is_ok_and(|all| all.contains(sessions::HEADER)));
     let is_of_session = has_session || request.uri().path() == sessions::PATH;
-    if has_session {
-        request.headers_mut().remove(header::AUTHORIZATION);
-    }
     let mut response = if is_preflight {
         let allowed = [
             (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"),

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use axum::Extension;
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::{HeaderMap, StatusCode, header};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use nodedb_bridge::budget::share::allowance;
 use nodedb_transaction::node::Node;
@@ -67,11 +67,30 @@ fn key_of(cookie: &str, token: &str) -> Key {
     access_token::hash(&format!("{cookie};{token}"))
 }
 
+/// The end of the name of the cookie that the pages of an allowed origin get.
+fn suffix_of_page(origin: &HeaderValue) -> String {
+    format!("_{:x}", xxhash_rust::xxh3::xxh3_64(origin.as_bytes()))
+}
+
+fn cookies(headers: &HeaderMap) -> impl Iterator<Item = &[u8]> {
+    let lines = headers.get_all(header::COOKIE).into_iter();
+    lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'))
+}
+
+/// Returns a `Cookie` header with only those cookies of a request that the pages of `origin` have got.
+pub(super) fn cookies_of_page(headers: &HeaderMap, origin: &HeaderValue) -> Option<HeaderValue> {
+    let suffix = suffix_of_page(origin);
+    let is_own = |cookie: &&[u8]| {
+        let name = cookie.split(|byte| *byte == b'=').next();
+        name.is_some_and(|name| name.ends_with(suffix.as_bytes()))
+    };
+    let own: Vec<&[u8]> = cookies(headers).filter(is_own).collect();
+    HeaderValue::from_bytes(&own.join(&b';')).ok()
+}
+
 /// One for each session cookie of a request.
 fn keys(headers: &HeaderMap) -> Vec<Key> {
     let token = headers.get(HEADER).and_then(|token| token.to_str().ok());
-    let lines = headers.get_all(header::COOKIE).into_iter();
-    let cookies = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
     let key = |cookie: &[u8]| {
         let own = std::str::from_utf8(cookie)
             .ok()?
@@ -82,7 +101,7 @@ fn keys(headers: &HeaderMap) -> Vec<Key> {
             token.filter(|token| token.len() == 64)?,
         ))
     };
-    cookies.filter_map(key).collect()
+    cookies(headers).filter_map(key).collect()
 }
 
 impl Sessions {
@@ -246,9 +265,7 @@ fn cookie(
         (false, false) => "Strict",
     };
     // The pages of each origin have their own cookie, so they do not end each other's sessions.
-    let of_page = other.map_or_else(String::new, |own| {
-        format!("_{:x}", xxhash_rust::xxh3::xxh3_64(own.as_bytes()))
-    });
+    let of_page = other.map_or_else(String::new, suffix_of_page);
     let line = format!(
         "{COOKIE}{port}{of_page}={value}; Path=/; Max-Age={seconds}; HttpOnly; SameSite={attributes}"
     );
@@ -264,8 +281,6 @@ pub(super) async fn log_in(
     request: Request,
 ) -> Response {
     let node = &server.node;
-    // A browser presents its certificate without asking, so a page of another origin must not log in with it.
-    let certified = certified.filter(|_| server.origins.of_request(&headers).is_none());
     let read = received::json(request, &server, login::MESSAGE_BYTES_MAX);
     // reason: a client that is not known yet must not hold a connection.
     let (principal, token) = match tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, read).await {

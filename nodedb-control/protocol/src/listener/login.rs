@@ -184,7 +184,7 @@ impl Logins {
 /// clients.
 pub fn check_encrypted(origin: Origin) -> Result<()> {
     let is_secure = match origin.via {
-        Via::Proxy { is_secure } => is_secure,
+        Via::Proxy { is_secure } | Via::ForeignPage { is_secure, .. } => is_secure,
         Via::Direct | Via::UnixSocket => is_local(origin) || origin.encryption.is_some(),
     };
     if is_secure {
@@ -199,9 +199,13 @@ pub fn check_encrypted(origin: Origin) -> Result<()> {
 }
 
 /// Whether a client is on this machine, and does not come through a proxy.
-fn is_local(origin: Origin) -> bool {
+pub(crate) fn is_local(origin: Origin) -> bool {
     let address = origin.client.map(|client| client.ip().to_canonical());
-    address.is_some_and(|address| address.is_loopback()) && !matches!(origin.via, Via::Proxy { .. })
+    match origin.via {
+        Via::Direct | Via::UnixSocket => address.is_some_and(|address| address.is_loopback()),
+        Via::Proxy { .. } => false,
+        Via::ForeignPage { is_local, .. } => is_local,
+    }
 }
 
 /// Whether the node lets local clients in without a password.

@@ -71,6 +71,9 @@ pub enum Via {
     UnixSocket,
     /// A proxy. `is_secure` is false if the client's connection to the proxy is known to be neither encrypted nor local.
     Proxy { is_secure: bool },
+    /// A browser, for a page of another origin. `is_secure` is false if its connection is neither encrypted nor local.
+    /// `is_local` is true if it is on this machine, and no password or certificate of its request was dropped.
+    ForeignPage { is_secure: bool, is_local: bool },
 }
 
 /// How a connection is encrypted.

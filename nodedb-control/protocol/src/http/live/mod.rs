@@ -91,13 +91,6 @@ pub(super) async fn get(
     request: Request,
 ) -> Response {
     let headers = request.headers();
-    // An image or a link on another site comes without an Origin header. Its timing could tell about the data.
-    let site = headers.get("sec-fetch-site");
-    if site.is_some_and(|site| site != "same-origin" && site != "none")
-        && !headers.contains_key(header::ORIGIN)
-    {
-        return super::cross_origin();
-    }
     let is_socket = headers.get(header::UPGRADE);
     let is_socket = is_socket.is_some_and(|to| to.as_bytes().eq_ignore_ascii_case(b"websocket"));
     match statement_in(request.uri().query().unwrap_or_default()) {
