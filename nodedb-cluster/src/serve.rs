@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::share::Claimant;
 use openraft::raft::{AppendEntriesResponse, VoteResponse};
 use tokio::net::{TcpListener, TcpStream};
@@ -49,7 +50,9 @@ pub async fn accept(shared: Arc<Shared>, listener: TcpListener) {
                 other => other.map(drop),
             };
             if let Err(error) = served {
-                tracing::debug!(%from, "a connection of another node has ended: {error}");
+                Author::of_client(Some(from)).logs(|| {
+                    tracing::debug!(%from, "a connection of another node has ended: {error}");
+                });
             }
         });
         // An evicted connection closes its socket meanwhile.

@@ -11,6 +11,7 @@ pub mod jobs;
 #[cfg(feature = "local-embeddings")]
 mod local_models;
 pub mod log;
+mod log_report;
 pub mod memory;
 pub mod node;
 mod planes;

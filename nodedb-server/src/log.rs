@@ -2,6 +2,7 @@
 //!
 //! Events come from threads that must not wait, cores among them. So a line is handed to a thread
 //! that writes it, over a queue of limited length; when it is full, lines are left out and counted.
+//! Each line is charged to its [`Author`], and its fields are cut. Lines beyond the author's rate are counted and reported.
 //! Spans are not used: a session's events carry its number.
 //!
 //! ```text
@@ -18,10 +19,12 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::panic::PanicHookInfo;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
-use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use nodedb_bridge::budget::log::{Author, Limiter};
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_types::datetime::format_timestamp;
 use nodedb_types::{Failure, Result, SqlState};
@@ -31,6 +34,7 @@ pub use tracing::level_filters::LevelFilter;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
+use crate::log_report::Suppressed;
 use crate::time::MachineTime;
 
 /// Lines that wait to be written.
@@ -67,6 +71,8 @@ impl Default for LogConfig {
 
 enum Entry {
     Line(String),
+    /// Tells the writer that a report of suppressed lines has become due.
+    Suppressed,
     /// Answered when all lines before it are written.
     Flush(SyncSender<()>),
 }
@@ -77,6 +83,8 @@ const BACKTRACES_MAX: u64 = 3;
 static QUEUE: OnceLock<SyncSender<Entry>> = OnceLock::new();
 /// Lines that found the queue full.
 static LOST: AtomicU64 = AtomicU64::new(0);
+static LIMITER: Mutex<Limiter> = Mutex::new(Limiter::new());
+static SUPPRESSED: Mutex<Suppressed> = Mutex::new(Suppressed::new());
 
 /// The position of the current level in [`LEVELS`]. An event reads the level and the format without a lock.
 static LEVEL: AtomicUsize = AtomicUsize::new(0);
@@ -106,7 +114,11 @@ fn format() -> LogFormat {
 }
 
 fn file() -> MutexGuard<'static, Option<(PathBuf, Arc<File>)>> {
-    FILE.lock().unwrap_or_else(PoisonError::into_inner)
+    lock(&FILE)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 fn open(path: &Path) -> Result<(PathBuf, Arc<File>)> {
@@ -190,7 +202,17 @@ pub fn flush() {
 
 fn write(lines: &Receiver<Entry>) {
     let time = MachineTime::new();
-    for entry in lines {
+    loop {
+        let due = lock(&SUPPRESSED).due();
+        let received = match due {
+            Some(due) => lines.recv_timeout(due.saturating_duration_since(Instant::now())),
+            None => lines.recv().map_err(RecvTimeoutError::from),
+        };
+        let entry = match received {
+            Ok(entry) => entry,
+            Err(RecvTimeoutError::Timeout) => Entry::Suppressed,
+            Err(RecvTimeoutError::Disconnected) => return,
+        };
         let mut output: Box<dyn Write> = match &*file() {
             Some((_, opened)) => Box::new(opened.clone()),
             None => Box::new(io::stderr()),
@@ -201,17 +223,32 @@ fn write(lines: &Receiver<Entry>) {
                 let _ = output.write_all(line.as_bytes());
                 None
             }
+            Entry::Suppressed => None,
             Entry::Flush(done) => Some(done),
+        };
+        let mut warn = |message: &str, others: &[(&str, Json)]| {
+            let others = others
+                .iter()
+                .map(|(name, value)| ((*name).to_owned(), value.clone()));
+            let fields = Fields {
+                message: message.to_owned(),
+                others: others.collect(),
+            };
+            let line = line(format(), time.unix_ms(), Level::WARN.as_str(), fields);
+            let _ = output.write_all(line.as_bytes());
         };
         let lost = LOST.swap(0, Ordering::Relaxed);
         if lost > 0 {
-            let mut fields = Fields {
-                message: "log events were dropped because the queue was full".to_owned(),
-                ..Fields::default()
-            };
-            fields.others.insert("events".to_owned(), lost.into());
-            let line = line(format(), time.unix_ms(), Level::WARN.as_str(), fields);
-            let _ = output.write_all(line.as_bytes());
+            let message = "log events were dropped because the queue was full";
+            warn(message, &[("events", lost.into())]);
+        }
+        let now = Instant::now();
+        if flushed.is_some() || due.is_some_and(|due| due <= now) {
+            let report = lock(&SUPPRESSED).take(now);
+            for (author, count) in report {
+                let fields = [("author", author.into()), ("lines", count.into())];
+                warn("log lines were suppressed", &fields);
+            }
         }
         if let Some(done) = flushed {
             let _ = output.flush();
@@ -257,13 +294,46 @@ struct Fields {
 }
 
 impl Fields {
-    fn set(&mut self, field: &Field, value: Json) {
+    fn set(&mut self, field: &Field, mut value: Json) {
+        if let Json::String(text) = &mut value
+            && field.name() != "backtrace"
+        {
+            cut(text, Author::current().field_bytes_max());
+        }
         match (field.name(), value) {
             ("message", Json::String(text)) => self.message = text,
             (name, value) => {
                 self.others.insert(name.to_owned(), value);
             }
         }
+    }
+}
+
+/// Cuts a text so that it takes at most about `bytes_max` with its escapes.
+fn cut(text: &mut String, bytes_max: usize) {
+    let mut bytes = 0;
+    let end = text.char_indices().find(|(_, character)| {
+        bytes += match character {
+            '\n' | '\r' | '\t' | '"' | '\\' => 2,
+            _ if character.is_control() => 6,
+            _ => character.len_utf8(),
+        };
+        bytes > bytes_max
+    });
+    if let Some((end, _)) = end {
+        text.truncate(end);
+        text.push('…');
+    }
+}
+
+/// How a report of suppressed lines names their author. `user` is the field of that name in one of the lines.
+fn name_of(author: Author, user: Option<&Json>, place: &Metadata<'_>) -> String {
+    match (author.claimant(), user.and_then(Json::as_str)) {
+        (Some(Claimant::Address(address)), _) => format!("address {address}"),
+        (Some(Claimant::Subject(..)), Some(user)) => format!("end users of {user}"),
+        (Some(_), Some(user)) => format!("role {user}"),
+        (Some(Claimant::Role(id) | Claimant::Subject(id, _)), None) => format!("role with id {id}"),
+        _ => format!("server, {}", place.target()),
     }
 }
 
@@ -321,9 +391,23 @@ impl Subscriber for Log {
         };
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let level = event.metadata().level().as_str();
-        let line = line(format(), self.time.unix_ms(), level, fields);
-        if queue.try_send(Entry::Line(line)).is_err() {
+        let (author, place) = (Author::current(), event.metadata());
+        let user = fields.others.get("user").cloned();
+        let line = line(
+            format(),
+            self.time.unix_ms(),
+            place.level().as_str(),
+            fields,
+        );
+        let (id, now_ns) = (std::ptr::from_ref(place).addr(), self.time.monotonic_ns());
+        let is_admitted = lock(&LIMITER).admit(author, id, line.len(), now_ns);
+        if !is_admitted {
+            let name = name_of(author, user.as_ref(), place);
+            if lock(&SUPPRESSED).count(name, Instant::now()) {
+                // With a full queue the writer is awake anyway.
+                let _ = queue.try_send(Entry::Suppressed);
+            }
+        } else if queue.try_send(Entry::Line(line)).is_err() {
             LOST.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -345,7 +429,15 @@ fn line(format: LogFormat, unix_ms: u64, level: &str, fields: Fields) -> String 
             format!("{}\n", Json::Object(object))
         }
         LogFormat::Text => {
-            let mut line = format!("{time}.{ms:03} {level} {}", fields.message);
+            let mut line = format!("{time}.{ms:03} {level} ");
+            // A message can quote a client, which must not be able to begin a line of its own.
+            for character in fields.message.chars() {
+                if character.is_control() {
+                    line.extend(character.escape_default());
+                } else {
+                    line.push(character);
+                }
+            }
             let (long, short): (Vec<_>, Vec<_>) = fields
                 .others
                 .into_iter()
@@ -375,6 +467,17 @@ mod tests {
             message: "slow statement".to_owned(),
             others,
         }
+    }
+
+    #[test]
+    fn a_client_cannot_forge_a_line_or_write_a_long_one() {
+        let mut forged = fields();
+        forged.message = "a\n1970 WARN b\x1b".to_owned();
+        let written = line(LogFormat::Text, 0, "INFO", forged);
+        assert!(written.contains(r"a\n1970 WARN b\u{1b}"), "{written}");
+        let mut text = "é\x01".repeat(100);
+        cut(&mut text, 17);
+        assert_eq!(text, "é\x01é\x01…");
     }
 
     #[test]

@@ -7,8 +7,20 @@ pub const ENDED_TRANSACTIONS_MAX: usize = 1 << 16;
 /// Most snapshots that one transaction exports. Each is kept by a task until the transaction ends.
 pub const EXPORTED_SNAPSHOTS_MAX: usize = 100;
 
-/// The longest JSON Web Token, in bytes. It is parsed before its client has logged in.
-pub const JWT_BYTES_MAX: usize = 8 << 10;
+/// The lines per minute that the sessions of a role may write to the log by default: a few hundred megabytes a day at most.
+/// It is also the total of many addresses or end users, and the rate of each place in the code that logs for the node.
+pub const LOG_LINES_OF_ROLE: u64 = 600;
+/// The lines of one kind per minute that an address may cause before a login, or a role through background jobs.
+pub const LOG_LINES_OF_ADDRESS: u64 = 60;
+/// The bytes to which a field of a line of the log is cut, as it is written. It holds a statement with its escapes.
+pub const LOG_FIELD_BYTES_MAX: usize = 10 << 10;
+/// The bytes to which a field is cut for a client that has not logged in. It holds any valid name.
+pub const LOG_UNKNOWN_FIELD_BYTES_MAX: usize = 256;
+/// The most addresses and end users whose lines of the log are counted at a time. Lines of further ones are suppressed.
+pub const LOG_AUTHORS_MAX: usize = 1 << 16;
+
+/// The longest JSON Web Token, in bytes. It holds 200 groups with a UUID each, and fits into a message before a login.
+pub const JWT_BYTES_MAX: usize = 14 << 10;
 /// The longest subject of a JSON Web Token, in bytes, as in OpenID Connect. It fits into [`VERSION_END_BYTES`].
 pub const SUBJECT_BYTES_MAX: usize = 255;
 /// The largest key set of an auth provider, in bytes.

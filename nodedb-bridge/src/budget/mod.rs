@@ -18,6 +18,7 @@
 //! | connections and sessions of a role | [`share::Shares`], [`share::Holdings`] | admission and login | each charge | 53300 |
 //! | threads | [`crate::threads`] | each job | the start of a job | the job waits |
 //! | a worker's time | the debt of a role in [`fairness`] | each long poll | the next poll | the role's tasks pause |
+//! | lines of the log | [`log::Limiter`] | the logger, to the [`log::Author`] | each line | the line is counted, and not written |
 //! | file descriptors | their numbers, see [`descriptors`] | the kernel | the code that opens one for a client | it is closed again |
 //! | time that background work loses | [`time_budget::TimeBudget`] | retries of consumers, waits for locks | each charge | the work stops waiting |
 //!
@@ -30,6 +31,7 @@ pub mod cache;
 pub mod descriptors;
 pub mod fairness;
 pub mod heap_limit;
+pub mod log;
 pub mod meter;
 pub mod payer;
 pub mod process;

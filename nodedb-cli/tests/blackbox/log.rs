@@ -99,3 +99,34 @@ fn the_error_of_a_url_with_a_key_is_logged_without_it() {
     assert_eq!(find(&lines, "invalid URL").len(), 3, "{lines:#?}");
     assert!(!format!("{lines:?}").contains("hush"), "{lines:#?}");
 }
+
+#[test]
+fn a_flood_is_counted_and_hides_no_other_line() {
+    const FLOOD: u64 = 200;
+    let lines = logged(&[], async |server, _| {
+        let client = server.connect().await;
+        let users = "CREATE USER ada PASSWORD 'secret'; ALTER ROLE nodedb PASSWORD 'secret'";
+        client.batch_execute(users).await.expect("two passwords");
+        let refuse = async |credentials: &str| {
+            let header = format!("Authorization: {credentials}\r\n");
+            let reply = crate::http::request(server, "GET /metrics", &header, b"").await;
+            assert_eq!(reply.status, 401);
+        };
+        for _ in 0..FLOOD {
+            refuse("Bearer ey.0.0").await;
+        }
+        refuse("Token ada:wrong").await;
+        refuse(&format!("Token {}:wrong", "x".repeat(30_000))).await;
+    });
+    let written = find(&lines, "a JSON Web Token was refused").len() as u64;
+    let reports = find(&lines, "log lines were suppressed");
+    let suppressed: u64 = reports.iter().filter_map(|own| own["lines"].as_u64()).sum();
+    assert!(
+        suppressed > 0 && written + suppressed == FLOOD,
+        "{written} {reports:?}"
+    );
+    assert_eq!(reports[0]["author"], "address 127.0.0.1");
+    let failed = find(&lines, "a login has failed");
+    assert_eq!(failed[0]["user"], "ada");
+    assert!(failed[1].to_string().len() < 1000);
+}

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::meter::Allowance;
 use nodedb_ddl::{locks, statement};
 use nodedb_expr::catalog::{PlanInputs, SessionInfo};
@@ -162,7 +163,7 @@ impl Session {
             settings.show_connection(server.port(), origin.encryption.is_some());
         }
         let node = &worker.node;
-        let claimant = principal.claimant();
+        let (claimant, payer) = (principal.claimant(), principal.payer(node));
         worker.runtime.work_for(claimant);
         settings.server = Some(node.config.settings.clone());
         let recipients = Recipients::of(worker, origin);
@@ -171,6 +172,7 @@ impl Session {
             let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
             activity.needs_login = principal.needs_login();
             activity.allowance = allowance;
+            activity.author = Author::of_login(&payer, claimant, principal.is_restricted());
             activity.restricted = principal.is_restricted().then(|| principal.id());
             activity
         })?;

@@ -16,6 +16,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::share::{Permit, Shares};
 use nodedb_bridge::cron::{Run, Schedule};
 use nodedb_types::limits::{SCHEDULE_RUNS_MAX, SCHEDULE_RUNS_OF_OWNER_MAX};
@@ -96,7 +97,12 @@ impl<D: Database> Task<D> {
     async fn serve(self, due_us: Arc<AtomicI64>) {
         let next_us = self.run_due().await.unwrap_or_else(|failure| {
             if !self.database.must_stop() {
-                tracing::warn!(schedule = %self.schedule.name, "could not run a schedule: {failure}");
+                Author::of_owner(self.schedule.access.owner).logs(|| {
+                    tracing::warn!(
+                        schedule = %self.schedule.name,
+                        "could not run a schedule: {failure}"
+                    );
+                });
             }
             self.database.now_us() + RETRY_US
         });

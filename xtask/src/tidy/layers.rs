@@ -84,7 +84,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-server",
-        "data_dir verify local_models planted time bucket backup log processors config certificate jobs memory \
+        "data_dir verify local_models planted time bucket backup log_report log processors config certificate jobs memory \
          unix_socket reserve sockets temporary traces reload process planes cluster salvage embedded node",
     ),
     (

@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::log::Author;
 use nodedb_control::session::Session;
 use nodedb_transaction::node::activity::{Origin, Protocol};
 use nodedb_transaction::node::{Node, Worker};
@@ -43,8 +44,9 @@ pub fn serve(stream: Stream, worker: Rc<Worker>) -> LocalBoxFuture<'static, ()> 
         let served = run(stream, &worker, &idle);
         let served = worker.node.shutdown.unless_begun(served, || idle.get());
         if let Some(Err(failure)) = served.await {
+            let author = Author::of_client(client);
             let client = client.map(|client| client.to_string());
-            tracing::warn!(client, "points over TCP are refused: {failure}");
+            author.logs(|| tracing::warn!(client, "points over TCP are refused: {failure}"));
         }
     })
 }
@@ -135,12 +137,14 @@ async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<(
         if written.refused_count > 0 {
             let client = origin.client.map(|client| client.to_string());
             let count = written.refused_count;
-            tracing::warn!(
-                client,
-                count,
-                "points were skipped: {}",
-                written.complaint()
-            );
+            session.activity().author.logs(|| {
+                tracing::warn!(
+                    client,
+                    count,
+                    "points were skipped: {}",
+                    written.complaint()
+                );
+            });
         }
     }
     Ok(())

@@ -14,12 +14,13 @@
 use std::collections::HashMap;
 use std::net::IpAddr;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::offload::Offload;
 use nodedb_control::session::Session;
@@ -68,8 +69,6 @@ pub struct Logins {
     /// The checks of one user from one address run one after the other, so they delay no other user.
     turns: Mutex<HashMap<(Claimant, String), Weak<Turn>>>,
     pub(super) key_sets: KeySets,
-    /// The second, since 1970, in which a refused JSON Web Token was last logged.
-    jwt_logged_second: AtomicI64,
 }
 
 type Turn = tokio::sync::Mutex<()>;
@@ -301,7 +300,9 @@ fn note_failure(node: &Node, origin: Origin, user: &str) {
     }
     let client = origin.client.map(|client| client.to_string());
     let protocol = origin.protocol.name();
-    tracing::warn!(user, client, protocol, "a login has failed");
+    let target = node.catalogs.shared().role(user).map(|role| role.id);
+    let author = Author::of_client(origin.client).trying(target);
+    author.logs(|| tracing::warn!(user, client, protocol, "a login has failed"));
 }
 
 /// Authenticates a client by its plaintext password, and returns its role. HTTP clients log in this way on each
@@ -393,18 +394,10 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Prin
         // Such tokens expire all the time, so a failure does not delay the other clients of the address.
         let verified = jwt::verify(node, token, origin.database.unwrap_or(DatabaseId::DEFAULT));
         return Box::pin(verified).await.inspect_err(|failure| {
-            // Without a delay, a line for each refusal would let anybody fill the disk.
-            let second = now_us(&node.clock) / 1_000_000;
-            let logged = &node.shared().logins.jwt_logged_second;
-            if logged.swap(second, Ordering::Relaxed) == second {
-                return;
-            }
             let client = origin.client.map(|client| client.to_string());
-            tracing::info!(
-                client,
-                detail = failure.detail(),
-                "a JSON Web Token was refused"
-            );
+            let detail = failure.detail();
+            Author::of_client(origin.client)
+                .logs(|| tracing::info!(client, detail, "a JSON Web Token was refused"));
         });
     }
     let catalog = node.catalogs.shared();

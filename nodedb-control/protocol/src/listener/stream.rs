@@ -11,12 +11,15 @@
 use std::io::{self, IoSlice};
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use nodedb_bridge::budget::descriptors;
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::replica::Replica;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::{Encryption, Origin, Protocol, Via};
@@ -300,7 +303,8 @@ impl Stream {
             }
             Err(error) => {
                 let protocol = protocol.name();
-                tracing::info!(client, protocol, "the TLS handshake failed: {error}");
+                Author::of_client(self.peer)
+                    .logs(|| tracing::info!(client, protocol, "the TLS handshake failed: {error}"));
                 Err(error)
             }
         }

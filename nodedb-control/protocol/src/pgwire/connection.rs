@@ -10,10 +10,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
+use nodedb_bridge::budget::log::Author;
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::{is_message_paid, pace};
 use nodedb_control::session::transaction::idle_in_transaction;
+use nodedb_control::worker::pool::{self, Pool, Purpose};
 use nodedb_query::settings::FollowerReads;
 use nodedb_transaction::node::activity::{Origin, Protocol};
 use nodedb_transaction::node::principal::Principal;
@@ -43,25 +45,53 @@ enum Started {
     Session(Box<Session>),
     /// The leader serves the client.
     Relayed(Box<Upstream>),
+    /// The client has logged in on the listener, so another worker must open its session.
+    Moves(Pool, Box<LoggedIn>),
     /// The connection only carried a cancel request.
     Done,
 }
 
+/// A client that has logged in, and has no session yet.
+struct LoggedIn {
+    origin: Origin,
+    principal: Principal,
+    parameters: Vec<(String, String)>,
+    /// The minor version of the protocol that the client has asked for.
+    minor: u16,
+    is_on_follower: bool,
+}
+
 /// Serves one pgwire client until it disconnects, the stream breaks, or the node stops.
 pub async fn serve(stream: Stream, worker: Rc<Worker>) {
-    // For its cancel key.
-    let Ok(secret) = nodedb_transaction::random::random::<32>() else {
-        return;
-    };
+    converse(stream, worker, None).await;
+}
+
+/// Moves a client that has logged in on the listener to another worker.
+fn move_on(pool: Pool, stream: Stream, client: Box<LoggedIn>) -> LocalBoxFuture<'static, ()> {
+    let purpose = Purpose::of(client.principal.claimant());
+    Box::pin(hand_over(pool, purpose, stream, move |stream, worker| {
+        Box::pin(converse(stream, worker, Some(client)))
+    }))
+}
+
+/// Serves a client from its first message on, or from the end of its login.
+async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<Box<LoggedIn>>) {
     let origin = stream.origin(&worker.node, Protocol::Postgres);
     let mut socket = Socket::new(stream, worker.node.shared().buffers.clone());
     let shutdown = &worker.node.shutdown;
-    let started = in_time(start(&mut socket, &worker, origin, &secret));
+    let started = async {
+        match logged_in {
+            Some(client) => begin(&mut socket, &worker, &client),
+            None => in_time(start(&mut socket, &worker, origin)).await,
+        }
+    };
     let started = shutdown.unless_begun(started, || true);
+    let mut author = Author::of_client(origin.client);
     let end = match started.await {
         Some(Ok(Started::Session(session))) => {
             Counters::add(&worker.node.counters.connections, 1);
             let _connected = session.activity().connected();
+            author = session.activity().author;
             let idle = Cell::new(false);
             socket.buffers = socket.buffers.of(session.claimant());
             socket.notices = session.notices().clone();
@@ -103,12 +133,14 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     };
     if let Err(End::Broken(failure)) = end {
         let client = origin.client.map(|address| address.to_string());
-        tracing::info!(
-            client,
-            code = failure.code().code(),
-            why = failure.message(),
-            "connection ended"
-        );
+        author.logs(|| {
+            tracing::info!(
+                client,
+                code = failure.code().code(),
+                why = failure.message(),
+                "connection ended"
+            );
+        });
         reply::failure(
             &mut socket.out,
             Severity::Fatal,

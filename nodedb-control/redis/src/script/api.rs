@@ -272,10 +272,11 @@ fn log(call: &Arguments<'_>) -> Returned {
         text.truncate(LOGGED_BYTES_MAX);
     }
     let text = String::from_utf8_lossy(text.trim_ascii_end());
+    let author = call.vm.state.host.author;
     match level as i64 {
-        0 | 1 => tracing::debug!(?text, "message of a script"),
-        2 => tracing::info!(?text, "message of a script"),
-        3 => tracing::warn!(?text, "message of a script"),
+        0 | 1 => author.logs(|| tracing::debug!(?text, "message of a script")),
+        2 => author.logs(|| tracing::info!(?text, "message of a script")),
+        3 => author.logs(|| tracing::warn!(?text, "message of a script")),
         _ => return raise(call, "Invalid debug level."),
     }
     Ok(Vec::new())

@@ -97,6 +97,8 @@ pub struct Host {
     pub replies: mpsc::Receiver<Vec<u8>>,
     pub scripts: Arc<Scripts>,
     pub place: Place,
+    /// Who pays for the script's lines of the log.
+    pub author: nodedb_bridge::budget::log::Author,
 }
 
 /// Sends an event to the connection, and waits for the reply. Stops the script if the connection has given it up.

@@ -363,6 +363,7 @@ impl Execution<'_> {
         let call = client.call(Vec::new(), false);
         let (seed, version) = (call.seed, call.version);
         let account = client.session()?.account();
+        let author = client.session()?.activity().author;
         let (scripts, invocation) = (self.scripts.clone(), self.invocation.clone());
         let (stop, cpu_ns_max) = (self.running.stop.clone(), self.cpu_ns_max);
         let _ticket = self.scripts.start(account.claimant(), move |place| {
@@ -371,6 +372,7 @@ impl Execution<'_> {
                 replies,
                 scripts,
                 place,
+                author,
             };
             let meter = Meter::new(stop, account, cpu_ns_max);
             interpreter::run(invocation, host, meter, seed, version);

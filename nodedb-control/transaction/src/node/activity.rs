@@ -6,14 +6,15 @@ use std::borrow::Cow;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::meter::Allowance;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::Clock;
 use nodedb_bridge::latency::Latencies;
 use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::DatabaseId;
 use nodedb_types::database::Database;
 use nodedb_types::role::Role;
-use nodedb_types::role_budget::Limit;
 use nodedb_types::{Failure, RoleId, SessionId, SqlState, TxnId, Value, text};
 
 use nodedb_sql::parse::without_secrets;
@@ -128,6 +129,8 @@ pub struct Activity {
     pub needs_login: bool,
     /// The budget of the session's login. `None` for a superuser and for the node's own work.
     pub allowance: Option<Allowance>,
+    /// Who pays for the session's lines of the log.
+    pub author: Author,
     /// The login of a restricted session. `None` for any other session.
     pub restricted: Option<PrincipalId>,
     /// The time when the session began. Like all times in this type, it is in microseconds since 1970.
@@ -223,6 +226,7 @@ impl Activity {
             origin,
             needs_login: true,
             allowance: None,
+            author: Author::of_login(role, Claimant::of_role(role), false),
             restricted: None,
             begun_us,
             listed: Listed::default(),
@@ -316,17 +320,9 @@ impl Activity {
             .add(own.idle_in_transaction_us);
     }
 
-    /// Counts a line of the log against the client's budget. Returns false if the line must be left out.
-    fn may_log(&self) -> bool {
-        self.allowance.as_ref().is_none_or(|own| {
-            let now_ns = self.clock.time().monotonic_ns();
-            own.spend(Limit::LogLinesPerMinute, now_ns).is_ok()
-        })
-    }
-
     /// Logs the error of a routine in a row policy, which the client does not get.
     pub fn policy_failed(&self, failure: &Failure) {
-        if self.may_log() {
+        self.author.logs(|| {
             tracing::info!(
                 session = self.session.0,
                 user = &*self.user,
@@ -334,16 +330,16 @@ impl Activity {
                 error = cut(failure.message()),
                 "a row policy has failed, so its row is hidden"
             );
-        }
+        });
     }
 
     /// Counts and logs a failed statement. The level is error if the server caused the failure, and info otherwise.
     pub fn failed(&self, statement: &str, failure: &Failure) {
         self.recipients.monitor.errors.count(failure.code());
-        // A client may be able to repeat an internal error at will, so that counts too.
-        if !self.may_log() {
-            return;
-        }
+        self.author.logs(|| self.log_failure(statement, failure));
+    }
+
+    fn log_failure(&self, statement: &str, failure: &Failure) {
         let (session, user) = (self.session.0, &*self.user);
         // A long text is not searched to its end, so its message counts as secret too.
         let shown = match statement.floor_char_boundary(SEARCHED_BYTES_MAX) {
@@ -387,15 +383,17 @@ impl Activity {
 
     fn log_connection(&self, message: &str) {
         let client = self.origin.client.map(|address| address.to_string());
-        tracing::debug!(
-            session = self.session.0,
-            user = &*self.user,
-            application = &*self.present().application,
-            protocol = self.origin.protocol.name(),
-            client,
-            tls = self.origin.encryption.map(|encryption| encryption.version),
-            "{message}"
-        );
+        self.author.logs(|| {
+            tracing::debug!(
+                session = self.session.0,
+                user = &*self.user,
+                application = &*self.present().application,
+                protocol = self.origin.protocol.name(),
+                client,
+                tls = self.origin.encryption.map(|encryption| encryption.version),
+                "{message}"
+            );
+        });
     }
 
     fn ended(&self, running: &Running) {
@@ -417,16 +415,18 @@ impl Activity {
         let slow_ns = present
             .slow_ns
             .or(self.recipients.settings.logging().slow_ns);
-        if slow_ns.is_some_and(|ns| took_us >= ns / 1000) && self.may_log() {
+        if slow_ns.is_some_and(|ns| took_us >= ns / 1000) {
             drop(present);
-            tracing::warn!(
-                session = self.session.0,
-                user = &*self.user,
-                duration_ms = took_us as f64 / 1e3,
-                statement = cut(&statement),
-                parameters = parameters.as_deref().map(shown),
-                "slow statement"
-            );
+            self.author.logs(|| {
+                tracing::warn!(
+                    session = self.session.0,
+                    user = &*self.user,
+                    duration_ms = took_us as f64 / 1e3,
+                    statement = cut(&statement),
+                    parameters = parameters.as_deref().map(shown),
+                    "slow statement"
+                );
+            });
         }
     }
 }

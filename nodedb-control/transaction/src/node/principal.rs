@@ -103,10 +103,14 @@ impl Principal {
         if !is_restricted && self.role.has(Right::Superuser) {
             return None;
         }
-        let payer = (self.role.budget.payer).and_then(|id| node.catalogs.shared().budget_of(id));
-        let role = payer.as_ref().unwrap_or(&self.role);
         let (meters, now_ns) = (&node.sessions.meters, node.clock.time().monotonic_ns());
-        Some(meters.allowance(role, self.subject(), is_restricted, now_ns))
+        Some(meters.allowance(&self.payer(node), self.subject(), is_restricted, now_ns))
+    }
+
+    /// Returns the role whose budget applies to the client.
+    pub fn payer(&self, node: &Node) -> Arc<Role> {
+        let payer = (self.role.budget.payer).and_then(|id| node.catalogs.shared().budget_of(id));
+        payer.unwrap_or_else(|| self.role.clone())
     }
 
     /// Returns the time of the monotonic clock at which a restricted login has expired.

@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::{Either, select};
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::runtime;
 use nodedb_control::session::Session;
 use nodedb_control::session::transient::is_transient;
@@ -31,9 +32,6 @@ use tokio::sync::watch;
 use super::dead_letters::{Cause, Letter, short_message};
 use super::postponed::Postponed;
 use super::{Applied, Batch, Event, Handler, Source, failure, session_of, trace};
-
-/// The shortest time between two lines that a consumer writes to the log.
-const LOG_INTERVAL_NS: u64 = 1_000_000_000;
 
 /// The dead letters of one transaction.
 type Letters = Vec<(Letter, Cause)>;
@@ -57,8 +55,6 @@ struct Runner<H: Handler> {
     batch: Batch<Event<H>>,
     postponed: Postponed<Event<H>>,
     retries: Retries,
-    /// No failure is logged before this time.
-    quiet_until_ns: u64,
 }
 
 /// Runs a consumer until the consumer is dropped from the catalog or the background job stops.
@@ -79,7 +75,6 @@ pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
         batch: Batch::default(),
         postponed: Postponed::default(),
         retries: Retries::new(H::ON_FAILURE),
-        quiet_until_ns: 0,
     };
     let mut changes = *runner.wakes.borrow();
     while !context.must_stop() && runner.is_defined() {
@@ -525,14 +520,15 @@ impl<H: Handler> Runner<H> {
 
     /// Only the first of a series of failures is logged, and without its message, which can quote rows.
     fn report(&mut self, state: State, failure: Failure) {
-        if !self.retries.is_failing() && self.now_ns() >= self.quiet_until_ns {
-            self.quiet_until_ns = self.now_ns() + LOG_INTERVAL_NS;
+        if !self.retries.is_failing() {
             let (consumer, code) = (&self.consumer.name, failure.sqlstate());
-            tracing::warn!(
-                consumer,
-                code,
-                "a consumer has failed; SHOW CONSUMERS has the error"
-            );
+            Author::of_owner(self.consumer.owner).logs(|| {
+                tracing::warn!(
+                    consumer,
+                    code,
+                    "a consumer has failed; SHOW CONSUMERS has the error"
+                );
+            });
         }
         self.retries.count_failure();
         let failure = Failure::new(failure.code(), short_message(&failure));

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::datatypes::Int32Type;
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::key_operation::{
     KeyOperation, KeyRows, PlacedOperation, Run, Stop, asks_for_transaction,
@@ -136,12 +137,20 @@ async fn collect_all(
             Ok(0) => {}
             Ok(rows) => {
                 if before.get(&collection.id) != Some(&rows) {
-                    tracing::warn!(%table, rows, "some expired rows are locked and cannot be deleted");
+                    Author::of_owner(collection.access.owner).logs(|| {
+                        tracing::warn!(
+                            %table,
+                            rows,
+                            "some expired rows are locked and cannot be deleted"
+                        );
+                    });
                 }
                 skipped.insert(collection.id, rows);
             }
             // For example, the disk is full. The next run tries again.
-            Err(failure) => tracing::warn!(%table, "could not delete expired rows: {failure}"),
+            Err(failure) => Author::of_owner(collection.access.owner).logs(|| {
+                tracing::warn!(%table, "could not delete expired rows: {failure}");
+            }),
         }
     }
     skipped

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::log::Author;
 use nodedb_control::session::Session;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -51,8 +52,15 @@ impl BackgroundJob for HistoryRetention {
                     table.id,
                     (kept, now + (kept / 100).clamp(LEAST_US, MOST_US)),
                 );
-                if let Err(failure) = erase(context, table, now - kept).await {
-                    tracing::warn!(table = %table.name, "could not erase old versions: {failure}");
+                let times = context.worker.node.clock.wall_times();
+                let horizon = times.aged(kept, now, Downtime::Confirmed);
+                if let Err(failure) = erase(context, table, horizon.unix_us()).await {
+                    Author::of_owner(table.access.owner).logs(|| {
+                        tracing::warn!(
+                            table = %table.name,
+                            "could not erase old versions: {failure}"
+                        );
+                    });
                 }
             }
             Ok(())

@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use futures::lock::{Mutex, OwnedMutexGuard};
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::runtime::until;
 use nodedb_control::session::Session;
 use nodedb_ddl::table::timeseries;
@@ -111,7 +112,9 @@ async fn advance_all(
         let pass = pass.or_insert_with(|| Pass::new(table.clone()));
         if let Err(failure) = pass.advance(&context).await {
             // For example, the disk is full or the table has changed. The next pass tries again.
-            tracing::warn!(table = %table.name, "could not delete old rows: {failure}");
+            Author::of_owner(table.access.owner).logs(|| {
+                tracing::warn!(table = %table.name, "could not delete old rows: {failure}");
+            });
             pass.spans.clear();
         }
     }
@@ -252,7 +255,9 @@ impl Pass {
         let reason = self.failure.as_ref();
         let reason = reason.map_or("a foreign key refers to them", Failure::message);
         let (table, rows) = (&self.table.name, self.kept);
-        tracing::warn!(%table, rows, reason, "some old rows cannot be deleted");
+        Author::of_owner(self.table.access.owner).logs(|| {
+            tracing::warn!(%table, rows, reason, "some old rows cannot be deleted");
+        });
     }
 }
 

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_control::session::Session;
 use nodedb_sql::statement::transaction::{Isolation, Modes};
@@ -74,7 +75,12 @@ impl BackgroundJob for TopicRetention {
                     .map_or(PAUSE_US_MAX, |time| time.span() / 100);
                 known.due_us = now_us + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX) as i64;
                 if let Err(failure) = trim_all(context, table, topic, now_us).await {
-                    tracing::warn!(topic = %table.name, "could not delete old messages: {failure}");
+                    Author::of_owner(table.access.owner).logs(|| {
+                        tracing::warn!(
+                            topic = %table.name,
+                            "could not delete old messages: {failure}"
+                        );
+                    });
                 }
             }
             Ok(())
