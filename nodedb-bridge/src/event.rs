@@ -1,7 +1,7 @@
 //! Committed writes that a core sends to the event plane, for change data capture (E1).
 //!
-//! A core emits one batch per commit and shard, in log order, after the commit is durable. When the
-//! ring is full it notes where it stopped, and the rest is read back from the log.
+//! A core emits one batch per commit and shard, after the commit is durable. The batches of each
+//! table are in log order. When the ring is full it notes where it stopped, and the rest is read back from the log.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;

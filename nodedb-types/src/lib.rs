@@ -18,6 +18,7 @@ pub mod failure;
 pub mod geo;
 pub mod heap;
 pub mod id;
+pub mod index_limit;
 pub mod limits;
 pub mod name;
 pub mod notice;

@@ -155,6 +155,13 @@ pub const INVERTED_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of keys, such as array elements or lexemes, that one condition looks up in a `gin` index. Any
 /// further keys of the condition are checked on the rows that the index finds.
 pub const INVERTED_LOOKUPS_MAX: usize = 128;
+/// The maximum number of indexes of a table. A core applies a row to all of them in one turn.
+pub const TABLE_INDEXES_MAX: usize = 128;
+/// The maximum number of a table's indexes that are not B-trees. One of them can take a millisecond for a large value.
+pub const COSTLY_INDEXES_MAX: usize = 32;
+/// How many times these limits a table may have on a core. Until a transaction ends, the indexes that it has dropped or
+/// rebuilt are still there, and so are the new ones that other transactions cannot see.
+pub const INDEX_COPIES_MAX: usize = 3;
 /// The maximum number of columns in a collection, as in PostgreSQL.
 pub const COLUMNS_MAX: usize = 1600;
 /// The maximum number of check constraints of a table or a domain. The same limit applies to the foreign keys and to the row

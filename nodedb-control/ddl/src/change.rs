@@ -27,6 +27,7 @@ use nodedb_transaction::persist::{ids, parts, store};
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{Command, StatementContext};
 use nodedb_transaction::write::write_system;
+use nodedb_types::index_limit;
 use nodedb_types::schema::{IndexState, Reference};
 use nodedb_types::{
     Collection, CollectionId, CommitTs, DatabaseId, Failure, Index, IndexId, RelationName, Result,
@@ -508,10 +509,13 @@ async fn draw_and_build(
     job: &Arc<Job>,
     stop: &mut Stop,
 ) -> Result<Index> {
-    let worker = ddl.worker();
+    let (worker, catalog) = (ddl.worker(), ddl.catalog());
+    let others = catalog.indexes_of(collection.id).map(|own| &**own);
+    // An index that is rebuilt does not count twice.
+    index_limit::check_room(&index, others.filter(|own| own.name != index.name), 1)?;
     index.condition = index
         .condition
-        .map(|text| type_use::qualified(&ddl.catalog(), &text));
+        .map(|text| type_use::qualified(&catalog, &text));
     if let Some(unique) = &mut index.unique {
         unique.entries = object::new_id(ddl, stop).await?;
         ddl.note(Change::MakeHidden(unique.entries));

@@ -17,6 +17,7 @@ use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::row::RowView;
 use nodedb_types::{CollectionId, CommitTs, DataType, Result, ShardId, Surrogate, Value};
 
+use super::overtaking::Overtaking;
 use super::reply::Reply;
 use super::state::State;
 use crate::index::{Hashes, mix};
@@ -38,20 +39,23 @@ struct Finding {
     problem: String,
 }
 
-/// Keeps rows and indexes still while it lives.
-struct ApplyPause<'a>(&'a State);
+/// Keeps the rows and indexes of a collection still while it lives. Commits on other collections go on.
+struct ApplyPause<'a>(&'a Overtaking, CollectionId);
 
 impl<'a> ApplyPause<'a> {
-    fn new(state: &'a State) -> ApplyPause<'a> {
-        state.apply_held.set(state.apply_held.get() + 1);
-        ApplyPause(state)
+    fn new(overtaking: &'a Overtaking, table: &Table) -> ApplyPause<'a> {
+        overtaking.paused.borrow_mut().push(table.id);
+        ApplyPause(overtaking, table.id)
     }
 }
 
 impl Drop for ApplyPause<'_> {
     fn drop(&mut self) {
-        self.0.apply_held.set(self.0.apply_held.get() - 1);
-        self.0.apply_released.notify();
+        let mut paused = self.0.paused.borrow_mut();
+        if let Some(at) = paused.iter().position(|id| *id == self.1) {
+            paused.swap_remove(at);
+        }
+        self.0.resumed.notify();
     }
 }
 
@@ -111,7 +115,7 @@ impl State {
                 wrong.into_iter().partition(|chunk| changed.contains(chunk));
             let mut wrong = sure;
             if !again.is_empty() {
-                let _held = ApplyPause::new(self);
+                let _held = ApplyPause::new(&self.overtaking, table);
                 let still = self.compare(table, &index, reply).await?;
                 wrong.extend(still.into_iter().filter(|chunk| again.contains(chunk)));
             }
@@ -135,7 +139,7 @@ impl State {
         reply: &Reply,
         findings: &mut Vec<Finding>,
     ) -> Result<()> {
-        let _held = ApplyPause::new(self);
+        let _held = ApplyPause::new(&self.overtaking, table);
         let mut after: Option<Box<[u8]>> = None;
         let (mut keys, mut led_to) = (0, RowSet::new());
         loop {

@@ -135,6 +135,11 @@ impl Checkpoint {
         self.decisions.borrow_mut().push_back((txn, at));
     }
 
+    /// Whether a checkpoint waits for a moment between two commits.
+    pub fn waits_for_snapshot(&self) -> bool {
+        self.to_snapshot.get().is_some()
+    }
+
     /// True when no checkpoint is under way or asked for.
     pub fn is_idle(&self) -> bool {
         !self.is_wanted.get() && !self.is_running.get()

@@ -1,10 +1,12 @@
 //! The commit pipeline: append, group commit, apply, reply, emit.
 //!
 //! A writer appends its records together with a [`Work`], in one turn. One task flushes the log
-//! group by group. Another applies durable work in log order. When a flush fails, its work is
-//! discarded: the write intents are released and the LSNs are used again.
+//! group by group. Another applies durable work in log order, unless one is slow
+//! ([`super::overtaking`]). When a flush fails, its work is discarded: the write intents are
+//! released and the LSNs are used again.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -51,6 +53,8 @@ const TRIES_PER_CHECKPOINT: u32 = 10;
 
 /// Units for copying a loaded row for its event.
 const EVENT_UNITS: u32 = 2;
+/// The events of more rows are left to the log, because they are built in one turn (P2).
+const EVENTS_MAX: usize = 1 << 16;
 
 /// The maximum total size of the records in one WAL frame, in bytes.
 pub const FRAME_RECORDS_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX - FRAME_HEADER_BYTES;
@@ -193,6 +197,8 @@ pub struct Work {
     pub(super) records: Bytes,
     /// Whether a task is waiting for these records to be flushed.
     pub(super) is_urgent: bool,
+    /// When the records became durable.
+    pub(super) durable_ns: Cell<u64>,
 }
 
 impl Work {
@@ -207,6 +213,16 @@ impl Work {
             ticket,
             records: Bytes::new(),
             is_urgent: false,
+            durable_ns: Cell::new(0),
+        }
+    }
+
+    /// Calls `visit` with the rows that the work applies or discards.
+    pub(super) fn with_parts(&self, visit: impl FnOnce(&[Part])) {
+        match &self.what {
+            WorkKind::Rows { parts, .. } => visit(parts),
+            WorkKind::Finished(transaction, _) => visit(&transaction.parts()),
+            _ => {}
         }
     }
 }
@@ -468,6 +484,7 @@ impl State {
             return;
         }
         for work in &durable {
+            work.value().durable_ns.set(self.timers.now_ns());
             for (shard, lsn) in &work.value().ticket.lsns {
                 let follows = self.shards[shard].advance(*lsn);
                 assert!(follows, "LSNs of a shard become durable in order");
@@ -534,9 +551,12 @@ impl State {
         }
     }
 
-    /// The core's background task that applies durable WAL records, in log order.
+    /// The core's background task that applies durable WAL records, those of each collection in log order.
     pub async fn apply_loop(self: Rc<State>) {
         loop {
+            if self.overtaking.is_open() {
+                Box::pin(self.end_episode()).await;
+            }
             let more = self.to_apply_signal.wait();
             self.snapshot_if_asked();
             let next = self.to_apply.borrow_mut().pop_front();
@@ -546,44 +566,76 @@ impl State {
             };
             let at = durable.position();
             let work = durable.into_value();
-            self.apply_allowed().await;
-            let applying = self.apply(&work, at);
-            let applied = match work.what.owner().and_then(|owner| owner.payer.take()) {
-                Some(payer) => Box::pin(throttled(self.clone(), payer, None, applying)).await,
-                None => applying.await,
+            let applied = {
+                let (mut applying, mut applied) = (pin!(self.apply(&work, at)), Ok(()));
+                // A follower applies records without knowing their tables beforehand.
+                let is_followed = matches!(work.what, WorkKind::Followed);
+                let overdue_ns = (!is_followed).then(|| self.overtaking.overdue_ns(&work));
+                let in_time = async { applied = applying.as_mut().await };
+                if first_of(in_time, self.timers.until(overdue_ns)).await {
+                    if applied.is_ok() {
+                        self.note_applied(work.ticket.lsns.iter().copied(), at, 1);
+                    }
+                    self.answer_work(&work, applied)
+                } else {
+                    Box::pin(self.begin_episode((&work, at), applying)).await
+                }
             };
-            match applied {
-                Ok(()) => {
-                    for (shard, lsn) in &work.ticket.lsns {
-                        self.shards[shard].note_applied(*lsn);
-                    }
-                    self.checkpoint.note_applied(at);
-                    self.checkpoint_if_due();
-                    work.ticket.finish(Ok(()));
-                    if let Some(replication) = &self.replication {
-                        self.note_work_applied(replication, work.records.len());
-                    }
-                }
-                Err(failure) => {
-                    // Rows that are durable cannot be applied: the core must not go on.
-                    work.ticket.finish(Err(failure.clone()));
-                    self.break_with(failure);
-                    return;
-                }
+            if applied.is_err() {
+                return;
             }
-            self.changed.notify();
             if let WorkKind::Rows { parts, .. } = work.what {
                 self.drop_parts(parts).await;
             }
         }
     }
 
-    async fn apply(self: &Rc<State>, work: &Work, at: Position) -> Result<()> {
+    /// Records that the log is applied up to these LSNs and the frame `at`, which adds `works` to the applied ones.
+    pub(super) fn note_applied(
+        &self,
+        lsns: impl IntoIterator<Item = (ShardId, Lsn)>,
+        at: Position,
+        works: u64,
+    ) {
+        for (shard, lsn) in lsns {
+            self.shards[&shard].note_applied(lsn);
+        }
+        self.checkpoint.note_applied(at);
+        if let Some(replication) = &self.replication {
+            self.note_works_applied(replication, works);
+        }
+    }
+
+    /// Tells those who wait for a work that it is applied. If that has failed, the core stops, because the work is durable.
+    pub(super) fn answer_work(&self, work: &Work, applied: Result<()>) -> Result<()> {
+        work.ticket.finish(applied.clone());
+        applied.inspect_err(|failure| self.break_with(failure.clone()))?;
+        self.checkpoint_if_due();
+        if let Some(replication) = &self.replication {
+            replication.release(work.records.len());
+        }
+        self.changed.notify();
+        Ok(())
+    }
+
+    /// Applies a work at the cost of its login.
+    pub(super) async fn apply(self: &Rc<State>, work: &Work, at: Position) -> Result<()> {
+        match work.what.owner().and_then(|owner| owner.payer.take()) {
+            Some(payer) => {
+                let applying = self.carry_out(work, at);
+                Box::pin(throttled(self.clone(), payer, None, applying)).await
+            }
+            None => self.carry_out(work, at).await,
+        }
+    }
+
+    async fn carry_out(self: &Rc<State>, work: &Work, at: Position) -> Result<()> {
         let panics = self.config.faults.panics_in == Some(PanicIn::Apply);
         assert!(
             !panics || !matches!(work.what, WorkKind::Rows { .. }),
             "a fault that a test asked for"
         );
+        let lsns = &work.ticket.lsns;
         match &work.what {
             WorkKind::Rows {
                 owner,
@@ -594,14 +646,12 @@ impl State {
                 if let Some(txn) = decides {
                     self.checkpoint.note_decision(*txn, at);
                 }
-                self.apply_rows(owner, *actor, parts, &work.ticket.lsns)
-                    .await
+                self.apply_rows(owner, *actor, parts, lsns).await
             }
             WorkKind::Finished(transaction, Outcome::Committed(_)) => {
                 let parts = transaction.parts();
                 let (owner, actor) = (&transaction.owner, transaction.actor.get());
-                self.apply_rows(owner, actor, &parts, &work.ticket.lsns)
-                    .await?;
+                self.apply_rows(owner, actor, &parts, lsns).await?;
                 transaction.note_finished();
                 Ok(())
             }
@@ -664,6 +714,9 @@ impl State {
             }
             for run in part.loaded.iter().flat_map(Inserts::runs) {
                 self.apply_run(table, run, commit).await?;
+            }
+            if self.config.faults.slow_commits {
+                Box::pin(self.planted_pause(commit_ts)).await;
             }
         }
         let loaded = self.loaded_events(parts).await;
@@ -732,7 +785,7 @@ impl State {
         }
         self.indexes_ready(table).await;
         loop {
-            self.apply_allowed().await;
+            self.apply_allowed(table).await;
             match table.try_apply(effect, commit) {
                 Ok(units) => return units.inspect(|units| self.checkpoint.note_units(*units)),
                 Err(miss) => {
@@ -752,7 +805,7 @@ impl State {
         while let Some(rest) = run.part(done..run.ids.len()) {
             if !table.is_indexed() {
                 self.indexes_ready(table).await;
-                self.apply_allowed().await;
+                self.apply_allowed(table).await;
             }
             let (rows, units) = if table.is_indexed() || table.is_dropped() || table.is_set_aside()
             {
@@ -788,8 +841,8 @@ impl State {
         if !table.emits() || table.id.is_system() {
             return;
         }
-        // Only the log has their values in a form that other threads can read.
-        if part.has_large {
+        // Only the log has large values in a form that other threads can read.
+        if part.has_large || part.effects.len() > EVENTS_MAX {
             return self.emitter.leave_to_log(commit_ts);
         }
         let lsn = lsns.iter().find(|(shard, _)| *shard == table.shard);

@@ -32,6 +32,8 @@ pub struct Faults {
     pub fail_updates: bool,
     /// For tests: makes a start read no evictable page, as if the data were much larger than the memory.
     pub no_preload: bool,
+    /// For tests: makes some commits slow, and lets later ones overtake them at once. No result may change.
+    pub slow_commits: bool,
     /// For tests: makes the core panic. The value selects where the panic happens.
     pub panics_in: Option<PanicIn>,
     /// For tests: makes an index fail when an indexed column of a row is updated. Building the index is not affected.

@@ -32,6 +32,7 @@ pub mod maintenance;
 pub mod memory;
 mod open;
 mod output;
+mod overtaking;
 mod queue;
 mod read;
 pub mod read_only;
@@ -209,8 +210,7 @@ impl Core {
             index_added_ts: Cell::new(nodedb_types::CommitTs(0)),
             loads_applied: Cell::new(0),
             fixed_memory: memory::FixedMemory::default(),
-            apply_held: Cell::new(0),
-            apply_released: crate::executor::Signal::default(),
+            overtaking: overtaking::Overtaking::new(config.faults),
             cpu_clock,
             broken: RefCell::default(),
             recovered: Cell::new(false),
@@ -273,6 +273,11 @@ impl Core {
         self.state.checkpoint.replay_units()
     }
 
+    /// Returns how many WAL appends were applied before an earlier one.
+    pub fn overtakers(&self) -> u64 {
+        self.state.overtaking.overtakers.get()
+    }
+
     /// The handle with which other threads wake this core.
     pub fn wake(&self) -> &Arc<Wake> {
         &self.wake
@@ -299,6 +304,7 @@ impl Core {
             return true;
         }
         state.to_apply.borrow().is_empty()
+            && !state.overtaking.is_open()
             && state.active.borrow().is_empty()
             && state.checkpoint.is_idle()
             && state

@@ -1,17 +1,20 @@
 //! Applies the steps of schema changes on this core, and builds indexes online.
 //!
 //! A step is a record in the log of each shard. It takes effect when it is durable, in log order
-//! with the rows around it.
+//! with the rows of its table.
 //!
 //! An index build walks the live rows in ascending order of surrogates. Changes to rows that it has
 //! passed are applied to the index; rows ahead of it are read when it reaches them. So the build
 //! needs no snapshot, and no change is missed or applied twice.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::reply::Frame;
+use nodedb_types::index_limit::check_room;
+use nodedb_types::limits::INDEX_COPIES_MAX;
 use nodedb_types::row::RowView;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{
@@ -159,11 +162,19 @@ impl State {
         Ok(())
     }
 
-    /// Fails if the index's method or collection does not exist.
+    /// Fails if the index's method or collection does not exist, or if the table has too many indexes.
     fn check_index(&self, index: &Index) -> Result<()> {
         self.check_not_set_aside(index.collection)?;
         let collection = self.catalog.borrow().get(&index.collection).cloned();
         let collection = collection.ok_or_else(|| stale_schema(index.collection))?;
+        let table = self.shards.values().find_map(|s| s.table(index.collection));
+        let present = table.map(|table| table.indexes()).unwrap_or_default();
+        let others = present.iter().map(|own| &*own.definition);
+        check_room(
+            index,
+            others.filter(|own| own.id != index.id),
+            INDEX_COPIES_MAX,
+        )?;
         let opened = index::open(index, &collection, Pages::new(&self.buffer_pool));
         opened.borrow().check_valid()
     }
@@ -385,16 +396,14 @@ impl State {
     /// Returns this core's indexes, for `Op::Report`. An index is reported as ready for queries only if it is ready on all
     /// of the core's shards.
     pub fn known_indexes(&self) -> Vec<Arc<Index>> {
-        let mut known: Vec<Arc<Index>> = Vec::new();
+        let (mut known, mut places) = (Vec::new(), BTreeMap::new());
         for table in self.shards.values().flat_map(|s| s.tables()) {
             for index in table.indexes() {
-                let same = known.iter_mut().find(|k| k.id == index.definition.id);
-                match same {
-                    None => known.push(index.definition),
-                    Some(k) if index.definition.state == IndexState::WriteOnly => {
-                        *k = index.definition;
-                    }
-                    Some(_) => {}
+                let at = *places.entry(index.definition.id).or_insert(known.len());
+                if at == known.len() {
+                    known.push(index.definition);
+                } else if index.definition.state == IndexState::WriteOnly {
+                    known[at] = index.definition;
                 }
             }
         }

@@ -98,10 +98,7 @@ pub struct State {
     /// The number of committed bulk loads that this core is still applying. They hold memory until they finish, so a new
     /// load that is short of memory waits for them instead of failing.
     pub loads_applied: Cell<u32>,
-    /// The number of `CHECK COLLECTION` requests that currently block commits from being applied, so that rows and indexes
-    /// do not change under them.
-    pub apply_held: Cell<u32>,
-    pub apply_released: Signal,
+    pub overtaking: super::overtaking::Overtaking,
     pub cpu_clock: Box<dyn Fn() -> u64>,
     /// The failure that has stopped the core, if any.
     pub broken: RefCell<Option<Failure>>,
@@ -287,11 +284,11 @@ impl State {
         ticket.wait().await
     }
 
-    /// Waits until this core may apply commits. `CHECK COLLECTION` holds them back, so that rows and indexes do not change
-    /// while it compares them.
-    pub async fn apply_allowed(&self) {
-        while self.apply_held.get() > 0 {
-            self.apply_released.wait().await;
+    /// Waits until this core may apply commits to a table. `CHECK COLLECTION` holds them back, so that rows and indexes do
+    /// not change while it compares them.
+    pub async fn apply_allowed(&self, table: &Table) {
+        while self.overtaking.paused.borrow().contains(&table.id) {
+            self.overtaking.resumed.wait().await;
         }
     }
 

@@ -10,7 +10,6 @@ use std::task::Poll;
 
 use nodedb_bridge::budget::throttle::{QUANTUM_NS, Throttle};
 
-use super::state::State;
 use crate::offload::Host;
 use crate::set::Sink;
 
@@ -24,11 +23,11 @@ pub(super) struct Pausable {
 }
 
 impl Pausable {
-    async fn pause(&self, state: &State, until_ns: u64) {
+    async fn pause(&self, host: &impl Host, until_ns: u64) {
         let until_ns = until_ns.min(self.deadline_ns.unwrap_or(u64::MAX));
-        while state.timers.now_ns() < until_ns && !self.sink.is_cancelled() {
-            let step_ns = state.timers.now_ns() + PAUSE_STEP_NS;
-            state.timers.until(Some(until_ns.min(step_ns))).await;
+        while host.monotonic_ns() < until_ns && !self.sink.is_cancelled() {
+            let step_ns = host.monotonic_ns() + PAUSE_STEP_NS;
+            host.sleep_until(until_ns.min(step_ns)).await;
         }
     }
 }
@@ -36,7 +35,7 @@ impl Pausable {
 /// Runs `task`, and charges its CPU time to `throttle`. With `pausable`, the task pauses between two polls while that time
 /// is used up.
 pub(super) async fn throttled<T>(
-    state: Rc<State>,
+    host: Rc<impl Host>,
     throttle: Arc<Throttle>,
     pausable: Option<Pausable>,
     task: impl Future<Output = T>,
@@ -44,9 +43,9 @@ pub(super) async fn throttled<T>(
     let (mut task, mut uncharged_ns) = (std::pin::pin!(task), 0);
     loop {
         let next = poll_fn(|cx| {
-            let from_ns = state.cpu_ns();
+            let from_ns = host.cpu_ns();
             let polled = task.as_mut().poll(cx);
-            uncharged_ns += state.cpu_ns().saturating_sub(from_ns);
+            uncharged_ns += host.cpu_ns().saturating_sub(from_ns);
             if polled.is_pending() && uncharged_ns < QUANTUM_NS {
                 return Poll::Pending;
             }
@@ -60,7 +59,7 @@ pub(super) async fn throttled<T>(
         });
         match next.await {
             ControlFlow::Break(output) => return output,
-            ControlFlow::Continue((query, until_ns)) => query.pause(&state, until_ns).await,
+            ControlFlow::Continue((query, until_ns)) => query.pause(&*host, until_ns).await,
         }
     }
 }

@@ -640,6 +640,9 @@ impl State {
             transaction.owner.set_phase(Phase::Aborted);
             return Ok(self.clock.now());
         }
+        if self.delays_checkpoint(&parts) {
+            Box::pin(self.let_checkpoint_pass(&parts)).await;
+        }
         let mut drafts = self.drafts(&parts, statement).await;
         if !is_alone {
             drafts.push(self.decision(

@@ -227,6 +227,9 @@ impl State {
         if parts.iter().any(|part| part.has_large) {
             return Err(needs_transaction());
         }
+        if self.delays_checkpoint(&parts) {
+            Box::pin(self.let_checkpoint_pass(&parts)).await;
+        }
         let drafts = self.drafts(&parts, statement).await;
         // Schema changes are transactions. Other writes to system tables recur, and must not use up the reserve.
         let allowance = allowance_of_parts(&parts).min(Allowance::Deletion);

@@ -1,6 +1,6 @@
 //! Emits committed writes to the event plane (E1), with a watermark below which all are emitted.
 //!
-//! A commit is emitted in log order after it was applied, hence after it was durable. When the ring
+//! A commit is emitted after it was applied, hence after it was durable. When the ring
 //! is full, batches are skipped until an overflow notice fits; they can be read from the log.
 //! Nothing here waits, so a slow subscriber never slows a write.
 

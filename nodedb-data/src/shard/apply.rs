@@ -46,6 +46,12 @@ pub fn units_of(rows: usize, bytes: usize) -> u32 {
     rows as u32 * ROW_UNITS + (bytes / COPY_BYTES_PER_UNIT) as u32
 }
 
+/// Estimates the cost in work units of applying rows to a table with `indexes` indexes.
+pub fn indexed_units_of(rows: usize, bytes: usize, indexes: usize) -> u64 {
+    let of_index = rows * ROW_UNITS as usize + bytes / INDEX_BYTES_PER_UNIT;
+    u64::from(units_of(rows, bytes)) + (indexes * of_index) as u64
+}
+
 /// The result of one step of garbage collection in a table, which frees old row versions or the data of a dropped
 /// table.
 #[derive(Clone, Copy, Debug)]

@@ -52,6 +52,7 @@ const OWN_TABLES: [&str; 4] = [
 struct Planted {
     link: link::Faults,
     release_decisions_early: bool,
+    slow_commits: bool,
 }
 
 /// A follower's sessions read what it has closed.
@@ -478,12 +479,8 @@ fn lead(world: &Shared) -> usize {
     at
 }
 
-/// All nodes have the same rows, and their WALs give the same events.
-fn compare(world: &Shared, leader: usize) {
-    let streams = on(world, leader, |server| {
-        ["ledger", "loaded"].map(|name| server.collection(name))
-    });
-    let world = &mut *world.borrow_mut();
+/// All nodes have the same rows at one entry of the log.
+fn compare_rows(world: &mut World, leader: usize) {
     for node in &mut world.nodes {
         node.is_cut_off = false;
         node.machine.disk.set_capacity(None);
@@ -493,22 +490,33 @@ fn compare(world: &Shared, leader: usize) {
         (0..NODES).all(|at| world.running(at).digests.is_some())
     });
     let mut found = (0..NODES).map(|at| {
-        let running = world.running(at);
-        let mut digests = running.digests.take().expect("they are there");
+        let mut digests = world.running(at).digests.take().expect("they are there");
         digests.sort_by_key(|digest| (digest.shard, digest.collection));
-        let server = running.server.as_ref().expect("it is idle");
-        (
-            digests,
-            streams.map(|id| server.events(id, CommitTs(u64::MAX - 1))),
-        )
+        digests
     });
-    let (rows, events) = found.next().expect("a node");
-    for (other_rows, other_events) in found {
+    let rows = found.next().expect("a node");
+    for other_rows in found {
         let differing = rows
             .iter()
             .zip(&other_rows)
             .find(|(own, other)| own != other);
         assert!(rows == other_rows, "the replicas differ: {differing:?}");
+    }
+}
+
+/// All nodes have the same rows, and their WALs give the same events.
+fn compare(world: &Shared, leader: usize) {
+    let streams = on(world, leader, |server| {
+        ["ledger", "loaded"].map(|name| server.collection(name))
+    });
+    let world = &mut *world.borrow_mut();
+    compare_rows(world, leader);
+    let mut found = (0..NODES).map(|at| {
+        let server = world.running(at).server.as_ref().expect("it is idle");
+        streams.map(|id| server.events(id, CommitTs(u64::MAX - 1)))
+    });
+    let events = found.next().expect("a node");
+    for other_events in found {
         assert!(events == other_events, "the streams of two nodes differ");
     }
 }
@@ -520,6 +528,7 @@ fn start(seed: u64, planted: Planted, random: &mut Random) -> Shared {
         machine.is_replica = true;
         machine.page_faults = random.below(8) == 0;
         machine.faults.release_decisions_early = planted.release_decisions_early;
+        machine.faults.slow_commits = planted.slow_commits;
         // The wall clocks differ by up to ten seconds.
         machine
             .time
@@ -573,6 +582,15 @@ fn run(seed: u64, tenures: u64, planted: Planted) -> (u64, [u64; 2]) {
                 load(server.connect(), loaded.clone()),
             ));
         });
+        if planted.slow_commits {
+            on(&world, leader, |server| {
+                let before = server.overtakers();
+                let is_enough = |server: &Server| server.overtakers() >= before + 20;
+                server.until(is_enough).expect("power");
+            });
+            // No restart has replayed the leader's log yet.
+            compare_rows(&mut world.borrow_mut(), leader);
+        }
         let old = work_and_fail(&mut world.borrow_mut(), leader, seed.is_multiple_of(4));
         leader = lead(&world);
         on(&world, leader, |server| {
@@ -639,6 +657,16 @@ fn replicas_are_equal_and_nothing_acknowledged_is_lost() {
         checked = [checked[0] + writes, checked[1] + reads];
     }
     assert!(checked.iter().all(|count| *count > 0), "{checked:?}");
+}
+
+/// Followers apply in log order, so they show what each leader must have.
+#[test]
+fn replicas_are_equal_while_commits_overtake_each_other() {
+    let planted = Planted {
+        slow_commits: true,
+        ..Planted::default()
+    };
+    run(setting("NODEDB_TEST_SEED", 1), by_level(1, 3), planted);
 }
 
 #[test]

@@ -25,9 +25,11 @@ const OPERATIONS_MAX: u64 = 400;
 type Shared = Rc<RefCell<Known>>;
 
 /// Crashes `rounds` times under load; gives the trace and how many statements were acknowledged.
-fn crowd(seed: u64, rounds: u64) -> (u64, u64) {
+fn crowd(seed: u64, rounds: u64, slow_commits: bool) -> (u64, u64) {
     let mut random = Random::new(seed);
     let mut machine = Machine::new(seed);
+    machine.faults.slow_commits = slow_commits;
+    let mut overtakers = 0;
     let writers: Vec<Shared> = (0..WRITERS).map(|_| Shared::default()).collect();
     let acknowledged = Rc::new(Cell::new(0));
     let sums = Rc::new(Cell::new(0));
@@ -51,6 +53,7 @@ fn crowd(seed: u64, rounds: u64) -> (u64, u64) {
         let crash = machine.disk.operations() + 1 + random.below(OPERATIONS_MAX);
         machine.disk.crash_at(crash);
         assert_eq!(server.until(|_| false), Err(Down));
+        overtakers += server.overtakers();
         drop(server);
         machine.restart(*random.pick(&[
             TearVariant::LoseUnsynced,
@@ -62,6 +65,7 @@ fn crowd(seed: u64, rounds: u64) -> (u64, u64) {
         settle(&mut server, &writers, seed, round);
     }
     assert!(sums.get() > 0, "nobody added anything up");
+    assert!(!slow_commits || overtakers > 0, "no commit was overtaken");
     (machine.trace(), acknowledged.get())
 }
 
@@ -192,7 +196,7 @@ fn found(server: &mut Server, writer: i64) -> Result<Model, Down> {
 #[test]
 fn a_crowd_loses_nothing_when_the_power_fails() {
     let rounds = setting("NODEDB_TEST_ROUNDS", by_level(3, 12));
-    let (_, acknowledged) = crowd(setting("NODEDB_TEST_SEED", 1), rounds);
+    let (_, acknowledged) = crowd(setting("NODEDB_TEST_SEED", 1), rounds, false);
     assert!(
         acknowledged >= rounds,
         "{acknowledged} statements were done"
@@ -202,5 +206,11 @@ fn a_crowd_loses_nothing_when_the_power_fails() {
 #[test]
 fn a_crowd_goes_the_same_way_twice() {
     let seed = setting("NODEDB_TEST_SEED", 1);
-    assert_eq!(crowd(seed, 2), crowd(seed, 2));
+    assert_eq!(crowd(seed, 2, false), crowd(seed, 2, false));
+}
+
+#[test]
+fn a_crowd_loses_nothing_while_commits_overtake_each_other() {
+    let rounds = setting("NODEDB_TEST_ROUNDS", by_level(2, 12));
+    crowd(setting("NODEDB_TEST_SEED", 1), rounds, true);
 }

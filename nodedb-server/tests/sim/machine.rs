@@ -323,6 +323,11 @@ impl Server {
         }
     }
 
+    /// How many WAL appends the cores have applied before an earlier one.
+    pub fn overtakers(&self) -> u64 {
+        self.cores.iter().map(Core::overtakers).sum()
+    }
+
     /// Asks all cores for checkpoints.
     pub fn checkpoint(&self) {
         self.cores.iter().for_each(Core::checkpoint);

@@ -102,7 +102,7 @@ const ORDERS: &[(&str, &str)] = &[
         "nodedb-types",
         "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \
          budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
-         arrow_map audit schema sequence wire",
+         arrow_map audit schema index_limit sequence wire",
     ),
     ("xtask", "child copies dist header soak speed tidy"),
 ];

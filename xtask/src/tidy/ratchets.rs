@@ -46,7 +46,7 @@ const RATCHETS: &[Ratchet] = &[
         keyword: "struct",
         unit: "fields",
         measure: fields,
-        size_max: 42,
+        size_max: 41,
         large: 20,
         large_count_max: 4,
         fix: "move fields that change together into a struct of their own",

@@ -1,7 +1,7 @@
 //! Admits the large commits of a client at the rate of its limit `commit_time_per_second` (B2).
 //!
-//! A core applies commits in log order, and scans wait for the commits that they must see. So a large commit delays other
-//! clients, and it cannot pause once it has begun. Instead it waits beforehand for a [`CommitPermit`], which it keeps until
+//! A core applies the commits of a table in log order, and scans wait for those that they must see. So a large commit delays
+//! other clients, and it cannot pause once it has begun. Instead it waits beforehand for a [`CommitPermit`], which it keeps until
 //! all cores have applied and indexed its rows.
 
 use nodedb_bridge::budget::meter::CommitPermit;

@@ -190,7 +190,7 @@ impl State {
                 self.indexes_ready(&table).await;
                 self.free_id(&table, effect).await;
                 table.check_replayed(effect).await?;
-                self.apply_allowed().await;
+                self.apply_allowed(&table).await;
                 let mut applied = table.paged(|t| t.try_apply(effect, commit)).await;
                 if applied.is_err() && self.give_up_damaged_indexes(&table).await? {
                     applied = table.paged(|t| t.try_apply(effect, commit)).await;

@@ -151,6 +151,12 @@ impl Replication {
             && !self.proposals.borrow().is_full()
     }
 
+    /// Makes room for further records, after `bytes` of them were applied.
+    pub fn release(&self, bytes: usize) {
+        self.unapplied_bytes.update(|all| all - bytes);
+        self.advanced.notify();
+    }
+
     /// Waits until there is room to propose `bytes` of records to the Raft log. The caller must propose them in the same
     /// turn.
     pub async fn reserve(&self, bytes: usize) -> Result<()> {
@@ -347,14 +353,13 @@ impl State {
         }
     }
 
-    /// Updates the replication progress after one WAL append was applied. `bytes` is the size of its records.
-    pub fn note_work_applied(&self, replication: &Replication, bytes: usize) {
+    /// Updates the replication progress after the next `count` WAL appends were applied.
+    pub fn note_works_applied(&self, replication: &Replication, count: u64) {
+        replication.works_applied.update(|works| works + count);
         assert!(
-            replication.works_applied.get() < replication.works_committed.get(),
+            replication.works_applied.get() <= replication.works_committed.get(),
             "only committed records are applied"
         );
-        replication.unapplied_bytes.update(|all| all - bytes);
-        replication.works_applied.update(|works| works + 1);
         self.publish_applied(replication);
         replication.advanced.notify();
     }

@@ -77,6 +77,9 @@ impl State {
         transaction: &Rc<Transaction>,
         outcome: Outcome,
     ) -> Result<()> {
+        if outcome != Outcome::Aborted && self.overtaking.is_open() {
+            Box::pin(self.let_checkpoint_pass(&transaction.parts())).await;
+        }
         loop {
             let drafts = transaction.outcome_records(outcome);
             let bytes = drafts.iter().map(Draft::bytes).sum();

@@ -5,7 +5,9 @@
 //! in its own turns. So the index answers for everything that was applied, and no row makes a turn
 //! long (P2).
 
-use std::collections::VecDeque;
+use std::cmp::Reverse;
+use std::collections::binary_heap::PeekMut;
+use std::collections::{BinaryHeap, VecDeque};
 use std::rc::Rc;
 
 use super::corpus::Corpus;
@@ -95,8 +97,8 @@ struct Linking {
 #[derive(Default)]
 struct Occurrences {
     chunks: Vec<Vec<u64>>,
-    /// How much of each chunk was taken.
-    taken: Vec<usize>,
+    /// The first occurrence that is left of each chunk, with the chunk and its place there.
+    heads: BinaryHeap<Reverse<(u64, usize, usize)>>,
 }
 
 impl Occurrences {
@@ -122,22 +124,30 @@ impl Occurrences {
 
     /// Sorts what the last chunk holds.
     fn finish(&mut self) -> u32 {
-        self.taken = vec![0; self.chunks.len()];
-        match self.chunks.last_mut() {
+        let units = match self.chunks.last_mut() {
             Some(chunk) if chunk.len() < CHUNK => {
                 chunk.sort_unstable();
                 (chunk.len() * CHUNK_UNITS as usize / CHUNK) as u32
             }
             _ => 0,
-        }
+        };
+        let chunks = self.chunks.iter().enumerate();
+        self.heads = chunks
+            .map(|(at, chunk)| Reverse((chunk[0], at, 0)))
+            .collect();
+        units
     }
 
     /// The smallest that is left.
     fn next(&mut self) -> Option<(u32, u32)> {
-        let heads = self.chunks.iter().zip(&self.taken).enumerate();
-        let heads = heads.filter_map(|(at, (chunk, taken))| Some((*chunk.get(*taken)?, at)));
-        let (occurrence, at) = heads.min()?;
-        self.taken[at] += 1;
+        let mut head = self.heads.peek_mut()?;
+        let Reverse((occurrence, chunk, at)) = *head;
+        match self.chunks[chunk].get(at + 1) {
+            Some(next) => *head = Reverse((*next, chunk, at + 1)),
+            None => {
+                PeekMut::pop(head);
+            }
+        }
         Some(((occurrence >> 32) as u32, occurrence as u32))
     }
 }

@@ -71,8 +71,6 @@ pub use self::source::TextSource;
 
 /// Bytes of text that may wait before [`IndexMethod::poll_ready`] holds writers back.
 const BACKLOG_BYTES: usize = 1 << 20;
-/// Bytes of text that wait at the most: above, `apply` does the work at once.
-const BACKLOG_BYTES_MAX: usize = 16 << 20;
 /// With more sealed tails a writer waits until they are runs; with so many it helps to make them.
 const SEALED_TAILS_MAX: usize = 2;
 /// With more runs that could be merged, writers help to merge them.
@@ -232,12 +230,8 @@ impl IndexMethod for FullText {
                 backlog.put(row, columns);
             }
         }
-        let units = if backlog.bytes() > BACKLOG_BYTES_MAX {
-            u32::MAX
-        } else {
-            self.apply_units
-        };
-        step::leave(backlog.advance(corpus, &self.analyzer, &Budget::new(units)));
+        let budget = Budget::new(self.apply_units);
+        step::leave(backlog.advance(corpus, &self.analyzer, &budget));
         Ok(())
     }
 
