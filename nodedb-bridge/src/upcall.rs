@@ -2,7 +2,7 @@
 
 use nodedb_types::{CoreId, Failure, IndexId, RelationName, Result, ShardId};
 
-/// A notification from a core to control. Each core sends them to the first control worker over a separate ring.
+/// A notification from a core to control. Each core sends them to the listener over a separate ring.
 #[derive(Debug)]
 pub enum Upcall {
     /// A core has finished checkpointing its shards, or has failed to. `outcome` says which.

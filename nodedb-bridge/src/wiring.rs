@@ -29,7 +29,7 @@ pub struct CoreEnds {
     /// For each control worker, the handle with which this core notifies it of new replies.
     pub doorbells: Vec<Doorbell>,
     pub upcalls: rtrb::Producer<Upcall>,
-    /// The handle that wakes control worker 0. That worker reads the upcalls, the notifications that cores send unasked.
+    /// The handle that wakes worker 0, the listener. It reads the upcalls, the notifications that cores send unasked.
     pub upcall_wake: Arc<Wake>,
     pub events: rtrb::Producer<Emitted>,
     pub event_wake: Arc<Wake>,

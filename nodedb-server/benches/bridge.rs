@@ -93,9 +93,10 @@ fn measure(dir: &Path, spins: bool, length: Duration, outstanding: usize) -> Res
     let system = |e: std::io::Error| Failure::internal(e.to_string());
     let time: Arc<dyn TimeSource> = Arc::new(MachineTime::new());
     let clock = Arc::new(Clock::new(time));
-    let snapshots = Snapshots::new(1, clock.clone());
+    let snapshots = Snapshots::new(usize::from(1 + pool::FIXED_WORKERS), clock.clone());
     let depths = Depths::default();
-    let (mut cores, workers, _events) = wiring::wire(1, 1, depths).map_err(system)?;
+    let (mut cores, workers, _events) =
+        wiring::wire(1, 1 + pool::FIXED_WORKERS, depths).map_err(system)?;
     let io = match probe_uring() {
         Ok(()) => IoChoice::Uring,
         Err(_) => IoChoice::Threads,

@@ -5,7 +5,7 @@
 use std::fs::File;
 use std::sync::Arc;
 
-use nodedb_control::worker::pool::Pool;
+use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_protocol::native;
 use nodedb_protocol::shared::Listening;
 use nodedb_types::{Failure, Result};
@@ -80,9 +80,10 @@ impl EmbeddedNode {
         let pool: Pool = self.planes.pool.clone();
         move || {
             let (client, server) = tokio::io::duplex(PIPE_BYTES);
-            pool.submit(Box::new(|worker| {
-                Box::pin(native::serve(server.into(), worker))
-            }))?;
+            pool.submit_as(
+                Purpose::Login,
+                Box::new(|worker| Box::pin(native::serve(server.into(), worker))),
+            )?;
             Ok(client)
         }
     }

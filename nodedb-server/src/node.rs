@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_cluster::admin::{self, is_member};
+use nodedb_control::worker::pool::Pool;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::node::monitor::Host;
 use nodedb_types::{Failure, Result, SqlState};
@@ -107,6 +108,14 @@ impl Node {
 
     pub fn addresses(&self) -> Addresses {
         self.addresses
+    }
+
+    /// Returns the workers of a node that is not in a cluster. Tests use them to block a thread.
+    pub fn workers(&self) -> Option<&Pool> {
+        match &self.running {
+            Some(Running::Alone(planes, _)) => Some(&planes.pool),
+            _ => None,
+        }
     }
 
     /// Returns the node's id and the address at which the other nodes reach it. Returns `None` if the node is not in a

@@ -137,7 +137,7 @@ impl Planes {
         let keys = backup::Keys::read(config.backups.key_file.as_deref())?;
         let clock = Arc::new(Clock::new(setup.time.clone()));
         clock.set_following(setup.is_replica);
-        let all_workers = layout.workers + layout.event_workers;
+        let all_workers = pool::FIXED_WORKERS + layout.workers + layout.event_workers;
         let snapshots = Snapshots::new(usize::from(all_workers), clock.clone());
         let depths = depths(config, layout.cores);
         let no_rings = |e| cannot("cannot set up the rings", &e);

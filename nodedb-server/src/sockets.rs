@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_control::worker::pool::Pool;
+use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_protocol::{Serve, http, line, sql_ports};
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::{Failure, Result, SqlState};
@@ -111,19 +111,23 @@ impl Sockets {
     /// Starts accepting clients of all protocols on the workers of `pool`. If those workers stop, the sockets stay open,
     /// and new clients wait until this method is called with another pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_transaction::node::Node>) -> Result<()> {
-        accept(&self.pg, pool, node, |stream, worker| {
+        accept(&self.pg, pool, node, Purpose::Login, |stream, worker| {
             sql_ports::serve(stream, worker, Protocol::Postgres)
         })?;
-        accept(&self.native, pool, node, |stream, worker| {
-            sql_ports::serve(stream, worker, Protocol::Native)
-        })?;
+        accept(
+            &self.native,
+            pool,
+            node,
+            Purpose::Login,
+            |stream, worker| sql_ports::serve(stream, worker, Protocol::Native),
+        )?;
         if let Some(unix) = &self.unix {
             let socket = unix
                 .listener
                 .try_clone()
                 .map_err(|e| cannot("cannot set up a socket", &e))?;
             let (port, workers, node) = (self.addresses.pg.port(), pool.clone(), node.clone());
-            pool.submit_to_first(Box::new(move |_| {
+            pool.submit_to_listener(Box::new(move |_| {
                 Box::pin(async move {
                     let listener = tokio::net::UnixListener::from_std(socket)
                         .expect("the worker's runtime can watch a socket");
@@ -132,14 +136,14 @@ impl Sockets {
             }))?;
         }
         if let Some(socket) = &self.resp {
-            accept(socket, pool, node, nodedb_redis::serve)?;
+            accept(socket, pool, node, Purpose::Session, nodedb_redis::serve)?;
         }
         if let Some(socket) = &self.points {
-            accept(socket, pool, node, line::tcp::serve)?;
+            accept(socket, pool, node, Purpose::Session, line::tcp::serve)?;
         }
         let (http, serving, node) = (duplicate(&self.http)?, pool.clone(), node.clone());
         let (replies_kept, origins) = (self.replies_kept, self.origins.clone());
-        pool.submit_to_first(Box::new(move |_| {
+        pool.submit_to_listener(Box::new(move |_| {
             Box::pin(async move {
                 let listener = tokio::net::TcpListener::from_std(http)
                     .expect("the worker's runtime can watch a socket");
@@ -150,19 +154,20 @@ impl Sockets {
     }
 }
 
-/// Accepts the connections of a socket on the first worker, until the node stops.
+/// Accepts the connections of a socket on the listener, until the node stops.
 fn accept(
     socket: &TcpListener,
     pool: &Pool,
     node: &Arc<nodedb_transaction::node::Node>,
+    purpose: Purpose,
     serve: Serve,
 ) -> Result<()> {
     let (socket, workers, node) = (duplicate(socket)?, pool.clone(), node.clone());
-    pool.submit_to_first(Box::new(move |_| {
+    pool.submit_to_listener(Box::new(move |_| {
         Box::pin(async move {
             let listener = tokio::net::TcpListener::from_std(socket)
                 .expect("the worker's runtime can watch a socket");
-            nodedb_protocol::accept(listener, workers, node, serve).await;
+            nodedb_protocol::accept(listener, workers, node, purpose, serve).await;
         })
     }))
 }

@@ -383,6 +383,11 @@ pub const INLINE_NS_MAX: u64 = 500_000_000;
 /// How many times [`INLINE_NS_MAX`] a schema change may compute before it lets its worker's other sessions run. It binds
 /// many definitions one after another. Beyond the limit it fails with 54001, unless a superuser runs it.
 pub const SCHEMA_STEP_FACTOR: u64 = 10;
+/// A worker has stalled if one poll takes this long, or if a job waits this long for it, in nanoseconds. A login may lose
+/// this time twice, and must end well within two seconds.
+pub const WORKER_STALL_NS: u64 = 100_000_000;
+/// How long new sessions avoid a worker that has stalled, in nanoseconds. The statement that caused it may be repeated.
+pub const WORKER_AVOIDED_NS: u64 = 5_000_000_000;
 /// The bytes that one computation, such as evaluating an expression on a batch, may allocate without counting against a
 /// memory limit. So expressions still work when a statement's joins and sorts have taken all its memory.
 pub const SCOPE_FREE_BYTES: usize = 4 << 20;

@@ -22,6 +22,9 @@ use nodedb_types::limits::DESCRIPTOR_RESERVE_MAX;
 use super::share::{Claimant, lock};
 use crate::ffi;
 
+/// The descriptors before the reserve that serve new connections while evicted ones are being closed.
+const MARGIN: usize = 8;
+
 fn reserve_of(limit: usize) -> usize {
     (limit / 4).min(DESCRIPTOR_RESERVE_MAX)
 }
@@ -49,6 +52,12 @@ pub fn check<T: AsRawFd>(opened: T) -> io::Result<T> {
     }
 }
 
+/// Whether a socket that was just opened has one of the last numbers that clients may use, or a reserved one.
+pub fn is_near_reserve(opened: &impl AsRawFd) -> bool {
+    let limit = ffi::descriptor_limit();
+    opened.as_raw_fd() as usize + MARGIN >= limit - reserve_of(limit)
+}
+
 /// Whether an I/O error means "too many open files", in this process (`EMFILE`) or in the system (`ENFILE`).
 pub fn are_exhausted(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
@@ -65,6 +74,8 @@ pub struct Openings(Arc<Mutex<State>>);
 struct State {
     by_address: BTreeMap<Claimant, BTreeMap<u64, oneshot::Sender<()>>>,
     count: usize,
+    /// Replaces a higher capacity after descriptors have run short, until half of the connections are gone.
+    ceiling: Option<usize>,
     last_number: u64,
 }
 
@@ -87,6 +98,7 @@ impl State {
             self.by_address.remove(&address);
         }
         self.count -= 1;
+        self.ceiling = self.ceiling.filter(|most| 2 * self.count >= *most);
         Some(evict)
     }
 
@@ -105,6 +117,7 @@ impl Openings {
     /// Registers a new unauthenticated connection. Evicts older ones so that at most `capacity` remain.
     pub fn enter(&self, address: Claimant, capacity: usize) -> (Opening, Eviction) {
         let mut state = lock(&self.0);
+        let capacity = state.ceiling.map_or(capacity, |most| most.min(capacity));
         while state.count >= capacity && state.evict().is_some() {}
         state.count += 1;
         state.last_number += 1;
@@ -117,6 +130,15 @@ impl Openings {
             number,
         };
         (opening, Eviction(evicted))
+    }
+
+    /// Evicts a few connections, and keeps their number that low. Evicting alone would not do: new connections would take
+    /// the freed descriptors without evicting any, and so use up the margin.
+    pub fn make_room(&self) {
+        let mut state = lock(&self.0);
+        let most = (state.count - MARGIN.min(state.count / 2)).max(2);
+        while state.count > most && state.evict().is_some() {}
+        state.ceiling = Some(most);
     }
 }
 

@@ -127,7 +127,7 @@ async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
     let node = Node::start("shares-connections").await;
     let server = &node.server;
     run(&node.root, "CREATE TABLE filler (v text)").await;
-    node.limit_descriptors(160);
+    node.limit_descriptors(256);
     let mut sessions = Vec::new();
     let refusal = loop {
         match postgres(server.pg, "eve", "").await {
@@ -141,13 +141,13 @@ async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
     run(&node.root, "ALTER ROLE nodedb PASSWORD 'pw'").await;
     let others = ["resp=", "points="].map(|name| address(&server.ready, name));
     // Half of the descriptors, less the clients that have logged in.
-    let room = 80 - (sessions.len() + 3);
+    let room = 128 - (sessions.len() + 3);
     let mut silent = Vec::new();
     for port in [server.http, server.pg, server.native]
         .into_iter()
         .chain(others)
     {
-        for _ in 0..40 {
+        for _ in 0..=room {
             let mut socket = TcpStream::connect(port).await.expect("connects");
             if port == server.http {
                 socket
@@ -156,11 +156,12 @@ async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
                     .expect("sent");
             }
             silent.push(socket);
+            // The one that is evicted shows that the listener has accepted this one.
+            if let Some(evicted) = silent.len().checked_sub(room + 1) {
+                let end = silent[evicted].read(&mut [0]).await;
+                assert!(matches!(end, Ok(0) | Err(_)));
+            }
         }
-        // The last one that is evicted shows that the listener has accepted all.
-        let evicted = silent.len() - room - 1;
-        let end = silent[evicted].read(&mut [0]).await;
-        assert!(matches!(end, Ok(0) | Err(_)));
     }
     let root = postgres(server.pg, "nodedb", "pw")
         .await
@@ -170,6 +171,25 @@ async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
     let long = format!("X: {}\r\n", "a".repeat(200_000));
     let reply = ask(server, "GET /healthz", &long, b"").await;
     assert!(reply.is_none_or(|reply| reply.status == 431));
+}
+
+#[tokio::test]
+async fn silent_clients_are_evicted_when_the_node_needs_more_descriptors_than_planned() {
+    const ASKS_FOR_TLS: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+    let node = Node::start("shares-crowded").await;
+    let open = std::fs::read_dir(format!("/proc/{}/fd", node.server.pid()));
+    let open = open.expect("the descriptors").count();
+    // The node has half of them, and not a quarter. So the reserve is reached before the limit of openings.
+    node.limit_descriptors(2 * open);
+    let mut silent = Vec::new();
+    for _ in 0..2 * open {
+        let mut socket = TcpStream::connect(node.server.pg).await.expect("connects");
+        socket.write_all(&ASKS_FOR_TLS).await.expect("is sent");
+        socket.read_u8().await.expect("a new client is answered");
+        silent.push(socket);
+    }
+    run(&node.connect("nodedb").await, "SELECT 1").await;
+    run(&node.eve, "SELECT 1").await;
 }
 
 #[tokio::test]

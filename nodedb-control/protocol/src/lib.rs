@@ -1,7 +1,7 @@
 //! The listeners: pgwire, HTTP, the native protocol and line protocol. They connect clients to sessions. `nodedb-redis`
 //! uses the same admission, TLS and login.
 //!
-//! A task on the first worker accepts connections and passes each to the least loaded worker. [`outbound`] is the
+//! The listener thread accepts connections and passes each to a worker that responds. [`outbound`] is the
 //! HTTP client of webhooks and of the exporter of traces ([`otlp`]). In a cluster, followers [`relay`] their clients
 //! to the leader.
 
@@ -30,22 +30,24 @@ use futures::future::LocalBoxFuture;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use crate::stream::Stream;
-use nodedb_control::worker::pool::Pool;
+use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_transaction::node::{Node, Worker};
 
 /// Serves one client on a worker, until its connection ends.
 pub type Serve = fn(Stream, Rc<Worker>) -> LocalBoxFuture<'static, ()>;
 
-/// Accepts connections until the node stops. Each connection is passed to a worker, which calls `serve` with it.
+/// Accepts connections until the node stops. Each connection is passed to a worker, which calls `serve` with it. With
+/// [`Purpose::Login`], `serve` must be able to begin on the listener.
 pub fn accept(
     listener: TcpListener,
     pool: Pool,
     node: Arc<Node>,
+    purpose: Purpose,
     serve: Serve,
 ) -> LocalBoxFuture<'static, ()> {
     Box::pin(async move {
-        let accepting = accept_all(&listener, &pool, &node, serve);
+        let accepting = accept_all(&listener, &pool, &node, purpose, serve);
         // The stop closes the socket.
         node.shutdown.unless_begun(accepting, || true).await;
     })
@@ -64,35 +66,47 @@ pub fn accept_unix(
             loop {
                 let (socket, admission, eviction) = admission::accept(next, &node).await;
                 // A refusal closes the connection.
-                let _ = pool.submit(Box::new(move |worker| {
-                    Box::pin(async move {
-                        if let Ok(socket) = UnixStream::from_std(socket) {
-                            let stream = Stream::unix(socket, port, admission);
-                            let served = sql_ports::serve(stream, worker, Protocol::Postgres);
-                            admission::unless_evicted(eviction, served).await;
-                        }
-                    })
-                }));
+                let _ = pool.submit_as(
+                    Purpose::Login,
+                    Box::new(move |worker| {
+                        Box::pin(async move {
+                            if let Ok(socket) = UnixStream::from_std(socket) {
+                                let stream = Stream::unix(socket, port, admission);
+                                let served = sql_ports::serve(stream, worker, Protocol::Postgres);
+                                admission::unless_evicted(eviction, served).await;
+                            }
+                        })
+                    }),
+                );
             }
         };
         let _: Option<()> = node.shutdown.unless_begun(accepting, || true).await;
     })
 }
 
-async fn accept_all(listener: &TcpListener, pool: &Pool, node: &Node, serve: Serve) {
+async fn accept_all(
+    listener: &TcpListener,
+    pool: &Pool,
+    node: &Node,
+    purpose: Purpose,
+    serve: Serve,
+) {
     loop {
         let (stream, admission, eviction) = admission::accept(|| listener.accept(), node).await;
         let Ok(stream) = stream.into_std() else {
             continue;
         };
         // A refusal closes the connection; there is nothing to say it with yet.
-        let _ = pool.submit(Box::new(move |worker| {
-            Box::pin(async move {
-                if let Ok(stream) = TcpStream::from_std(stream) {
-                    let stream = Stream::accepted(stream, admission);
-                    admission::unless_evicted(eviction, serve(stream, worker)).await;
-                }
-            })
-        }));
+        let _ = pool.submit_as(
+            purpose,
+            Box::new(move |worker| {
+                Box::pin(async move {
+                    if let Ok(stream) = TcpStream::from_std(stream) {
+                        let stream = Stream::accepted(stream, admission);
+                        admission::unless_evicted(eviction, serve(stream, worker)).await;
+                    }
+                })
+            }),
+        );
     }
 }

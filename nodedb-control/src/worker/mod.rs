@@ -1,11 +1,12 @@
 //! Control workers and event workers: one thread, one current-thread Tokio runtime, its own rings.
 //!
 //! A worker runs the pump that turns doorbells into wake-ups, answers the cores' upcalls (the
-//! first worker only), and serves the sessions handed to it. Sessions never move between workers.
+//! listener only), and serves the sessions handed to it. Sessions never move between workers.
 //! An idle worker sleeps in epoll on its eventfd and its sockets.
 
 pub mod pool;
 mod pump;
+mod routing;
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -22,6 +23,9 @@ use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_transaction::node::polls::Polls;
+use nodedb_types::limits::WORKER_STALL_NS;
+
+use routing::Avoidance;
 
 pub use pump::pump;
 
@@ -46,6 +50,7 @@ pub async fn pace() {
 pub struct TokioRuntime {
     time: Arc<dyn TimeSource>,
     polls: Arc<Polls>,
+    avoidance: Arc<Avoidance>,
     fairness: Rc<Fairness>,
     /// When the timer of [`TokioRuntime::keep_timer`] expires.
     kept_until_ns: Cell<u64>,
@@ -54,11 +59,16 @@ pub struct TokioRuntime {
 }
 
 impl TokioRuntime {
-    pub fn new(time: Arc<dyn TimeSource>, polls: Arc<Polls>) -> Rc<TokioRuntime> {
+    fn new(
+        time: Arc<dyn TimeSource>,
+        polls: Arc<Polls>,
+        avoidance: Arc<Avoidance>,
+    ) -> Rc<TokioRuntime> {
         let fairness = Rc::default();
         Rc::new(TokioRuntime {
             time,
             polls,
+            avoidance,
             fairness,
             kept_until_ns: Cell::new(0),
             last_timer_ns: Cell::new(0),
@@ -79,7 +89,7 @@ impl TokioRuntime {
 impl Runtime for TokioRuntime {
     fn spawn(&self, mut task: LocalBoxFuture<'static, ()>) {
         let (time, polls) = (self.time.clone(), self.polls.clone());
-        let fairness = self.fairness.clone();
+        let (fairness, avoidance) = (self.fairness.clone(), self.avoidance.clone());
         let mut role = fairness.role.get();
         let mut payer = Payer::current();
         tokio::task::spawn_local(poll_fn(move |cx| {
@@ -90,7 +100,11 @@ impl Runtime for TokioRuntime {
             let from_ns = time.monotonic_ns();
             let polled = payer.pay_for(|| task.as_mut().poll(cx));
             let until_ns = time.monotonic_ns();
-            polls.record(until_ns.saturating_sub(from_ns));
+            let poll_ns = until_ns.saturating_sub(from_ns);
+            polls.record(poll_ns);
+            if poll_ns >= WORKER_STALL_NS {
+                avoidance.note_stall(until_ns);
+            }
             role = work_for(&fairness, None);
             if let Some(role) = role
                 && let Some(pause_ns) = fairness.count(role, from_ns, until_ns)

@@ -1,18 +1,20 @@
-//! The threads of the workers, and how work is handed to them.
+//! The threads of the workers. All have their own rings to the cores. [`Pool`] hands work to them.
 //!
-//! *Control workers* answer clients. *Event workers* run background jobs and consumers, at the priority of queries, so that
-//! a busy consumer takes no time from clients. Both kinds have their own rings to the cores, and can run sessions.
+//! | thread | runs |
+//! |---|---|
+//! | the *listener* | accepts connections, speaks HTTP, and answers the cores' upcalls. It runs no statement, so it always responds. |
+//! | the *reserve worker* | the sessions of superusers that begin while no control worker is responsive |
+//! | *control workers* | the sessions of clients |
+//! | *event workers* | background jobs and consumers, at the priority of queries, so that they take no time from clients |
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
-use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
 
-use futures::future::{Either, LocalBoxFuture, select};
+use futures::future::{Either, select};
 use nodedb_bridge::budget::payer::Payer;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::clock::Snapshots;
@@ -21,18 +23,22 @@ use nodedb_bridge::schedule;
 use nodedb_bridge::wiring::WorkerEnds;
 use nodedb_transaction::node::{Node, Worker, cancel, upcall};
 use nodedb_transaction::persist::{audit, sequence};
-use nodedb_transaction::shutdown::{self, FAREWELL, GRACE, Stage};
-use nodedb_types::limits::CONNECTIONS_MAX;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_transaction::shutdown::{FAREWELL, GRACE, Stage};
 use tokio::runtime::LocalOptions;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
+pub use super::routing::{Job, Pool, Purpose};
+use super::routing::{Load, Member};
 use super::{STACK_BYTES, TokioRuntime, pump};
 use nodedb_dispatch::Dispatcher;
 
+/// The workers that every node has besides its control and event workers: the listener and the reserve worker.
+pub const FIXED_WORKERS: u16 = 2;
+
 thread_local! {
     static IS_WORKER: Cell<bool> = const { Cell::new(false) };
+    static OF_LISTENER: OnceCell<Pool> = const { OnceCell::new() };
 }
 
 /// Whether the calling thread is a worker. Many sessions share it, so it must not block.
@@ -40,8 +46,10 @@ pub fn is_worker_thread() -> bool {
     IS_WORKER.get()
 }
 
-/// A job for a worker. It runs to completion on that worker's thread.
-pub type Job = Box<dyn FnOnce(Rc<Worker>) -> LocalBoxFuture<'static, ()> + Send>;
+/// Returns the pool if the calling thread is the listener. The caller must then open its session on another worker.
+pub fn of_listener() -> Option<Pool> {
+    OF_LISTENER.with(|pool| pool.get().cloned())
+}
 
 /// The settings that control how workers communicate with the cores.
 #[derive(Clone, Copy, Debug)]
@@ -60,51 +68,22 @@ pub struct PoolConfig {
     pub event_workers: usize,
 }
 
-struct Member {
-    jobs: mpsc::Sender<(Job, Busy)>,
-    load: Arc<Load>,
-}
-
-/// Counts sessions and other jobs.
-struct Load {
-    /// The number of sessions and other jobs on this worker.
-    jobs: AtomicUsize,
-    /// The number of sessions and other jobs on all workers. At a shutdown every worker waits for it to reach 0, because a
-    /// job on one worker may be waiting for a commit on another.
-    all: watch::Sender<usize>,
-}
-
-/// Counts a job for as long as it lives, also when it panics.
-struct Busy(Arc<Load>);
-
-impl Busy {
-    fn new(load: &Arc<Load>) -> Busy {
-        load.jobs.fetch_add(1, Ordering::Relaxed);
-        load.all.send_modify(|all| *all += 1);
-        Busy(load.clone())
-    }
-}
-
-impl Drop for Busy {
-    fn drop(&mut self) {
-        self.0.jobs.fetch_sub(1, Ordering::Relaxed);
-        self.0.all.send_modify(|all| *all -= 1);
-    }
-}
-
-/// A handle for submitting jobs to the workers. Clones refer to the same workers.
-#[derive(Clone)]
-pub struct Pool {
-    control: Arc<[Member]>,
-    event: Arc<[Member]>,
-}
-
-/// The kind of a worker, with its end of a channel that closes when all workers but the first have ended.
+/// The kind of a worker, with its end of a channel that closes when all workers but the listener have ended.
 enum Duty {
-    /// The first control worker. It answers the cores' upcalls and makes the node's last writes, so it ends last.
-    First(mpsc::Receiver<Infallible>),
+    /// It answers the cores' upcalls and makes the node's last writes, so it ends last.
+    Listener(Pool, mpsc::Receiver<Infallible>),
+    /// A control worker, or the reserve worker.
     Control(mpsc::Sender<Infallible>),
     Event(mpsc::Sender<Infallible>),
+}
+
+/// Closes a worker's queue when it is dropped, also after a panic.
+struct Serving(Arc<Member>);
+
+impl Drop for Serving {
+    fn drop(&mut self) {
+        self.0.close();
+    }
 }
 
 /// The threads of the workers, which are joined when the pool shuts down.
@@ -113,41 +92,45 @@ pub struct Threads {
     node: Arc<Node>,
 }
 
-/// Starts the control and event worker threads, one per element of `ends`. An element holds one worker's ends of the
-/// rings to the cores. The last `config.event_workers` threads are event workers. Panics if that is all of them.
+/// Starts the worker threads, one per element of `ends`. An element holds one worker's ends of the rings to the cores. The
+/// first [`FIXED_WORKERS`] are the listener and the reserve worker, and the last `config.event_workers` are event workers.
+/// Panics if that is all of them.
 pub fn start(
     ends: Vec<WorkerEnds>,
     node: &Arc<Node>,
     snapshots: &Arc<Snapshots>,
     config: PoolConfig,
 ) -> io::Result<(Pool, Threads)> {
-    let mut members = Vec::new();
-    let mut threads = Vec::new();
-    assert!(config.event_workers < ends.len(), "no control worker");
-    let control_workers = ends.len() - config.event_workers;
+    let others = usize::from(FIXED_WORKERS) + config.event_workers;
+    assert!(others < ends.len(), "no control worker");
+    let time = node.clock.time().clone();
+    let pool = Pool::new(ends.len() - others, config.event_workers, time);
     let (running, ended) = mpsc::channel(1);
-    let mut ended = Some(ended);
-    let all = watch::Sender::new(0);
-    for (index, ends) in ends.into_iter().enumerate() {
-        let (tx, jobs) = mpsc::channel(CONNECTIONS_MAX);
-        let load = Arc::new(Load {
-            jobs: AtomicUsize::new(0),
-            all: all.clone(),
-        });
-        members.push(Member {
-            jobs: tx,
-            load: load.clone(),
-        });
-        let (duty, name) = match (ended.take(), index.checked_sub(control_workers)) {
-            (Some(ended), _) => (Duty::First(ended), "ndb-control-0".to_owned()),
-            (None, None) => (
-                Duty::Control(running.clone()),
-                format!("ndb-control-{index}"),
-            ),
-            (None, Some(own)) => (Duty::Event(running.clone()), format!("ndb-services-{own}")),
-        };
-        let (node, snapshots) = (node.clone(), snapshots.clone());
-        let body = move || run(ends, node, &snapshots, config, jobs, load, duty);
+    let (listener, reserve) = (pool.0.listener.clone(), pool.0.reserve.clone());
+    let mut workers = vec![
+        (
+            "ndb-listener".to_owned(),
+            listener,
+            Duty::Listener(pool.clone(), ended),
+        ),
+        (
+            "ndb-reserve".to_owned(),
+            reserve,
+            Duty::Control(running.clone()),
+        ),
+    ];
+    for (index, member) in pool.0.control.iter().enumerate() {
+        let duty = Duty::Control(running.clone());
+        workers.push((format!("ndb-control-{index}"), member.clone(), duty));
+    }
+    for (index, member) in pool.0.event.iter().enumerate() {
+        let duty = Duty::Event(running.clone());
+        workers.push((format!("ndb-services-{index}"), member.clone(), duty));
+    }
+    let mut threads = Vec::new();
+    for (ends, (name, member, duty)) in ends.into_iter().zip(workers) {
+        let (node, snapshots, serving) = (node.clone(), snapshots.clone(), Serving(member));
+        let body = move || run(ends, node, &snapshots, config, serving, duty);
         let thread = std::thread::Builder::new()
             .name(name)
             .stack_size(STACK_BYTES)
@@ -155,50 +138,7 @@ pub fn start(
         threads.push(thread);
     }
     let node = node.clone();
-    let event = members.split_off(control_workers).into();
-    let control = members.into();
-    Ok((Pool { control, event }, Threads { threads, node }))
-}
-
-impl Pool {
-    /// Submits a job to the control worker that has the fewest jobs. Fails with 53300 if its queue is full, and with 57P01
-    /// if it has stopped.
-    pub fn submit(&self, job: Job) -> Result<()> {
-        Pool::submit_to_least_busy(&self.control, job)
-    }
-
-    /// Submits a job to the event worker that has the fewest jobs. Fails with 53300 if its queue is full, and with 57P01 if
-    /// it has stopped.
-    pub fn submit_background(&self, job: Job) -> Result<()> {
-        Pool::submit_to_least_busy(&self.event, job)
-    }
-
-    /// Submits a job to the first control worker, which runs the listeners and the node's startup.
-    pub fn submit_to_first(&self, job: Job) -> Result<()> {
-        Pool::submit_to(&self.control[0], job)
-    }
-
-    fn submit_to_least_busy(members: &[Member], job: Job) -> Result<()> {
-        let least = members
-            .iter()
-            .min_by_key(|member| member.load.jobs.load(Ordering::Relaxed))
-            .ok_or_else(|| Failure::internal("a node without workers"))?;
-        Pool::submit_to(least, job)
-    }
-
-    fn submit_to(member: &Member, job: Job) -> Result<()> {
-        let busy = Busy::new(&member.load);
-        member
-            .jobs
-            .try_send((job, busy))
-            .map_err(|error| match error {
-                mpsc::error::TrySendError::Full(_) => Failure::new(
-                    SqlState::TooManyConnections,
-                    "sorry, too many clients already",
-                ),
-                mpsc::error::TrySendError::Closed(_) => shutdown::stopping(),
-            })
-    }
+    Ok((pool, Threads { threads, node }))
 }
 
 impl Threads {
@@ -217,16 +157,19 @@ fn run(
     node: Arc<Node>,
     snapshots: &Arc<Snapshots>,
     config: PoolConfig,
-    mut jobs: mpsc::Receiver<(Job, Busy)>,
-    load: Arc<Load>,
+    serving: Serving,
     duty: Duty,
 ) {
     IS_WORKER.set(true);
     let is_event_worker = matches!(duty, Duty::Event(_));
     let (ended, _running) = match duty {
-        Duty::First(ended) => (Some(ended), None),
+        Duty::Listener(pool, ended) => {
+            OF_LISTENER.with(|own| drop(own.set(pool)));
+            (Some(ended), None)
+        }
         Duty::Control(running) | Duty::Event(running) => (None, Some(running)),
     };
+    let runs_clients = !is_event_worker && ended.is_none();
     if is_event_worker {
         schedule::low_priority();
     } else {
@@ -250,10 +193,11 @@ fn run(
         } else {
             node.polls.clone()
         };
-        let tasks = TokioRuntime::new(node.clock.time().clone(), polls);
+        let (member, time) = (serving.0.clone(), node.clock.time().clone());
+        let tasks = TokioRuntime::new(time.clone(), polls, member.avoidance.clone());
         let (index, upcalls) = (ends.worker, std::mem::take(&mut ends.upcalls));
         let dispatcher = Dispatcher::of_ends(&mut ends, config.streams_max, tasks);
-        if config.spreads && !is_event_worker {
+        if config.spreads && runs_clients {
             dispatcher.spread_over(schedule::processors());
         }
         let slot = snapshots.slot(index as usize);
@@ -263,7 +207,7 @@ fn run(
             ends.pump,
             upcalls,
             dispatcher,
-            if is_event_worker { 0 } else { config.spin_ns },
+            if runs_clients { config.spin_ns } else { 0 },
             move |call| {
                 upcall::answer(&asked, call);
             },
@@ -271,15 +215,13 @@ fn run(
         tokio::task::spawn_local(async move {
             pump.await.expect("a worker can watch its eventfd");
         });
-        let mut stopping = pin!(stop(&node, &load));
+        if let Some(pool) = of_listener() {
+            tokio::task::spawn_local(async move { pool.watch().await });
+        }
+        let mut stopping = pin!(stop(&node, &member.load));
         loop {
             tokio::select! {
-                job = jobs.recv() => {
-                    let Some((job, busy)) = job else {
-                        // The listeners have closed; the sessions are still to be told.
-                        (&mut stopping).await;
-                        break;
-                    };
+                (job, busy) = member.next(&*time) => {
                     let work = job(worker.clone());
                     worker.runtime.spawn(Box::pin(async move {
                         let _busy = busy;
@@ -289,10 +231,10 @@ fn run(
                 () = &mut stopping => break,
             }
         }
+        drop(serving);
         let Some(mut ended) = ended else {
             return;
         };
-        drop(jobs);
         ended.recv().await;
         // No session is left anywhere.
         if node.cluster().is_none_or(|cluster| cluster.is_leading()) {

@@ -26,7 +26,7 @@ impl AsRawFd for Watched {
 /// A worker's loop that wakes its tasks when their replies arrive from the cores. It runs until the future is dropped.
 /// When idle, it polls for `spin_ns` nanoseconds before it sleeps, and lets other tasks run between polls.
 ///
-/// `upcalls` are the rings for messages that the cores send unasked, such as "disk full". Only the first worker has
+/// `upcalls` are the rings for messages that the cores send unasked, such as "disk full". Only the listener has
 /// them. Each such message is passed to `on_upcall`. Fails if Tokio cannot watch the eventfd that wakes the worker.
 pub async fn pump(
     mut bells: Pump,

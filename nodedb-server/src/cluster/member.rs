@@ -17,7 +17,7 @@ use nodedb_bridge::replica::Replica;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };
-use nodedb_control::worker::pool::Pool;
+use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_data::backup::make::Source;
 use nodedb_data::wal::codec::records_of;
 use nodedb_protocol::shared::Listening;
@@ -72,20 +72,23 @@ impl Host for Server {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(open) = &*open else { return };
         // A refusal closes the connection, and the follower tries again.
-        let _ = open.pool.submit(Box::new(move |worker| {
-            Box::pin(async move {
-                if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
-                    nodedb_protocol::relayed::serve(
-                        socket,
-                        worker,
-                        opening,
-                        evicted,
-                        nodedb_redis::serve,
-                    )
-                    .await;
-                }
-            })
-        }));
+        let _ = open.pool.submit_as(
+            Purpose::Login,
+            Box::new(move |worker| {
+                Box::pin(async move {
+                    if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
+                        nodedb_protocol::relayed::serve(
+                            socket,
+                            worker,
+                            opening,
+                            evicted,
+                            nodedb_redis::serve,
+                        )
+                        .await;
+                    }
+                })
+            }),
+        );
     }
 
     fn files(&self) -> Option<Box<dyn SnapshotFiles>> {

@@ -3,9 +3,9 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use nodedb_server::Node;
+use nodedb_server::{Config, Node};
 
-use crate::node::{Folder, open};
+use crate::node::{Folder, open, open_with};
 
 /// The status and body of one request; the connection is closed after it.
 pub fn ask(

@@ -12,6 +12,7 @@ mod cursors;
 mod databases;
 mod details;
 mod encodings;
+mod held;
 mod http;
 mod key;
 mod limits;

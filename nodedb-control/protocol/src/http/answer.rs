@@ -35,6 +35,7 @@ pub(super) async fn answer(session: &mut Session, query: &Query, mut body: Body)
         }
     }
     Counters::add(&node.counters.rows_sent, body.rows);
+    query.named.release();
     if let Some(ended) = ended {
         let refusal = |failure| {
             Refusal::from(failure)

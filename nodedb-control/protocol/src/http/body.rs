@@ -316,8 +316,13 @@ impl Body {
             }
             self.line(&json!({"error": refusal.json()}));
         }
-        self.begin();
+        // A reply that has not begun is completed first. Then the listener wakes once, and sends it in one write.
+        let begun = self.begun.take();
         self.flush().await;
+        drop(self);
+        if let Some(begun) = begun {
+            let _ = begun.send(Ok(()));
+        }
     }
 }
 

@@ -50,9 +50,7 @@ impl std::fmt::Debug for Named {
 
 impl Drop for Named {
     fn drop(&mut self) {
-        if let Some((all, key, _)) = &self.0 {
-            all.lock().remove(key);
-        }
+        self.release();
     }
 }
 
@@ -90,6 +88,17 @@ impl Queries {
 }
 
 impl Named {
+    /// Frees the id. That must precede the end of the reply, after which the client may use the id again.
+    pub(super) fn release(&self) {
+        let Some((all, key, wish)) = &self.0 else {
+            return;
+        };
+        let mut all = all.lock();
+        if all.get(key).is_some_and(|known| Arc::ptr_eq(known, wish)) {
+            all.remove(key);
+        }
+    }
+
     /// Fails with 57014 if the request is cancelled.
     pub(super) fn check(&self) -> Result<()> {
         match &self.0 {

@@ -3,25 +3,24 @@
 use std::io::Read;
 
 use flate2::read::MultiGzDecoder;
+use nodedb_types::{Failure, Result, SqlState};
 
-/// The reason why a gzip request body cannot be decompressed.
-#[derive(Debug, PartialEq)]
-pub enum GzipError {
-    /// The body is not gzip, or is truncated or damaged.
-    Damaged,
-    /// The decompressed body exceeds the size limit.
-    TooLong,
-}
+/// The bytes that are decompressed between two calls of the caller's check.
+const STEP_BYTES: u64 = 256 << 10;
 
-/// Decompresses a gzip body. Fails if the result is longer than `most` bytes.
-pub fn gunzip(bytes: &[u8], most: usize) -> Result<Vec<u8>, GzipError> {
-    let mut out = Vec::new();
-    let mut contents = MultiGzDecoder::new(bytes).take(most as u64 + 1);
-    let read = contents.read_to_end(&mut out);
-    if out.len() > most {
-        Err(GzipError::TooLong)
-    } else {
-        read.map(|_| out).map_err(|_| GzipError::Damaged)
+/// Decompresses a gzip body. `admit` gets the length of the result so far, and stops the work by failing. Fails with 08P01
+/// if the body is not gzip, or is truncated or damaged.
+pub fn gunzip(bytes: &[u8], mut admit: impl FnMut(usize) -> Result<()>) -> Result<Vec<u8>> {
+    let (mut out, mut contents) = (Vec::new(), MultiGzDecoder::new(bytes));
+    loop {
+        match (&mut contents).take(STEP_BYTES).read_to_end(&mut out) {
+            Ok(0) => return Ok(out),
+            Ok(_) => admit(out.len())?,
+            Err(_) => {
+                let message = "the body is not valid gzip";
+                return Err(Failure::new(SqlState::ProtocolViolation, message));
+            }
+        }
     }
 }
 
@@ -41,11 +40,17 @@ mod tests {
         0x47, 0x0c, 0x00, 0x00, 0x00,
     ];
 
+    fn gunzip(bytes: &[u8], most: usize) -> Result<Vec<u8>, SqlState> {
+        let too_long = || super::super::received::too_long(most);
+        let admit = |length| (length <= most).then_some(()).ok_or_else(too_long);
+        super::gunzip(bytes, admit).map_err(|failure| failure.code())
+    }
+
     #[test]
     fn members_are_read() {
         let text = b"cpu value=1\n".repeat(40);
         assert_eq!(gunzip(REPEATED, 480), Ok(text.clone()));
-        assert_eq!(gunzip(REPEATED, 479), Err(GzipError::TooLong));
+        assert_eq!(gunzip(REPEATED, 479), Err(SqlState::ProgramLimitExceeded));
         assert_eq!(gunzip(STORED, 480), Ok(b"cpu value=1\n".to_vec()));
         let both = [STORED, REPEATED].concat();
         assert_eq!(gunzip(&both, 1000), Ok(b"cpu value=1\n".repeat(41)));
@@ -55,7 +60,7 @@ mod tests {
     fn damage_is_found() {
         for bytes in [REPEATED, STORED] {
             for end in 0..bytes.len() {
-                assert_eq!(gunzip(&bytes[..end], 480), Err(GzipError::Damaged));
+                assert_eq!(gunzip(&bytes[..end], 480), Err(SqlState::ProtocolViolation));
             }
             for at in (0..bytes.len()).filter(|at| !(4..10).contains(at)) {
                 let mut damaged = bytes.to_vec();

@@ -21,7 +21,7 @@ use nodedb_types::role::Role;
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::json;
 
-use super::gzip::{GzipError, gunzip};
+use super::gzip::gunzip;
 use super::received::{Received, too_long};
 use super::{Server, failed};
 use crate::buffers::Counted;
@@ -29,7 +29,7 @@ use crate::line::{self, Precision, Target, Written};
 use crate::shared::Listening;
 use nodedb_control::session::Session;
 
-/// Most bytes that a compressed body is inflated to. The worker does that in one step.
+/// Most bytes that a compressed body is inflated to.
 const POINTS_BYTES_MAX: usize = 32 << 20;
 
 const VERSION_1: &str = "/write";
@@ -103,25 +103,32 @@ fn target(query: &str) -> Result<Target> {
     Ok(Target::new(&database, precision))
 }
 
-fn contents(server: &Server, role: &Role, headers: &HeaderMap, body: Bytes) -> Result<Bytes> {
-    let encoding = headers.get(header::CONTENT_ENCODING).map(|e| e.as_bytes());
-    match encoding {
-        None | Some(b"" | b"identity") => Ok(body),
-        Some(b"gzip") => match gunzip(&body, POINTS_BYTES_MAX) {
-            Ok(contents) => {
-                let mut counted = Counted::new(&server.node.shared().buffers_of(role));
-                counted.resize(contents.len())?;
-                Ok(counted.attach(contents))
-            }
-            Err(GzipError::Damaged) => {
-                let message = "the body is not valid gzip";
-                Err(Failure::new(SqlState::ProtocolViolation, message))
-            }
-            Err(GzipError::TooLong) => Err(too_long(POINTS_BYTES_MAX)),
-        },
+fn is_compressed(headers: &HeaderMap) -> Result<bool> {
+    match headers.get(header::CONTENT_ENCODING).map(|e| e.as_bytes()) {
+        None | Some(b"" | b"identity") => Ok(false),
+        Some(b"gzip") => Ok(true),
         Some(_) => Err(Failure::unsupported("this Content-Encoding")
             .with_hint("Send the body uncompressed or with gzip.")),
     }
+}
+
+/// Decompresses a body on another thread, at the cost of the session. A few kilobytes can mean much work, so the role must
+/// be able to write some point.
+async fn inflate(session: &Session, target: &Target, body: Bytes) -> Result<Bytes> {
+    line::check_writable(session, target)?;
+    let buffers = &session.worker().node.shared().buffers;
+    let mut counted = Counted::new(&buffers.of(session.claimant()));
+    let work = move || {
+        let text = gunzip(&body, |length| {
+            if length > POINTS_BYTES_MAX {
+                Err(too_long(POINTS_BYTES_MAX))
+            } else {
+                counted.resize(length)
+            }
+        })?;
+        Ok(counted.attach(text))
+    };
+    session.delegate().run(work).await
 }
 
 pub(super) async fn write(
@@ -134,9 +141,9 @@ pub(super) async fn write(
 ) -> Response {
     let read = body.and_then(|body| {
         let target = target(query.as_deref().unwrap_or_default())?;
-        Ok((target, contents(&server, &role, &headers, body)?))
+        Ok((target, is_compressed(&headers)?, body))
     });
-    let (target, text) = match read {
+    let (target, is_compressed, mut text) = match read {
         Ok(read) => read,
         Err(failure) => return failed(&failure),
     };
@@ -147,6 +154,9 @@ pub(super) async fn write(
             let written = async {
                 let mut session = Session::new(&worker, origin, &role, [], Vec::new())?;
                 session.trace_under(trace);
+                if is_compressed {
+                    text = inflate(&session, &target, text).await?;
+                }
                 line::write(&mut session, &target, &text).await
             };
             // The client may be gone.

@@ -101,7 +101,10 @@ impl Listener {
             (socket, admission, eviction) = admission::accept(|| self.socket.accept(), &self.node) => {
                 (Stream::accepted(socket, admission), eviction)
             }
-            Some(relayed) = self.relayed.recv() => relayed,
+            Some((mut stream, eviction)) = self.relayed.recv() => {
+                stream.adopt();
+                (stream, eviction)
+            }
         }
     }
 }

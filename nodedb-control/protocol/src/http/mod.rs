@@ -53,7 +53,7 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::cluster::Cluster;
-use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::node::principal::{Principal, PrincipalId};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
@@ -69,7 +69,7 @@ pub use body::failure_json;
 use body::{Begun, Body as Reply, Refusal, Shape};
 use listener::{Listener, NODE_PATHS, Scope};
 use nodedb_control::session::Session;
-use nodedb_control::worker::pool::Pool;
+use nodedb_control::worker::pool::{Pool, Purpose};
 pub use nodedb_services::json_value::write as value_json;
 pub use origins::Origins;
 use received::Received;
@@ -181,8 +181,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Lets a request pass that names this server by address, as localhost or by one of its host names, that no page of another
-/// site has sent, and that comes before the node stops.
+/// Lets a request pass that names this server by address, as localhost or by one of its host names, that no page of a site
+/// that is not allowed has sent, and that comes before the node stops.
 async fn check_host(
     State(server): State<Server>,
     ConnectInfo(client): ConnectInfo<Origin>,
@@ -330,12 +330,15 @@ async fn metrics(State(server): State<Server>, Extension(role): Extension<Arc<Ro
         return problem(StatusCode::FORBIDDEN, &failure);
     }
     let (tx, rx) = oneshot::channel();
-    let submitted = server.pool.submit(Box::new(|worker: Rc<Worker>| {
-        Box::pin(async move {
-            // The client may be gone.
-            let _ = tx.send(metrics::text(&worker).await);
-        })
-    }));
+    let submitted = server.pool.submit_as(
+        Purpose::Login,
+        Box::new(|worker: Rc<Worker>| {
+            Box::pin(async move {
+                // The client may be gone.
+                let _ = tx.send(metrics::text(&worker).await);
+            })
+        }),
+    );
     if let Err(failure) = submitted {
         return failed(&failure);
     }
@@ -362,23 +365,21 @@ async fn query(
         Err(failure) => return failed(&failure),
     };
     let buffers = server.node.shared().buffers.of(principal.claimant());
-    let mut query = match Query::read(&headers, address.as_deref(), &body, &buffers) {
-        Ok(query) => query,
+    let (bytes, counted, kept) = (body.len(), buffers.clone(), server.replies_kept);
+    let owner = (principal.id(), origin);
+    let decoded = received::decode(&server, Some(&principal), bytes, move || {
+        let query = Query::read(&headers, address.as_deref(), &body, &counted)?;
+        let key = key(&headers, owner, &body, kept);
+        Ok((query, key, headers))
+    });
+    let (mut query, key, headers) = match decoded.await {
+        Ok(decoded) => decoded,
         Err((status, failure)) => return problem(status, &failure),
     };
-    let Some(shape) = Shape::of(&headers) else {
-        let failure = Failure::new(
-            SqlState::FeatureNotSupported,
-            "the Accept header lists no supported media type",
-        )
-        .with_hint("Accept application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
-        return problem(StatusCode::NOT_ACCEPTABLE, &failure);
+    let shape = match acceptable(&headers, &query) {
+        Ok(shape) => shape,
+        Err(failure) => return problem(StatusCode::NOT_ACCEPTABLE, &failure),
     };
-    if shape.is_table() && query.is_list {
-        let failure = Failure::unsupported("a list of statements with a reply in CSV or Arrow")
-            .with_hint("Send one statement, or accept application/x-ndjson.");
-        return problem(StatusCode::NOT_ACCEPTABLE, &failure);
-    }
     let is_read_only = query.is_read_only;
     if is_read_only
         && [transactions::HEADER, replies::HEADER]
@@ -394,7 +395,7 @@ async fn query(
         Ok(named) => named,
         Err(failure) => return failed(&failure),
     };
-    let key = match key(&server, &headers, (&principal, origin), shape, &body) {
+    let key = match key {
         Ok(key) => key,
         Err((status, failure)) => return problem(status, &failure),
     };
@@ -405,17 +406,20 @@ async fn query(
         Some(token) => server
             .transactions
             .query(token.as_bytes(), principal.id(), query, reply),
-        None => server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-            Box::pin(async move {
-                match Session::open(&worker, origin, &principal, [], Vec::new()) {
-                    Ok(mut session) => match key {
-                        Some(key) => replies::answer(&mut session, &query, &key, reply).await,
-                        None => answer(&mut session, &query, reply).await,
-                    },
-                    Err(failure) => reply.end(Err(failure.into())).await,
-                }
-            })
-        })),
+        None => server.pool.submit_as(
+            Purpose::of(principal.claimant()),
+            Box::new(move |worker: Rc<Worker>| {
+                Box::pin(async move {
+                    match Session::open(&worker, origin, &principal, [], Vec::new()) {
+                        Ok(mut session) => match key {
+                            Some(key) => replies::answer(&mut session, &query, &key, reply).await,
+                            None => answer(&mut session, &query, reply).await,
+                        },
+                        Err(failure) => reply.end(Err(failure.into())).await,
+                    }
+                })
+            }),
+        ),
     };
     if let Err(failure) = submitted {
         return failed(&failure);
@@ -442,13 +446,27 @@ async fn query(
     }
 }
 
+/// The form of the reply that a request asks for. Fails if the query cannot be answered in it.
+fn acceptable(headers: &HeaderMap, query: &Query) -> Result<Shape, Failure> {
+    let Some(shape) = Shape::of(headers) else {
+        let message = "the Accept header lists no supported media type";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message)
+            .with_hint("Accept application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream."));
+    };
+    if shape.is_table() && query.is_list {
+        let failure = Failure::unsupported("a list of statements with a reply in CSV or Arrow")
+            .with_hint("Send one statement, or accept application/x-ndjson.");
+        return Err(failure);
+    }
+    Ok(shape)
+}
+
 /// The `Idempotency-Key` of a request, if it has one.
 fn key(
-    server: &Server,
     headers: &HeaderMap,
-    (principal, origin): (&Principal, Origin),
-    shape: Shape,
+    (owner, origin): (PrincipalId, Origin),
     body: &[u8],
+    kept: Duration,
 ) -> Result<Option<Key>, (StatusCode, Failure)> {
     let Some(header) = headers.get(replies::HEADER) else {
         return Ok(None);
@@ -458,7 +476,7 @@ fn key(
             .with_hint("Send the statements as a list, in one request.");
         return Err((StatusCode::NOT_IMPLEMENTED, failure));
     }
-    if shape != Shape::Json {
+    if Shape::of(headers) != Some(Shape::Json) {
         let failure = Failure::unsupported("Idempotency-Key with a streamed reply")
             .with_hint("accept application/json");
         return Err((StatusCode::NOT_ACCEPTABLE, failure));
@@ -466,7 +484,7 @@ fn key(
     // The same body in another database is another request.
     let database = origin.database.map(|id| id.0.to_be_bytes());
     let body = &[database.as_ref().map_or(&[][..], |id| id), body].concat();
-    let key = Key::read(header.as_bytes(), principal.id(), body, server.replies_kept);
+    let key = Key::read(header.as_bytes(), owner, body, kept);
     key.map(Some)
         .map_err(|failure| (StatusCode::BAD_REQUEST, failure))
 }

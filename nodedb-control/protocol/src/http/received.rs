@@ -1,4 +1,5 @@
-//! Reads the body of a request within its size limit and the node's limit for large buffers.
+//! Reads the body of a request within its size limit and the node's limit for large buffers, and decodes it without
+//! occupying the listener ([`decode`]).
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -8,8 +9,9 @@ use axum::body::Bytes;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, StatusCode, header};
 use futures::StreamExt;
+use nodedb_bridge::schedule::thread_cpu_ns;
 use nodedb_transaction::node::principal::Principal;
-use nodedb_types::{Failure, Result, SqlState, untrusted_json};
+use nodedb_types::{Failure, Result, SqlState, threshold, untrusted_json};
 use serde::de::DeserializeOwned;
 
 use super::decoded::BodyMemory;
@@ -24,6 +26,43 @@ const LOGIN_CHECK: Duration = Duration::from_secs(1);
 
 /// So many chunks of a body are read without a pause, so that a cancel or a commit is never delayed.
 const UNPACED_CHUNKS: u64 = 16;
+
+/// A body of this size is decoded on another thread. A smaller one takes at most a few milliseconds.
+const LARGE_BYTES: usize = 128 << 10;
+
+/// A refusal with its status.
+pub(super) type Refused = (StatusCode, Failure);
+
+pub(super) fn refused(failure: Failure) -> Refused {
+    (super::status_of(failure.code()), failure)
+}
+
+/// Runs `work`, whose time grows with a body of `bytes`. For a large body it runs on an offload thread, at the cost of
+/// `principal`. A client that has not logged in must not be able to send a large body.
+pub(super) async fn decode<T: Send + 'static>(
+    server: &Server,
+    principal: Option<&Principal>,
+    bytes: usize,
+    work: impl FnOnce() -> Result<T, Refused> + Send + 'static,
+) -> Result<T, Refused> {
+    let node = &server.node;
+    let threads = node.offload.get();
+    let threads = threads.filter(|_| bytes >= threshold(LARGE_BYTES, 256));
+    let Some((threads, principal)) = threads.zip(principal) else {
+        return work();
+    };
+    let allowance = principal.allowance(node);
+    let throttle = allowance.and_then(|own| own.throttle(node.clock.time()));
+    let job = threads.start(node.account(principal.claimant()), move || {
+        let from_ns = thread_cpu_ns();
+        let decoded = work();
+        if let Some(throttle) = throttle {
+            throttle.charge(thread_cpu_ns() - from_ns);
+        }
+        Ok(decoded)
+    });
+    job.map_err(refused)?.await.map_err(refused)?
+}
 
 /// The complete body of an HTTP request, or the error from reading it. The error is 54000 if the body is too long, and
 /// 53200 if memory is short. It is 08P01 if the client stops sending, and 28000 if its credentials were revoked during the
@@ -52,11 +91,11 @@ pub(super) fn media_type(headers: &HeaderMap) -> String {
 
 /// Reads and decodes a JSON body of at most `bytes_max` bytes. Its `Content-Type` must be `application/json`, which a
 /// cross-site HTML form cannot send. The caller must keep the [`BodyMemory`] for as long as it holds the decoded values.
-pub(super) async fn json<T: DeserializeOwned>(
+pub(super) async fn json<T: DeserializeOwned + Send + 'static>(
     request: Request,
     server: &Server,
     bytes_max: usize,
-) -> Result<(T, BodyMemory), (StatusCode, Failure)> {
+) -> Result<(T, BodyMemory), Refused> {
     if media_type(request.headers()) != "application/json" {
         let failure = Failure::new(
             SqlState::ProtocolViolation,
@@ -64,15 +103,24 @@ pub(super) async fn json<T: DeserializeOwned>(
         );
         return Err((StatusCode::UNSUPPORTED_MEDIA_TYPE, failure));
     }
-    let refused = |failure: Failure| (super::status_of(failure.code()), failure);
     let buffers = buffers_of(&request, server);
-    let principal = request.extensions().get::<Principal>();
-    let is_restricted = principal.is_some_and(Principal::is_restricted);
+    let principal = request.extensions().get::<Principal>().cloned();
+    let is_restricted = principal.as_ref().is_some_and(Principal::is_restricted);
     let body = read(request, server, &buffers, bytes_max)
         .await
         .map_err(refused)?;
-    let mut memory = BodyMemory::new(&body, &buffers);
-    memory.count(&body).map_err(refused)?;
+    let bytes = body.len();
+    let work = move || parse(&body, &buffers, is_restricted);
+    decode(server, principal.as_ref(), bytes, work).await
+}
+
+fn parse<T: DeserializeOwned>(
+    body: &Bytes,
+    buffers: &Arc<Buffers>,
+    is_restricted: bool,
+) -> Result<(T, BodyMemory), Refused> {
+    let mut memory = BodyMemory::new(body, buffers);
+    memory.count(body).map_err(refused)?;
     if is_restricted {
         memory.check_restricted().map_err(refused)?;
     }
@@ -87,8 +135,8 @@ pub(super) async fn json<T: DeserializeOwned>(
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(invalid(&"a JSON object was expected"));
     }
-    untrusted_json::check_names(&body).map_err(|error| invalid(&error))?;
-    let decoded = serde_json::from_slice(&body).map_err(|error| invalid(&error))?;
+    untrusted_json::check_names(body).map_err(|error| invalid(&error))?;
+    let decoded = serde_json::from_slice(body).map_err(|error| invalid(&error))?;
     Ok((decoded, memory))
 }
 

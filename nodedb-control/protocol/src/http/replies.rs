@@ -135,6 +135,7 @@ pub(super) async fn answer(session: &mut Session, query: &Query, key: &Key, mut 
         session.roll_back_block().await;
     }
     Counters::add(&node.counters.rows_sent, body.rows);
+    query.named.release();
     if let Some(ended) = ended {
         let whole = |refusal: Refusal| refusal.in_statement(statement).after(session.notices());
         body.end(ended.map_err(whole)).await;

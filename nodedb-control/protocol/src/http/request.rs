@@ -23,6 +23,7 @@ use serde_json::value::RawValue;
 
 use super::cancel::Named;
 use super::decoded::BodyMemory;
+use super::received::Refused;
 use crate::buffers::Buffers;
 use crate::client_schema::ClientSchema;
 
@@ -54,9 +55,6 @@ pub struct Query {
     pub trace: Option<SpanContext>,
     _memory: Option<BodyMemory>,
 }
-
-/// A refusal with its status.
-type Refused = (StatusCode, Failure);
 
 /// Members of the body.
 const MEMBERS: [&str; 7] = [

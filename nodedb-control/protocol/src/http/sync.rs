@@ -81,9 +81,11 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
             Ok(body) => body,
             Err((status, failure)) => return problem(status, &failure),
         };
-    let body: T = match message(&body) {
+    let bytes = body.get().len();
+    let work = move || message(&body).map_err(received::refused);
+    let body: T = match received::decode(&server, Some(&principal), bytes, work).await {
         Ok(body) => body,
-        Err(failure) => return failed(&failure),
+        Err((status, failure)) => return problem(status, &failure),
     };
     let buffers = server.node.shared().buffers.of(principal.claimant());
     let (mut sender, reply) = oneshot::channel();

@@ -4,6 +4,7 @@
 //! Each is a query with parameters. So transactions, `Idempotency-Key` and the forms of the reply are those of `/v1/query`.
 
 use axum::Extension;
+use axum::body::Bytes;
 use axum::extract::{ConnectInfo, RawQuery, State};
 use axum::http::{HeaderMap, StatusCode, Uri, header};
 use axum::response::Response;
@@ -13,7 +14,7 @@ use nodedb_types::{Failure, Result, SqlState, untrusted_json};
 use serde_json::{Value as Json, json};
 
 use super::decoded::BodyMemory;
-use super::received::Received;
+use super::received::{self, Received};
 use super::routes::Segment;
 use super::{Server, problem};
 use crate::buffers::Counted;
@@ -87,19 +88,23 @@ pub(super) async fn request(
         return problem(StatusCode::UNSUPPORTED_MEDIA_TYPE, &failure);
     }
     let buffers = server.node.shared().buffers.of(principal.claimant());
-    let query = body.and_then(|body| {
+    let (path, is_restricted) = (uri.path().to_owned(), principal.is_restricted());
+    let bytes = body.as_ref().map_or(0, |body| body.len());
+    let translate = move || -> Result<Bytes> {
+        let body = body?;
         let mut memory = BodyMemory::new(&body, &buffers);
         memory.count(&body)?;
-        if principal.is_restricted() {
+        if is_restricted {
             memory.check_restricted()?;
         }
-        Ok(as_query(uri.path(), &name, &body)?.to_string())
-    });
-    let body = query.and_then(|query| {
+        let query = as_query(&path, &name, &body)?.to_string();
         let mut counted = Counted::new(&buffers);
         counted.resize(query.len())?;
         Ok(counted.attach(query.into_bytes()))
-    });
+    };
+    let work = move || translate().map_err(received::refused);
+    let body = received::decode(&server, Some(&principal.0), bytes, work).await;
+    let body = body.map_err(|(_, failure)| failure);
     let address = RawQuery(uri.query().map(str::to_owned));
     super::query(server, origin, principal, address, headers, Received(body)).await
 }

@@ -32,6 +32,7 @@ use super::{Server, failed, hex};
 use nodedb_bridge::budget::share::{Permit, Shares};
 use nodedb_bridge::trace::SpanContext;
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::Purpose;
 use nodedb_sql::statement::transaction::Modes;
 
 /// The name of the HTTP header that carries the token of a request's transaction.
@@ -181,26 +182,29 @@ pub(super) async fn begin(
     };
     let token = hex(&entered.token);
     let (begun_tx, begun) = oneshot::channel();
-    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-        Box::pin(async move {
-            let session = Session::open(&worker, origin, &principal, [], Vec::new());
-            let session = session.and_then(|mut session| {
-                session.begin_block(Modes::default())?;
-                Ok(session)
-            });
-            match session {
-                Ok(session) => {
-                    if begun_tx.send(Ok(())).is_ok() {
-                        serve(session, jobs).await;
+    let submitted = server.pool.submit_as(
+        Purpose::of(principal.claimant()),
+        Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                let session = Session::open(&worker, origin, &principal, [], Vec::new());
+                let session = session.and_then(|mut session| {
+                    session.begin_block(Modes::default())?;
+                    Ok(session)
+                });
+                match session {
+                    Ok(session) => {
+                        if begun_tx.send(Ok(())).is_ok() {
+                            serve(session, jobs).await;
+                        }
+                    }
+                    Err(failure) => {
+                        let _ = begun_tx.send(Err(failure));
                     }
                 }
-                Err(failure) => {
-                    let _ = begun_tx.send(Err(failure));
-                }
-            }
-            drop(entered);
-        })
-    }));
+                drop(entered);
+            })
+        }),
+    );
     if let Err(failure) = submitted {
         return failed(&failure);
     }

@@ -29,9 +29,11 @@ pub mod tcp;
 mod template;
 
 use std::collections::HashMap;
+use std::sync::Arc;
 
+use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::name::PUBLIC;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Collection, Failure, Result, SqlState};
 
 pub use decode::complete;
 use nodedb_control::session::Session;
@@ -42,6 +44,8 @@ use nodedb_types::database::DEFAULT_DATABASE;
 const ATTEMPTS_MAX: usize = 20;
 /// Lines that are named in an answer. All are counted.
 const SHOWN_MAX: usize = 100;
+/// Lines whose encoding is checked before other sessions have their turn.
+const CHECKED_LINES: u64 = 4096;
 
 /// The unit of the timestamps in a line protocol request. It holds the number of microseconds per unit, or `None` for
 /// nanoseconds.
@@ -107,6 +111,12 @@ impl Target {
             precision,
         }
     }
+
+    fn not_found(&self) -> Failure {
+        let message = format!("database not found: \"{}\"", self.schema);
+        Failure::new(SqlState::InvalidSchemaName, message)
+            .with_hint("A database or bucket is a schema. Create it with CREATE SCHEMA.")
+    }
 }
 
 /// A line of a line protocol request that was rejected, with the reason.
@@ -149,16 +159,42 @@ impl Written {
 /// Why tables and columns could not be created: by measurement, and by the column where one is meant.
 type Unmade = HashMap<(String, Option<String>), Failure>;
 
+/// Fails with 42501 if the session's role can neither create a table in the target nor insert into one.
+pub fn check_writable(session: &Session, target: &Target) -> Result<()> {
+    let (catalog, who) = (session.catalog(), session.who());
+    let schema = catalog.schema(&target.schema);
+    let schema = schema.ok_or_else(|| target.not_found())?;
+    let may_insert = |table: &Arc<Collection>| {
+        let mut columns = table.access.parts.iter();
+        table
+            .access
+            .allows(ObjectKind::Table, &who)
+            .has(Privilege::Insert)
+            || columns.any(|grant| who.has_role(grant.to) && grant.what.has(Privilege::Insert))
+    };
+    let mut tables = catalog
+        .all_collections()
+        .filter(|table| table.name.schema() == target.schema);
+    let may = schema.access.allows(ObjectKind::Schema, &who);
+    if may.has(Privilege::Create) || tables.any(may_insert) {
+        return Ok(());
+    }
+    let message = format!(
+        "permission denied to write points to schema {}",
+        target.schema
+    );
+    Err(Failure::new(SqlState::InsufficientPrivilege, message)
+        .with_hint("Grant CREATE on the schema, or INSERT on its tables."))
+}
+
 /// Writes the points of a line protocol text. Bad lines are reported in the result. Any other problem fails the call, and
 /// then no point has been written.
 pub async fn write(session: &mut Session, target: &Target, text: &[u8]) -> Result<Written> {
     if session.catalog().schema(&target.schema).is_none() {
-        let message = format!("database not found: \"{}\"", target.schema);
-        return Err(Failure::new(SqlState::InvalidSchemaName, message)
-            .with_hint("A database or bucket is a schema. Create it with CREATE SCHEMA."));
+        return Err(target.not_found());
     }
     let mut unreadable = Written::default();
-    let text = &*readable(text, &mut unreadable);
+    let text = &*readable(text, &mut unreadable).await;
     let mut unmade = Unmade::new();
     let mut mode = Mode::Append;
     for _ in 0..ATTEMPTS_MAX {
@@ -196,12 +232,15 @@ pub async fn write(session: &mut Session, target: &Target, text: &[u8]) -> Resul
 }
 
 /// A text without the lines that are not UTF-8.
-fn readable<'t>(bytes: &'t [u8], unreadable: &mut Written) -> std::borrow::Cow<'t, str> {
+async fn readable<'t>(bytes: &'t [u8], unreadable: &mut Written) -> std::borrow::Cow<'t, str> {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.into(),
         Err(_) => {
             let mut text = String::with_capacity(bytes.len());
             for (line, part) in (1..).zip(bytes.split_inclusive(|byte| *byte == b'\n')) {
+                if line % CHECKED_LINES == 0 {
+                    nodedb_control::worker::pace().await;
+                }
                 match std::str::from_utf8(part) {
                     Ok(part) => text.push_str(part),
                     Err(_) => {
@@ -230,10 +269,10 @@ mod tests {
         assert_eq!(Precision::named("d"), None);
     }
 
-    #[test]
-    fn lines_that_are_no_text_are_left_out() {
+    #[tokio::test]
+    async fn lines_that_are_no_text_are_left_out() {
         let mut unreadable = Written::default();
-        let text = readable(b"a b=1\n\xff c=1\nd e=1", &mut unreadable);
+        let text = readable(b"a b=1\n\xff c=1\nd e=1", &mut unreadable).await;
         assert_eq!(text, "a b=1\n\nd e=1");
         assert_eq!(unreadable.complaint(), "line 2: invalid UTF-8");
     }

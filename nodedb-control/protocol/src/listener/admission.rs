@@ -2,7 +2,8 @@
 //!
 //! 1. A socket whose descriptor lies in the store's reserve is closed at once ([`descriptors`]).
 //! 2. Until its client has logged in, a connection is an *opening*. Their number is limited by the node's descriptors and
-//!    memory. At the limit an old one is evicted, so a new client always gets a chance to log in.
+//!    memory. At the limit an old one is evicted, so a new client always gets a chance to log in. The limit falls
+//!    when the node's own files and threads have left fewer descriptors than planned.
 //! 3. With the login it moves to the share of its role ([`Admission::log_in`]), or is refused with 53300.
 //!
 //! A follower does not count the connections that it relays. The leader does, and its decisions close them on both nodes.
@@ -35,6 +36,8 @@ const RESTRICTED_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Connections {
     openings: Openings,
     known: Shares,
+    /// Whether descriptors were scarce for the latest connection.
+    is_crowded: AtomicBool,
     /// For each end user, a value of which each of its counted HTTP connections holds a clone.
     of_subjects: Mutex<HashMap<Claimant, Arc<()>>>,
 }
@@ -171,14 +174,24 @@ where
     S: AsRawFd,
     F: Future<Output = std::io::Result<(S, SocketAddr)>>,
 {
+    let all = &node.shared().connections;
     loop {
         // Evicted connections close their sockets meanwhile.
         tokio::task::yield_now().await;
+        if all.is_crowded.load(Ordering::Relaxed) {
+            // reason: other threads close the evicted connections, and nothing tells when they have.
+            tokio::time::sleep(Duration::from_millis(1)).await;
+        }
         let Ok((socket, client)) = next().await else {
             // reason: out of file descriptors, or a client that is gone already; nothing tells when one is free again.
             tokio::time::sleep(Duration::from_millis(10)).await;
             continue;
         };
+        let is_crowded = descriptors::is_near_reserve(&socket);
+        all.is_crowded.store(is_crowded, Ordering::Relaxed);
+        if is_crowded {
+            all.openings.make_room();
+        }
         if let Ok(socket) = descriptors::check(socket) {
             let (admission, eviction) = Admission::begin(node, Some(client));
             return (socket, admission, eviction);

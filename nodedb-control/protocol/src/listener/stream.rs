@@ -130,6 +130,30 @@ impl Stream {
         Stream::over(Transport::Relayed(Box::new((tunnel, introduction))))
     }
 
+    /// Makes the calling thread watch the socket, so that the connection no longer depends on the thread that it came from.
+    /// If that fails, the other thread goes on watching it.
+    pub(crate) fn adopt(&mut self) {
+        fn duplicate(socket: &impl AsFd) -> io::Result<OwnedFd> {
+            descriptors::check(socket.as_fd().try_clone_to_owned()?)
+        }
+        let socket = match &mut self.transport {
+            Transport::Plain(socket) => socket,
+            Transport::Tls(tls) => tls.stream.get_mut().0,
+            Transport::Relayed(relayed) => relayed.0.socket_mut(),
+            Transport::Unix(socket, _) => {
+                let own = duplicate(&*socket).and_then(|fd| UnixStream::from_std(fd.into()));
+                if let Ok(own) = own {
+                    *socket = own;
+                }
+                return;
+            }
+            Transport::InProcess(_) | Transport::Closed => return,
+        };
+        if let Ok(own) = duplicate(&*socket).and_then(|fd| TcpStream::from_std(fd.into())) {
+            *socket = own;
+        }
+    }
+
     pub(crate) fn is_relayed(&self) -> bool {
         self.introduction().is_some()
     }

@@ -24,6 +24,10 @@ impl Tunnel {
         Tunnel { stream, flow }
     }
 
+    pub(super) fn socket_mut(&mut self) -> &mut TcpStream {
+        self.stream.get_mut().0
+    }
+
     fn counted(&self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
         if let Poll::Ready(Ok(bytes)) = written {
             self.flow.note_sent(bytes);

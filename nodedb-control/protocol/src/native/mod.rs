@@ -18,12 +18,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::offload::Delegate;
 use nodedb_control::session::Session;
 use nodedb_control::session::budget;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_control::session::transaction::{Status, idle_in_transaction};
+use nodedb_control::worker::pool::{self, Pool, Purpose};
 use nodedb_expr::size::encoded;
 use nodedb_query::plans::Prepared;
 use nodedb_sql::parse::Statement;
@@ -44,6 +45,7 @@ use tokio::sync::mpsc;
 
 use crate::admission::Admission;
 use crate::buffers::{Buffers, Counted};
+use crate::listener::handover::hand_over;
 use crate::login::{self, Demand};
 use crate::relay;
 use crate::shared::Listening;
@@ -75,24 +77,73 @@ pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     {
         return;
     }
+    converse(stream, worker, None).await;
+}
+
+/// A client that has logged in on the listener.
+struct LoggedIn {
+    principal: Principal,
+    database: Option<String>,
+    is_exclusive: bool,
+}
+
+/// Moves a client that has logged in on the listener to another worker.
+fn move_on(pool: Pool, stream: Stream, client: LoggedIn) -> LocalBoxFuture<'static, ()> {
+    let purpose = Purpose::of(client.principal.claimant());
+    Box::pin(hand_over(pool, purpose, stream, move |stream, worker| {
+        Box::pin(converse(stream, worker, Some(client)))
+    }))
+}
+
+/// Serves a client from its greeting on, or from the end of its login.
+async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<LoggedIn>) {
     let origin = stream.origin(&worker.node, Protocol::Native);
     let (certified, admission) = (stream.certified(), stream.admission.clone());
     let (read, write) = tokio::io::split(stream);
     let mut connection = Connection {
-        database: None,
+        database: logged_in.as_ref().and_then(|own| own.database.clone()),
         write: BufWriter::new(write),
         origin,
         certified,
         admission,
-        is_exclusive: false,
+        is_exclusive: logged_in.as_ref().is_some_and(|own| own.is_exclusive),
         expected: schema::Expected::default(),
         buffers: worker.node.shared().buffers.clone(),
     };
     let mut read = BufReader::new(read);
     let idle = Cell::new(true);
-    let run = connection.run(&mut read, &worker, &idle);
-    let end = match worker.node.shutdown.unless_begun(run, || idle.get()).await {
-        Some(end) => end,
+    let run = async {
+        let principal = match logged_in {
+            Some(client) => client.principal,
+            None => connection.known(&mut read, &worker).await?,
+        };
+        let admitted = connection
+            .admission
+            .count_for(&worker.node, principal.claimant());
+        admitted.map_err(End::Broken)?;
+        if let Some(pool) = pool::of_listener() {
+            return Ok(Some((pool, principal)));
+        }
+        connection
+            .run(&mut read, &worker, &principal, &idle)
+            .await?;
+        Ok(None)
+    };
+    let ended = worker.node.shutdown.unless_begun(run, || idle.get()).await;
+    let end = match ended {
+        Some(Ok(Some((pool, principal)))) => {
+            let client = LoggedIn {
+                principal,
+                database: connection.database,
+                is_exclusive: connection.is_exclusive,
+            };
+            let unread = Bytes::copy_from_slice(read.buffer());
+            let mut stream = read.into_inner().unsplit(connection.write.into_inner());
+            stream.unread(unread);
+            return move_on(pool, stream, client).await;
+        }
+        Some(Ok(None)) => Ok(()),
+        Some(Err(end)) => Err(end),
         None if idle.get() => Err(End::Broken(shutdown::terminated())),
         // In the midst of an answer nothing else can be said.
         None => Err(End::Gone),
@@ -180,14 +231,13 @@ impl Connection {
         &mut self,
         read: &mut BufReader<ReadHalf<Stream>>,
         worker: &Rc<Worker>,
+        principal: &Principal,
         idle: &Cell<bool>,
     ) -> Result<(), End> {
-        let principal = self.known(read, worker).await?;
-        (self.admission.count_for(&worker.node, principal.claimant())).map_err(End::Broken)?;
         let worker = &worker
             .in_database(self.database.as_deref().unwrap_or(DEFAULT_DATABASE))
             .map_err(End::Broken)?;
-        let session = Session::open(worker, self.origin, &principal, [], Vec::new());
+        let session = Session::open(worker, self.origin, principal, [], Vec::new());
         let mut session = session.map_err(End::Broken)?;
         session.set_exclusive(self.is_exclusive);
         Counters::add(&worker.node.counters.connections, 1);

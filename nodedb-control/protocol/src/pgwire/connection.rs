@@ -32,6 +32,7 @@ use super::reply::{self, Authentication, Severity};
 use super::results::{Stop, show, watched};
 use super::socket::{End, Socket};
 use super::{encryption, notifications, value};
+use crate::listener::handover::hand_over;
 use crate::login::{self, Demand};
 use crate::relay::{self, Upstream};
 use crate::shared::Listening;
@@ -124,6 +125,9 @@ async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<Box<Logg
         Some(Ok(Started::Relayed(upstream))) => {
             return upstream.carry(&worker.node, &mut socket.stream).await;
         }
+        Some(Ok(Started::Moves(pool, client))) => {
+            return move_on(pool, socket.into_stream(), client).await;
+        }
         Some(Ok(Started::Done)) => Ok(()),
         Some(Err(end)) => Err(end),
         None => Err(End::Broken(Failure::new(
@@ -166,12 +170,7 @@ async fn in_time<T>(start: impl Future<Output = Result<T, End>>) -> Result<T, En
 }
 
 /// The start-up.
-async fn start(
-    socket: &mut Socket,
-    worker: &Rc<Worker>,
-    origin: Origin,
-    secret: &[u8; 32],
-) -> Result<Started, End> {
+async fn start(socket: &mut Socket, worker: &Rc<Worker>, origin: Origin) -> Result<Started, End> {
     let tls = worker.node.shared().tls.get();
     encryption::direct(socket, tls).await?;
     let (major, minor, parameters, is_on_follower) = loop {
@@ -211,19 +210,45 @@ async fn start(
             "frontend protocol {major}.{minor}: server supports 3.0 to 3.2; it"
         ))));
     }
-    // The longer key came with 3.2; older clients take four bytes.
-    let secret = if minor >= 2 {
-        &secret[..]
-    } else {
-        &secret[..4]
-    };
     let principal = authenticate(socket, worker, origin, &parameters).await?;
     let admitted = socket
         .stream
         .admission
         .count_for(&worker.node, principal.claimant());
     admitted.map_err(End::Broken)?;
-    let session = open(worker, origin, &principal, &parameters, secret.to_vec());
+    let client = LoggedIn {
+        origin,
+        principal,
+        parameters,
+        minor,
+        is_on_follower,
+    };
+    match pool::of_listener() {
+        Some(pool) => {
+            socket.flush().await?;
+            Ok(Started::Moves(pool, Box::new(client)))
+        }
+        None => begin(socket, worker, &client),
+    }
+}
+
+/// Opens the session of a client that has logged in, and ends the start-up.
+fn begin(socket: &mut Socket, worker: &Rc<Worker>, client: &LoggedIn) -> Result<Started, End> {
+    let LoggedIn {
+        origin,
+        ref principal,
+        ref parameters,
+        minor,
+        is_on_follower,
+    } = *client;
+    let secret = nodedb_transaction::random::random::<32>().map_err(End::Broken)?;
+    // The longer cancel key came with 3.2; older clients take four bytes.
+    let secret = if minor >= 2 {
+        &secret[..]
+    } else {
+        &secret[..4]
+    };
+    let session = open(worker, origin, principal, parameters, secret.to_vec());
     let session = session.map_err(End::Broken)?;
     // A follower that was promoted during the login has ended only the sessions that were open by then.
     let is_promoted = |known: &Arc<cluster::Cluster>| known.role() != cluster::Role::Following;

@@ -67,6 +67,12 @@ impl Socket {
         }
     }
 
+    /// Returns the connection, with the input that is not handled yet. The output must be flushed.
+    pub(super) fn into_stream(mut self) -> Stream {
+        self.stream.unread(self.input.freeze());
+        self.stream
+    }
+
     /// Writes an ErrorResponse message to the output buffer. If the error points at a position in the SQL text, `offset` is
     /// added to that position.
     pub fn put_error(&mut self, failure: &Failure, offset: u32) {

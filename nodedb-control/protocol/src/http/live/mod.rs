@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
 use super::influx::parameters;
-use super::received::Received;
+use super::received::{self, Received};
 use super::request::{Query, Text};
 use super::{Server, failed, problem};
 use crate::login::Admitted;
@@ -114,18 +114,23 @@ pub(super) async fn post(
     Received(body): Received,
 ) -> Response {
     let buffers = server.node.shared().buffers.of(login.principal.claimant());
-    let query = match body {
-        Ok(body) => Query::read(&headers, address.as_deref(), &body, &buffers),
+    let body = match body {
+        Ok(body) => body,
         Err(failure) => return failed(&failure),
     };
-    let mut query = match query {
+    let (bytes, is_in_transaction) = (
+        body.len(),
+        headers.contains_key(super::transactions::HEADER),
+    );
+    let work = move || Query::read(&headers, address.as_deref(), &body, &buffers);
+    let mut query = match received::decode(&server, Some(&login.principal), bytes, work).await {
         Ok(query) => query,
         Err((status, failure)) => return problem(status, &failure),
     };
     if query.int8_as_string {
         return failed(&Failure::unsupported("int8_as_string in a live query"));
     }
-    let is_alone = !query.is_list && !headers.contains_key(super::transactions::HEADER);
+    let is_alone = !query.is_list && !is_in_transaction;
     match query.statements.pop().filter(|_| is_alone) {
         Some(statement) => events(&server, login, statement, query).await,
         None => problem(

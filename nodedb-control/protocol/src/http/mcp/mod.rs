@@ -15,6 +15,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::Purpose;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
@@ -93,7 +94,13 @@ pub(super) async fn post(
             Ok(body) => body,
             Err((status, failure)) => return problem(status, &failure),
         };
-    let message: Json = serde_json::from_str(body.get()).unwrap_or_default();
+    let bytes = body.get().len();
+    let work = move || Ok(envelope(&body));
+    let (message, arguments) = match received::decode(&server, Some(&principal), bytes, work).await
+    {
+        Ok(decoded) => decoded,
+        Err((status, failure)) => return problem(status, &failure),
+    };
     let id = message.get("id");
     let is_valid = message["jsonrpc"] == "2.0"
         && id.is_none_or(|id| {
@@ -135,8 +142,6 @@ pub(super) async fn post(
             let Some(tool) = offered().find(|tool| params["name"] == tool.name()) else {
                 return error(StatusCode::OK, id, INVALID_PARAMS, "there is no such tool");
             };
-            let arguments = member(&body, "params").and_then(|params| member(params, "arguments"));
-            let arguments = arguments.map_or("{}", RawValue::get).to_owned();
             tools::result(call(&server, (principal, origin), &headers, tool, arguments).await)
         }
         _ => {
@@ -149,6 +154,34 @@ pub(super) async fn post(
         }
     };
     axum::Json(json!({"jsonrpc": "2.0", "id": id, "result": result})).into_response()
+}
+
+/// Returns the members of a message that the listener looks at, and the text of its arguments.
+fn envelope(body: &RawValue) -> (Json, String) {
+    let mut message: Json = serde_json::from_str(body.get()).unwrap_or_default();
+    prune(&mut message);
+    let arguments = member(body, "params").and_then(|params| member(params, "arguments"));
+    (message, arguments.map_or("{}", RawValue::get).to_owned())
+}
+
+/// Removes all other members and all elements, because freeing many values takes long.
+fn prune(json: &mut Json) {
+    const KEPT: [&str; 6] = [
+        "jsonrpc",
+        "id",
+        "method",
+        "params",
+        "name",
+        "protocolVersion",
+    ];
+    match json {
+        Json::Array(elements) => elements.clear(),
+        Json::Object(members) => {
+            members.retain(|name, _| KEPT.contains(&name.as_str()));
+            members.values_mut().for_each(prune);
+        }
+        _ => {}
+    }
 }
 
 /// A member of an object as it was written, unless it is null.
@@ -167,25 +200,29 @@ async fn call(
 ) -> Result<Json> {
     let parent = trace::parent(headers);
     let (mut told, telling) = oneshot::channel();
-    server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-        Box::pin(async move {
-            let called = async {
-                let settings = [("application_name", "mcp")];
-                let mut session = Session::open(&worker, origin, &principal, settings, Vec::new())?;
-                session.trace_under(parent);
-                if tool != Tool::Execute {
-                    session.confine();
-                }
-                tool.run(&mut session, &arguments).await
-            };
-            let called = tokio::select! {
-                called = called => called,
-                () = told.cancellation() => return,
-                () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
-            };
-            // The client may be gone.
-            let _ = told.send(called);
-        })
-    }))?;
+    server.pool.submit_as(
+        Purpose::of(principal.claimant()),
+        Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                let called = async {
+                    let settings = [("application_name", "mcp")];
+                    let mut session =
+                        Session::open(&worker, origin, &principal, settings, Vec::new())?;
+                    session.trace_under(parent);
+                    if tool != Tool::Execute {
+                        session.confine();
+                    }
+                    tool.run(&mut session, &arguments).await
+                };
+                let called = tokio::select! {
+                    called = called => called,
+                    () = told.cancellation() => return,
+                    () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
+                };
+                // The client may be gone.
+                let _ = told.send(called);
+            })
+        }),
+    )?;
     telling.await.unwrap_or_else(|_| Err(stopping()))
 }
