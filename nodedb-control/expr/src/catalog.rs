@@ -514,6 +514,12 @@ pub trait VirtualTable: Send + Sync {
     fn written_by(&self) -> Option<usize> {
         None
     }
+
+    /// If the rows are computed only as far as they are read, returns their slot in the lazy executor, which alone can
+    /// read them.
+    fn lazy_slot(&self) -> Option<usize> {
+        None
+    }
 }
 
 /// A named, typed column of a result.

@@ -47,13 +47,14 @@ use nodedb_expr::rel::{
 use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::{DataType, Result, key, vector};
 
+use crate::plan::lazy::LazyQuery;
 use crate::plan::relational::RelationalPlan;
 use crate::plan::{GetPlan, Merge, MergeKey, Plan, Projection, SetPlan, shard_of};
 
 use path::{Conditions, Tree};
 use restriction::within;
 
-pub use deferred::plan_over_rows;
+pub use deferred::{plan_over_rows, put_unstored};
 pub use key_read::{FixedKey, KeyRead};
 pub use planned::{PlannedQuery, SourceQuery};
 pub(crate) use scan::ScanPlan;
@@ -62,8 +63,21 @@ pub(crate) use source::Sources;
 pub(crate) use text::{extra_call, extra_rank};
 
 /// Fills in the parameters of a bound query and plans it.
-pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
-    if fill_in_values(&mut query, given)? {
+pub fn plan_query(query: Query, given: &Given<'_>) -> Result<Plan> {
+    plan_for(query, given, false)
+}
+
+/// Like [`plan_query`]. If `is_paced`, the consumer takes one row at a time, and no effect may run ahead of it.
+pub fn plan_for(mut query: Query, given: &Given<'_>, is_paced: bool) -> Result<Plan> {
+    let lazy_copy = |query: &Query| {
+        let is_lazy = query.rel.laziness().applies(is_paced);
+        is_lazy.then(|| Box::new(LazyQuery::new(query.clone(), given)))
+    };
+    let is_partitioned = fill_in_values(&mut query, given)?;
+    // The short path has no effects that a limit could stop, so most queries need not be searched for them.
+    let is_searched = is_partitioned || is_paced;
+    let mut lazy = is_searched.then(|| lazy_copy(&query)).flatten();
+    if is_partitioned {
         let unexpanded = query.rel.has_search().then(|| query.rel.clone());
         expand_partitions(&mut query.rel, given)?;
         // The executor expands a search, once it has evaluated the row policies and the words.
@@ -73,16 +87,27 @@ pub fn plan_query(mut query: Query, given: &Given<'_>) -> Result<Plan> {
     }
     joined_query::inline(&mut query.rel);
     stored_calls::read_from_indexes(&mut query.rel);
-    if let Some(chain) = chain_of(&query.rel)
+    if lazy.is_none()
+        && let Some(chain) = chain_of(&query.rel)
         && let Some(plan) = short_path(&query, &chain, given)?
     {
         return Ok(plan);
     }
+    if !is_searched {
+        lazy = lazy_copy(&query);
+    }
     calls::compute_once(&mut query.rel);
     extreme::rewrite_extremes(&mut query.rel);
     number_copies(&mut query);
-    let plan = RelationalPlan::new(query, given.environment.clone());
+    let mut plan = RelationalPlan::new(query, given.environment.clone());
+    plan.lazy = lazy;
     Ok(Plan::Relational(Box::new(plan)))
+}
+
+/// Fills in the parameters of a bound query for the lazy executor.
+pub fn plan_lazily(mut query: Query, given: &Given<'_>) -> Result<LazyQuery> {
+    fill_in_values(&mut query, given)?;
+    Ok(LazyQuery::new(query, given))
 }
 
 /// Plans a ranking of the small executor for one execution. The rankings of a fusion share their rows through `sets`.

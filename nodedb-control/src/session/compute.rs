@@ -11,6 +11,7 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::Plan;
+use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_query::plans::{Client, Declared, Prepared};
 use nodedb_query::{BindContext, Bound};
 use nodedb_sql::build::Sql;
@@ -421,19 +422,17 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Plans the part `at`, a correlated subquery that locks rows, for the outer row with the values `outer`.
-    pub async fn plan_correlated(
-        &self,
-        at: usize,
-        outer: Vec<Value>,
-        environment: &Environment,
-    ) -> Result<Plan> {
+    /// Like [`Planner::plan_part`], for the lazy executor.
+    pub async fn plan_lazily(&self, at: usize, environment: &Environment) -> Result<LazyQuery> {
         let part = move |bound: &Bound, parameters: &[Value], environment: &Environment| {
-            bound.instantiate_correlated(at, &outer, parameters, environment)
+            bound.instantiate_lazily(at, parameters, environment)
         };
-        match self.sequences {
-            Some(_) => Box::pin(self.plan_aside(environment, part)).await,
-            None => self.plan_by(environment, part).await,
+        self.measure_sizes().await?;
+        // It only folds constants, so it takes no value of a sequence.
+        let attempt = || budget::attempt(|| part(self.bound, self.parameters, environment));
+        match (!bulk::is_large(self.parameters)).then(attempt).flatten() {
+            Some(query) => query,
+            None => Box::pin(self.plan_aside(environment, part)).await,
         }
     }
 
@@ -458,11 +457,11 @@ impl<'a> Planner<'a> {
         Box::pin(self.plan_aside(environment, make)).await
     }
 
-    async fn plan_aside(
+    async fn plan_aside<T: Send + 'static>(
         &self,
         environment: &Environment,
-        make: impl FnOnce(&Bound, &[Value], &Environment) -> Result<Plan> + Send + 'static,
-    ) -> Result<Plan> {
+        make: impl FnOnce(&Bound, &[Value], &Environment) -> Result<T> + Send + 'static,
+    ) -> Result<T> {
         let (bound, parameters) = (self.bound.clone(), self.parameters.clone());
         let environment = environment.clone();
         let plan = move || make(&bound, &parameters, &environment);

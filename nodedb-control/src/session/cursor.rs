@@ -1,6 +1,7 @@
 //! Cursors that clients declare in SQL.
 //!
-//! A cursor reads its query as far as it is asked to, at the snapshot of its declaration. It keeps all rows
+//! A cursor reads its query as far as it is asked to, at the snapshot of its declaration. A query with effects does not
+//! even compute ahead ([`Session::demand`]). A cursor keeps all rows
 //! behind its position with SCROLL, none with NO SCROLL, and otherwise the most recent ones. One WITH HOLD has all
 //! its rows from the beginning, since nothing of its transaction is left later.
 
@@ -88,11 +89,20 @@ enum Span {
 
 impl Cursor {
     /// Reads until this row is known, or that there is none. `None`: all of them.
-    async fn read_to(&mut self, row: Option<u64>, session: &Session) -> Result<()> {
+    async fn read_to(
+        &mut self,
+        row: Option<u64>,
+        session: &mut Session,
+        deadline: &Deadline,
+    ) -> Result<()> {
         while !self.is_complete && row.is_none_or(|row| self.read < row) {
+            if self.execution.is_suspended() && !self.execution.has_demanded_rows() {
+                let rows = row.map_or(u64::MAX, |row| row - self.read);
+                session.demand(&mut self.execution, rows, deadline).await?;
+            }
             let next = match self.unread.take() {
                 Some(rows) => Some(rows),
-                None => self.execution.next().await?,
+                None => deadline.guard(self.execution.next()).await??,
             };
             let Some(rows) = next else {
                 self.is_complete = true;
@@ -120,7 +130,12 @@ impl Cursor {
     }
 
     /// Goes on, and says which rows are on the way.
-    async fn go(&mut self, direction: Direction, session: &Session) -> Result<Span> {
+    async fn go(
+        &mut self,
+        direction: Direction,
+        session: &mut Session,
+        deadline: &Deadline,
+    ) -> Result<Span> {
         match direction {
             Direction::Forward(Some(0)) | Direction::Relative(0) => {
                 return Ok(if self.stands_on_row() {
@@ -132,7 +147,7 @@ impl Cursor {
             Direction::Forward(count) => {
                 let from = self.position + 1;
                 let to = count.map(|count| self.position.saturating_add(count));
-                self.read_to(to, session).await?;
+                self.read_to(to, session, deadline).await?;
                 let last = to.map_or(self.read, |to| to.min(self.read));
                 self.position = match to {
                     Some(to) if to <= self.read => to,
@@ -159,7 +174,7 @@ impl Cursor {
         }
         let to = match direction {
             Direction::Absolute(row) if row < 0 => {
-                self.read_to(None, session).await?;
+                self.read_to(None, session, deadline).await?;
                 (self.read + 1).saturating_sub(row.unsigned_abs())
             }
             Direction::Absolute(row) => row as u64,
@@ -169,7 +184,7 @@ impl Cursor {
         if to < self.position {
             self.check_scrolls(to)?;
         }
-        self.read_to(Some(to), session).await?;
+        self.read_to(Some(to), session, deadline).await?;
         self.position = to.min(self.read + 1);
         Ok(if self.stands_on_row() {
             Span::Up(to, to)
@@ -533,7 +548,7 @@ impl Session {
     pub(super) async fn hold_cursor(&mut self, name: &str, deadline: &Deadline) -> Result<()> {
         let cursor = self.named.cursors.remove(name);
         let mut cursor = cursor.ok_or_else(|| no_cursor(name))?;
-        deadline.guard(cursor.read_to(None, self)).await??;
+        cursor.read_to(None, self, deadline).await?;
         (cursor.is_held, cursor.declared_in, cursor.followed) = (true, None, None);
         // Its rows cannot be followed beyond the transaction.
         cursor.current = Arc::new(CursorPosition {
@@ -607,6 +622,9 @@ impl Session {
             own.account(&self.worker.node),
             self.keep(query.kept_bytes() + text.len())?,
         );
+        if !is_held {
+            self.suspend_next(query, false);
+        }
         let run = self.run_counted(query, parameters, own);
         let execution = deadline.guard(run).await??;
         let all = execution.columns.as_deref().unwrap_or_default();
@@ -656,7 +674,7 @@ impl Session {
         };
         // A paused query computes ahead of its reader, with no timeout and no slot of a budget.
         if is_held || self.principal().is_restricted() {
-            deadline.guard(cursor.read_to(None, self)).await??;
+            cursor.read_to(None, self, deadline).await?;
         }
         self.named.cursors.insert(name, cursor);
         Ok(Execution::done(Tag::Plain("DECLARE CURSOR")))
@@ -675,7 +693,7 @@ impl Session {
             .cursors
             .remove(name)
             .ok_or_else(|| no_cursor(name))?;
-        let gone = deadline.guard(cursor.go(direction, self)).await.flatten();
+        let gone = cursor.go(direction, self, deadline).await;
         let answer = gone.and_then(|span| {
             cursor.note_position()?;
             let (first, last) = match span {

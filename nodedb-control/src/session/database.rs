@@ -231,6 +231,7 @@ impl Session {
             named: cursor::Named::default(),
             at_commit: false,
             preparing: Preparing {
+                is_suspended: false.into(),
                 ns: Cell::new(0),
                 policies: Cell::new(node.policy_changes.epoch()),
                 is_export: false,

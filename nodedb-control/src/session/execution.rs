@@ -25,6 +25,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::budget::StatementSlot;
+use super::routine::calling::Suspension;
 use super::statistics::Measurement;
 
 /// The command tag that reports a completed statement to the client, such as `SELECT 5`.
@@ -83,6 +84,8 @@ pub struct Execution {
     /// The row types of the statement, whose plan may be evicted before its last row.
     types: Vec<Pin>,
     measured: Measured,
+    /// Set until the end of a query that computes its rows only for [`super::Session::demand`].
+    pub(super) suspension: Option<Box<Suspension>>,
 }
 
 /// Records a statement when it ends.
@@ -136,6 +139,7 @@ impl Execution {
             is_committed: false,
             types: Vec::new(),
             measured: Measured::default(),
+            suspension: None,
         }
     }
 
@@ -169,6 +173,30 @@ impl Execution {
             deadline: Some(deadline),
             ..Execution::done(tag)
         }
+    }
+
+    /// Creates the result of a suspended query. It ends when it is read beyond the rows that were demanded.
+    pub(super) fn suspended(columns: Arc<[ResultColumn]>, query: Suspension) -> Execution {
+        let ready = query.ready.clone();
+        let rows =
+            futures::stream::poll_fn(move |_| Poll::Ready(ready.borrow_mut().pop_front().map(Ok)));
+        Execution {
+            columns: Some(columns),
+            rows: Rows::Stream(rows.boxed_local()),
+            suspension: Some(Box::new(query)),
+            ..Execution::done(Tag::Rows("SELECT"))
+        }
+    }
+
+    /// Whether further rows exist only after [`super::Session::demand`].
+    pub fn is_suspended(&self) -> bool {
+        self.suspension.is_some()
+    }
+
+    /// Whether rows that were demanded have not been read yet.
+    pub(super) fn has_demanded_rows(&self) -> bool {
+        let mut query = self.suspension.iter();
+        self.rest.is_some() || query.any(|own| !own.ready.borrow().is_empty())
     }
 
     #[must_use]

@@ -148,6 +148,8 @@ struct Preparing {
     policies: Cell<Epoch>,
     /// It is the query of a `COPY … TO STDOUT`.
     is_export: bool,
+    /// It is a query with effects, whose caller asks for its rows with [`Session::demand`].
+    is_suspended: Cell<bool>,
 }
 
 impl Session {
@@ -471,6 +473,7 @@ impl Session {
         deadline: Deadline,
     ) -> LocalBoxFuture<'a, Result<Execution>> {
         Box::pin(async move {
+            let is_suspended = self.preparing.is_suspended.take();
             end_user::check_statement(self, &prepared.parsed)?;
             let mut prepared = prepared.clone();
             for attempt in 0.. {
@@ -515,6 +518,9 @@ impl Session {
                     Kind::Explain { bound, options } => {
                         let run = explain::explain(self, bound, *options, parameters, &deadline);
                         Box::pin(run).await
+                    }
+                    Kind::Bound(bound) if is_suspended && bound.is_query_with_effects() => {
+                        Box::pin(calling::suspend(self, bound, parameters, &deadline)).await
                     }
                     Kind::Bound(bound)
                         if bound.calls_routines() || bound.takes_locks_in_parts() =>

@@ -6,6 +6,7 @@ use arrow::array::RecordBatch;
 use futures::future::LocalBoxFuture;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
+use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::{Bound, PartKind};
 use nodedb_transaction::node::cancel::Deadline;
@@ -22,6 +23,8 @@ pub(super) struct Planned<'a> {
     planner: Planner<'a>,
     environment: Environment,
     before: usize,
+    /// Whether the main statement computes its rows only when they are fetched.
+    pub is_suspended: bool,
 }
 
 impl<'a> Planned<'a> {
@@ -30,6 +33,7 @@ impl<'a> Planned<'a> {
             planner,
             environment,
             before,
+            is_suspended: false,
         }
     }
 }
@@ -59,17 +63,24 @@ impl Parts for Planned<'_> {
         })
     }
 
-    fn plan_correlated<'a>(
+    fn is_lazy(&self, at: usize) -> bool {
+        self.planner.bound.is_lazy(at, self.is_suspended)
+    }
+
+    fn plan_lazily<'a>(
         &'a self,
         at: usize,
-        outer: Vec<Value>,
         written: &'a [Arc<dyn VirtualTable>],
-    ) -> LocalBoxFuture<'a, Result<Plan>> {
+    ) -> LocalBoxFuture<'a, Result<LazyQuery>> {
         Box::pin(async move {
             let mut environment = self.environment.clone();
             environment.written = written.to_vec();
-            self.planner.plan_correlated(at, outer, &environment).await
+            self.planner.plan_lazily(at, &environment).await
         })
+    }
+
+    fn lazy_rows(&self, at: usize) -> Result<Arc<dyn VirtualTable>> {
+        self.planner.bound.lazy_rows(at)
     }
 
     fn written(&self, at: usize, rows: Vec<RecordBatch>) -> Result<Arc<dyn VirtualTable>> {
@@ -111,11 +122,8 @@ pub(super) async fn run_writable_cte(
     environment.sequences = sequences.clone().map(|calls| calls as _);
     let mut context = policy_changes::bound_context(session, bound, deadline);
     context.sequences.clone_from(&sequences);
-    let parts = Planned {
-        planner: session.planner(bound, parameters, deadline, sequences.as_ref()),
-        environment,
-        before: writes.len(),
-    };
+    let planner = session.planner(bound, parameters, deadline, sequences.as_ref());
+    let parts = Planned::new(planner, environment, writes.len());
     let done = writable_cte::run(&context, &parts).await?;
     match bound.command() {
         Command::Select => {

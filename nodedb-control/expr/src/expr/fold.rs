@@ -239,7 +239,7 @@ fn operand_bytes(e: &Expr) -> Option<usize> {
 }
 
 /// The body of an [`Expr::With`] with its value filled in.
-fn with_value(body: Expr, value: &Expr) -> Expr {
+pub fn with_value(body: Expr, value: &Expr) -> Expr {
     body.replace(&|part| match part {
         Expr::Shared(_) => Some(value.clone()),
         // It has a value of its own.

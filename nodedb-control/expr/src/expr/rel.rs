@@ -10,6 +10,7 @@
 //! it (`nodedb_planner::relational::Graph`).
 
 pub mod hints;
+pub mod lazy;
 mod query;
 pub mod recursion;
 mod repeatable;

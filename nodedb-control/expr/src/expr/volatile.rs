@@ -18,8 +18,7 @@ enum Sought {
     Volatile,
     Effects,
     Routines,
-    Notifications,
-    SessionLocks,
+    Waits,
 }
 
 impl Sought {
@@ -28,7 +27,7 @@ impl Sought {
         match self {
             Sought::Volatile | Sought::Effects => callee.routine.is_volatile(),
             Sought::Routines => true,
-            Sought::Notifications | Sought::SessionLocks => false,
+            Sought::Waits => false,
         }
     }
 }
@@ -48,6 +47,11 @@ impl Expr {
     /// needs the session, such as `pg_sleep`. Inlined functions do not count.
     pub fn calls_routine(&self) -> bool {
         self.calls(Sought::Routines)
+    }
+
+    /// Whether the expression or one of its subqueries may stop at an advisory lock of another session.
+    pub fn may_wait(&self) -> bool {
+        self.calls(Sought::Waits)
     }
 
     /// Returns the routines that the expression or its subqueries call, without those that are inlined.
@@ -108,9 +112,8 @@ impl Expr {
             Expr::Volatile { function, .. } => match sought {
                 Sought::Volatile => function.volatility == Volatility::Volatile,
                 Sought::Effects => function.has_effects(),
-                Sought::Notifications => function.notifies(),
-                Sought::SessionLocks => function.takes_locks() && !function.name.contains("_xact_"),
                 Sought::Routines => false,
+                Sought::Waits => function.may_wait(),
             },
             Expr::Routine { callee, .. } => sought.includes(callee),
             Expr::Subquery(subquery) => subquery.rel.calls(sought),
@@ -130,6 +133,11 @@ impl Rel {
         self.calls(Sought::Routines)
     }
 
+    /// Like [`Expr::may_wait`].
+    pub fn may_wait(&self) -> bool {
+        self.calls(Sought::Waits)
+    }
+
     /// Returns the routines that this query tree calls, without those that are inlined.
     pub fn routines(&self) -> Vec<Arc<Routine>> {
         Vec::from_iter(self.callees().iter().map(|own| own.routine.clone()))
@@ -146,16 +154,6 @@ impl Rel {
             }));
         }
         all
-    }
-
-    /// Whether an expression in this query tree calls `pg_notify`.
-    pub fn notifies(&self) -> bool {
-        self.calls(Sought::Notifications)
-    }
-
-    /// Whether an expression in this query tree takes or releases an advisory lock that outlasts the transaction.
-    pub fn has_session_locks(&self) -> bool {
-        self.calls(Sought::SessionLocks)
     }
 
     fn calls(&self, sought: Sought) -> bool {

@@ -252,6 +252,11 @@ impl Function {
         matches!(self.kernel, Kernel::Lock(_))
     }
 
+    /// Whether it takes an advisory lock, and waits if another session has that.
+    pub fn may_wait(&self) -> bool {
+        self.takes_locks() && !self.name.starts_with("pg_try_") && !self.name.contains("unlock")
+    }
+
     pub fn notifies(&self) -> bool {
         matches!(self.kernel, Kernel::Notify(_))
     }

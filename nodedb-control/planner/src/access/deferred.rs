@@ -90,6 +90,12 @@ pub fn plan_over_rows(
     rows: CheckedRows,
     given: &Given<'_>,
 ) -> Result<Plan> {
+    put_unstored(&mut query, table, rows)?;
+    budget::scope(|| access::plan_query(query, given))
+}
+
+/// Makes a query read `rows` of `table` in the place of the operator at its bottom.
+pub fn put_unstored(query: &mut Query, table: &Arc<Collection>, rows: CheckedRows) -> Result<()> {
     let table = VirtualRef {
         name: table.name.to_string(),
         table: Arc::new(RowsTable {
@@ -99,7 +105,7 @@ pub fn plan_over_rows(
     };
     budget::scope(|| {
         put_rows(&mut query.rel, table);
-        access::plan_query(query, given)
+        Ok(())
     })
 }
 

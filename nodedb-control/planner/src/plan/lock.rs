@@ -14,6 +14,7 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::rel::Query;
 use nodedb_types::{Collection, CollectionId, Failure, Result, Value};
 
+use super::lazy::LazyQuery;
 use super::write::Identity;
 use super::{GetPlan, Plan};
 
@@ -44,7 +45,8 @@ pub struct LockPlan {
     pub offset: u64,
     pub shown: usize,
     pub targets: Vec<LockTarget>,
-
+    /// Set if the query has other effects than its locks, which must not run for rows that are read ahead or read again.
+    pub lazy: Cell<Option<Box<LazyQuery>>>,
     /// For `SKIP LOCKED`: how many rows this execution reads beyond its limit, and the source of that number.
     pub read_ahead: Option<(u64, Arc<ReadAhead>)>,
 }

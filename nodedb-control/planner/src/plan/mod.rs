@@ -8,6 +8,7 @@
 mod calling;
 mod check;
 pub(crate) mod kept;
+pub mod lazy;
 mod lock;
 mod merge;
 pub mod partition;

@@ -9,6 +9,7 @@ use nodedb_expr::rel::{Query, Rel};
 use nodedb_expr::size::heap_bytes;
 use nodedb_types::Value;
 
+use super::lazy::LazyQuery;
 use super::small::CachedQuery;
 
 /// Most bytes of parameters with which a cached plan is used. Larger values, such as long lists, may need another plan.
@@ -38,6 +39,8 @@ pub struct RelationalPlan {
     pub cached: Option<Arc<CachedQuery>>,
     /// The values of the parameters in a cached plan for the small executor.
     pub parameters: Vec<Value>,
+    /// Set if the lazy executor must run the query. `query` is then only for `EXPLAIN`.
+    pub lazy: Option<Box<LazyQuery>>,
 }
 
 impl RelationalPlan {
@@ -47,6 +50,7 @@ impl RelationalPlan {
             environment,
             cached: None,
             parameters: Vec::new(),
+            lazy: None,
         }
     }
 

@@ -29,6 +29,7 @@ mod graph;
 mod guards;
 mod join_order;
 mod late;
+pub mod lazy;
 mod limits;
 pub mod membership;
 mod operands;

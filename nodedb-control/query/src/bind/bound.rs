@@ -1,5 +1,8 @@
 //! What a bound statement tells its session, and how it becomes a plan.
 
+use nodedb_expr::rel::lazy::Laziness;
+use nodedb_planner::plan::lazy::LazyQuery;
+
 use super::*;
 
 impl Bound {
@@ -263,22 +266,71 @@ impl Bound {
         }
     }
 
-    /// Plans substatement `at`, a correlated subquery that locks rows, for the outer row with the values `outer`.
-    pub fn instantiate_correlated(
+    /// Like [`Bound::instantiate_part`], for the lazy executor. The substatement must be a query.
+    pub fn instantiate_lazily(
         &self,
         at: usize,
-        outer: &[Value],
         parameters: &[Value],
         environment: &Environment,
-    ) -> Result<Plan> {
+    ) -> Result<LazyQuery> {
+        self.check_count(parameters)?;
         let given = Given::new(parameters, environment);
+        let template = self.part(at).map_or(self.main(), |part| &part.template);
+        budget::scope(|| match template {
+            Template::Query(planned) => access::plan_lazily(planned.query().clone(), &given),
+            Template::Lock(lock) => lock.plan_lazily(&given),
+            _ => Err(Failure::internal("a write is planned as a lazy query")),
+        })
+    }
+
+    fn part(&self, at: usize) -> Option<&with::Part> {
         match &self.template {
-            Template::Parts(parts, _)
-                if let Some(Template::Lock(lock)) = parts.get(at).map(|part| &part.template) =>
-            {
-                budget::scope(|| lock.for_outer_row(outer).instantiate(&given))
-            }
-            _ => Err(Failure::internal("a call of a part that locks no rows")),
+            Template::Parts(parts, _) => parts.get(at),
+            _ => None,
+        }
+    }
+
+    fn main(&self) -> &Template {
+        match &self.template {
+            Template::Parts(_, main) => main,
+            whole => whole,
+        }
+    }
+
+    /// Whether substatement `at` runs only as far as it is read. `is_suspended`: so does the main statement.
+    pub fn is_lazy(&self, at: usize, is_suspended: bool) -> bool {
+        self.part(at)
+            .is_some_and(|part| part.is_lazy || is_suspended && part.may_be_lazy)
+    }
+
+    /// Returns the table that stands for the lazy substatement `at` in [`Environment::written`].
+    pub fn lazy_rows(&self, at: usize) -> Result<Arc<dyn VirtualTable>> {
+        let part = self.part(at).map(|part| part.lazy_rows(at));
+        part.ok_or_else(|| Failure::internal("rows of no part"))
+    }
+
+    /// Whether the statement is a query that locks rows or has other effects, and writes nothing itself. A consumer that
+    /// fetches its rows in portions must then suspend it between them.
+    pub fn is_query_with_effects(&self) -> bool {
+        let calls = &self.calls;
+        let is_query = self.command == Command::Select && self.procedure.is_none();
+        is_query
+            && (calls.row_locks || calls.sequences || calls.routines)
+            && self
+                .writes_before()
+                .iter()
+                .all(|own| *own == Command::Select)
+            && (calls.row_locks
+                || matches!(self.main(), Template::Query(own) if own.query().rel.laziness() != Laziness::Never))
+    }
+
+    /// Whether the form of the query shows that it returns at most one row.
+    pub fn has_one_row(&self) -> bool {
+        match self.main() {
+            Template::Lock(lock) => lock.has_one_row(),
+            Template::Query(planned) => matches!(&planned.query().rel,
+                Rel::Project { input, .. } if matches!(&**input, Rel::Values { rows, .. } if rows.len() == 1)),
+            _ => false,
         }
     }
 

@@ -2,12 +2,14 @@
 //!
 //! The query is bound as without the clause, with extra columns that identify each row to be locked.
 //! LIMIT counts locked rows, so it is removed from the query and applied by the caller that runs the plan
-//! ([`LockPlan`]). A subquery with the clause is a part of its statement that runs first ([`super::with`]). If it refers to
-//! an outer query, it is instead called for each outer row, like a set-returning function ([`subquery`]).
+//! ([`LockPlan`]). A subquery with the clause is a part of its statement ([`super::with`]), which runs first or as far as
+//! it is read ([`demand`]). If it refers to an outer query, it is instead called for each outer row, like a set-returning function ([`subquery`]).
 
+mod demand;
 mod subquery;
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{Lock, LockWaiting};
@@ -17,20 +19,23 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::name::denied;
 use nodedb_expr::oid::table_oid;
 use nodedb_expr::partition::Leaf;
+use nodedb_expr::rel::lazy::Laziness;
 use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, row_count};
-use nodedb_planner::access::{KeyRead, SourceQuery};
+use nodedb_planner::access::{KeyRead, SourceQuery, plan_lazily};
+use nodedb_planner::plan::lazy::{LazyQuery, Locking};
 use nodedb_planner::plan::{LockPlan, LockTarget, Plan, ReadAhead};
 use nodedb_sql::extension::{self, LockStrength};
 use nodedb_types::access::{ObjectKind, Part, PolicyCommand, Privilege};
 use nodedb_types::schema::View;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::name::fold_case;
 use super::state::Statement;
 use super::{Binder, Template, policy, registry};
 
-pub(super) use subquery::{is_correlated, locking_subquery, narrow};
+pub(super) use demand::note_demand;
+pub(super) use subquery::{is_correlated, locking_subquery};
 
 /// A bound query with a locking clause.
 pub(super) struct LockTemplate {
@@ -44,6 +49,10 @@ pub(super) struct LockTemplate {
     targets: Vec<LockTarget>,
     /// The columns of outer queries that the query, the limit and the offset refer to.
     outer: Vec<ColumnId>,
+    /// Whether the query has other effects than its locks.
+    has_effects: bool,
+    /// Whether it is a subquery without counts that has one reader, whose conditions it can take.
+    takes_conditions: bool,
 }
 
 /// Binds a top-level query that has a locking clause such as `FOR UPDATE`.
@@ -141,7 +150,6 @@ fn lock_template(
     written: &ast::Query,
     is_result: bool,
 ) -> Result<(Box<LockTemplate>, Vec<ResultColumn>)> {
-    refuse_effects(&query.rel)?;
     binder.statement.calls.row_locks = true;
     let lists = written
         .locks
@@ -219,6 +227,8 @@ fn lock_template(
     query.columns.extend(identities);
     let template = LockTemplate {
         read_ahead: (skips && !query.rel.is_volatile()).then(Arc::default),
+        has_effects: query.rel.laziness() != Laziness::Never,
+        takes_conditions: false,
         query: Arc::new(query),
         by_key,
         source: SourceQuery::default(),
@@ -245,17 +255,6 @@ fn below_ties<'r>(mut rel: &'r mut Rel, written: &ast::Query) -> Result<&'r mut 
         rel = rel.inputs_mut().swap_remove(0);
     }
     Ok(rel)
-}
-
-/// Refuses calls that must not run for rows that are skipped, for which the select list is also computed.
-fn refuse_effects(rel: &Rel) -> Result<()> {
-    let what = match (rel.notifies(), rel.has_session_locks()) {
-        (true, _) => "pg_notify() in a query that locks rows",
-        (_, true) => "an advisory lock of the session in a query that locks rows",
-        _ => return Ok(()),
-    };
-    let hint = "Lock the rows in a subquery, and call the function outside of it.";
-    Err(Failure::unsupported(what).with_hint(hint))
 }
 
 /// The strongest lock that the clauses ask for on the `FROM` item `name`. `NOWAIT` goes before `SKIP LOCKED`.
@@ -285,9 +284,11 @@ fn lock_mode(clauses: &[ast::LockClause], name: Option<&str>) -> (Lock, LockWait
 impl LockTemplate {
     pub(super) fn instantiate(&self, given: &Given<'_>) -> Result<Plan> {
         if !self.outer.is_empty() {
-            // `EXPLAIN` has no outer row.
-            return self.for_outer_row(&[]).instantiate(given);
+            return self.without_outer_row().instantiate(given);
         }
+        let mut earlier = given.environment.written.iter();
+        let is_lazy = self.has_effects || earlier.any(|own| own.lazy_slot().is_some());
+        let lazy = is_lazy.then(|| self.plan_lazily(given).map(Box::new));
         let count = |e: &Option<Expr>, what| match e {
             None => Ok(None),
             Some(e) => row_count(
@@ -307,11 +308,59 @@ impl LockTemplate {
             offset: count(&self.offset, "OFFSET")?.unwrap_or(0),
             shown: self.shown,
             targets: self.targets.clone(),
+            lazy: lazy.transpose()?.into(),
         });
-        if plan.by_key.is_none() {
+        if plan.by_key.is_none() && !is_lazy {
             plan.plan_first(&self.source, given)?;
         }
         Ok(Plan::Lock(plan))
+    }
+
+    pub(super) fn plan_lazily(&self, given: &Given<'_>) -> Result<LazyQuery> {
+        let count = |e: &Expr| given.fold(super::with::value_of_part(e, given.environment)?);
+        let mut lazy = plan_lazily(Query::clone(&self.query), given)?;
+        lazy.locking = Some(Locking {
+            targets: self.targets.clone(),
+            shown: self.shown,
+            limit: self.limit.as_ref().map(count).transpose()?,
+            offset: self.offset.as_ref().map(count).transpose()?,
+            outer: self.outer.clone(),
+            takes_conditions: self.takes_conditions,
+        });
+        Ok(lazy)
+    }
+
+    /// Whether it returns at most one row, whatever its parameters are.
+    pub(super) fn has_one_row(&self) -> bool {
+        let limit = self.limit.as_ref().and_then(Expr::constant);
+        self.by_key.is_some() || limit == Some(&Value::Int8(1))
+    }
+
+    /// Returns a correlated subquery with NULL for the columns of outer queries, for `EXPLAIN`.
+    fn without_outer_row(&self) -> LockTemplate {
+        let known = |e: &Expr| match e {
+            Expr::Column { id, data_type, .. } if self.outer.contains(id) => {
+                Some(Expr::Constant(Value::Null, *data_type))
+            }
+            _ => None,
+        };
+        let mut query = Query::clone(&self.query);
+        let Ok(()) = query
+            .rel
+            .map_expressions::<Infallible>(&mut |e| Ok(known(&e).unwrap_or(e)));
+        LockTemplate {
+            query: Arc::new(query),
+            by_key: None,
+            source: SourceQuery::default(),
+            read_ahead: None,
+            limit: self.limit.clone().map(|e| e.replace(&known)),
+            offset: self.offset.clone().map(|e| e.replace(&known)),
+            shown: self.shown,
+            targets: self.targets.clone(),
+            outer: Vec::new(),
+            has_effects: self.has_effects,
+            takes_conditions: false,
+        }
     }
 }
 

@@ -257,7 +257,7 @@ pub fn bind_with(
     let (ast::Statement::Query(query), Some(rows)) = (statement, variables.rows_max) else {
         return Ok(bound);
     };
-    let has_effects = bound.calls.routines || bound.calls.sequences || !query.locks.is_empty();
+    let has_effects = bound.calls.routines || bound.calls.sequences || bound.calls.row_locks;
     match select::with_limit(query, rows).filter(|_| has_effects) {
         Some(limited) => bind(&ast::Statement::Query(limited)),
         None => Ok(bound),

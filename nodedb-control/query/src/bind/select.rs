@@ -114,9 +114,6 @@ impl Binder<'_> {
             }
         };
         let bound = self.limited(bound, limits)?;
-        if !self.statement.effects.parts.is_empty() {
-            lock::narrow(&mut self.statement, &bound.rel);
-        }
         Ok(
             if self.statement.calls.sequences || self.statement.calls.routines {
                 called_last(bound)

@@ -54,6 +54,7 @@ fn is_outermost(binder: &Binder<'_>) -> bool {
 fn is_one_row(rel: &Rel) -> bool {
     match rel {
         Rel::Project { input, .. } | Rel::Materialized { input, .. } => is_one_row(input),
+        Rel::Limit { input, .. } if rel.is_fence() => is_one_row(input),
         Rel::Values { rows, .. } => rows.len() == 1,
         Rel::Expand { input, calls, .. } => {
             let is_scalar = |kind: &SetCallKind| matches!(kind, SetCallKind::Routine(callee) if !callee.routine.returns_set);

@@ -13,6 +13,7 @@ use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::lazy::Laziness;
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind, VirtualRef};
 use nodedb_planner::access::PlannedQuery;
@@ -83,6 +84,10 @@ pub(super) struct Part {
     pub command: Command,
     pub template: Template,
     pub kind: PartKind,
+    /// Whether it is a query with effects that the lazy executor can run as far as it is read.
+    pub may_be_lazy: bool,
+    /// Whether a reader may stop before its last row. It then runs only as far as it is read.
+    pub is_lazy: bool,
     /// Stands for its rows in the later parts.
     placeholder: Arc<PartRows>,
 }
@@ -94,6 +99,8 @@ pub enum PartKind {
     Plain,
     /// A subquery that locks rows. It runs once, and has a single reader.
     Locking,
+    /// A `WITH` query that locks rows or has several readers. It runs once.
+    Shared,
     /// The statement's own write, or a step of it. The rows that it changes count for the command tag.
     Counted,
     /// A correlated subquery that locks rows. A later part calls it for each outer row.
@@ -117,7 +124,23 @@ impl Part {
             position: OnceLock::new(),
             columns: self.placeholder.columns.clone(),
             rows: Some(rows),
+            lazy: None,
         })
+    }
+
+    /// Returns the table through which the rest of the statement reads this part, which is lazy and has the position `at`.
+    pub fn lazy_rows(&self, at: usize) -> Arc<dyn VirtualTable> {
+        Arc::new(PartRows {
+            position: OnceLock::new(),
+            columns: self.placeholder.columns.clone(),
+            rows: None,
+            lazy: Some(at),
+        })
+    }
+
+    /// Whether exactly one operator reads its rows.
+    pub fn has_one_reader(&self) -> bool {
+        Arc::strong_count(&self.placeholder) == 2
     }
 }
 
@@ -128,6 +151,8 @@ struct PartRows {
     columns: Vec<ResultColumn>,
     /// `None` in a placeholder.
     rows: Option<Vec<RecordBatch>>,
+    /// Of a lazy part: its position.
+    lazy: Option<usize>,
 }
 
 impl VirtualTable for PartRows {
@@ -154,6 +179,10 @@ impl VirtualTable for PartRows {
 
     fn written_by(&self) -> Option<usize> {
         self.position.get().copied()
+    }
+
+    fn lazy_slot(&self) -> Option<usize> {
+        self.lazy
     }
 }
 
@@ -261,6 +290,12 @@ impl Binder<'_> {
             || cte.is_not_materialized && !query.rel.is_volatile()
             || query.rel.is_repeatable()
         {
+            if self.statement.effects.is_statement
+                && query.rel.laziness() != Laziness::Never
+                && stands_alone(&mut query.rel)
+            {
+                query.rel = query.rel.fenced();
+            }
             return Ok(query);
         }
         let id = match cte.evaluation {
@@ -297,11 +332,14 @@ impl Binder<'_> {
             position: OnceLock::new(),
             columns,
             rows: None,
+            lazy: None,
         });
         self.statement.effects.parts.push(Part {
             command,
             template,
             kind: PartKind::Plain,
+            may_be_lazy: false,
+            is_lazy: false,
             placeholder,
         });
         self.statement.effects.parts.len() - 1
@@ -350,6 +388,7 @@ impl Binder<'_> {
         if parts.is_empty() {
             main
         } else {
+            lock::note_demand(&mut parts, &main);
             Template::Parts(parts, Box::new(main))
         }
     }
@@ -558,7 +597,7 @@ impl Binder<'_> {
             }
         };
         let index = self.statement.effects.parts.len() - 1;
-        self.statement.effects.parts[index].kind = PartKind::Plain;
+        self.statement.effects.parts[index].kind = PartKind::Shared;
         self.levels.ctes[at].body = CteBody::Part(index);
         Ok(rows)
     }

@@ -425,7 +425,8 @@ impl Binder<'_> {
         }
         partition::add_partition_constraint(self, &mut template)?;
         template.note_domains(self)?;
-        template.note_calls(self, false);
+        let is_paced = template.interleaves_effects(self, target);
+        template.note_calls(self, is_paced);
         if target.partitions.is_some() {
             template.partitions = Some(partition::leaf_writes(self, &template, target, queried)?);
         }

@@ -26,6 +26,10 @@ use crate::session::kept::Paused;
 
 /// A loop reads so much of its query at once. Most queries are complete then, and hold no thread while the loop runs.
 const READ_AHEAD_BYTES: usize = 256 << 10;
+/// The rows that a loop takes of a query with effects before its first round, and then each time. These are PostgreSQL's
+/// numbers. A loop that may commit takes one row at a time.
+const FIRST_PORTION: u64 = 10;
+const LATER_PORTION: u64 = 50;
 
 /// Reads the rows of a statement as values.
 pub(super) struct RowReader {
@@ -37,6 +41,8 @@ pub(super) struct RowReader {
     /// For the batches that were read ahead.
     memory: Option<Charge>,
     paused: Option<Paused>,
+    /// The number of rows that a loop demands of a suspended query next.
+    portion: u64,
 }
 
 impl RowReader {
@@ -53,6 +59,7 @@ impl RowReader {
             at: 0,
             memory: None,
             paused: None,
+            portion: 1,
         })
     }
 
@@ -103,6 +110,29 @@ impl RowReader {
         })
     }
 
+    /// Like [`RowReader::next_row`], for the query of a loop, which may be suspended.
+    pub async fn next_of_loop(
+        &mut self,
+        session: &mut Session,
+        deadline: &Deadline,
+    ) -> Result<Row> {
+        if self.execution.is_suspended() && !self.execution.has_demanded_rows() {
+            let read: usize = self.batches.iter().map(RecordBatch::num_rows).sum();
+            if read == self.at {
+                self.demand(session, deadline).await?;
+            }
+        }
+        self.next_row().await
+    }
+
+    async fn demand(&mut self, session: &mut Session, deadline: &Deadline) -> Result<()> {
+        let rows = self.portion;
+        if rows > 1 {
+            self.portion = LATER_PORTION;
+        }
+        session.demand(&mut self.execution, rows, deadline).await
+    }
+
     /// Skips the remaining rows and returns their number.
     pub async fn count(&mut self) -> Result<u64> {
         let held: usize = self.batches.drain(..).map(|batch| batch.num_rows()).sum();
@@ -140,7 +170,19 @@ impl RowReader {
 impl Machine<'_> {
     pub async fn loop_rows(&mut self, query: &Rows) -> Result<Items> {
         let ready = self.query(query).await?;
-        let mut rows = self.start(&ready).await?;
+        self.session.suspend_next(&ready.prepared, true);
+        let rows = self.start(&ready).await;
+        self.session.end_suspending();
+        let mut rows = rows?;
+        if rows.execution.is_suspended() {
+            rows.portion = if self.may_commit { 1 } else { FIRST_PORTION };
+            let first = rows.demand(self.session, &self.deadline).await;
+            first.map_err(|failure| ready.failed(failure))?;
+            if rows.execution.is_suspended() {
+                rows.paused = Some(self.session.pause()?);
+            }
+            return Ok(Items::Rows(Box::new(rows)));
+        }
         let is_complete = rows.read_ahead(READ_AHEAD_BYTES, self.session).await;
         if !is_complete.map_err(|failure| ready.failed(failure))? {
             rows.paused = Some(self.session.pause()?);
@@ -174,6 +216,8 @@ impl Machine<'_> {
                     if matches!(rows.tag(), Tag::Changed(..)) {
                         continue;
                     }
+                    let rest = &mut rows.execution;
+                    self.session.demand(rest, u64::MAX, &self.deadline).await?;
                     rows.read_ahead(usize::MAX, self.session).await?;
                 }
                 Control::Loop {

@@ -431,7 +431,7 @@ impl<'a> Machine<'a> {
                 }
                 Row::of_value(element)?
             }
-            Items::Rows(reader) => reader.next_row().await?,
+            Items::Rows(reader) => reader.next_of_loop(self.session, &self.deadline).await?,
             Items::Cursor { name, .. } => {
                 RowReader::fetch_next(self.session, name, &self.deadline).await?
             }

@@ -3,8 +3,13 @@
 //! Such a statement has a transaction, and all its rows are collected before the first is sent. It runs as a future that
 //! does not borrow the session, so that the session can serve its calls ([`nodedb_transaction::transaction::routine_calls`]). If it
 //! runs again after a conflict, the statements of its routines are undone with it.
+//!
+//! A query whose rows are fetched in portions is suspended between them instead ([`Suspension`]).
 
+use std::cell::RefCell;
+use std::collections::VecDeque;
 use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -16,20 +21,22 @@ use nodedb_expr::function::caught::redact;
 use nodedb_expr::routine::{CallOrigin, ProcedureCall};
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
-use nodedb_transaction::execute::read;
+use nodedb_query::plans::{Kind, Prepared};
+use nodedb_transaction::execute::{lazy, read};
 use nodedb_transaction::node::cancel::Deadline;
-use nodedb_transaction::transaction::StatementContext;
 use nodedb_transaction::transaction::routine_calls::{Invocation, Request, Requests, Returned};
 use nodedb_transaction::transaction::sequence_calls::Calls;
+use nodedb_transaction::transaction::{Cursor, StatementContext};
+use nodedb_transaction::write::writable_cte::Suspended;
 use nodedb_transaction::write::{self, Done};
 use nodedb_types::arrow_map::value_at;
-use nodedb_types::{Failure, Result, RoleId, Value};
+use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
 use super::restricted::{Restricted, check_may_call, domain_owner};
 use crate::session::compute::Planner;
 use crate::session::execution::{Execution, Tag};
 use crate::session::writable_cte::{self, Planned};
-use crate::session::{Session, utility, written_again};
+use crate::session::{Session, policy_changes, utility, written_again};
 
 pub(in crate::session) async fn run_calling(
     session: &mut Session,
@@ -165,10 +172,178 @@ async fn attempt(
     serving(session, requests, &deadline, work).await
 }
 
+/// A query with effects whose rows are fetched in portions, by a cursor, a portal or a loop. It runs only inside
+/// [`Session::demand`], so it locks rows and calls functions only for the rows that are fetched.
+pub(in crate::session) struct Suspension {
+    /// `None` after a failure.
+    query: Option<Suspended>,
+    context: StatementContext,
+    requests: Requests,
+    /// Keeps what the query sees of its transaction's writes.
+    cursor: Cursor,
+    /// The rows that were demanded and not read yet, and their memory.
+    pub ready: Rc<RefCell<VecDeque<RecordBatch>>>,
+    memory: Charge,
+}
+
+/// Starts a query in the open transaction, without computing any of its rows.
+pub(in crate::session) async fn suspend(
+    session: &mut Session,
+    bound: &Arc<Bound>,
+    parameters: &Arc<[Value]>,
+    deadline: &Deadline,
+) -> Result<Execution> {
+    if bound.locks_rows() {
+        session.check_writable("SELECT FOR UPDATE")?;
+    }
+    session.check_filled(bound)?;
+    session.assign_id_for(bound);
+    // Each demand has the timeout of the statement that makes it.
+    let own = Deadline {
+        deadline_ns: None,
+        ..deadline.clone()
+    };
+    let mut context = policy_changes::bound_context(session, bound, &own);
+    context.sequences = session.sequence_calls(bound, false);
+    let cursor = context.require_command()?.cursor();
+    let mut requests = context.open_channel();
+    // Another role may fetch the rows. The functions still run as the role that has chosen them (S2).
+    context.routines = context
+        .routines
+        .map(|calls| calls.as_role(session.info.role));
+    let (worker, mut environment) = (session.worker.clone(), session.environment());
+    environment.sequences = context.sequences.clone().map(|calls| calls as _);
+    if let Some(calls) = &context.sequences {
+        calls.notifications.open(session.account());
+    }
+    let planner = Planner::new(
+        &worker,
+        bound,
+        parameters,
+        deadline,
+        context.sequences.as_ref(),
+    );
+    let mut parts = Planned::new(planner, environment, bound.writes_before().len());
+    parts.is_suspended = true;
+    let start = deadline.guard(Suspended::start(&context, &parts));
+    let query = serving_part(session, &mut requests, deadline, start).await;
+    drop(parts);
+    keep_effects(session, &context)?;
+    let query = Suspension {
+        query: Some(query??),
+        memory: Charge::new(context.account()),
+        context,
+        requests,
+        cursor,
+        ready: Rc::default(),
+    };
+    Ok(Execution::suspended(bound.columns().into(), query))
+}
+
+/// Hands the advisory locks and notifications of a suspended query to its transaction.
+fn keep_effects(session: &Session, context: &StatementContext) -> Result<()> {
+    let (Some(calls), Some(command)) = (&context.sequences, &context.command) else {
+        return Ok(());
+    };
+    let (transaction, sent) = (&command.transaction, calls.notifications.take());
+    // As in PostgreSQL, they belong to the query, and outlast the rollback of a fetch.
+    transaction.keep_advisory_of(command.transaction_ref.command, calls.locks.finish());
+    if sent.is_empty() {
+        return Ok(());
+    }
+    let number = command.again().transaction_ref.command;
+    transaction
+        .outbox
+        .notify(number, sent, || session.account())
+}
+
+impl Session {
+    /// Asks that the next statement be suspended, if it is a query with effects. The caller must then get its rows through
+    /// [`Session::demand`]. `is_read_at_once`: it will demand at least one row before anything else happens. Returns
+    /// whether the statement will be suspended, for which it needs an open transaction.
+    pub fn suspend_next(&self, prepared: &Prepared, is_read_at_once: bool) -> bool {
+        // The queries of a restricted session do not outlive their statement.
+        let suspends = matches!(&prepared.kind, Kind::Bound(bound)
+            if bound.is_query_with_effects() && !(is_read_at_once && bound.has_one_row()))
+            && !self.principal().is_restricted();
+        self.preparing.is_suspended.set(suspends);
+        suspends
+    }
+
+    /// Withdraws [`Session::suspend_next`], in case the statement has failed before it began.
+    pub fn end_suspending(&self) {
+        self.preparing.is_suspended.set(false);
+    }
+
+    /// Makes a suspended query compute its next `rows` rows, or all that it has left. Does nothing for other statements.
+    /// The caller must have read the earlier rows, and may read as many as it has demanded.
+    pub fn demand<'a>(
+        &'a mut self,
+        execution: &'a mut Execution,
+        rows: u64,
+        deadline: &'a Deadline,
+    ) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            let Some(own) = execution.suspension.as_deref_mut() else {
+                return Ok(());
+            };
+            own.cursor.check()?;
+            let Some(mut query) = own.query.take() else {
+                let message = "portal cannot be run anymore";
+                return Err(Failure::new(
+                    SqlState::ObjectNotInPrerequisiteState,
+                    message,
+                ));
+            };
+            let (context, ready) = (&own.context, &own.ready);
+            let command = context.require_command()?;
+            let tables = context.schema_versions.iter().map(|(id, _)| *id);
+            let tables = command.transaction.use_tables(tables);
+            // The row locks belong to this statement, so that a rollback to a later savepoint than the query's releases them.
+            let number = command.again().transaction_ref.command;
+            own.requests.shared.last_inner.set(number);
+            own.memory = Charge::new(context.account());
+            let (memory, mut left) = (&mut own.memory, rows);
+            let work = Box::pin(deadline.guard(async {
+                while left > 0
+                    && let Some(batch) = query.next(left).await?
+                {
+                    if left != lazy::ALL {
+                        left -= batch.num_rows() as u64;
+                    }
+                    memory.add(lazy::bytes_of(&batch))?;
+                    ready.borrow_mut().push_back(batch);
+                }
+                context.wait_for_sequences().await
+            }));
+            let outcome = serving_part(self, &mut own.requests, deadline, work).await;
+            drop(tables);
+            keep_effects(self, context)?;
+            // Earlier rows have been sent, so the statement cannot run again.
+            outcome.flatten().map_err(Failure::without_retry)?;
+            own.query = Some(query);
+            if left > 0 {
+                execution.suspension = None;
+            }
+            Ok(())
+        })
+    }
+}
+
 /// Awaits `work`, a running statement, and meanwhile executes the routine calls that arrive through `requests`.
 pub(in crate::session) async fn serving<T>(
     session: &mut Session,
     mut requests: Requests,
+    deadline: &Deadline,
+    work: impl Future<Output = T>,
+) -> T {
+    serving_part(session, &mut requests, deadline, work).await
+}
+
+/// Like [`serving`], for a statement that goes on later.
+async fn serving_part<T>(
+    session: &mut Session,
+    requests: &mut Requests,
     deadline: &Deadline,
     work: impl Future<Output = T>,
 ) -> T {
@@ -188,7 +363,7 @@ pub(in crate::session) async fn serving<T>(
             .map(|transaction| transaction.last_command());
         let origin = calls.first().map(|call| call.callee.origin);
         let serve = async |session: &mut Session| {
-            serve(session, calls, table_owner, &requests, deadline).await
+            serve(session, calls, table_owner, requests, deadline).await
         };
         let results = match origin {
             Some(CallOrigin::HidingCondition) => Box::pin(run_muted(session, serve)).await,

@@ -5,6 +5,7 @@ pub mod bulk;
 pub(crate) mod calls;
 pub mod compute;
 pub mod export;
+pub mod lazy;
 mod locate;
 pub mod nested;
 pub mod ordered;

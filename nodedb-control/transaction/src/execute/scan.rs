@@ -23,8 +23,8 @@ use nodedb_planner::plan::small::Mode;
 use nodedb_planner::small::Request;
 use nodedb_types::{Failure, Result};
 
-use super::analyze;
 use super::read::{self, Rows};
+use super::{analyze, lazy};
 use crate::transaction::{Command, StatementContext};
 use nodedb_dispatch::collect::{broken_off, unexpected};
 
@@ -149,6 +149,10 @@ pub fn relational(
     mut plan: RelationalPlan,
     explain: Option<Reports>,
 ) -> LocalBoxFuture<'static, Result<Rows>> {
+    let is_run = !explain.as_ref().is_some_and(Reports::is_of_plan);
+    if let Some(query) = plan.lazy.take().filter(|_| is_run) {
+        return lazy::start(statement_context, *query);
+    }
     Box::pin(async move {
         let (statement, guard) = statement_context.snapshot();
         // After the first row the statement could not run again.
@@ -164,7 +168,7 @@ pub fn relational(
         let is_constant = one_row(&plan).is_some();
         let is_tried =
             !is_constant || small.mode == Mode::On || statement_context.reading.explained.is_some();
-        if is_tried && !explain.as_ref().is_some_and(Reports::is_of_plan) {
+        if is_tried && is_run {
             let result = Box::pin(run_small(&plan, &small)).await?;
             let outline = statement_context
                 .reading

@@ -44,6 +44,10 @@ pub struct ReadOptions {
     pub small_executor: Mode,
     /// The plan that `EXPLAIN ANALYZE` shows, which records the executor that has run the statement.
     pub explained: Option<Reports>,
+    /// The snapshot of all reads, if a query outside of a transaction runs in several pieces.
+    pub(crate) snapshot: Option<nodedb_bridge::clock::SnapshotGuard>,
+    /// The lazy executor's state of those parts of the statement that run as far as they are read.
+    pub(crate) lazy_slots: Option<Rc<dyn Any>>,
 }
 
 impl ReadOptions {
@@ -52,6 +56,8 @@ impl ReadOptions {
             accuracy: settings.accuracy(),
             small_executor: settings.small_executor(),
             explained: None,
+            snapshot: None,
+            lazy_slots: None,
         }
     }
 }
@@ -181,9 +187,10 @@ impl StatementContext {
         nodedb_bridge::clock::SnapshotGuard,
     ) {
         let command = self.command.as_ref();
-        let guard = match command {
-            Some(command) => command.snapshot(),
-            None => self.worker.slot.acquire(),
+        let guard = match (command, &self.reading.snapshot) {
+            (Some(command), _) => command.snapshot(),
+            (None, Some(snapshot)) => snapshot.clone(),
+            (None, None) => self.worker.slot.acquire(),
         };
         let schema_versions = if self.has_old_policies() {
             // The cores refuse it like any plan for an old schema.

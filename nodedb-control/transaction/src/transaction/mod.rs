@@ -255,8 +255,12 @@ impl Transaction {
     /// Stores the advisory locks that the last statement took with functions such as `pg_advisory_xact_lock`, so that the
     /// transaction keeps holding them after that statement.
     pub fn keep_advisory(&self, locks: Vec<advisory::Held>) {
-        let last = self.last.get();
-        let locks = locks.into_iter().map(|held| (last, held));
+        self.keep_advisory_of(self.last.get(), locks);
+    }
+
+    /// Like [`Transaction::keep_advisory`], for the statement with this number, such as the query of a cursor.
+    pub fn keep_advisory_of(&self, number: CommandNumber, locks: Vec<advisory::Held>) {
+        let locks = locks.into_iter().map(|held| (number, held));
         self.held.advisory.borrow_mut().extend(locks);
     }
 
@@ -495,12 +499,7 @@ impl Transaction {
             self.deferred.undo(from);
             self.outbox.undo(from);
             self.moved_rows.undo(from);
-            let kept = self
-                .held
-                .advisory
-                .borrow()
-                .partition_point(|(at, _)| *at < from);
-            self.held.advisory.borrow_mut().truncate(kept);
+            self.held.advisory.borrow_mut().retain(|(at, _)| *at < from);
             let leftovers = self.schema.undo(from);
             for leftover in &leftovers {
                 match leftover {

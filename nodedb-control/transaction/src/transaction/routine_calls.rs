@@ -374,6 +374,18 @@ impl RoutineCalls {
         }
     }
 
+    /// Returns a handle whose calls run as `role`, whichever role the session has by then.
+    #[must_use]
+    pub fn as_role(&self, role: RoleId) -> RoutineCalls {
+        RoutineCalls {
+            port: Arc::new(Port {
+                role: Some(role),
+                ..Port::clone(&self.port)
+            }),
+            shared: self.shared.clone(),
+        }
+    }
+
     /// Runs a query whose calls are held back. `start` must run it with the handle that it is given.
     pub(crate) fn paced(
         &self,

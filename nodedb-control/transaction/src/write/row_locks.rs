@@ -5,6 +5,8 @@
 //!
 //! `SKIP LOCKED` passes over a changed row without locking it. Only if it then has too few rows, it locks such rows and
 //! runs again.
+//!
+//! A query with other effects, or whose consumer may stop early, is left to the lazy executor ([`lazy`]).
 
 use arrow::array::{BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
@@ -13,20 +15,17 @@ use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{Lock, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
+use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_planner::plan::{GetPlan, LockPlan, LockTarget};
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, Result};
 
 use super::Done;
-use crate::execute::read;
+use crate::execute::{lazy, read};
 use crate::node::Counters;
-use crate::transaction::deadlock::unless_deadlocked;
+use crate::transaction::locks::row::{ROWS_PER_REQUEST, lock_rows};
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhile};
-use nodedb_dispatch::route::Pace;
-
-/// Rows that are locked at a time where all are wanted.
-const CHUNK: u64 = 1024;
 
 /// Runs `SELECT … FOR UPDATE` or one of its variants. The session's transaction keeps the row locks; outside of a
 /// transaction they end with the statement.
@@ -49,6 +48,9 @@ pub fn select<'a>(
 }
 
 async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {
+    if let Some(query) = plan.lazy.take() {
+        return Box::pin(lazily(context, *query)).await;
+    }
     let mut most = begin(context, plan).await?;
     if let Some(done) = by_key(context, &command, plan).await? {
         return Ok(done);
@@ -61,9 +63,6 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
             Attempt::Changed => {}
         }
         Counters::add(&context.worker.node.counters.retries, 1);
-        if let Some(calls) = &context.sequences {
-            calls.locks.take_again(0);
-        }
         command = command.again();
         context.command = Some(command.clone());
     }
@@ -122,21 +121,31 @@ pub(super) async fn part(
     command: &Command,
     plan: &LockPlan,
 ) -> Result<Done> {
+    if let Some(query) = plan.lazy.take() {
+        return Box::pin(lazily(context, *query)).await;
+    }
     let mut most = begin(context, plan).await?;
-    let advisory = context
-        .sequences
-        .as_ref()
-        .map(|calls| (&calls.locks, calls.locks.taken()));
     loop {
         match attempt(context, command, plan, most).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
         }
-        if let Some((locks, before)) = advisory {
-            locks.take_again(before);
-        }
     }
+}
+
+async fn lazily(context: &StatementContext, query: LazyQuery) -> Result<Done> {
+    let mut rows = lazy::LazyRows::open(context.clone(), query).await?;
+    let (mut returning, mut memory) = (Vec::new(), Charge::new(context.account()));
+    while let Some(batch) = rows.next(lazy::ALL).await? {
+        memory.add(lazy::bytes_of(&batch))?;
+        returning.push(batch);
+    }
+    Ok(Done {
+        affected: 0,
+        returning,
+        memory: Some(memory),
+    })
 }
 
 /// Takes the table locks, which the transaction keeps. Returns how many rows to read first; `None`: all.
@@ -226,7 +235,7 @@ async fn hold(
 
     let mut from = 0;
     while from < batch.num_rows() && *left > 0 {
-        let count = (batch.num_rows() - from).min((*left).min(CHUNK) as usize);
+        let count = (batch.num_rows() - from).min((*left).min(ROWS_PER_REQUEST as u64) as usize);
         held[from..from + count].fill(true);
         let groups = plan.targets.iter().flat_map(|target| {
             target
@@ -263,42 +272,6 @@ async fn hold(
         from += count;
     }
     Ok(Some(held))
-}
-
-/// Asks the cores to lock rows. Returns the outcome for each row, in the order of the rows.
-pub(super) async fn lock_rows(
-    context: &StatementContext,
-    command: &Command,
-    all: LockRows,
-) -> Result<Vec<Locked>> {
-    let LockRows {
-        collection,
-        rows,
-        lock,
-        waiting,
-    } = all;
-    let dispatcher = &context.worker.dispatcher;
-    let statement = context.within_statement();
-    rows.iter()
-        .for_each(|row| command.transaction.enter(row.shard));
-    let pace = if waiting == LockWaiting::Wait {
-        Pace::for_locking(rows.len())
-    } else {
-        Pace::Parallel
-    };
-    let (parts, positions) = dispatcher.scatter_with_positions(rows);
-    let statement = &statement;
-    let all = parts.run(pace, async |core, rows| {
-        let op = Op::Lock(LockRows {
-            collection,
-            rows,
-            lock,
-            waiting,
-        });
-        let reader = dispatcher.send(core, statement, op).await;
-        dispatcher.locked(reader).await
-    });
-    Ok(positions.gather(unless_deadlocked(context, command, all).await?))
 }
 
 /// Without the first rows.

@@ -20,13 +20,13 @@ use nodedb_types::properties::Subscribed;
 use nodedb_types::{Collection, Column, Failure, Result, SqlState, Value, budget};
 use serde::{Deserialize, Serialize};
 
-use super::row_locks::lock_rows;
 use super::tracked::{Written, formatted, is_identical};
 use super::{write_bytes, write_system};
 use crate::catalog::sync::{Kind, shared_columns, stamps_key};
 use crate::catalog::system::SYNC;
 use crate::persist::store;
 use crate::persist::sync::{Entry, PAGE_ROWS, now_us};
+use crate::transaction::locks::row::lock_rows;
 use crate::transaction::payments::pay_for_rows;
 use crate::transaction::routine_calls::TriggerData;
 use crate::transaction::{Command, StatementContext, Transaction};

@@ -20,13 +20,13 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, Failure, Index, Result, Value};
 
 use super::optimistic::{self, Completed};
-use super::row_locks::lock_rows;
 use super::trigger::row_by_row;
 use super::{
     Done, Drained, Target, check_queries, check_size, done_of, drain, existing, write_bytes,
 };
 use crate::execute::read;
 use crate::node::activity::now_us;
+use crate::transaction::locks::row::lock_rows;
 use crate::transaction::{self, Command, StatementContext};
 
 /// The changes that one write has made to one table. They are the input of the later stages of the write pipeline.

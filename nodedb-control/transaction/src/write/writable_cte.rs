@@ -4,33 +4,37 @@
 //! share one pipeline, whose later stages run after the last part. A conflict undoes the whole statement, and it runs
 //! again. So does a row that has changed before it could be locked; it keeps its locks.
 //!
-//! A correlated subquery that locks rows has no turn. The query around it calls it through the channel of routine calls,
-//! and these requests are served here, so that they have the statement's snapshot too.
+//! A query that locks rows has no turn if its readers may stop early, or if it is correlated. The lazy executor runs it
+//! when it is read. The ordinary executors call a correlated one through the channel of routine calls, and these requests
+//! are served here, so that they have the statement's snapshot too.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
+use std::pin::pin;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
-use futures::StreamExt;
+use futures::channel::mpsc;
 use futures::future::{Either, LocalBoxFuture, select};
+use futures::{FutureExt, StreamExt};
 use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::VirtualTable;
+use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_planner::plan::trigger::Input;
 use nodedb_planner::plan::{Plan, merged_twice};
 use nodedb_query::PartKind;
-use nodedb_types::arrow_map::value_at;
-use nodedb_types::value::Record;
-use nodedb_types::{CollectionId, DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::pipeline::{Form, Pipeline};
 use super::staged::{CONFLICT_TRIES, is_unseen_duplicate, try_again};
 use super::trigger::row_by_row::Reader;
 use super::{Done, autocommit, row_locks};
+use crate::execute::lazy::{self, LazyRows, Slots};
 use crate::execute::read;
 use crate::transaction::locks::table;
-use crate::transaction::routine_calls::{Invocation, Request, Returned};
+use crate::transaction::routine_calls::{Request, Returned, RoutineCalls};
 use crate::transaction::{Command, StatementContext};
 
 /// A statement that is planned and run as a sequence of parts. Used for data-modifying `WITH` clauses and for
@@ -53,13 +57,18 @@ pub trait Parts {
         written: &'a [Arc<dyn VirtualTable>],
     ) -> LocalBoxFuture<'a, Result<Plan>>;
 
-    /// Plans the correlated subquery at position `at` for the outer row with the values `outer`.
-    fn plan_correlated<'a>(
+    /// Whether the sub-statement at position `at` runs only as far as later ones read it.
+    fn is_lazy(&self, at: usize) -> bool;
+
+    /// Like [`Parts::plan`], for the lazy executor. The sub-statement must be a query.
+    fn plan_lazily<'a>(
         &'a self,
         at: usize,
-        outer: Vec<Value>,
         written: &'a [Arc<dyn VirtualTable>],
-    ) -> LocalBoxFuture<'a, Result<Plan>>;
+    ) -> LocalBoxFuture<'a, Result<LazyQuery>>;
+
+    /// Returns the table through which later sub-statements read the lazy one at position `at`.
+    fn lazy_rows(&self, at: usize) -> Result<Arc<dyn VirtualTable>>;
 
     /// Turns the rows that sub-statement number `at` has returned into a virtual table. Pass that table to
     /// [`Parts::plan`], so that later sub-statements can read it.
@@ -135,79 +144,195 @@ async fn attempt(
     parts: &dyn Parts,
     arbiters: &mut Vec<String>,
 ) -> Result<Done> {
-    let command = &command.clone().at_one_snapshot();
-    let mut own = context.clone();
-    own.command = Some(command.clone());
-    let mut requests = None;
-    if (0..parts.before()).any(|at| parts.kind(at) == PartKind::Correlated) {
-        let (calls, queue) = context.require_routines()?.intercepted();
-        (own.routines, requests) = (Some(calls), Some(queue));
-    }
-    let attempt = &Attempt {
-        context: &own,
-        command,
-        parts,
-        written: RefCell::default(),
-    };
+    let (attempt, served) = Attempt::new(context, command, parts)?;
     let work = Box::pin(attempt.run(arbiters));
-    let Some(requests) = requests else {
-        return work.await;
-    };
-    let session = context.require_routines()?;
-    // A subquery can call another one, so requests overlap.
-    let served = requests.for_each_concurrent(None, move |request: Request| async move {
-        let first = request.calls.first();
-        match first.and_then(|call| call.callee.locking_part()) {
-            Some(at) => {
-                let rows = attempt.lock_for_each(at, request.calls).await;
-                // The query may have ended meanwhile.
-                let _ = request.answer.send(rows);
-            }
-            None => session.forward(request).await,
-        }
-    });
-    match select(work, Box::pin(served)).await {
+    match served {
+        Some(mut served) => while_served(work, &mut served).await,
+        None => work.await,
+    }
+}
+
+/// Answers the calls of a statement's correlated subqueries. It never ends.
+type Served = LocalBoxFuture<'static, ()>;
+
+async fn while_served<T>(work: impl Future<Output = T>, served: &mut Served) -> T {
+    match select(pin!(work), served).await {
         Either::Left((done, _)) => done,
         Either::Right(((), work)) => work.await,
     }
 }
 
+/// Runs correlated subqueries for the ordinary executors, and passes other calls on to `session`.
+async fn serve(
+    (context, slots): (StatementContext, Rc<Slots>),
+    requests: mpsc::Receiver<Request>,
+    session: RoutineCalls,
+) {
+    let (context, slots, session) = (&context, &*slots, &session);
+    // A subquery can call another one, so requests overlap.
+    let served = requests.for_each_concurrent(None, move |request: Request| async move {
+        let first = request.calls.first();
+        let Some(at) = first.and_then(|call| call.callee.locking_part()) else {
+            return session.forward(request).await;
+        };
+        let all = async {
+            let mut results = Vec::new();
+            for call in &request.calls {
+                let of = call.callee.returns;
+                let rows = lazy::lock_for_outer_row(context, slots, at, &call.arguments, of);
+                results.push(Returned::Set(rows.await?));
+            }
+            Ok(results)
+        };
+        let all: Result<Vec<Returned>> = all.await;
+        // The query may have ended meanwhile.
+        let _ = request.answer.send(all);
+    });
+    served.await;
+    std::future::pending::<()>().await;
+}
+
+/// A query that has its snapshot, and locks rows and calls functions only when it is asked for rows.
+pub struct Suspended {
+    rows: LazyRows,
+    served: Option<Served>,
+}
+
+impl Suspended {
+    /// Starts a query in an open transaction. Only those of its parts run that are not lazy, such as the count of a limit.
+    pub fn start<'a>(
+        context: &'a StatementContext,
+        parts: &'a dyn Parts,
+    ) -> LocalBoxFuture<'a, Result<Suspended>> {
+        Box::pin(async move {
+            let (attempt, mut served) = Attempt::new(context, context.require_command()?, parts)?;
+            let work = async {
+                let mut pipeline = Pipeline::default();
+                attempt.run_parts(&mut pipeline, &mut Vec::new()).await?;
+                let query = attempt.plan_lazily(parts.before()).await?;
+                LazyRows::open(attempt.context.clone(), query).await
+            };
+            let rows = match &mut served {
+                Some(served) => while_served(work, served).await,
+                None => work.await,
+            };
+            let rows = rows?.suspended();
+            Ok(Suspended { rows, served })
+        })
+    }
+
+    /// Works like [`LazyRows::next`].
+    pub fn next(&mut self, wanted: u64) -> LocalBoxFuture<'_, Result<Option<RecordBatch>>> {
+        Box::pin(async move {
+            match &mut self.served {
+                Some(served) => while_served(self.rows.next(wanted), served).await,
+                None => self.rows.next(wanted).await,
+            }
+        })
+    }
+}
+
 /// One run of a statement's parts.
 struct Attempt<'a> {
-    context: &'a StatementContext,
-    command: &'a Command,
+    context: StatementContext,
+    command: Command,
     parts: &'a dyn Parts,
     /// The rows of each part that has had its turn.
     written: RefCell<Vec<Arc<dyn VirtualTable>>>,
+    /// Set if a part is lazy or correlated.
+    slots: Option<Rc<Slots>>,
 }
 
-impl Attempt<'_> {
+/// What the parts before the main statement have done.
+struct Earlier {
+    affected: u64,
+    has_only_locked: bool,
+    /// For the rows that parts hold for those behind them.
+    memory: Vec<Charge>,
+}
+
+impl<'a> Attempt<'a> {
+    fn new(
+        context: &StatementContext,
+        command: &Command,
+        parts: &'a dyn Parts,
+    ) -> Result<(Attempt<'a>, Option<Served>)> {
+        let (mut own, command) = (context.clone(), command.clone().at_one_snapshot());
+        own.command = Some(command.clone());
+        let is_correlated = (0..parts.before()).any(|at| parts.kind(at) == PartKind::Correlated);
+        let has_slots = is_correlated || (0..parts.before()).any(|at| parts.is_lazy(at));
+        let (slots, mut served) = (has_slots.then(Rc::<Slots>::default), None);
+        own.reading.lazy_slots = slots.clone().map(|own| own as _);
+        if let Some(slots) = slots.clone().filter(|_| is_correlated) {
+            let session = context.require_routines()?.clone();
+            let (calls, requests) = session.intercepted();
+            own.routines = Some(calls);
+            served = Some(serve((own.clone(), slots), requests, session).boxed_local());
+        }
+        let attempt = Attempt {
+            context: own,
+            command,
+            parts,
+            written: RefCell::default(),
+            slots,
+        };
+        Ok((attempt, served))
+    }
+
+    async fn plan_lazily(&self, at: usize) -> Result<LazyQuery> {
+        let written = self.written.borrow().clone();
+        self.parts.plan_lazily(at, &written).await
+    }
+
     async fn plan(&self, at: usize) -> Result<Plan> {
         let written = self.written.borrow().clone();
         self.parts.plan(at, &written).await
     }
 
+    async fn run_parts(
+        &self,
+        pipeline: &mut Pipeline,
+        arbiters: &mut Vec<String>,
+    ) -> Result<Earlier> {
+        let parts = self.parts;
+        let mut earlier = Earlier {
+            affected: 0,
+            has_only_locked: true,
+            memory: Vec::new(),
+        };
+        for at in 0..parts.before() {
+            let (kind, is_lazy) = (parts.kind(at), parts.is_lazy(at));
+            let is_correlated = kind == PartKind::Correlated;
+            let mut done = Done::default();
+            if let Some(slots) = self.slots.as_ref().filter(|_| is_lazy || is_correlated) {
+                let part = self.plan_lazily(at).await?;
+                Box::pin(slots.add_part(&self.context, at, part, is_correlated)).await?;
+            } else if kind != PartKind::Paced {
+                let plan = self.plan(at).await?;
+                earlier.has_only_locked &= matches!(plan, Plan::Lock(_));
+                done = self.part(plan, pipeline, arbiters, false).await?;
+            }
+            if kind == PartKind::Counted {
+                earlier.affected += done.affected;
+            }
+            let rows = if is_lazy {
+                parts.lazy_rows(at)?
+            } else {
+                parts.written(at, done.returning)?
+            };
+            self.written.borrow_mut().push(rows);
+            earlier.memory.extend(done.memory);
+        }
+        Ok(earlier)
+    }
+
     async fn run(&self, arbiters: &mut Vec<String>) -> Result<Done> {
         let (parts, mut pipeline) = (self.parts, Pipeline::default());
-        // Rows that parts hold for those behind them.
-        let mut memory = Vec::new();
-        let (mut affected, mut has_only_locked) = (0, true);
-        for at in 0..parts.before() {
-            let done = match parts.kind(at) {
-                PartKind::Correlated | PartKind::Paced => Done::default(),
-                _ => {
-                    let plan = self.plan(at).await?;
-                    has_only_locked &= matches!(plan, Plan::Lock(_));
-                    self.part(plan, &mut pipeline, arbiters, false).await?
-                }
-            };
-            if parts.kind(at) == PartKind::Counted {
-                affected += done.affected;
-            }
-            let rows = parts.written(at, done.returning)?;
-            self.written.borrow_mut().push(rows);
-            memory.extend(done.memory);
-        }
+        let Earlier {
+            mut affected,
+            has_only_locked,
+            memory: _memory,
+        } = self.run_parts(&mut pipeline, arbiters).await?;
         // Its steps have run without rows by now, which has fired their statement triggers.
         if let Some(at) = (0..parts.before()).find(|at| parts.kind(*at) == PartKind::Paced) {
             affected += Box::pin(self.paced(at, &mut pipeline)).await?;
@@ -217,7 +342,7 @@ impl Attempt<'_> {
             .part(plan, &mut pipeline, arbiters, has_only_locked)
             .await?;
         last.affected += affected;
-        pipeline.finish(self.context, self.command).await?;
+        pipeline.finish(&self.context, &self.command).await?;
         Ok(last)
     }
 
@@ -229,7 +354,7 @@ impl Attempt<'_> {
         arbiters: &mut Vec<String>,
         is_only_write: bool,
     ) -> Result<Done> {
-        let (context, command) = (self.context, self.command);
+        let (context, command) = (&self.context, &self.command);
         match plan {
             Plan::Write(plan) => {
                 arbiters.extend(plan.takes_conflicts_of());
@@ -257,10 +382,10 @@ impl Attempt<'_> {
 
     /// Reads the rows of the paced part `at`, and runs the step of each. Returns the number of changed rows.
     async fn paced(&self, at: usize, pipeline: &mut Pipeline) -> Result<u64> {
-        let (context, parts) = (self.context, self.parts);
+        let (context, parts) = (&self.context, self.parts);
         let later = at..parts.before();
         let steps = Vec::from_iter(later.filter(|at| parts.kind(*at) == PartKind::Counted));
-        let input = Input::Read(Box::new(self.plan(at).await?));
+        let input = Input::Read(Box::new(self.plan_lazily(at).await?.into_plan()));
         let mut input = Reader::new(context, input, true)?;
         let (mut changed, mut affected) = (HashSet::new(), 0);
         while let Some((batches, _memory)) = input.next(context).await? {
@@ -284,30 +409,5 @@ impl Attempt<'_> {
             }
         }
         Ok(affected)
-    }
-
-    /// Runs the correlated subquery `at` for each call. Returns the rows that it has locked, as row values.
-    async fn lock_for_each(&self, at: usize, calls: Vec<Invocation>) -> Result<Vec<Returned>> {
-        let mut results = Vec::new();
-        for call in calls {
-            let written = self.written.borrow().clone();
-            let plan = self.parts.plan_correlated(at, call.arguments, &written);
-            let (Plan::Lock(plan), DataType::Record(of)) = (plan.await?, call.callee.returns)
-            else {
-                return Err(Failure::internal("a call of a part that locks no rows"));
-            };
-            let done = Box::pin(row_locks::part(self.context, self.command, &plan)).await?;
-            let (fields, mut rows) = (of.fields().unwrap_or_default(), Vec::new());
-            for batch in &done.returning {
-                for row in 0..batch.num_rows() {
-                    let cells = batch.columns().iter().zip(fields.iter());
-                    let values = cells.map(|(cells, field)| value_at(cells, row, &field.data_type));
-                    let values = values.collect::<Result<Vec<_>>>()?;
-                    rows.push(Value::Record(Record::new(of, &values)?));
-                }
-            }
-            results.push(Returned::Set(rows));
-        }
-        Ok(results)
     }
 }

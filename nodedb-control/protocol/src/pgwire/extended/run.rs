@@ -42,12 +42,16 @@ pub(in crate::pgwire) async fn execute(
             if statement.parsed.changes_session() && !is_cursor {
                 session.begin_implicit();
             }
+            if rows_max > 0 && session.suspend_next(statement, true) {
+                session.begin_implicit();
+            }
             session.is_pausing = rows_max > 0 && session.is_in_transaction() && !statement.writes();
             let run = {
                 let run = pin!(session.run(statement, &portal.parameters));
                 watched(socket, run).await
             };
             session.is_pausing = false;
+            session.end_suspending();
             let mut execution = run??;
             // Suspended portals would all compute at once, in one slot of the budget.
             if rows_max > 0 && session.principal().is_restricted() {
@@ -77,6 +81,11 @@ pub(in crate::pgwire) async fn execute(
         0 => u64::MAX,
         n => u64::from(n),
     };
+    if execution.is_suspended() {
+        let deadline = session.deadline();
+        let demand = pin!(session.demand(&mut execution, limit, &deadline));
+        watched(socket, demand).await??;
+    }
     let form = Form::of(session, &portal.formats);
     let (sent, rest) = if rest.is_none() && !execution.has_batches() {
         (row(form, &mut execution, socket)?, None)

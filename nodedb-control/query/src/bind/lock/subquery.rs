@@ -1,23 +1,20 @@
 //! Locking clauses in subqueries, `WITH` queries and views.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::record::FIELD_AT;
 use nodedb_expr::rel::recursion::is_in_recursion;
-use nodedb_expr::rel::{ColumnId, Query, Rel, SetCall, SetCallKind};
+use nodedb_expr::rel::{Query, Rel, SetCall, SetCallKind};
 use nodedb_expr::routine::Callee;
-use nodedb_planner::access::SourceQuery;
 use nodedb_planner::plan::Command;
 use nodedb_types::datatype::RowType;
 use nodedb_types::{DataType, Failure, Result, Value};
 use sqlparser::ast;
 
-use super::{LockTemplate, lock_template, without_clauses};
+use super::{lock_template, without_clauses};
 use crate::bind::record::call;
 use crate::bind::set::no_columns;
-use crate::bind::state::Statement;
 use crate::bind::{Binder, PartKind, Template, collation, document};
 
 /// Binds a subquery or `WITH` query that has a locking clause. The result reads the rows that were locked.
@@ -115,96 +112,4 @@ fn for_each_outer_row(
     }
     let rel = Rel::Project { input, expressions };
     Ok(Query { rel, columns })
-}
-
-impl LockTemplate {
-    /// Returns the query with `values` in place of the columns of outer queries. Missing values are NULL.
-    pub(in crate::bind) fn for_outer_row(&self, values: &[Value]) -> LockTemplate {
-        let known = |e: &Expr| match e {
-            Expr::Column { id, data_type, .. } => {
-                let at = self.outer.iter().position(|own| own == id)?;
-                let value = values.get(at).cloned().unwrap_or(Value::Null);
-                Some(Expr::Constant(value, *data_type))
-            }
-            _ => None,
-        };
-        let mut query = Query::clone(&self.query);
-        let Ok(()) = query
-            .rel
-            .map_expressions::<Infallible>(&mut |e| Ok(known(&e).unwrap_or(e)));
-        LockTemplate {
-            query: Arc::new(query),
-            by_key: None,
-            source: SourceQuery::default(),
-            read_ahead: self.read_ahead.clone(),
-            limit: self.limit.clone().map(|e| e.replace(&known)),
-            offset: self.offset.clone().map(|e| e.replace(&known)),
-            shown: self.shown,
-            targets: self.targets.clone(),
-            outer: Vec::new(),
-        }
-    }
-}
-
-/// If `rel` reads only a subquery or a view that locks rows, gives that its conditions and its limit. So it does not lock
-/// rows that `rel` discards.
-pub(in crate::bind) fn narrow(statement: &mut Statement, rel: &Rel) {
-    let (mut limit, mut rel) = match rel {
-        Rel::Limit {
-            input,
-            limit,
-            offset: None,
-        } => (limit.clone(), &**input),
-        other => (None, other),
-    };
-    let mut terms = Vec::new();
-    let (table, ids) = loop {
-        rel = match rel {
-            Rel::Virtual { table, columns } => break (&table.table, columns),
-            Rel::Project { input, .. } => &**input,
-            Rel::Filter { input, predicate } if matches!(**input, Rel::Virtual { .. }) => {
-                terms = predicate.clone().conjuncts();
-                &**input
-            }
-            Rel::Sort { input, .. } | Rel::Aggregate { input, .. } => {
-                limit = None;
-                &**input
-            }
-            _ => return,
-        };
-    };
-    let mut parts = statement.effects.parts.iter_mut();
-    let part = parts
-        .find(|part| part.kind == PartKind::Locking && Arc::ptr_eq(&part.placeholder(), table));
-    let Some(Template::Lock(template)) = part.map(|part| &mut part.template) else {
-        return;
-    };
-    let has_calls = template.query.rel.is_volatile() || template.query.rel.calls_routine();
-    if template.limit.is_some() || template.offset.is_some() || has_calls {
-        return;
-    }
-    let reads_only = |e: &Expr, ids: &[ColumnId]| {
-        e.runs_on_cores() && e.columns().iter().all(|(id, _)| ids.contains(id))
-    };
-    let count = terms.len();
-    terms.retain(|term| reads_only(term, ids));
-    template.limit = limit.filter(|limit| terms.len() == count && reads_only(limit, &[]));
-    if terms.is_empty() {
-        return;
-    }
-    let Query { rel, columns } = Arc::make_mut(&mut template.query);
-    let predicate = Expr::all(terms).replace(&|e| match e {
-        Expr::Column { id, data_type, .. } => {
-            let at = ids.iter().position(|own| own == id)?;
-            Some(Expr::column(columns[at].0, *data_type))
-        }
-        _ => None,
-    });
-    let unsorted = if matches!(rel, Rel::Sort { .. }) {
-        rel.inputs_mut().swap_remove(0)
-    } else {
-        rel
-    };
-    let input = Box::new(std::mem::replace(unsorted, no_columns()));
-    *unsorted = Rel::Filter { input, predicate };
 }

@@ -7,11 +7,13 @@ use std::sync::Arc;
 
 use nodedb_expr::routine::{Language, Routine, Words};
 use nodedb_expr::user_type::Body;
+use nodedb_types::trigger::Trigger;
 use nodedb_types::{Collection, CollectionId};
 
 use crate::context::BindContext;
 
 const GRAPH_TABLE: &str = "graph_table";
+const SEQUENCE_WORDS: [&str; 5] = ["nextval", "currval", "lastval", "setval", "last_value"];
 
 /// Whether a text may read a property graph, and so tables whose names it does not contain.
 fn reads_graph(context: &BindContext<'_>, words: &Words) -> bool {
@@ -38,6 +40,20 @@ pub(in crate::bind) fn may_see(
             || other.references.iter().any(|key| key.to == table.id)
     };
     reached(context, words).is_none_or(|all| all.tables.iter().any(is_it))
+}
+
+/// Whether one of the `triggers` may notice the effects of other calls in its statement. It must use a table or a sequence
+/// for that.
+pub(in crate::bind) fn may_see_effects(context: &BindContext<'_>, triggers: &[&Trigger]) -> bool {
+    let mut words = Words::default();
+    for trigger in triggers {
+        words.add(trigger.condition.as_deref().unwrap_or_default());
+        if let Some(function) = context.catalog.routine(trigger.routine) {
+            words.add_routine(&function);
+        }
+    }
+    !triggers.is_empty()
+        && reached(context, words).is_none_or(|all| all.uses_sequences || !all.tables.is_empty())
 }
 
 /// Whether the rows of `table` may decide what a call of `routine` can access. That is so if a row policy, a view or a
@@ -97,6 +113,7 @@ struct Reached {
     tables: Vec<Arc<Collection>>,
     /// Whether it may use a view or a routine that has the rights of its owner.
     has_other_rights: bool,
+    uses_sequences: bool,
 }
 
 /// Returns what a text with these words may use, or `None` if it may use any table.
@@ -119,6 +136,7 @@ fn reached(context: &BindContext<'_>, mut words: Words) -> Option<Reached> {
             found.tables.push(table);
         }
         if words.count() == known {
+            found.uses_sequences = SEQUENCE_WORDS.iter().any(|word| words.has(word));
             return Some(found);
         }
     }

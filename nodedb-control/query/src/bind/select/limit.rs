@@ -38,19 +38,32 @@ fn is_computed(count: &Expr) -> bool {
     count.has_subquery() || count.calls_routine() || !count.columns().is_empty()
 }
 
-/// Returns a copy of a query with `LIMIT rows` added. Returns `None` if the query already has a limit, or if it writes.
+/// Returns a copy of a query that has at most `rows` rows. Returns `None` if its own limit says so, or if it writes.
 pub(in crate::bind) fn with_limit(query: &ast::Query, rows: u8) -> Option<Box<ast::Query>> {
-    let offset = match &query.limit_clause {
-        None => None,
-        Some(ast::LimitClause::LimitOffset {
-            limit: None,
-            offset,
-            ..
-        }) => offset.clone(),
+    if nodedb_sql::query::writes(query) {
+        return None;
+    }
+    let is_small = |e: &ast::Expr| {
+        matches!(e, ast::Expr::Value(own) if matches!(&own.value,
+            ast::Value::Number(count, _) if count.parse::<u8>().is_ok_and(|count| count <= rows)))
+    };
+    let (limit, mut offset) = match &query.limit_clause {
+        None => (None, None),
+        Some(ast::LimitClause::LimitOffset { limit, offset, .. }) => {
+            (limit.as_ref(), offset.clone())
+        }
         Some(_) => return None,
     };
-    if query.fetch.is_some() || nodedb_sql::query::writes(query) {
+    if limit.is_some_and(is_small) {
         return None;
+    }
+    let mut limited = query.clone();
+    if limit.is_some() || query.fetch.is_some() {
+        // The query in parentheses keeps its own clauses.
+        *limited.body = ast::SetExpr::Query(Box::new(query.clone()));
+        (limited.with, limited.order_by, limited.fetch) = (None, None, None);
+        limited.locks.clear();
+        offset = None;
     }
     let limit = Some(ast::Expr::value(ast::Value::Number(
         rows.to_string(),
@@ -63,7 +76,7 @@ pub(in crate::bind) fn with_limit(query: &ast::Query, rows: u8) -> Option<Box<as
     });
     Some(Box::new(ast::Query {
         limit_clause,
-        ..query.clone()
+        ..limited
     }))
 }
 

@@ -3,18 +3,22 @@
 //! * If the table's generated columns or constraints call one, control computes the rows, because a core cannot wait.
 //! * A volatile routine sees the rows that its statement has written so far. If it can use the table, the rows are
 //!   therefore written one at a time. Otherwise nobody can tell, and they are written in batches.
+//! * The same holds if the input has effects, and triggers, `ON CONFLICT` or `RETURNING` can see them.
 
 use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::Scan;
+use nodedb_expr::rel::lazy::Laziness;
 use nodedb_expr::routine::{CallOrigin, Routine};
 use nodedb_planner::plan::Command;
 use nodedb_planner::plan::trigger::Triggers;
 use nodedb_types::Result;
+use nodedb_types::trigger::{Event, Timing};
 
 use super::conflict::Action;
 use super::{WriteKind, WriteTemplate, with_generated};
-use crate::bind::routine::reach::may_see;
+use crate::bind::routine::reach::{may_see, may_see_effects};
 use crate::bind::{Binder, domain};
 
 /// What the routines that a write calls mean for its execution.
@@ -22,12 +26,26 @@ use crate::bind::{Binder, domain};
 pub(super) struct Calls {
     /// A generated column or a constraint calls a routine.
     pub in_rules: bool,
-    /// The input calls a volatile routine that can see the table.
+    /// The input calls a volatile routine that can see the table, or has effects that the write can see.
     pub is_paced: bool,
     /// The rows must be written one at a time, even if no trigger asks for that.
     pub is_row_by_row: bool,
     /// The conditions of the columns' domains that a row must pass before its triggers.
     pub domains: Vec<(String, Expr)>,
+}
+
+/// Whether the table or one of its partitions has a `BEFORE` row trigger that may notice the effects of a write's input.
+/// `event` is set if the write has only that one.
+pub(super) fn is_watched(binder: &Binder<'_>, scan: &Scan, event: Option<Event>) -> bool {
+    let leaves = scan.partitions.iter().flat_map(|tree| &tree.leaves);
+    let tables = leaves.map(|leaf| &leaf.scan).chain([scan]);
+    let triggers = tables.flat_map(|own| &own.collection.triggers);
+    let mut triggers = Vec::from_iter(triggers.map(|own| &**own));
+    triggers.retain(|own| {
+        let has_event = event.is_none_or(|event| own.events.contains(&event));
+        own.timing == Timing::Before && own.is_per_row && has_event
+    });
+    may_see_effects(binder.context, &triggers)
 }
 
 impl WriteTemplate {
@@ -61,9 +79,48 @@ impl WriteTemplate {
         Ok(())
     }
 
-    /// Fills in `self.calls`. `is_paced` is set for the write of a partition if it is for the write of its table.
+    /// Whether the input has effects, such as the `nextval` of a default, and the write runs something for each row that
+    /// can see them. PostgreSQL computes a row only when the one before is written. `target` is the scan of the table.
+    pub(super) fn interleaves_effects(&self, binder: &Binder<'_>, target: &Scan) -> bool {
+        let calls = &binder.statement.calls;
+        if !calls.sequences && !calls.routines {
+            return false;
+        }
+        let event = match &self.kind {
+            WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } => {
+                conflict.assigned().is_empty().then_some(Event::Insert)
+            }
+            _ => None,
+        };
+        let has_triggers = self
+            .triggers
+            .as_deref()
+            .is_some_and(Triggers::is_row_by_row)
+            || target.partitions.is_some() && is_watched(binder, target, event);
+        let mut later = Vec::new();
+        if let WriteKind::Rows { conflict, .. } | WriteKind::Query { conflict, .. } = &self.kind
+            && let Action::Update { update, .. } = &conflict.action
+        {
+            let values = update.assignments.iter().map(|(_, e)| e);
+            later.extend(values.chain(&update.condition));
+        }
+        if let Some(calls) = self.returning.as_ref().and_then(|own| own.calls.as_ref()) {
+            later.extend(calls.expressions().iter());
+        }
+        let observes = |e: &&Expr| e.sequence_calls() > 0 || e.laziness() != Laziness::Never;
+        let is_one_row = matches!(&self.kind, WriteKind::Rows { rows, .. } if rows.len() == 1);
+        if !has_triggers && (is_one_row || !later.iter().any(observes)) {
+            return false;
+        }
+        let (rel, values) = self.reads();
+        rel.is_some_and(|own| own.laziness() != Laziness::Never) || values.iter().any(observes)
+    }
+
+    /// Fills in `self.calls`. `is_paced` is set if the write interleaves effects, and for the write of a partition if it is
+    /// for the write of its table.
     pub(super) fn note_calls(&mut self, binder: &Binder<'_>, is_paced: bool) {
-        if !binder.statement.calls.routines
+        self.calls.is_paced = is_paced;
+        if !binder.statement.calls.routines && !is_paced
             || self.triggers.as_deref().is_some_and(Triggers::are_instead)
         {
             return;

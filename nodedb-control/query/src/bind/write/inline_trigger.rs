@@ -269,5 +269,7 @@ fn step_expression(binder: &mut Binder<'_>, body: &Body, id: SqlId) -> Option<Ex
     let counts_triggers =
         |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == "pg_trigger_depth");
     let is_plain = !bound.has_subquery() && !bound.calls_routine() && !bound.has_effects();
+    // `currval` and `lastval` depend on what the statement has computed for earlier rows.
+    let is_plain = is_plain && bound.sequence_calls() == 0;
     (is_plain && !bound.any(counts_triggers)).then_some(bound)
 }

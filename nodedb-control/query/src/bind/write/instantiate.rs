@@ -31,6 +31,22 @@ impl WriteTemplate {
             .collect()
     }
 
+    /// Returns the query that gives the write its rows, and the new values of an `UPDATE`.
+    pub(in crate::bind) fn reads(&self) -> (Option<&Rel>, Vec<&Expr>) {
+        match &self.kind {
+            WriteKind::Rows { rows, .. } => (None, rows.iter().flatten().collect()),
+            WriteKind::Query { query, .. } | WriteKind::Merge { query, .. } => {
+                (Some(&query.rel), Vec::new())
+            }
+            WriteKind::Change {
+                rel, assignments, ..
+            } => {
+                let values = assignments.iter().flatten().map(|(_, e)| e);
+                (Some(rel), values.collect())
+            }
+        }
+    }
+
     pub(in crate::bind) fn watched(&self) -> Arc<[usize]> {
         self.watched.clone()
     }
@@ -169,6 +185,16 @@ impl WriteTemplate {
     /// write expects.
     pub(super) fn input(&self, given: &Given<'_>) -> Result<Input> {
         Ok(match &self.kind {
+            WriteKind::Rows { rows, .. }
+                if self.calls.is_paced && (rows.len() > 1 || self.has_before_statement()) =>
+            {
+                let ids = (NEW_VALUES..).map(ColumnId);
+                let values = Rel::Values {
+                    columns: ids.zip(self.collection.types()).collect(),
+                    rows: rows.clone(),
+                };
+                Input::Read(self.plan_source(given, || Query::of(values.clone()))?)
+            }
             WriteKind::Rows { rows, .. } => {
                 let values = |row: &Vec<Expr>| row.iter().map(|e| given.value(e)).collect();
                 let rows: Vec<Vec<_>> = rows.iter().map(values).collect::<Result<_>>()?;
@@ -194,7 +220,15 @@ impl WriteTemplate {
 
     /// Plans the query that finds the write's rows. `query` must not depend on the execution.
     fn plan_source(&self, given: &Given<'_>, query: impl Fn() -> Query) -> Result<Box<Plan>> {
+        if self.calls.is_paced {
+            return access::plan_for(query(), given, true).map(Box::new);
+        }
         self.source.instantiate(given, None, query).map(Box::new)
+    }
+
+    fn has_before_statement(&self) -> bool {
+        let mut all = self.triggers.iter();
+        all.any(|own| own.of(Timing::Before, false, Event::Insert).count() > 0)
     }
 
     fn row_sink(

@@ -131,14 +131,11 @@ impl Bound {
         };
         let given = Given::new(&[], environment);
         let input = match write.completing_query(filter)? {
-            Some(query) => {
+            Some(mut query) => {
                 let rows = CheckedRows::Encoded(rows.map(Box::from).collect());
-                Input::Read(Box::new(access::plan_over_rows(
-                    query,
-                    &write.collection,
-                    rows,
-                    &given,
-                )?))
+                access::put_unstored(&mut query, &write.collection, rows)?;
+                let plan = budget::scope(|| access::plan_for(query, &given, write.calls.is_paced))?;
+                Input::Read(Box::new(plan))
             }
             None => Input::Ready(decoded(rows, &types(&write.collection))?),
         };
@@ -212,17 +209,22 @@ impl WriteTemplate {
         }
     }
 
-    /// The query over the held rows that computes the defaults which call routines, and applies the filter. `None` if there
+    /// Whether a default is computed only when its row is written, and not when the row arrives.
+    fn is_late(&self, e: &Expr) -> bool {
+        e.calls_routine() || self.calls.is_paced && e.sequence_calls() > 0
+    }
+
+    /// The query over the held rows that computes the late defaults, and applies the filter. `None` if there
     /// is nothing to do.
     fn completing_query(&self, filter: Option<&RowFilter>) -> Result<Option<Query>> {
         let row = self.only_row()?;
-        if filter.is_none() && !row.iter().any(|e| e.calls_routine()) {
+        if filter.is_none() && !row.iter().any(|e| self.is_late(e)) {
             return Ok(None);
         }
         let (mut held, mut expressions, mut columns) = (Vec::new(), Vec::new(), Vec::new());
         for ((e, column), at) in row.into_iter().zip(&self.collection.columns).zip(0..) {
             let (own, data_type) = (ColumnId(OLD_VALUES + at), column.data_type);
-            let value = if e.calls_routine() {
+            let value = if self.is_late(e) {
                 e.clone()
             } else {
                 Expr::column(own, data_type)
@@ -261,7 +263,7 @@ impl WriteTemplate {
         let cell = |e: &Expr| {
             Ok(match e {
                 Expr::Parameter(at, _) => Cell::Given(*at),
-                e if e.calls_routine() => Cell::Constant(Value::Null),
+                e if self.is_late(e) => Cell::Constant(Value::Null),
                 e if e.any(|e| matches!(e, Expr::Parameter(..))) => Cell::Computed(e.clone()),
                 e => match given.fold(e.clone())? {
                     Expr::Constant(value, _) => Cell::Constant(value),

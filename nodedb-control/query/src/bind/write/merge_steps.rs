@@ -100,7 +100,9 @@ pub(super) fn bind(
         .chain(decided.rows.routines())
         .chain(forbidden.routines())
         .collect();
-    let is_paced = may_see(binder.context, called, &scan.collection);
+    let has_effects = decided.values.iter().any(|(_, e)| e.has_effects());
+    let is_paced = has_effects && super::calls::is_watched(binder, scan, None)
+        || may_see(binder.context, called, &scan.collection);
     if is_paced {
         let last = pacing_columns(scan, &decided, &steps);
         expressions.extend(last.map(|e| (binder.column_id(), e)));

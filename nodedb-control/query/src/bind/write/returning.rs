@@ -83,6 +83,8 @@ impl Binder<'_> {
             let existed = is_upsert.then_some(existed);
             target.system = self.written_system_columns(scan, command, existed)?;
         }
+        // A default may have taken a number, which the list must see before the next row takes one.
+        let has_sequences = self.statement.calls.sequences;
         self.levels.scopes.push(scope);
         let written = self.declared_list(items);
         self.levels.scopes.pop();
@@ -101,7 +103,11 @@ impl Binder<'_> {
         let read = self.returned_columns(&list, scan, &joined, command)?;
         // Routines see a row only after its policies, checks and keys have passed. So must all that could quote it.
         let waits = command != Command::Delete && self.context.session.inputs.is_restricted;
-        let is_call = |e: &Expr| e.calls_routine() || waits && !e.is_leakproof();
+        let is_call = |e: &Expr| {
+            e.calls_routine()
+                || has_sequences && e.sequence_calls() > 0
+                || waits && !e.is_leakproof()
+        };
         let has_calls = list.iter().any(|(_, e)| is_call(e));
         self.statement.calls.routines |= has_calls || waits && self.may_add_hidden_values(scan);
         let reads_partition = read.iter().any(|(id, _)| is_partition_oid(*id, scan));

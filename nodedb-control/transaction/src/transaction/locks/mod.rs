@@ -1,6 +1,7 @@
-//! Acquires table locks, range locks and advisory locks for statements. Their state is in [`crate::node::locks`].
+//! Acquires locks for statements. The cores keep row locks, and [`crate::node::locks`] the others.
 
 pub mod advisory;
 pub mod borrowed;
 pub(crate) mod range;
+pub(crate) mod row;
 pub mod table;

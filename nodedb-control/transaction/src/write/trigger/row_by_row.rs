@@ -4,7 +4,8 @@
 //! statement before a row trigger has run. Each row then passes its triggers, and is written with its unique entries before
 //! the next one starts: a trigger sees what the statement has done so far.
 //!
-//! If the input itself calls such a routine, it is *paced* instead: it computes a row only when the one before is written.
+//! If the input itself calls such a routine, or has effects that a trigger can see, it is *paced* instead: it computes a row
+//! only when the one before is written.
 
 use std::collections::HashSet;
 
@@ -31,9 +32,9 @@ use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
 use super::{are_fired, call, invocation};
 use crate::execute::read;
-use crate::transaction::routine_calls::Paced;
+use crate::transaction::locks::row::lock_rows;
+use crate::transaction::routine_calls::{self, Paced};
 use crate::transaction::{Command, StatementContext};
-use crate::write::row_locks::lock_rows;
 use crate::write::tracked::{Queries, decided, lock_read};
 use crate::write::{
     Done, Target, check_queries, check_size, exclusion, foreign_key, staged, sync, unique,
@@ -163,7 +164,10 @@ impl Reader {
             Input::Read(plan) if is_paced => plan,
             input => return Ok(Reader::Whole(Some(input))),
         };
-        let rows = context.require_routines()?.paced(|calls| {
+        // An input that calls only functions such as `nextval` has no channel.
+        let session = context.routines.clone();
+        let session = session.unwrap_or_else(|| routine_calls::channel().0);
+        let rows = session.paced(|calls| {
             let context = StatementContext {
                 routines: Some(calls),
                 ..context.clone()

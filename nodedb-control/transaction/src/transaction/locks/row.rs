@@ -1,0 +1,48 @@
+//! Asks the cores for row locks.
+
+use nodedb_bridge::plan::{LockRows, LockWaiting, Locked};
+use nodedb_bridge::request::Op;
+use nodedb_dispatch::route::Pace;
+use nodedb_types::Result;
+
+use crate::transaction::deadlock::unless_deadlocked;
+use crate::transaction::{Command, StatementContext};
+
+/// Rows that a query locks at a time where all are wanted.
+pub(crate) const ROWS_PER_REQUEST: usize = 1024;
+
+/// Asks the cores to lock rows. Returns the outcome for each row, in the order of the rows.
+pub(crate) async fn lock_rows(
+    context: &StatementContext,
+    command: &Command,
+    all: LockRows,
+) -> Result<Vec<Locked>> {
+    let LockRows {
+        collection,
+        rows,
+        lock,
+        waiting,
+    } = all;
+    let dispatcher = &context.worker.dispatcher;
+    let statement = context.within_statement();
+    rows.iter()
+        .for_each(|row| command.transaction.enter(row.shard));
+    let pace = if waiting == LockWaiting::Wait {
+        Pace::for_locking(rows.len())
+    } else {
+        Pace::Parallel
+    };
+    let (parts, positions) = dispatcher.scatter_with_positions(rows);
+    let statement = &statement;
+    let all = parts.run(pace, async |core, rows| {
+        let op = Op::Lock(LockRows {
+            collection,
+            rows,
+            lock,
+            waiting,
+        });
+        let reader = dispatcher.send(core, statement, op).await;
+        dispatcher.locked(reader).await
+    });
+    Ok(positions.gather(unless_deadlocked(context, command, all).await?))
+}

@@ -1,0 +1,168 @@
+//! Locks that are taken on demand, and other effects whose order needs two sessions or the protocol to be seen.
+
+use bytes::Bytes;
+use futures::SinkExt;
+use tokio_postgres::{Client, SimpleQueryMessage};
+
+use crate::node::{Folder, block_on, code, connect, open};
+
+/// Runs a test with two sessions and the table `job`, which has the ids 1 to 400.
+fn with_jobs(test: impl AsyncFnOnce(Client, Client)) {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (first, second) = (connect(&node).await, connect(&node).await);
+        let jobs = "CREATE TABLE job (id INT PRIMARY KEY, n INT DEFAULT 0);
+            INSERT INTO job SELECT generate_series(1, 400)";
+        run(&first, jobs).await;
+        test(first, second).await;
+    });
+    node.stop().expect("stops");
+}
+
+/// Returns the first column of all rows that the statements return.
+async fn run(client: &Client, sql: &str) -> Vec<String> {
+    let messages = client.simple_query(sql).await.expect(sql);
+    let first = |message| match message {
+        SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+        _ => None,
+    };
+    messages.into_iter().filter_map(first).collect()
+}
+
+async fn locked(client: &Client) -> Vec<String> {
+    let sql = "SELECT id FROM job WHERE id NOT IN (SELECT id FROM job FOR UPDATE SKIP LOCKED) ORDER BY id";
+    run(client, sql).await
+}
+
+const NEXT: &str = "SELECT id FROM job ORDER BY id FOR UPDATE SKIP LOCKED";
+
+#[test]
+fn only_demanded_rows_are_locked() {
+    with_jobs(async |mut worker, other| {
+        for (sql, expected) in [
+            ("WITH c AS (NEXT) SELECT * FROM c LIMIT 1", "1"),
+            ("SELECT * FROM (NEXT) s WHERE id > 7 LIMIT 1", "8"),
+            (
+                "WITH c AS (NEXT) SELECT * FROM c WHERE id > 2 LIMIT 1",
+                "1 2 3",
+            ),
+            (
+                "SELECT * FROM (NEXT) s JOIN (VALUES (2)) w (id) USING (id) LIMIT 1",
+                "1 2",
+            ),
+            ("SELECT EXISTS (NEXT)", "1"),
+            (
+                "SELECT FROM (VALUES (3), (8)) v (n), LATERAL (SELECT FROM (NEXT) s WHERE id > n LIMIT 1) t",
+                "4 9",
+            ),
+            (
+                "DELETE FROM job USING (SELECT * FROM (NEXT) s WHERE id < 0 LIMIT 1) s WHERE job.id = s.id",
+                "",
+            ),
+            ("SELECT 0 UNION ALL SELECT * FROM (NEXT) s LIMIT 1", ""),
+            (
+                "DELETE FROM job WHERE id IN (SELECT * FROM (NEXT) s OFFSET 1 LIMIT 1)",
+                "1 2",
+            ),
+            ("DECLARE c CURSOR FOR NEXT", ""),
+            (
+                "DECLARE c CURSOR FOR NEXT; SAVEPOINT s; FETCH c; ROLLBACK TO s; FETCH c",
+                "2",
+            ),
+        ] {
+            run(&worker, &format!("BEGIN; {}", sql.replace("NEXT", NEXT))).await;
+            assert_eq!(locked(&other).await.join(" "), expected, "{sql}");
+            run(&worker, "ROLLBACK").await;
+        }
+        let transaction = worker.transaction().await.expect("begins");
+        let portal = transaction.bind(NEXT, &[]).await.expect("binds");
+        for expected in ["1 2", "1 2 3 4"] {
+            transaction.query_portal(&portal, 2).await.expect("fetches");
+            assert_eq!(locked(&other).await.join(" "), expected);
+        }
+    });
+}
+
+#[test]
+fn a_cursor_returns_the_newest_version_of_a_row_that_still_qualifies() {
+    with_jobs(async |worker, other| {
+        for waiting in ["", "SKIP LOCKED"] {
+            let query = "SELECT id + n FROM job WHERE n < 1000 ORDER BY id FOR UPDATE";
+            run(&other, "UPDATE job SET n = 0 WHERE id < 3").await;
+            run(
+                &worker,
+                &format!("BEGIN; DECLARE c CURSOR FOR {query} {waiting}"),
+            )
+            .await;
+            run(&other, "UPDATE job SET n = 1100 - 100 * id WHERE id < 3").await;
+            assert_eq!(run(&worker, "FETCH 2 c; ROLLBACK").await, ["902", "3"]);
+        }
+    });
+}
+
+#[test]
+fn a_statement_keeps_its_snapshot_while_its_upsert_waits() {
+    with_jobs(async |worker, other| {
+        run(&other, "CREATE UNIQUE INDEX ON job (id, n)").await;
+        run(&other, "BEGIN; UPDATE job SET n = 5 WHERE id = 1").await;
+        let upsert = "WITH u AS (INSERT INTO job VALUES (1) ON CONFLICT (id) DO UPDATE SET n = job.n + 1 RETURNING n)
+            SELECT u.n || ' ' || job.n FROM u, job WHERE id = 1";
+        let commit = async {
+            while run(&other, "SELECT 1 FROM pg_locks WHERE NOT granted")
+                .await
+                .is_empty()
+            {}
+            run(&other, "COMMIT").await;
+        };
+        assert_eq!(futures::join!(run(&worker, upsert), commit).0, ["6 0"]);
+    });
+}
+
+#[test]
+fn an_older_snapshot_reads_a_refreshed_view_unless_it_has_read_the_old_rows() {
+    with_jobs(async |reader, other| {
+        let refresh = "UPDATE job SET n = n + 1 WHERE id = 1; REFRESH MATERIALIZED VIEW total";
+        run(
+            &other,
+            "CREATE MATERIALIZED VIEW total AS SELECT sum(n) FROM job",
+        )
+        .await;
+        run(&reader, "BEGIN ISOLATION LEVEL REPEATABLE READ; TABLE job").await;
+        run(&other, refresh).await;
+        let both = "SELECT total.sum || ' ' || n FROM total, job WHERE id = 1; TABLE total";
+        assert_eq!(run(&reader, both).await, ["1 0", "1"]);
+        run(&other, refresh).await;
+        assert_eq!(code(reader.simple_query("TABLE total").await), "40001");
+    });
+}
+
+#[test]
+fn copy_computes_defaults_between_the_triggers_of_a_view() {
+    with_jobs(async |client, _| {
+        let view = "CREATE SEQUENCE s START 1000; CREATE VIEW v AS TABLE job;
+            ALTER VIEW v ALTER id SET DEFAULT nextval('s')";
+        run(&client, view).await;
+        let refused = client.copy_in::<_, Bytes>("COPY v (n) FROM STDIN").await;
+        assert_eq!(code(refused.map(drop)), "42809");
+        let trigger = "CREATE FUNCTION put() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
+              IF NEW.n = 0 THEN RETURN NULL; END IF;
+              INSERT INTO job VALUES (NEW.id, currval('s') * NEW.n); RETURN NEW; END $$;
+            CREATE TRIGGER put INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION put()";
+        run(&client, trigger).await;
+        let sink = client.copy_in("COPY v (n) FROM STDIN").await;
+        let mut sink = std::pin::pin!(sink.expect("begins"));
+        sink.send(Bytes::from("1\n0\n2\n")).await.expect("sends");
+        assert_eq!(sink.finish().await.expect("ends"), 2);
+        let added = run(&client, "SELECT n FROM job WHERE id > 400 ORDER BY id").await;
+        assert_eq!(added, ["1000", "2004"]);
+    });
+}
+
+#[test]
+fn a_binary_cursor_sends_binary_rows_over_the_simple_protocol() {
+    with_jobs(async |client, _| {
+        let sql = "BEGIN; DECLARE c BINARY CURSOR FOR SELECT 1094861636; FETCH c";
+        assert_eq!(run(&client, sql).await, ["ABCD"]);
+    });
+}
