@@ -4,15 +4,25 @@
 //! reads at the value that the clock had when it began. A core must not free a version that a
 //! snapshot still reads, so each worker publishes its oldest snapshot in a slot. It stores a lower
 //! bound first, then loads the clock, and keeps that value until the statement ends.
+//!
+//! From [`Clock::begin`] on, the clock also records how its timestamps relate to the wall time (T1). It notices a step
+//! back when it takes a timestamp, and other steps by a comparison with the monotonic clock.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_types::CommitTs;
+use nodedb_types::limits::CLOCK_PERIODS_MAX;
+use nodedb_types::wall_time::{Beginning, Pace, Period, WallTimes};
+
+/// If the commit clock is so many timestamps (5 ms) ahead of its pace, the wall clock has stepped back.
+const STEP_BACK_MIN: u64 = 5 << 16;
+/// If the wall clock gains or loses so many microseconds on the monotonic clock between two looks, it has made a step.
+const STEP_US_MIN: i64 = 1_000_000;
 
 /// A source of time. The server passes in the machine's clock, and the simulation a simulated one.
 pub trait TimeSource: Send + Sync {
@@ -35,7 +45,27 @@ pub struct Clock {
     /// On a follower `last` moves only by [`Clock::observe`], and new numbers come from `local`.
     is_following: AtomicBool,
     local: AtomicU64,
+    /// The [`Pace`] of the present period.
+    pace: AtomicU64,
+    periods: Mutex<Periods>,
     time: Arc<dyn TimeSource>,
+}
+
+#[derive(Default)]
+struct Periods {
+    /// The periods of earlier starts and tenures.
+    inherited: WallTimes,
+    /// The periods since [`Clock::begin`].
+    own: WallTimes,
+    all: Arc<WallTimes>,
+    /// The wall clock in microseconds and the monotonic clock in nanoseconds, at the last look.
+    seen: (i64, u64),
+}
+
+impl Periods {
+    fn join(&mut self) {
+        self.all = Arc::new(WallTimes([&self.inherited.0[..], &self.own.0].concat()));
+    }
 }
 
 impl Clock {
@@ -45,6 +75,8 @@ impl Clock {
             ceiling: AtomicU64::new(u64::MAX),
             is_following: AtomicBool::new(false),
             local: AtomicU64::new(0),
+            pace: AtomicU64::new(0),
+            periods: Mutex::default(),
             time,
         }
     }
@@ -72,9 +104,8 @@ impl Clock {
     /// clock runs ahead of the wall time while more than 65,536 are taken per millisecond.
     pub fn reserve(&self, count: u64) -> Range<u64> {
         debug_assert!(count > 0);
-        let wall = CommitTs::at_unix_us(self.time.unix_us())
-            .0
-            .min(self.ceiling.load(Ordering::Relaxed));
+        let due = self.due_at(self.time.unix_us()).0;
+        let wall = due.min(self.ceiling.load(Ordering::Relaxed));
         let counter = if self.is_following.load(Ordering::Acquire) {
             &self.local
         } else {
@@ -85,8 +116,119 @@ impl Clock {
                 Some(wall.max(last + 1) + count - 1)
             })
             .unwrap_or_else(|unchanged| unchanged);
+        if previous > due + STEP_BACK_MIN {
+            self.notice_step();
+        }
         let first = wall.max(previous + 1);
         first..first + count
+    }
+
+    /// The timestamp that is due at a wall time, in microseconds since 1970.
+    #[inline]
+    pub fn due_at(&self, unix_us: i64) -> CommitTs {
+        Pace(self.pace.load(Ordering::Relaxed)).timestamp(unix_us)
+    }
+
+    /// A core may call this, so it does not wait (P2). If another thread has the lock, the next timestamp tries again.
+    #[cold]
+    fn notice_step(&self) {
+        if let Ok(mut periods) = self.periods.try_lock() {
+            self.look(&mut periods);
+        }
+    }
+
+    /// Begins a period if the wall clock has made a step since the last look.
+    fn look(&self, periods: &mut Periods) {
+        let Some(pace) = periods.own.0.last().map(Period::pace) else {
+            return;
+        };
+        // In this order, a thread that is interrupted in between sees no step back.
+        let last = self.now();
+        let (now_us, now_ns) = (self.time.unix_us(), self.time.monotonic_ns());
+        let (seen_us, seen_ns) = std::mem::replace(&mut periods.seen, (now_us, now_ns));
+        let elapsed_us = (now_ns.saturating_sub(seen_ns) / 1000) as i64;
+        let is_back = last.0 > pace.timestamp(now_us).0 + STEP_BACK_MIN;
+        // The clock may have stepped forward and back again.
+        let peak_us = if is_back { pace.unix_us(last) } else { now_us };
+        let expected_us = seen_us + elapsed_us;
+        if peak_us > expected_us + STEP_US_MIN {
+            let previous = pace.timestamp(expected_us);
+            let start_us = (peak_us - elapsed_us).max(expected_us + 1);
+            self.begin_period(periods, previous, previous, start_us);
+        }
+        // On an idle node, a step back need not pass the last timestamp.
+        if is_back || now_us + STEP_US_MIN < expected_us {
+            let previous = last.max(pace.timestamp(seen_us));
+            self.begin_period(periods, previous, previous, now_us);
+        }
+    }
+
+    /// Begins a period at the wall time `start_us`, with timestamps above `passed`. The one before has ended at `previous`.
+    fn begin_period(
+        &self,
+        periods: &mut Periods,
+        previous: CommitTs,
+        passed: CommitTs,
+        start_us: i64,
+    ) {
+        let period = Period {
+            first: self.due_at(start_us).max(CommitTs(passed.0 + 1)),
+            start_us,
+            previous,
+            beginning: if periods.own.0.is_empty() {
+                Beginning::Start
+            } else {
+                Beginning::Step
+            },
+        };
+        self.pace.store(period.pace().0, Ordering::Relaxed);
+        periods.own.0.push(period);
+        periods.own.limit(CLOCK_PERIODS_MAX);
+        periods.join();
+    }
+
+    /// Locks the periods, and adds those that have begun since the last look.
+    fn periods(&self) -> MutexGuard<'_, Periods> {
+        let mut periods = self.periods.lock().unwrap_or_else(PoisonError::into_inner);
+        self.look(&mut periods);
+        periods
+    }
+
+    /// Begins the first period of this start or tenure. `previous` is the newest timestamp of the earlier ones.
+    pub fn begin(&self, previous: CommitTs) {
+        let mut periods = self.periods();
+        assert!(periods.own.0.is_empty(), "a clock begins once");
+        self.observe(previous);
+        let now_us = self.time.unix_us();
+        periods.seen = (now_us, self.time.monotonic_ns());
+        self.begin_period(&mut periods, previous, self.now(), now_us);
+    }
+
+    /// Sets the periods of the earlier starts and tenures.
+    pub fn inherit(&self, earlier: WallTimes) {
+        let mut periods = self.periods();
+        periods.inherited = earlier;
+        periods.join();
+    }
+
+    /// Advances a clock that has begun to at least `passed`. Unlike [`Clock::observe`], it keeps the wall times right.
+    pub fn skip_to(&self, passed: CommitTs) {
+        let mut periods = self.periods();
+        let last = self.next();
+        if passed > last {
+            self.begin_period(&mut periods, last, passed, self.time.unix_us());
+            self.observe(passed);
+        }
+    }
+
+    /// Returns what converts between timestamps and wall times, up to now. Cores must not call it.
+    pub fn wall_times(&self) -> Arc<WallTimes> {
+        self.periods().all.clone()
+    }
+
+    /// Returns the periods since [`Clock::begin`].
+    pub fn own_times(&self) -> WallTimes {
+        self.periods().own.clone()
     }
 
     /// Returns the most recently issued timestamp. All commits so far are at or below it.
@@ -255,6 +397,45 @@ mod tests {
         assert_eq!(clock.next(), CommitTs(a.0 + 1));
         clock.observe(CommitTs(1 << 40));
         assert_eq!(clock.next(), CommitTs((1 << 40) + 1));
+    }
+
+    /// The wall clock and the monotonic clock, in milliseconds.
+    struct Stepping(AtomicU64, AtomicU64);
+    impl TimeSource for Stepping {
+        fn unix_ms(&self) -> u64 {
+            self.0.load(Ordering::Relaxed)
+        }
+        fn monotonic_ns(&self) -> u64 {
+            self.1.load(Ordering::Relaxed) * 1_000_000
+        }
+    }
+
+    #[test]
+    fn timestamps_keep_their_wall_times_across_steps() {
+        for is_watched in [false, true] {
+            let time = Arc::new(Stepping(AtomicU64::new(100_000), AtomicU64::new(0)));
+            let clock = Clock::new(time.clone());
+            clock.begin(CommitTs(0));
+            // Two hours ahead for one commit, and then long enough for the wall clock to catch up.
+            let walls = [100_010, 7_300_020, 100_030, 100_040, 100_050];
+            let mut taken = Vec::new();
+            for wall_ms in walls {
+                time.0.store(wall_ms, Ordering::Relaxed);
+                time.1.fetch_add(10, Ordering::Relaxed);
+                taken.push(clock.next());
+                if is_watched {
+                    clock.wall_times();
+                }
+            }
+            let times = clock.wall_times();
+            for at in [0, 1, 3, 4] {
+                assert_eq!(times.unix_ms(taken[at]), walls[at]);
+            }
+            let between = times.commit_at(100_045_000, 100_050_000).unwrap();
+            assert!(taken[3] < between && between < taken[4]);
+            time.0.store(20_000_000, Ordering::Relaxed);
+            assert_eq!(clock.next().unix_ms(), 20_000_000);
+        }
     }
 
     #[test]

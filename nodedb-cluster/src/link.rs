@@ -220,6 +220,7 @@ impl Link {
             ends.replica.cores.len(),
             "each core has a ring"
         );
+        ends.replica.note_tenure(sequence.tenure);
         Link {
             delivered: vec![0; ends.deliveries.len()],
             ends,
@@ -331,6 +332,7 @@ impl Link {
 
     fn feed_begin(&mut self, id: u64, ceiling: u64) {
         let passed = self.sequence.ceiling;
+        self.ends.replica.note_tenure(id);
         self.sequence = Sequence {
             tenure: id,
             number: 0,
@@ -472,7 +474,11 @@ impl Link {
     }
 
     fn ceiling(&self, wall_ms: u64) -> u64 {
-        ((wall_ms + CEILING_LEAD_MS) << 16).max(self.clock.now().0 + CEILING_MARGIN)
+        (self.due_at(wall_ms + CEILING_LEAD_MS)).max(self.clock.now().0 + CEILING_MARGIN)
+    }
+
+    fn due_at(&self, wall_ms: u64) -> u64 {
+        self.clock.due_at(wall_ms as i64 * 1000).0
     }
 
     /// Requests that the next Raft entry be a `CHECK CLUSTER` entry. Does nothing if this node has not started a tenure as
@@ -524,11 +530,11 @@ impl Link {
     /// tenure as leader.
     pub fn next_step(&mut self, wall_ms: u64) -> Option<Command> {
         let ceiling = self.ceiling(wall_ms);
+        let soon = self.due_at(wall_ms + CEILING_RENEWAL_MS);
         let tenure = self.tenure.as_mut().filter(|own| own.has_begun)?;
         let is_due = match tenure.in_flight.len() {
             0 => {
-                let is_low = (wall_ms + CEILING_RENEWAL_MS) << 16 >= tenure.ceiling
-                    || self.clock.now().0 >= tenure.ceiling;
+                let is_low = soon >= tenure.ceiling || self.clock.now().0 >= tenure.ceiling;
                 is_low || tenure.wants_check || tenure.gathered_counts.iter().any(|n| *n > 0)
             }
             IN_FLIGHT_MAX.. => false,

@@ -35,7 +35,7 @@ id!(/// A shard: the unit of everything durable. Fixed in number for the life of
     ShardId(u16));
 id!(/// A data plane thread of this run. `core = shard mod cores`.
     CoreId(u16));
-id!(/// A commit timestamp: `max(previous + 1, unix_ms << 16)`. Zero is before everything.
+id!(/// A commit timestamp: above the previous one, and at least `unix_ms << 16`. Zero is before everything.
     CommitTs(u64));
 id!(/// A position in one shard's log. Internal; users see [`CommitTs`].
     Lsn(u64));
@@ -130,7 +130,8 @@ impl ActorId {
 }
 
 impl CommitTs {
-    /// Returns the wall-clock part of the commit timestamp, in milliseconds since the Unix epoch.
+    /// Returns the reading of the commit clock in milliseconds. That clock may be ahead of the wall clock, so use
+    /// [`crate::wall_time::WallTimes`] for the time of a commit.
     pub fn unix_ms(self) -> u64 {
         self.0 >> 16
     }

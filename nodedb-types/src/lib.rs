@@ -20,6 +20,7 @@ pub mod heap;
 pub mod id;
 pub mod index_limit;
 pub mod limits;
+pub mod lineage;
 pub mod name;
 pub mod notice;
 pub mod numeric;
@@ -34,6 +35,7 @@ pub mod sqlstate;
 mod threshold;
 pub mod untrusted_json;
 pub mod value;
+pub mod wall_time;
 pub mod wire;
 pub mod yield_point;
 

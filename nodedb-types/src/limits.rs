@@ -604,6 +604,14 @@ pub const LIVE_TERMS_MAX: usize = 1024;
 /// The default limit on the WAL that is retained for the next backup, in bytes. Beyond it, the next backup is a full
 /// backup.
 pub const BACKUP_LOG_BYTES: u64 = 4 << 30;
+/// The number of starts and tenures that a database remembers, in its catalog and in the list of each backup. A backup that
+/// is older than all of them is continued only by the data directory that has written it.
+pub const HISTORIES_MAX: u64 = 512;
+/// The periods of the commit clock that are remembered for one start or tenure, and for all forgotten ones together. Beyond
+/// it, the shortest period is forgotten.
+pub const CLOCK_PERIODS_MAX: usize = 256;
+/// The most WAL chains of earlier starts that are retained for streams and backups. Each start must log all their ends.
+pub const RETAINED_CHAINS_MAX: usize = 4096;
 /// The minimum number of values that a sequence reserves with one disk write, so that `nextval` need not write each
 /// time. After a crash, reserved values that were not used may be skipped.
 pub const SEQUENCE_RESERVED_MIN: u64 = 32;

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use nodedb_types::limits::{REPLICA_RING, SHARDS_MAX};
+use nodedb_types::lineage::HistoryId;
 use nodedb_types::{CollectionId, CommitTs, Lsn, ShardId};
 
 use crate::clock::TimeSource;
@@ -101,6 +102,8 @@ pub struct Replica {
     lease_until_ns: AtomicU64,
     is_over: AtomicBool,
     active_version: AtomicU16,
+    /// The id of the newest tenure whose entries were delivered to the cores.
+    history: AtomicU64,
     /// By system collection: the newest commit that a follower has applied to it.
     changed: [AtomicU64; NOTED_COLLECTIONS],
     /// By shard: the LSN of the last record that is durable on this node.
@@ -139,6 +142,16 @@ impl Replica {
     /// Raises the active version. The Raft entry that activates `version` must be committed.
     pub fn activate_version(&self, version: u16) {
         self.active_version.fetch_max(version, Ordering::SeqCst);
+    }
+
+    /// The history of the newest records that the cores may have logged (H1). It is the id of their tenure.
+    pub fn history(&self) -> HistoryId {
+        HistoryId(self.history.load(Ordering::SeqCst))
+    }
+
+    /// Records the id of a tenure, before any of its entries is delivered.
+    pub fn note_tenure(&self, id: u64) {
+        self.history.store(id, Ordering::SeqCst);
     }
 
     /// Whether all cores of this node have switched from follower to leader, and so accept writes.
@@ -260,6 +273,7 @@ pub fn wire(
             lease_until_ns: AtomicU64::new(0),
             is_over: AtomicBool::new(false),
             active_version: AtomicU16::new(0),
+            history: AtomicU64::new(0),
             changed: std::array::from_fn(|_| AtomicU64::new(0)),
             durable_lsns: std::array::from_fn(|_| AtomicU64::new(0)),
         }),

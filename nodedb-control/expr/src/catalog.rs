@@ -317,6 +317,11 @@ pub trait Sessions: Send + Sync {
         None
     }
 
+    /// What converts between commit timestamps and wall times.
+    fn wall_times(&self) -> Arc<nodedb_types::wall_time::WallTimes> {
+        Arc::default()
+    }
+
     /// When the node began to serve, in microseconds since 1970.
     fn started_us(&self) -> i64 {
         0

@@ -92,6 +92,10 @@ impl Sessions for Watched {
         self.0.connection(process_id)
     }
 
+    fn wall_times(&self) -> Arc<nodedb_types::wall_time::WallTimes> {
+        self.0.wall_times()
+    }
+
     fn started_us(&self) -> i64 {
         Sessions::started_us(&*self.0)
     }

@@ -17,6 +17,7 @@ use crate::properties::TableProperties;
 use crate::row::RowView;
 use crate::schema::{Collection, Column, Index};
 use crate::value::DataType;
+use crate::wall_time::{Downtime, WallTimes};
 
 /// The names and types of the columns that `WITH SYSTEM VERSIONING` adds to a table. The last column tells the
 /// versions of one row apart in the history's key. Its name is empty, so users cannot refer to it.
@@ -64,15 +65,20 @@ pub struct Versioning {
 }
 
 impl Versioning {
-    /// Returns the time from which a system-versioned table's history is complete, in microseconds since 1970. This is
-    /// `since_us`, or `now_us` minus the retention period if that is later.
-    pub fn horizon_us(&self, now_us: i64) -> i64 {
-        let kept = self
-            .retention
-            .as_ref()
-            .map(|(_, span)| now_us.saturating_sub(*span));
+    /// Returns the time of the commit clock from which a system-versioned table's history is complete, in microseconds
+    /// since 1970. This is `since_us`, or the end of what retention may have erased until the wall time `now_us`.
+    pub fn horizon_us(&self, times: &WallTimes, now_us: i64) -> i64 {
+        let kept = self.retention.as_ref();
+        let kept = kept.map(|(_, span)| kept_since_us(times, *span, now_us));
         self.since_us.max(kept.unwrap_or(i64::MIN))
     }
+}
+
+/// Returns the time of the commit clock before which a retention of `span_us` may have erased versions until the wall time
+/// `now_us`. That includes what it has erased while the wall clock was ahead.
+pub fn kept_since_us(times: &WallTimes, span_us: i64, now_us: i64) -> i64 {
+    let aged = times.aged(span_us, now_us, Downtime::EverConfirmed);
+    aged.unix_us()
 }
 
 /// Looks up a column that system versioning adds, such as `row_start`, and returns its position in [`COLUMNS`].

@@ -101,8 +101,8 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-types",
         "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \
-         budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
-         arrow_map audit schema index_limit sequence wire",
+         budget heap database datetime wall_time lineage delimited notice scram access_token geo numeric \
+         role_budget role value arrow_map audit schema index_limit sequence wire",
     ),
     ("xtask", "child copies dist header soak speed tidy"),
 ];

@@ -505,7 +505,7 @@ pub(super) fn set_retention(
             Err(Failure::new(SqlState::InvalidParameterValue, message))
         }
     };
-    versioning.since_us = versioning.horizon_us(now_us);
+    versioning.since_us = versioning.horizon_us(&ddl.worker().node.clock.wall_times(), now_us);
     versioning.retention = written.map(parsed).transpose()?;
     Ok(())
 }

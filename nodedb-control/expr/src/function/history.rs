@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use nodedb_types::history::{PENDING_COMMIT, PENDING_US};
+use nodedb_types::history::{PENDING_COMMIT, PENDING_US, kept_since_us};
 use nodedb_types::json::Json;
 use nodedb_types::value::{Array, Element};
+use nodedb_types::wall_time::WallTimes;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value, text};
 
 use super::{Argument, Function, INT8, Kernel, Returns, row, wrong_arguments};
@@ -38,6 +39,70 @@ fn kept(values: &[Value]) -> Result<Value> {
     )
     .with_detail(detail + "."))
 }
+
+/// Converts a wall time to the time of the commit clock, which versions have (T1). The other values are `now()` and the
+/// result of [`CLOCK_PERIODS`].
+fn commit_time(values: &[Value]) -> Result<Value> {
+    let [
+        Value::TimestampTz(at_us),
+        Value::TimestampTz(now_us),
+        Value::Text(periods),
+    ] = values
+    else {
+        return Err(wrong_arguments(values));
+    };
+    if periods.is_empty() || !(0..PENDING_US).contains(at_us) {
+        return Ok(Value::TimestampTz(*at_us));
+    }
+    let times = WallTimes::parse(periods).ok_or_else(|| wrong_arguments(values))?;
+    // The present is not ambiguous, even if the clock has shown this time before.
+    let commit = if at_us >= now_us {
+        times.in_last_period(*at_us)
+    } else {
+        times.commit_at(*at_us, *now_us)?
+    };
+    Ok(Value::TimestampTz(commit.unix_us()))
+}
+
+/// See [`commit_time`]. SQL cannot call it: it is in no table.
+pub static COMMIT_TIME: Function = row(
+    "commit_time",
+    &[TIME, TIME, Argument::Is(DataType::Text(None))],
+    DataType::TimestampTz,
+    commit_time,
+    "the time of the commit clock at a wall time",
+);
+
+/// The periods of the commit clock as text, or an empty text if it was never ahead. SQL cannot call it: it is in no table.
+pub static CLOCK_PERIODS: Function = Function::new(
+    "clock_periods",
+    &[],
+    Returns::Is(DataType::Text(None)),
+    Kernel::Stable(|_, environment| {
+        let times = Some(environment.sessions.wall_times()).filter(|times| !times.is_plain());
+        Ok(Value::Text(
+            times.map(|times| times.to_string()).unwrap_or_default(),
+        ))
+    }),
+    "the periods of the commit clock",
+);
+
+/// The time of the commit clock from which a history with a retention of so many microseconds is complete. SQL cannot call
+/// it: it is in no table.
+pub static KEPT_SINCE: Function = Function::new(
+    "kept_since",
+    &[INT8],
+    Returns::Is(DataType::TimestampTz),
+    Kernel::Stable(|values, environment| {
+        let [Value::Int8(span_us)] = values else {
+            return Err(wrong_arguments(values));
+        };
+        // Not now(): the start of a long transaction is too early.
+        let (times, now_us) = (environment.sessions.wall_times(), environment.statement_us);
+        Ok(Value::TimestampTz(kept_since_us(&times, *span_us, now_us)))
+    }),
+    "the beginning of the versions that a retention keeps",
+);
 
 fn changed_fields(values: &[Value]) -> Result<Value> {
     let [Value::Jsonb(old), Value::Jsonb(new)] = values else {

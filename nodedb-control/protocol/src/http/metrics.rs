@@ -12,6 +12,7 @@ use nodedb_transaction::node::consumers::Progress;
 use nodedb_transaction::node::live::Live;
 use nodedb_transaction::node::{Worker, monitor};
 use nodedb_types::Result;
+use nodedb_types::wall_time::WallTimes;
 
 /// Upper bounds of the classes of `CoreReport::turns_cpu` and of `Polls`, in seconds.
 const TURN_BOUNDS: [&str; 5] = ["0.0001", "0.00025", "0.0005", "0.001", "0.002"];
@@ -177,12 +178,12 @@ fn consumers(out: &mut String, worker: &Worker) {
         &'static str,
         &'static str,
         &'static str,
-        fn(&Progress, u64) -> f64,
+        fn(&Progress, (&WallTimes, u64)) -> f64,
     );
     #[rustfmt::skip]
     const METRICS: [Metric; 7] = [
-        ("ndb_consumer_position_seconds", "gauge", "Commit time up to which a consumer has applied its events.", |p, _| p.position.commit_ts.unix_ms() as f64 / 1000.0),
-        ("ndb_consumer_lag_seconds", "gauge", "Age of a consumer's position; 0 when it has no pending events.", |p, now_ms| p.lag_seconds(now_ms).unwrap_or_default()),
+        ("ndb_consumer_position_seconds", "gauge", "Commit time up to which a consumer has applied its events.", |p, (times, _)| times.unix_ms(p.position.commit_ts) as f64 / 1000.0),
+        ("ndb_consumer_lag_seconds", "gauge", "Age of a consumer's position; 0 when it has no pending events.", |p, (times, now_ms)| p.lag_seconds(times, now_ms).unwrap_or_default()),
         ("ndb_consumer_state", "gauge", "0 waiting, 1 running, 2 retrying, 3 stopped, 4 paused.", |p, _| if p.is_paused || p.is_held { 4.0 } else { f64::from(p.state as u8) }),
         ("ndb_consumer_events_total", "counter", "Events that a consumer has handled.", |p, _| p.events as f64),
         ("ndb_consumer_failures_total", "counter", "Failed attempts of a consumer.", |p, _| p.failures as f64),
@@ -206,13 +207,13 @@ fn consumers(out: &mut String, worker: &Worker) {
             })
         })
         .collect();
-    let now_ms = node.clock.time().unix_ms();
+    let (times, now_ms) = (node.clock.wall_times(), node.clock.time().unix_ms());
     for (name, kind, help, value) in METRICS {
         head(out, name, kind, help);
         for (labels, progress) in &all {
             line(
                 out,
-                &format!("{name}{{{labels}}} {}", value(progress, now_ms)),
+                &format!("{name}{{{labels}}} {}", value(progress, (&*times, now_ms))),
             );
         }
     }

@@ -8,7 +8,9 @@ use std::sync::Arc;
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::history::{BEFORE_ROWS, KEPT_MOMENT, SUBQUERY_BEFORE_ROWS};
+use nodedb_expr::function::history::{
+    BEFORE_ROWS, CLOCK_PERIODS, COMMIT_TIME, KEPT_MOMENT, KEPT_SINCE, SUBQUERY_BEFORE_ROWS,
+};
 use nodedb_expr::name::{denied, schema_and_name};
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Rel, Scan, Subquery, SubqueryKind};
@@ -16,7 +18,6 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::temporal::Temporal;
 use nodedb_types::access::PolicyCommand;
-use nodedb_types::datetime::Interval;
 use nodedb_types::history::{
     COLUMNS, END, OPEN, START, START_COMMIT, VERSION, Versioning, column_named,
 };
@@ -336,6 +337,7 @@ fn time_conditions(
 ) -> Result<Vec<Expr>> {
     let mut all = Vec::from_iter(versions.order);
     let mut compare = |at, op, moment| {
+        let moment = on_commit_clock(binder, moment)?;
         let moment = if versions.is_moment {
             kept(binder, moment, versioning)?
         } else {
@@ -374,21 +376,33 @@ fn compare_version(
     binder.compare(op, version_column(scan, at, false)?, moment)
 }
 
+/// Converts a moment that is a wall time to the time of the commit clock, which versions have (T1).
+fn on_commit_clock(binder: &mut Binder<'_>, moment: Expr) -> Result<Expr> {
+    if moment.data_type() == DataType::Int8 {
+        return Ok(moment);
+    }
+    let periods = Expr::Call {
+        function: &CLOCK_PERIODS,
+        arguments: Vec::new(),
+        returns: DataType::Text(None),
+    };
+    let now = binder.call("transaction_timestamp", Vec::new(), Span::empty())?;
+    Ok(Expr::Call {
+        function: &COMMIT_TIME,
+        arguments: vec![moment, now, periods],
+        returns: DataType::TimestampTz,
+    })
+}
+
 /// A moment that fails with 72000 if it is before the history that is kept.
 fn kept(binder: &mut Binder<'_>, mut moment: Expr, versioning: &Versioning) -> Result<Expr> {
     let span = Span::empty();
     if let Some((_, micros)) = versioning.retention {
-        let retention = Expr::Constant(
-            Value::Interval(Interval {
-                months: 0,
-                days: 0,
-                micros,
-            }),
-            DataType::Interval,
-        );
-        // Not now(): the start of a long transaction is too early.
-        let now = binder.call("statement_timestamp", Vec::new(), span)?;
-        let horizon = binder.call("-", vec![now, retention], span)?;
+        let horizon = Expr::Call {
+            function: &KEPT_SINCE,
+            arguments: vec![Expr::Constant(Value::Int8(micros), DataType::Int8)],
+            returns: DataType::TimestampTz,
+        };
         moment = binder.call(KEPT_MOMENT, vec![moment, horizon], span)?;
     }
     let since = Expr::Constant(
@@ -408,6 +422,7 @@ pub(super) fn erasable(
     let mut all = vec![compare_version(binder, scan, END, CompareOp::Lt, open)?];
     if let Some(before) = before {
         let before = binder.seeing(0, |binder| moment(binder, before))?;
+        let before = on_commit_clock(binder, before)?;
         all.push(compare_version(binder, scan, END, CompareOp::Lt, before)?);
     }
     Ok(Expr::all(all))

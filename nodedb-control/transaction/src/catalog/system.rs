@@ -21,6 +21,7 @@
 //! | 18 | sys.group_positions | consumer group and partition | position, and when it moved ([`super::group`]) |
 //! | 19 | sys.schedule_runs | schedule and due time | start, duration, result ([`super::schedule`]) |
 //! | 20 | sys.stream_options | id of a stream | its column list, filter and format ([`super::stream`]) |
+//! | 21 | sys.histories | number | a start or a tenure: its id, branch point and wall times (`persist::lineage`) |
 //! | 24 | sys.sync | kind, object and more | stamps, conflicts and replicas ([`super::sync`]) |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Rows are on shard 0, whatever their keys hash
@@ -67,6 +68,7 @@ pub const PARTITIONS: CollectionId = CollectionId(17);
 pub const GROUP_POSITIONS: CollectionId = CollectionId(18);
 pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
 pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
+pub const HISTORIES: CollectionId = CollectionId(21);
 pub const SYNC: CollectionId = CollectionId(24);
 
 /// Builds the primary key for a system table that has several numbered rows per object: `of * 2^32 + number`. For
@@ -256,6 +258,14 @@ fn of_activity() -> Vec<Arc<Collection>> {
             STREAM_OPTIONS,
             "sys.stream_options",
             &super::stream::OPTION_COLUMNS,
+        ),
+        table(
+            HISTORIES,
+            "sys.histories",
+            &[
+                ("number", DataType::Int8, true),
+                ("history", DataType::Text(None), true),
+            ],
         ),
         table(SYNC, "sys.sync", &super::sync::COLUMNS),
     ]

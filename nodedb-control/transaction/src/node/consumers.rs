@@ -7,12 +7,13 @@ use std::sync::atomic::{AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::clock::TimeSource;
+use nodedb_bridge::clock::Clock;
 use nodedb_bridge::outbound::Outbound;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::access::Authority;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::{CONSUMER_LOG_BYTES_MAX, CONSUMER_SAVE_BYTES};
+use nodedb_types::wall_time::WallTimes;
 use nodedb_types::{CollectionId, CommitTs, DataType, Failure, Result, SqlState, Value};
 use tokio::sync::watch;
 
@@ -78,11 +79,11 @@ impl Progress {
 
     /// Returns how many seconds the consumer is behind: the time from the last commit that it has processed until `now_ms`.
     /// Returns 0 if it is idle and waiting for new events, and `None` if it has no read position yet.
-    pub fn lag_seconds(&self, now_ms: u64) -> Option<f64> {
+    pub fn lag_seconds(&self, times: &WallTimes, now_ms: u64) -> Option<f64> {
         match self.position.commit_ts {
             _ if self.state == State::Waiting && !self.is_paused && !self.is_held => Some(0.0),
             CommitTs(0) => None,
-            position => Some(now_ms.saturating_sub(position.unix_ms()) as f64 / 1000.0),
+            position => Some(now_ms.saturating_sub(times.unix_ms(position)) as f64 / 1000.0),
         }
     }
 }
@@ -240,8 +241,8 @@ pub struct Consumers {
     /// The embedding models that run in this process. The server sets them at startup, if it was built with the local
     /// provider.
     pub local_models: OnceLock<Box<dyn LocalModels>>,
-    /// The time source of the consumers. The node sets it.
-    pub(super) time: OnceLock<Arc<dyn TimeSource>>,
+    /// The clock by which the lag is measured. The node sets it.
+    pub(super) clock: OnceLock<Arc<Clock>>,
 }
 
 impl Consumers {
@@ -341,7 +342,9 @@ impl VirtualTable for ConsumerTable {
 
     fn rows(&self) -> Result<RecordBatch> {
         let consumers = &self.sessions.consumers;
-        let now_ms = consumers.time.get().map_or(0, |time| time.unix_ms());
+        let clock = consumers.clock.get();
+        let now_ms = clock.map_or(0, |clock| clock.time().unix_ms());
+        let times = clock.map(|clock| clock.wall_times()).unwrap_or_default();
         let mut builder = BatchBuilder::new(&COLUMNS.map(|(name, of)| (name.to_owned(), of)));
         for (definition, progress) in consumers.list(&self.catalog) {
             let is_own = self.reader.is_superuser || self.reader.has_role(definition.owner);
@@ -358,7 +361,7 @@ impl VirtualTable for ConsumerTable {
                 progress.state_name().into(),
                 position.into(),
                 progress
-                    .lag_seconds(now_ms)
+                    .lag_seconds(&times, now_ms)
                     .map_or(Value::Null, Value::Float8),
                 Value::Int8(progress.events as i64),
                 Value::Int8(progress.failures as i64),

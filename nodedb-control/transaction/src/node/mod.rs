@@ -11,6 +11,7 @@ pub mod cluster;
 pub mod consumers;
 pub mod ids;
 pub mod job;
+pub mod lineage;
 pub mod listed;
 pub mod live;
 pub mod locks;
@@ -50,6 +51,7 @@ use nodedb_expr::catalog::{Connection, Files, SessionInfo, Sessions, Signal};
 use nodedb_query::plans::PlanCache;
 use nodedb_query::settings::server::ServerSettings;
 use nodedb_types::limits::KEPT_SHARE_OF_NODE;
+use nodedb_types::wall_time::WallTimes;
 use nodedb_types::{
     ActorId, CollectionId, CommitTs, DatabaseId, Failure, Result, RoleId, SchemaVersion, SessionId,
     SqlState,
@@ -99,6 +101,7 @@ pub struct Node {
     /// pool of all statements.
     pub kept: Arc<MemoryPool>,
     pub clock: Arc<Clock>,
+    pub lineage: Arc<lineage::KnownLineage>,
     pub catalogs: Catalogs,
     pub footprints: Footprints,
     pub ids: ids::Ids,
@@ -195,7 +198,7 @@ impl Node {
         let ids = clock.clone();
         let memory = MemoryPool::new(config.statements_memory_max);
         let sessions = Arc::new(Registry::default());
-        let _ = sessions.consumers.time.set(clock.time().clone());
+        let _ = sessions.consumers.clock.set(clock.clone());
         let node = Arc::new(Node {
             kept: memory.part(memory.limit() / KEPT_SHARE_OF_NODE),
             live: live::Live::new(&memory),
@@ -229,6 +232,7 @@ impl Node {
             topics: topics::Wakeups::default(),
             sync: sync::State::default(),
             backups: OnceLock::new(),
+            lineage: Arc::default(),
             files: OnceLock::new(),
             tracer: OnceLock::new(),
             // A row without a key is named by a timestamp, which no other row ever gets.
@@ -249,6 +253,10 @@ impl Sessions for Node {
 
     fn now_us(&self) -> i64 {
         self.clock.time().unix_us()
+    }
+
+    fn wall_times(&self) -> Arc<WallTimes> {
+        self.clock.wall_times()
     }
 
     fn signal(&self, by: RoleId, process_id: i32, signal: Signal) -> Result<bool> {

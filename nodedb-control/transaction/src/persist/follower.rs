@@ -57,6 +57,12 @@ async fn advance(worker: &Worker, cluster: &Cluster, closed: CommitTs) -> Result
     } else {
         node.clock.observe(closed);
     }
+    if since.is_none() || cluster.replica.changed(system::HISTORIES) > before {
+        // If this is dropped or fails, the next call reads all again.
+        let at = read_at.take();
+        super::lineage::load(worker).await?;
+        *read_at = at;
+    }
     if closed > before && cluster.replica.changed(system::SEQUENCE_VALUES) > before {
         // If this is dropped or fails, the next call reads all again.
         let at = read_at.take();

@@ -10,6 +10,7 @@ pub mod consumer;
 pub mod cores;
 pub mod follower;
 pub mod ids;
+pub mod lineage;
 pub mod parts;
 pub mod restored;
 mod scope;

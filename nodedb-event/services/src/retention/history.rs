@@ -10,6 +10,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::node::activity::Origin;
+use nodedb_types::wall_time::Downtime;
 use nodedb_types::{Collection, CollectionId, Result, Value};
 
 use super::{LEAST_US, ROWS_AT_A_TIME, ask, is_of_size, run_deletion};
@@ -34,7 +35,8 @@ impl BackgroundJob for HistoryRetention {
                 Some(table.properties.versioning.as_ref()?.retention.as_ref()?.1)
             };
             self.due.retain(|id, (kept, due)| {
-                now < *due
+                // The wall clock may have been set back.
+                (*due - MOST_US..*due).contains(&now)
                     && catalog
                         .collection_by_id(*id)
                         .and_then(|table| retention(table))
@@ -68,7 +70,7 @@ impl BackgroundJob for HistoryRetention {
     }
 }
 
-/// Erases the versions that have ended before `horizon_us`, a bounded number with each statement.
+/// Erases the versions that have ended before the time `horizon_us` of the commit clock, a bounded number with each statement.
 async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -> Result<()> {
     let mut session = Session::of_owner(&context.worker, Origin::default(), table)?;
     let (name, horizon) = (Sql::relation(&table.name), [Value::TimestampTz(horizon_us)]);
@@ -85,7 +87,7 @@ async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -
             .is_empty()
     {
         let deletion = sql!(
-            "DELETE HISTORY FROM {} BEFORE SYSTEM_TIME $1 WHERE {} IN ({} {})",
+            "DELETE HISTORY FROM {} WHERE row_end < $1 AND {} IN ({} {})",
             name,
             ctid,
             old,

@@ -28,7 +28,8 @@ pub struct Change {
     table_rank: u32,
     /// `None` for the node's own writes, for events of the whole table, and after the role was dropped.
     role: Option<Arc<str>>,
-    is_debezium: bool,
+    /// In the format of Debezium, the wall time of the commit in milliseconds since 1970.
+    debezium_ms: Option<u64>,
 }
 
 impl Deref for Change {
@@ -57,6 +58,7 @@ impl Change {
         let first = of.stream.options.part_of.unwrap_or(of.stream.id);
         let table_rank = of.stream.id.0 - first.0;
         let database = catalog.database().name.clone();
+        let times = is_debezium.then(|| of.clock.wall_times());
         let mut last = (ActorId::SYSTEM, None);
         let change = |event: StreamEvent| {
             if event.actor != last.0 {
@@ -64,12 +66,12 @@ impl Change {
                 last = (event.actor, role.map(|role| role.name.clone()));
             }
             Change {
+                debezium_ms: times.as_ref().map(|times| times.unix_ms(event.commit_ts)),
                 event,
                 database: database.clone(),
                 table: table.clone(),
                 table_rank,
                 role: last.1.clone(),
-                is_debezium,
             }
         };
         events.into_iter().map(change).collect()
@@ -120,13 +122,13 @@ impl Change {
         let [key, before, after] =
             [&self.key, &self.before, &self.after].map(|text| text.as_deref().unwrap_or("null"));
         let (commit_ts, op, role) = (self.commit_ts, self.op, string(self.role.as_deref()));
-        if !self.is_debezium {
+        let Some(ms) = self.debezium_ms else {
             let table = string(Some(&self.table.wanted()));
             return format!(
                 "{{\"commit_ts\":{commit_ts},\"op\":\"{op}\",\"key\":{key},\"before\":{before},\"after\":{after},\
                  \"table_name\":{table},\"role_name\":{role}}}"
             );
-        }
+        };
         let (code, message) = match op {
             "insert" => ("c", ""),
             "update" => ("u", ""),
@@ -138,7 +140,7 @@ impl Change {
         };
         let (schema, table) = (string(Some(self.table.schema())), string(Some(&self.table)));
         let database = string(Some(&self.database));
-        let (ms, is_read) = (commit_ts.unix_ms(), self.is_of_snapshot());
+        let is_read = self.is_of_snapshot();
         format!(
             "{{\"before\":{before},\"after\":{after},\"source\":{{\"connector\":\"nodedb\",\"name\":{database},\
              \"ts_ms\":{ms},\"snapshot\":\"{is_read}\",\"db\":{database},\"schema\":{schema},\"table\":{table},\

@@ -10,6 +10,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::clock::Clock;
 use nodedb_bridge::port::{StreamRequest, StreamRows, TableVersion};
 use nodedb_control::session::end_user;
 use nodedb_control::session::{Session, authority};
@@ -32,6 +33,8 @@ pub(super) struct Found {
     /// Keeps the definitions of the table's types while it is read.
     _types: Vec<Arc<nodedb_expr::user_type::UserType>>,
     who: Arc<Authority>,
+    /// Knows the wall times of the commits.
+    pub clock: Arc<Clock>,
 }
 
 impl Found {
@@ -44,6 +47,7 @@ impl Found {
             history: catalog.history(stream.id),
             _types: nodedb_transaction::catalog::type_use::needed_by(catalog, &table),
             who: who.clone(),
+            clock: session.worker().node.clock.clone(),
             stream,
             table,
         };

@@ -273,7 +273,8 @@ impl<'a> Collector<'a> {
         let Some(retention) = timeseries::retention(&change.table)? else {
             return Ok(false);
         };
-        let commit_us = (change.commit_ts.unix_ms() as i64 + 1) * 1000;
+        let times = self.session.worker().node.clock.wall_times();
+        let commit_us = (times.unix_ms(change.commit_ts) as i64 + 1) * 1000;
         let utc = nodedb_types::datetime::TimeZone::of_offset(0);
         let is_old = nodedb_expr::function::add_in(&utc, commit_us, retention, -1)
             .is_ok_and(|oldest| time < oldest);
