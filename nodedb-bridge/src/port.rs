@@ -390,7 +390,7 @@ pub trait Backups: Send + Sync {
     /// with 57014 once `cancelled` is set. A failure leaves the earlier backups at the target intact.
     ///
     /// Fails with 22023 if the path is relative or lies in the data directory. Fails with 55000 if the target holds
-    /// anything but an earlier backup of this node. Fails with 55006 while another backup to it is running.
+    /// anything but an earlier backup of this node's history. Fails with 55006 while another backup to it is running.
     fn make(&self, target: &str, cancelled: Arc<AtomicBool>) -> Result<BackupReport>;
 
     /// Returns the figures for the metrics. It does not block.
@@ -407,6 +407,8 @@ pub struct BackupStatus {
     pub archive: ArchiveCounts,
     /// How often a backup or the archive could not continue its log, and left a period that cannot be restored.
     pub gaps: u64,
+    /// The files of the WAL in which this start has found damage or loss.
+    pub log_gaps: u64,
 }
 
 /// What the archive has done since the start. The times are Unix times in milliseconds.
@@ -425,8 +427,10 @@ pub struct ArchiveCounts {
 pub struct BackupReport {
     /// The last commit in the backup.
     pub until: CommitTs,
-    /// The earliest point that the backup can be restored to.
-    pub since: CommitTs,
+    /// The wall time of that commit, in milliseconds since 1970.
+    pub until_ms: u64,
+    /// The wall time of the earliest point that the backup can be restored to.
+    pub since_ms: u64,
     /// The bytes that this backup has copied.
     pub copied_bytes: u64,
     /// The total size of the backup directory in bytes, including what it keeps from earlier backups.

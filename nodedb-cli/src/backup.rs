@@ -7,9 +7,10 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use nodedb_client::{Client, Row};
 use nodedb_files::location::Location;
-use nodedb_server::backup::{self, Keys, Moment, Storage, time_of};
+use nodedb_server::backup::{self, Keys, Moment, Storage};
 use nodedb_types::Value;
-use nodedb_types::datetime::format_timestamptz;
+use nodedb_types::lineage::HistoryId;
+use nodedb_types::wall_time::shown;
 
 use crate::exit::Exit;
 
@@ -57,6 +58,13 @@ pub struct Restore {
     /// all that the backup holds
     #[arg(long, value_name = "TIMESTAMP")]
     to: Option<String>,
+    /// The history to restore, if the backup has several. ndb backups lists them
+    #[arg(long, value_name = "ID", value_parser = history_id)]
+    history: Option<HistoryId>,
+}
+
+fn history_id(text: &str) -> Result<HistoryId, &'static str> {
+    HistoryId::parse(text).ok_or("the id of a history has 16 hexadecimal digits")
 }
 
 #[derive(Args)]
@@ -91,8 +99,7 @@ pub async fn make(client: &Client, backup: &Backup) -> Result<Exit> {
     else {
         bail!("the server runs a different version");
     };
-    let mut moment = String::new();
-    format_timestamptz(*until, &mut moment);
+    let moment = shown(*until);
     writeln!(
         std::io::stdout(),
         "backed up to commit {commit} at {moment}: {copied} bytes copied, {all} in total"
@@ -112,11 +119,12 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
         None => Moment::Newest,
     };
     let storage = restore.key.storage(&restore.backup)?;
-    let until = backup::restore(&storage, &restore.data_dir, moment, &warn)?;
+    let until = backup::restore(&storage, &restore.data_dir, moment, restore.history, &warn)?;
     writeln!(
         std::io::stdout(),
-        "restored to commit {until} of {}; serve it with ndb serve --data-dir {}",
-        time_of(until),
+        "restored to commit {} of {}; serve it with ndb serve --data-dir {}",
+        until.commit,
+        until.time(),
         quoted(&restore.data_dir)
     )?;
     writeln!(
@@ -126,27 +134,40 @@ pub fn restore(restore: &Restore) -> Result<Exit> {
     Ok(Exit::Good)
 }
 
-/// Runs `ndb backups`, which prints the periods that can be restored.
+/// Runs `ndb backups`, which prints the periods that can be restored, for each history.
 pub fn list(list: &List) -> Result<Exit> {
-    let summaries = backup::summaries(&list.key.storage(&list.backup)?, &warn)?;
+    let histories = backup::summaries(&list.key.storage(&list.backup)?, &warn)?;
     let mut out = std::io::stdout().lock();
-    let periods = summaries.iter().flat_map(|summary| summary.periods.clone());
-    for (since, until) in backup::joined(periods.collect()) {
-        let (from, to) = (time_of(since), time_of(until));
-        writeln!(
-            out,
-            "restorable from {from} to {to} (commits {since} to {until})"
-        )?;
-    }
-    for summary in &summaries {
-        let (location, bases, bytes) = (summary.location.display(), summary.bases, summary.bytes);
-        let until = summary.periods.iter().map(|(_, until)| *until).max();
-        let until = time_of(until.unwrap_or_default());
-        let s = if bases == 1 { "" } else { "s" };
-        writeln!(
-            out,
-            "{location}: {bases} full backup{s}, {bytes} bytes, up to {until}"
-        )?;
+    for history in &histories {
+        if let Some(shared) = history.shared_until {
+            writeln!(
+                out,
+                "history {}, which differs from another after {shared}:",
+                history.id
+            )?;
+        }
+        for (since, until) in &history.periods {
+            let (from, to, since, until) = (since.time(), until.time(), since.commit, until.commit);
+            writeln!(
+                out,
+                "restorable from {from} to {to} (commits {since} to {until})"
+            )?;
+        }
+        for (last, start_us) in &history.steps_back {
+            writeln!(
+                out,
+                "after {last} the clock was set back to {}",
+                shown(*start_us)
+            )?;
+        }
+        for own in &history.backups {
+            let (location, bases, bytes) = (own.location.display(), own.bases, own.bytes);
+            let (s, until) = (if bases == 1 { "" } else { "s" }, own.until.time());
+            writeln!(
+                out,
+                "{location}: {bases} full backup{s}, {bytes} bytes, up to {until}"
+            )?;
+        }
     }
     Ok(Exit::Good)
 }

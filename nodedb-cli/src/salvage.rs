@@ -11,7 +11,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use nodedb_server::backup::time_of;
 use nodedb_server::salvage::{Losses, LostRows, accept_loss, copy_readable};
 
 use crate::dump::{self, Dump};
@@ -50,7 +49,8 @@ pub fn accept(wanted: &AcceptLoss) -> Result<Exit> {
         Some(last) => writeln!(
             out,
             "lost: all commits after commit {last} at {}",
-            time_of(last)
+            // The catalog, which has the wall times, is not readable before a start.
+            nodedb_types::wall_time::shown(last.unix_ms() as i64 * 1000)
         )?,
         None => writeln!(out, "no commit is known to be lost")?,
     }

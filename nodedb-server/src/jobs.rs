@@ -6,6 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::LocalBoxFuture;
 use nodedb_bridge::clock::TimeSource;
 use nodedb_event::scheduler::{Cadence, Scheduler};
 use nodedb_protocol::http::ReplyCleanup;
@@ -21,18 +22,35 @@ use nodedb_services::sync::cleanup::SyncCleanup;
 use nodedb_services::sync::subscription::Subscriptions;
 use nodedb_services::topic::retention::TopicRetention;
 use nodedb_transaction::background::{
-    BackgroundJob, HeldAfterRestore, InEachDatabase, JobRunner, Spawn,
+    BackgroundJob, HeldAfterRestore, InEachDatabase, JobContext, JobRunner, Spawn,
 };
 use nodedb_transaction::persist::census::Census;
+use nodedb_transaction::persist::lineage;
+use nodedb_types::{Result, SqlState};
 
 use crate::Config;
 
 const SECOND: Duration = Duration::from_secs(1);
 
+/// Stores the steps of the wall clock, and the node's history if a full disk has prevented that at the start.
+struct SaveLineage;
+
+impl BackgroundJob for SaveLineage {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        Box::pin(async move {
+            match lineage::save(&context.worker).await {
+                Err(failure) if failure.code() == SqlState::DiskFull => Ok(()),
+                saved => saved,
+            }
+        })
+    }
+}
+
 /// Each job with its name in the log and its cadence.
 fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)> {
     let replies_kept = config.reply_retention;
     vec![
+        ("lineage", Cadence::pausing(SECOND), Box::new(SaveLineage)),
         // Each table has an interval of its own; a run only finds those that are due.
         (
             "retention",

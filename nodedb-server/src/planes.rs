@@ -31,12 +31,13 @@ use nodedb_protocol::{login, outbound};
 use nodedb_transaction::node::consumers::LogHold;
 use nodedb_transaction::node::space;
 use nodedb_transaction::node::{NodeConfig, Worker};
-use nodedb_transaction::persist::boot;
+use nodedb_transaction::persist::{boot, lineage};
+use nodedb_types::lineage::HistoryId;
 use nodedb_types::{CoreId, Failure, Result, SqlState, limits, threshold};
 
-use crate::backup::{self, NodeBackups};
+use crate::backup::{self, NodeBackups, NodeCores};
 use crate::config::{Config, IoSetting};
-use crate::data_dir::DataDir;
+use crate::data_dir::{DataDir, random_word};
 use crate::process::Process;
 use crate::processors::{self, Pinning};
 use crate::sockets::{Addresses, cannot, near};
@@ -154,13 +155,15 @@ impl Planes {
             snapshots: snapshots.clone(),
             reserve: Some(reserve.clone()),
             read_only: ReadOnlyFlag::default(),
-            watermarks: LogWatermarks::after_backup(layout.cores, backup::mark(&data_dir.path)?),
+            watermarks: LogWatermarks::new(layout.cores),
         };
+        backup::retained::open(shared.watermarks.retained(), &data_dir.path)?;
         let log_hold = hold_log(&core_ends, &shared);
         let offload = Arc::new(Offload::new().map_err(|e| cannot("cannot start a thread", &e))?);
         let mut template = core_template(&data_dir, &layout, config)?;
         template.offload = Some(offload.clone());
         let cores = start_cores(&layout, io, &template, core_ends, &shared)?;
+        backup::retained::report_lost(shared.watermarks.retained(), &data_dir.path);
         let facts = facts(setup, manifest.shards, manifest.key_seed()?, &layout);
         let executor = executor(config, layout.cores)?;
         let tenure = replica.clone();
@@ -206,8 +209,7 @@ impl Planes {
             source.clone(),
             reserve,
             io,
-            pool.clone(),
-            node.clock.clone(),
+            NodeCores::new(pool.clone(), &node, replica.clone()),
         )?;
         let backups = Arc::new(backups);
         let _ = node.backups.set(backups.clone());
@@ -258,15 +260,22 @@ impl Planes {
             .is_some_and(|replica| replica.is_over())
     }
 
-    /// Starts the event plane and loads the catalog. The cores must already accept writes.
+    /// Starts the event plane, loads the catalog and begins a history (H1). The cores must already accept writes.
     pub fn activate(&mut self, config: &Config) -> Result<()> {
         let ends = self.event_ends.take().expect("planes are activated once");
         let (node, source) = (&self.node, &self.source);
+        let (from, newest) = source.watermarks.branch_point(source.shards);
+        node.clock.begin(newest.max(self.backups.until()));
+        let id = match &self.replica {
+            Some(replica) => replica.history(),
+            None => HistoryId(random_word()?),
+        };
         let log = EventLogConfig {
             data_dir: source.data_dir.clone(),
             database: source.database,
             epoch: source.epoch,
             log_ends: source.log_ends.clone(),
+            retained: source.watermarks.retained().clone(),
             memory: node.memory.clone(),
         };
         let events = EventPlane::start(ends, node.clock.clone(), open_log(log, self.io))
@@ -279,7 +288,18 @@ impl Planes {
         }
         let jobs = events.schedule(scheduler(config, node, self.pool.clone()));
         self.events = Some((events, jobs));
-        self.run(async |worker| boot::boot(&worker).await)
+        self.run(async move |worker| {
+            boot::boot(&worker).await?;
+            lineage::begin(&worker, id, from).await?;
+            // Nothing keeps a node from starting (N1). A background job tries again.
+            if let Err(failure) = lineage::save(&worker).await {
+                tracing::warn!(
+                    detail = failure.message(),
+                    "the history of this start is not stored yet"
+                );
+            }
+            Ok(())
+        })
     }
 
     pub fn set_superuser_password(&self, password: String) -> Result<()> {
@@ -315,7 +335,7 @@ impl Planes {
 
 /// Holds back all log until control knows the positions of its consumers.
 fn hold_log(cores: &[CoreEnds], shared: &Shared) -> LogHold {
-    let needed_from = shared.watermarks.consumers_from().clone();
+    let needed_from = shared.watermarks.retained().consumers_from().clone();
     needed_from.store(0, std::sync::atomic::Ordering::Relaxed);
     LogHold {
         logged: cores[0].logged.clone(),

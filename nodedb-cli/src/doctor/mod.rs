@@ -153,11 +153,11 @@ fn archive(config: &Config) -> io::Result<Finding> {
         Ok(None) => good("not configured".into()),
         Ok(Some(None)) => good("reachable, and still empty".into()),
         Ok(Some(Some(until))) => {
-            let stored = std::time::UNIX_EPOCH + Duration::from_millis(until.unix_ms());
+            let stored = std::time::UNIX_EPOCH + Duration::from_millis(until.unix_ms);
             let age = stored.elapsed().unwrap_or_default().as_secs();
             good(format!(
                 "has the commits up to {}, {age} s ago",
-                backup::time_of(until)
+                until.time()
             ))
         }
         Err(failure) => finding(

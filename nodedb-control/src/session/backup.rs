@@ -9,7 +9,7 @@ use nodedb_bridge::request::Op;
 use nodedb_bridge::schedule;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_transaction::node::cancel::Deadline;
-use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::Session;
 use super::execution::{Execution, Tag};
@@ -43,11 +43,11 @@ pub(super) async fn backup(
     let report = deadline.guard(make_backup(session, directory)).await??;
     let (until, copied_bytes) = (report.until.0, report.copied_bytes);
     tracing::info!(directory, until, copied_bytes, "a backup is complete");
-    let moment = |ts: CommitTs| Value::TimestampTz(ts.unix_ms() as i64 * 1000);
+    let moment = |unix_ms: u64| Value::TimestampTz(unix_ms as i64 * 1000);
     let values = vec![
         Value::Int8(report.until.0 as i64),
-        moment(report.until),
-        moment(report.since),
+        moment(report.until_ms),
+        moment(report.since_ms),
         Value::Int8(report.copied_bytes as i64),
         Value::Int8(report.bytes as i64),
     ];

@@ -42,6 +42,27 @@ pub async fn take(
     contents: &Contents,
     wanted: Wanted<'_>,
 ) -> Result<NewBase> {
+    if let Some(new) = try_take(io, task, contents, wanted, false).await? {
+        return Ok(new);
+    }
+    // The cores have applied all that the log has lost. In new segments, their checkpoints need none of it (W5).
+    task.source.watermarks.retained().request_switch();
+    let new = try_take(io, task, contents, wanted, true).await?;
+    new.ok_or_else(|| {
+        let what = "the log is damaged, or lacks records, since the checkpoints of the backup";
+        damaged(&task.source.data_dir.join("wal"), what)
+            .with_hint("An open transaction may need that log. Try again when it has ended.")
+    })
+}
+
+/// Returns `None` if the log is damaged. With `avoids_damage`, retained log up to the last damage is left out.
+async fn try_take(
+    io: &Rc<IoHandle>,
+    task: &Task,
+    contents: &Contents,
+    wanted: Wanted<'_>,
+    avoids_damage: bool,
+) -> Result<Option<NewBase>> {
     let source = &task.source;
     assert_eq!(
         contents.database, source.database,
@@ -76,19 +97,18 @@ pub async fn take(
     };
     let mut log = LogFiles::new(&mut upload, &name, wanted);
     let mut copy = LogCopy::from_base(io, source, &roots);
-    if stream_retention(io, &source.shard_path(ShardId::CATALOG), &roots[0]).await? > 0 {
-        copy.copy_retained(&mut log).await?;
-    }
-    if !copy.extend(&mut log, &roots).await? {
-        return Err(damaged(
-            &source.data_dir.join("wal"),
-            "records are missing in the log",
-        ));
+    let has_streams =
+        stream_retention(io, &source.shard_path(ShardId::CATALOG), &roots[0]).await? > 0;
+    if has_streams && !copy.copy_retained(&mut log, avoids_damage).await?
+        || !copy.extend(&mut log, &roots).await?
+    {
+        return Ok(None);
     }
     files.log = log.finish(0, CommitTs(0))?;
     // The next backup needs the log from here on, unless an earlier one has marked an earlier position.
-    if task.retains_log && source.watermarks.backed_up(CoreId(0)).is_none() {
-        source.watermarks.note_backed_up(&copy.end.chains);
+    let retained = source.watermarks.retained();
+    if task.retains_log && retained.backed_up(CoreId(0)).is_none() {
+        retained.note_backed_up(&copy.end.chains);
     }
     drop(log_hold);
 
@@ -116,7 +136,7 @@ pub async fn take(
     let list = upload.put(Name::BaseList { base: number }, files.encode().into_bytes())?;
     upload.keep();
     let shard_bytes = files.files.iter().map(|file| file.sum.bytes);
-    Ok(NewBase {
+    Ok(Some(NewBase {
         base: Base {
             number,
             run: contents.runs.last().map_or(0, |run| run.number),
@@ -130,7 +150,7 @@ pub async fn take(
         plain_bytes: shard_bytes
             .chain(files.log.iter().map(LogFile::frame_bytes))
             .sum(),
-    })
+    }))
 }
 
 /// Holds the extents of each root. Returns each guard with the present size of the shard's file: what is written behind

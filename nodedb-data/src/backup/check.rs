@@ -13,7 +13,10 @@ pub fn check_backup(objects: &dyn Objects) -> Result<Option<Findings>> {
         ..Findings::default()
     };
     let contents = match findings.note(read_contents(objects))? {
-        Some(Some((contents, _))) => contents,
+        Some(Some(list)) => {
+            findings.note(list.problem.map_or(Ok(()), Err))?;
+            list.contents
+        }
         Some(None) => return Ok(None),
         None => return Ok(Some(findings)),
     };
@@ -33,9 +36,9 @@ pub fn check_backup(objects: &dyn Objects) -> Result<Option<Findings>> {
         let checked = read_pieces(objects, file).try_for_each(|piece| piece.map(drop));
         // The retention of a running archive may have removed the file meanwhile.
         if checked.is_err()
-            && let Some((contents, _)) = read_contents(objects)?
+            && let Some(list) = read_contents(objects)?
         {
-            newest = contents;
+            newest = list.contents;
         }
         if !newest.is_expired(file.name) {
             findings.files += 1;

@@ -9,6 +9,7 @@ use std::fmt;
 use std::path::Path;
 
 use nodedb_types::failure::OTHER_FORMAT_HINT;
+use nodedb_types::lineage::{History, HistoryId, Lineage};
 use nodedb_types::{CommitTs, CoreId, Failure, Lsn, Result, ShardId, SqlState};
 
 use super::damaged;
@@ -19,7 +20,9 @@ use crate::wal::{ChainId, Position};
 
 /// The name of the main list of a backup.
 pub const CONTENTS: &str = "backup.list";
-const VERSION: u32 = 2;
+/// The name of its copy, which is written after it. One of them may be lost, damaged or replaced by an older version.
+pub const CONTENTS_COPY: &str = "backup.list.copy";
+const VERSION: u32 = 3;
 const VERSION_MIN: u32 = 1;
 
 /// Length and checksum of a file.
@@ -152,6 +155,13 @@ pub struct LogEnd {
 }
 
 impl LogEnd {
+    /// The LSNs in the order of the shards.
+    pub fn by_shard(&self) -> Vec<Lsn> {
+        let last = self.lsns.keys().next_back().map_or(0, |shard| shard.0);
+        let lsn = |shard| self.lsns.get(&ShardId(shard)).copied().unwrap_or_default();
+        (0..=last).map(lsn).collect()
+    }
+
     /// Whether the run has records of a shard that its checkpoint `root` lacks.
     pub(super) fn is_beyond(&self, root: &Root) -> bool {
         self.lsns
@@ -170,6 +180,8 @@ pub struct Contents {
     pub writer: u64,
     /// The bytes of log that may still be added before a new base is due.
     pub allowance: u64,
+    /// The history of the last run, and its ancestors. They have the wall times of the commits.
+    pub lineage: Lineage,
     pub runs: Vec<Run>,
     pub end: LogEnd,
     pub bases: Vec<Base>,
@@ -303,6 +315,11 @@ impl Contents {
             format!("writer {:016x}", self.writer),
             format!("allowance {}", self.allowance),
         ];
+        if self.lineage != Lineage::default() {
+            lines.push(format!("present {}", self.lineage.present));
+            let histories = self.lineage.histories.iter();
+            lines.extend(histories.map(|history| format!("history {history}")));
+        }
         for run in &self.runs {
             lines.push(format!("run {} until {}", run.number, run.until.0));
         }
@@ -374,6 +391,11 @@ impl Contents {
             ["sequence", number] => self.sequence = number.parse().ok()?,
             ["writer", id] => self.writer = u64::from_str_radix(id, 16).ok()?,
             ["allowance", bytes] => self.allowance = bytes.parse().ok()?,
+            ["present", id] => self.lineage.present = HistoryId::parse(id)?,
+            ["history", history @ ..] => self
+                .lineage
+                .histories
+                .push(History::parse(&history.join(" "))?),
             ["run", number, "until", until] => self.runs.push(Run {
                 number: number.parse().ok()?,
                 until: moment(until)?,
@@ -466,6 +488,8 @@ mod tests {
     const LIST: &str = "nodedb backup 2
 database 4d
 sequence 9
+present 7
+history 7 number 1 from 0,0 times start:5:0:0
 run 1 until 50
 run 2 until 90
 shard 0 lsn 5

@@ -2,7 +2,7 @@
 //!
 //! Frames are copied unchanged, and those of all cores share compressed files. A shard's LSNs have no
 //! gaps over all chains, and every record is checked. So an incremental backup notices when records
-//! are missing since the last one.
+//! are missing since the last one. Damage in the log is reported as a gap, and counts as missing records too (W5).
 
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -18,8 +18,10 @@ use super::{Wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::wal::codec::FRAME_ALIGNMENT;
+use crate::wal::retained::{LogGap, expected_segments};
 use crate::wal::{
-    Chain, ChainId, ChainReader, Frame, Position, RecordKind, all_logged_ends, list_segments,
+    Chain, ChainId, ChainReader, Frame, Position, RecordKind, WalError, all_logged_ends,
+    list_segments,
 };
 
 /// Receives the frames that are copied, in the order of each chain.
@@ -142,13 +144,22 @@ impl<'a> LogCopy<'a> {
     /// Copies into the backup the WAL that is older than the backup's checkpoints but is still on disk. After a restore,
     /// change streams and consumers that were behind need it to catch up. Recovery does not need it, so it may have gaps.
     /// Panics if any WAL has been copied before.
-    pub async fn copy_retained(&mut self, sink: &mut dyn FrameSink) -> Result<()> {
+    ///
+    /// Returns false if it meets damage. With `avoids_damage` it reads each chain first, and begins behind the last damage.
+    pub async fn copy_retained(
+        &mut self,
+        sink: &mut dyn FrameSink,
+        avoids_damage: bool,
+    ) -> Result<bool> {
         assert!(self.end.lsns.is_empty(), "nothing was copied before");
         let (io, source) = (self.io, self.source);
         let wal = source.data_dir.join("wal");
         let mut chains = list_segments(io, &wal).await?;
         let ends = all_logged_ends(io, &wal, source.database, &chains).await?;
-        for (&id, segments) in &mut chains {
+        // A restored stream could not tell that a chain without a known end is left out.
+        let is_unknown = |id: &&ChainId| id.epoch < source.epoch && !ends.contains_key(*id);
+        let unknown = chains.keys().rfind(is_unknown).map(|id| id.epoch);
+        for (&id, segments) in chains.iter_mut().filter(|(id, _)| Some(id.epoch) > unknown) {
             let Some(&end) = self.end.chains.get(&id).or(ends.get(&id)) else {
                 continue;
             };
@@ -156,32 +167,88 @@ impl<'a> LogCopy<'a> {
             while first > 0 && segments.contains(&(first - 1)) {
                 first -= 1;
             }
+            if avoids_damage {
+                let end = ends.get(&id).copied().or(source.log_end(id.core));
+                let segments = segments.clone();
+                first = self
+                    .behind_damage(&Chain { id, segments, end }, first)
+                    .await?;
+            }
             let from = Position::new(first, 0);
             if let Some(start) = self.end.chains.get_mut(&id) {
                 // `extend` copies it in one piece with the rest of this chain.
-                *start = from;
+                *start = from.min(end);
             } else if from < end && segments.contains(&end.segment()) {
                 let (segments, end) = (std::mem::take(segments), Some(end));
                 let chain = Chain { id, segments, end };
                 // Within one chain the records of a shard have no gaps.
                 self.end.lsns.clear();
                 if !self.copy_chain(sink, chain, from).await? {
-                    return Err(damaged(&wal, "records are missing in the log"));
+                    return Ok(false);
                 }
             }
         }
         self.end.lsns.clear();
-        Ok(())
+        Ok(true)
+    }
+
+    fn reader(&self, chain: &Chain, from: Position) -> ChainReader {
+        let (wal, database) = (self.source.data_dir.join("wal"), self.source.database);
+        ChainReader::new(self.io.clone(), &wal, database, chain, Some(from))
+    }
+
+    /// Reads a chain from the segment `first` on. Returns the first segment from which it is whole.
+    async fn behind_damage(&self, chain: &Chain, mut first: u32) -> Result<u32> {
+        let mut reader = self.reader(chain, Position::new(first, 0));
+        loop {
+            match reader.next().await {
+                Ok(Some(_)) => {}
+                Ok(None) => return Ok(first),
+                Err(WalError::Corrupt { .. }) => {
+                    let (gap, goes_on) = self.report_gap(chain, &mut reader).await?;
+                    assert!(gap.last + 1 >= first, "gaps are found in their order");
+                    first = gap.last + 1;
+                    if !goes_on {
+                        reader.close().await?;
+                        return Ok(first);
+                    }
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+    }
+
+    /// Reports the gap at which `reader` has failed, and moves behind it. Also returns whether valid frames follow.
+    async fn report_gap(&self, chain: &Chain, reader: &mut ChainReader) -> Result<(LogGap, bool)> {
+        let from = reader.end();
+        let goes_on = reader.skip_damage().await?;
+        let to = chain
+            .end
+            .filter(|_| !goes_on)
+            .unwrap_or_default()
+            .max(reader.end());
+        let gap = LogGap::between(chain.id, from, to);
+        // The archive holds no log, so retention may have removed the segment meanwhile.
+        let listed = expected_segments(self.io, &self.source.data_dir.join("wal")).await?;
+        if (listed.get(&chain.id)).is_some_and(|segments| segments.contains(&gap.first)) {
+            self.source.watermarks.retained().report(&gap);
+        }
+        Ok((gap, goes_on))
     }
 
     /// Copies into the backup the WAL that has become durable since the previous copy. Returns false if the backup's WAL
-    /// would be incomplete: a needed segment has already been deleted, or the WAL ends before the checkpoints in `roots`.
+    /// would be incomplete: a needed segment is gone or damaged, or the WAL ends before the checkpoints in `roots`.
     pub async fn extend(&mut self, sink: &mut dyn FrameSink, roots: &[Root]) -> Result<bool> {
         let (io, source) = (self.io, self.source);
         let wal = source.data_dir.join("wal");
         // The ends are read from segments that the backup may not need any more.
         let hold = source.watermarks.hold_log();
-        let segments = list_segments(io, &wal).await?;
+        let mut segments = expected_segments(io, &wal).await?;
+        // On a full disk, a segment may lack its entry in the inventory.
+        for core in (0..source.log_ends.len() as u16).map(CoreId) {
+            let epoch = source.epoch;
+            segments.entry(ChainId { epoch, core }).or_default();
+        }
         let last_epoch = self.last_epoch();
         let ends = match last_epoch.cmp(&source.epoch) {
             std::cmp::Ordering::Less => {
@@ -262,13 +329,18 @@ impl<'a> LogCopy<'a> {
         chain: Chain,
         from: Position,
     ) -> Result<bool> {
-        let (id, database) = (chain.id, self.source.database);
-        let wal = self.source.data_dir.join("wal");
-        let mut reader = ChainReader::new(self.io.clone(), &wal, database, &chain, Some(from));
-        while let Some(frame) = reader.next().await? {
-            if !self.follows(&frame) {
-                return Ok(false);
-            }
+        let (id, mut reader) = (chain.id, self.reader(&chain, from));
+        loop {
+            let frame = match reader.next().await {
+                Ok(Some(frame)) if self.follows(&frame) => frame,
+                Ok(None) => break,
+                Ok(Some(_)) => return Ok(reader.close().await.map(|()| false)?),
+                Err(WalError::Corrupt { .. }) => {
+                    self.report_gap(&chain, &mut reader).await?;
+                    return Ok(reader.close().await.map(|()| false)?);
+                }
+                Err(error) => return Err(error.into()),
+            };
             assert!(frame.position() >= from, "no frame is copied twice");
             sink.add(id, &frame)?;
         }

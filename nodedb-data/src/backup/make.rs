@@ -8,13 +8,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
+use nodedb_types::lineage::Lineage;
 use nodedb_types::{CommitTs, Failure, Result, ShardId, SqlState, threshold};
 
 use super::base::NewBase;
-use super::contents::{Base, CONTENTS, Contents, LogFile, LogList, Run, Sum};
+use super::contents::{Base, CONTENTS, CONTENTS_COPY, Contents, LogFile, LogList, Run};
 use super::log::{LogCopy, LogFiles};
 use super::name::Name;
-use super::objects::{self, Objects, Upload, read_contents, read_sublist};
+use super::objects::{Objects, Upload, find_unlisted, read_contents, read_sublist};
 use super::{check_wanted, damaged, file, mark};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
@@ -122,6 +123,9 @@ pub trait Cores: Send + Sync {
     /// Takes a timestamp, and waits until every core has logged the commits up to it. With `needs_all_tables`, fails with
     /// XX001 if a table is set aside.
     fn cut(&self, cancelled: &AtomicBool, needs_all_tables: bool) -> Result<Cut>;
+
+    /// The lineage of all records that the cores have logged so far. It sends no request.
+    fn lineage(&self) -> Lineage;
 }
 
 /// The source and the destination of a backup.
@@ -146,16 +150,40 @@ pub struct BackupWriter {
     pub horizon: CommitTs,
     /// The size of the data files that this writer has added to the list.
     pub copied_bytes: u64,
+    /// Why one of the two main lists was not used. The next list replaces both.
+    pub problem: Option<Failure>,
     version: Option<String>,
+    /// Whether both main lists are `contents`.
+    is_doubled: bool,
     /// Whether the list's timestamp covers all commits in the stored log. Then an idle node need not write another list.
     is_settled: bool,
 }
 
 impl BackupWriter {
-    /// Reads the list of the earlier backups, if there are any. Fails with 55000 if they are of another database.
+    /// Reads the list of the earlier backups, if there are any. Fails with 55000 if they are of another database, and with
+    /// XX001 if both lists are damaged or outdated. The caller must check that they are of an ancestor (H1).
     pub fn open(task: Task) -> Result<BackupWriter> {
-        let (contents, version) = read_contents(&*task.objects)?.unzip();
-        let contents = contents.unwrap_or_else(|| Contents::new(task.source.database));
+        let mut names = task.objects.list()?;
+        let (contents, version, problem, is_doubled) = match read_contents(&*task.objects)? {
+            Some(list) => (list.contents, list.version, list.problem, list.is_doubled),
+            None => (Contents::new(task.source.database), None, None, false),
+        };
+        let parsed = |text: &String| Name::parse(text).map(|(name, _)| name);
+        if contents.bases.is_empty()
+            && !names
+                .iter()
+                .filter_map(parsed)
+                .any(|name| name.base().is_some())
+        {
+            // The location was emptied while log was written to it. Nothing can be restored from that log.
+            names.retain(|text| parsed(text).is_some_and(|name| name.sequence() > 0));
+            task.objects.delete(&std::mem::take(&mut names))?;
+        }
+        if let Some(failure) = find_unlisted(&*task.objects, &names, contents.sequence + 1)? {
+            return Err(
+                failure.with_hint("Put the file back, or specify a new directory or prefix.")
+            );
+        }
         if contents.database != task.source.database {
             return Err(unusable(
                 &*task.objects,
@@ -167,7 +195,9 @@ impl BackupWriter {
             contents,
             horizon: CommitTs(0),
             copied_bytes: 0,
+            problem,
             version,
+            is_doubled,
             is_settled: false,
         })
     }
@@ -181,45 +211,9 @@ impl BackupWriter {
         }
     }
 
-    /// Whether the last run has commits that this single server lacks, because its data directory is an older copy of the one
-    /// that was backed up. A copy that has since written more to every shard is not recognized.
-    pub async fn is_ahead_of_source(&self, io: &Rc<IoHandle>) -> Result<bool> {
-        let (task, contents) = (&self.task, &self.contents);
-        // Log of the present start may be stored before it is applied.
-        let is_present = task.starts.last() == Some(&contents.writer);
-        if task.source.is_replica || is_present || contents.runs.is_empty() {
-            return Ok(false);
-        }
-        task.cores.checkpoint(&task.cancelled)?;
-        let roots = task.source.read_roots(io).await?;
-        Ok(roots.iter().any(|root| contents.end.is_beyond(root)))
-    }
-
     /// Whether the log since the last base has become longer than that base.
     pub fn is_base_due(&self) -> bool {
         self.contents.allowance == 0
-    }
-
-    /// Reads the manifest and the sublist of the newest base, which may have been removed or have lost their key. Without
-    /// them no new log could be restored. So the manifest is stored again, and a new base becomes due. Returns the damage.
-    pub fn repair(&mut self) -> Result<Vec<Failure>> {
-        let (stored, manifest) = (&*self.task.objects, self.task.source.manifest.as_bytes());
-        let base = self.contents.bases.last().and_then(|base| base.list);
-        let mut damage = Vec::new();
-        for file in self.contents.manifest().into_iter().chain(base) {
-            let Err(failure) = objects::read(stored, file) else {
-                continue;
-            };
-            match (failure.code(), file.name) {
-                (SqlState::DataCorrupted, Name::BaseList { .. }) => self.contents.allowance = 0,
-                (SqlState::DataCorrupted, Name::Manifest) if file.sum == Sum::of(manifest) => {
-                    stored.put(&file.file_name(), manifest.to_vec())?
-                }
-                _ => return Err(failure),
-            }
-            damage.push(failure);
-        }
-        Ok(damage)
     }
 
     /// Whether `new` is the next base of this backup. It is not if a write that seemed to fail has already added it.
@@ -338,7 +332,8 @@ impl BackupWriter {
         next.expire(self.horizon);
         assert!(!next.bases.is_empty(), "a complete backup has a base");
         next.writer = *task.starts.last().expect("the present start has an id");
-        if next == self.contents {
+        next.lineage = task.cores.lineage();
+        if next == self.contents && self.is_doubled {
             return Ok(());
         }
         next.sequence += 1;
@@ -365,17 +360,20 @@ impl BackupWriter {
         );
         check_wanted(&task.cancelled)?;
         upload.keep();
-        self.version = Some(
-            task.objects
-                .replace(CONTENTS, text, self.version.as_deref())?,
-        );
+        self.version = Some(task.objects.replace(
+            CONTENTS,
+            text.clone(),
+            self.version.as_deref(),
+        )?);
+        task.objects.overwrite(CONTENTS_COPY, text)?;
+        self.is_doubled = true;
         self.contents = next;
         self.copied_bytes += copied_bytes;
         let ends = &self.contents.end.chains;
         if task.retains_log && ends.keys().all(|chain| chain.epoch == source.epoch) {
             // With an older mark on disk the next start only retains more. A full disk must still be able to release log.
             let _ = mark::write(io, &source.data_dir, ends).await;
-            source.watermarks.note_backed_up(ends);
+            source.watermarks.retained().note_backed_up(ends);
         }
         Ok(())
     }

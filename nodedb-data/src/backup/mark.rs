@@ -4,7 +4,6 @@
 //! last line with the checksum. The log after these positions is kept for the next backup. If the
 //! file cannot be read, the next backup begins with checkpoints.
 
-use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::path::Path;
 use std::rc::Rc;
@@ -13,13 +12,11 @@ use nodedb_types::{CoreId, Result};
 
 use super::file::{self, NewFile};
 use crate::io::IoHandle;
+pub use crate::wal::retained::Ends;
 use crate::wal::{ChainId, Position};
 
 pub const MARK: &str = "backed-up";
 const MARK_NEW: &str = "backed-up.new";
-
-/// The position up to which each WAL chain is backed up. A chain is one core's log between two restarts.
-pub type Ends = BTreeMap<ChainId, Position>;
 
 fn encode(ends: &Ends) -> String {
     let mut text = String::new();

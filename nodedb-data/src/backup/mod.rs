@@ -17,6 +17,9 @@
 //! base when the log has become long or a part of it is gone. So the directory can be restored to
 //! every moment since the first backup, except for gaps in the log.
 //!
+//! A backup continues only its own ancestor (H1), so one list never has two histories. It is complete only if the
+//! stored files that its newest moment needs are whole ([`restorable`]).
+//!
 //! The log of a backup also holds some later commits. A restore ([`restore`]) cuts it at one
 //! timestamp by making the records of later commits void. The result is what a crash at that moment
 //! would have left, so an ordinary start recovers it. This needs two rules: every record with an
@@ -33,6 +36,7 @@ pub mod make;
 pub mod mark;
 pub mod name;
 pub mod objects;
+pub mod restorable;
 pub mod restore;
 
 use std::path::Path;

@@ -3,13 +3,14 @@
 //! Every file is small enough for one request. So a failed request is simply repeated, and no multipart upload can be left
 //! unfinished.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 
-use nodedb_types::{Result, SqlState, threshold};
+use nodedb_types::{Failure, Result, SqlState, threshold};
 
-use super::contents::{CONTENTS, Contents, Listed, Sum};
+use super::contents::{CONTENTS, CONTENTS_COPY, Contents, Listed, Sum};
 use super::damaged;
 use super::name::Name;
 
@@ -19,6 +20,8 @@ const READS_MAX: usize = 6;
 const PIECE_BYTES: usize = 8 << 20;
 /// A larger file is read in ranges. Only version 1 wrote such files.
 const WHOLE_BYTES_MAX: u64 = 2 * PIECE_BYTES as u64;
+
+const MISSING: &str = "the file is missing";
 
 /// The size in bytes at which a shard's file or the log continues in another file of the backup.
 pub(super) fn piece_bytes() -> usize {
@@ -50,6 +53,12 @@ pub trait Objects: Send + Sync {
     /// version. Fails with 55006 if another writer has replaced it. After any failure it may have taken effect.
     fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&str>) -> Result<String>;
 
+    /// Atomically and durably replaces any version of a file, or creates the file.
+    fn overwrite(&self, name: &str, bytes: Vec<u8>) -> Result<()>;
+
+    /// Returns the version of each file by its name. It changes with the content, and is empty if that is not certain.
+    fn versions(&self) -> Result<BTreeMap<String, String>>;
+
     /// Returns the names of all files and subfolders.
     fn list(&self) -> Result<Vec<String>>;
 
@@ -65,15 +74,94 @@ fn verified<T>(read: impl Fn() -> Result<T>) -> Result<T> {
     reads.find(|found| !is_damaged(found)).unwrap_or_else(&read)
 }
 
-/// Reads the main list of a backup, and its version. Returns `None` if there is no complete backup.
-pub fn read_contents(objects: &dyn Objects) -> Result<Option<(Contents, String)>> {
+/// The newer one of a backup's main list and its copy.
+pub struct MainList {
+    pub contents: Contents,
+    /// The version that the next main list replaces. `None` if the file is missing.
+    pub version: Option<String>,
+    /// Why one of the two files cannot be used.
+    pub problem: Option<Failure>,
+    /// Whether both files have these contents.
+    pub is_doubled: bool,
+}
+
+fn read_list(objects: &dyn Objects, name: &str) -> Result<Option<(Contents, String)>> {
     verified(|| {
-        let Some(list) = objects.get(CONTENTS, None)? else {
+        let Some(list) = objects.get(name, None)? else {
             return Ok(None);
         };
-        let contents = Contents::decode(&objects.location().join(CONTENTS), &list.bytes)?;
+        let contents = Contents::decode(&objects.location().join(name), &list.bytes)?;
         Ok(Some((contents, list.version)))
     })
+}
+
+/// Reads the main list of a backup, or its copy if that is newer or the only whole one. Returns `None` if there is no
+/// complete backup.
+pub fn read_contents(objects: &dyn Objects) -> Result<Option<MainList>> {
+    let read = |name| match read_list(objects, name) {
+        Err(failure) if failure.code() != SqlState::DataCorrupted => Err(failure),
+        found => Ok(found),
+    };
+    let wrong = |name, what: &str| damaged(&objects.location().join(name), what);
+    // In this order, a writer that runs meanwhile cannot make the copy look newer.
+    let (copy, main) = (read(CONTENTS_COPY)?, read(CONTENTS)?);
+    let (contents, version, problem) = match (main, copy) {
+        (Ok(None), Ok(None)) => return Ok(None),
+        (Err(failure), Ok(None) | Err(_)) | (Ok(None), Err(failure)) => return Err(failure),
+        (Ok(Some((main, version))), Ok(Some((copy, _)))) if copy.sequence <= main.sequence => {
+            // A writer may have ended between the two files.
+            return Ok(Some(MainList {
+                is_doubled: main == copy,
+                contents: main,
+                version: Some(version),
+                problem: None,
+            }));
+        }
+        (Ok(Some((main, version))), Ok(Some((copy, _)))) => {
+            let (old, new) = (main.sequence, copy.sequence);
+            let what =
+                format!("the file is outdated: it is list {old}, but list {new} was written");
+            (copy, Some(version), Some(wrong(CONTENTS, &what)))
+        }
+        (Ok(Some((main, version))), Ok(None)) => {
+            let problem = (main.sequence > 1).then(|| wrong(CONTENTS_COPY, MISSING));
+            (main, Some(version), problem)
+        }
+        (Ok(Some((main, version))), Err(failure)) => (main, Some(version), Some(failure)),
+        (Ok(None), Ok(Some((copy, _)))) => (copy, None, Some(wrong(CONTENTS, MISSING))),
+        (Err(failure), Ok(Some((copy, _)))) => {
+            (copy, objects.versions()?.remove(CONTENTS), Some(failure))
+        }
+    };
+    Ok(Some(MainList {
+        contents,
+        version,
+        problem,
+        is_doubled: false,
+    }))
+}
+
+/// Returns the error for lists that are outdated, if one of the files `names` shows it. That is a log file whose sequence
+/// number is above `sequence_max`. The names must have been listed before the lists were read.
+pub(super) fn find_unlisted(
+    objects: &dyn Objects,
+    names: &[String],
+    sequence_max: u64,
+) -> Result<Option<Failure>> {
+    let is_later =
+        |text: &&String| Name::parse(text).is_some_and(|(name, _)| name.sequence() > sequence_max);
+    for later in names.iter().filter(is_later) {
+        // A listing has no checksum.
+        let exists = match objects.get(later, None) {
+            Err(failure) if failure.code() == SqlState::DataCorrupted => true,
+            found => found?.is_some(),
+        };
+        if exists {
+            let what = format!("the file is missing or outdated: no list names {later}");
+            return Ok(Some(damaged(&objects.location().join(CONTENTS), what)));
+        }
+    }
+    Ok(None)
 }
 
 pub(super) fn read_sublist(objects: &dyn Objects, file: Listed) -> Result<Contents> {
@@ -112,7 +200,7 @@ pub(super) fn read_pieces(
 fn existing(objects: &dyn Objects, file: Listed, range: Option<Range<u64>>) -> Result<Vec<u8>> {
     let name = file.file_name();
     let found = objects.get(&name, range)?.map(|object| object.bytes);
-    found.ok_or_else(|| damaged(&objects.location().join(name), "the file is missing"))
+    found.ok_or_else(|| damaged(&objects.location().join(name), MISSING))
 }
 
 fn compare(objects: &dyn Objects, file: Listed, found: Sum) -> Result<()> {

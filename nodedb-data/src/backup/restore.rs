@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_types::{CommitTs, Result, ShardId};
+use nodedb_types::{CommitTs, Failure, Result, ShardId};
 
 use super::contents::{Base, Contents, Listed, LogFile, LogPart};
 use super::damaged;
@@ -23,7 +23,7 @@ use super::file::{self, NewFile};
 use super::log::read_frames;
 use super::make::put_root;
 use super::name::Name;
-use super::objects::{self, Objects, read_contents, read_pieces, read_sublist};
+use super::objects::{self, Objects, find_unlisted, read_contents, read_pieces, read_sublist};
 use crate::inventory;
 use crate::io::{Create, IoHandle, OpenMode};
 use crate::shard::manifest::{Manifest, Root};
@@ -37,6 +37,10 @@ use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_w
 pub struct Backup {
     pub objects: Arc<dyn Objects>,
     pub contents: Contents,
+    /// Why one of the two main lists is not used.
+    pub problem: Option<Failure>,
+    /// The error if later backups may have been made than `contents` knows.
+    pub outdated: Option<Failure>,
 }
 
 /// Where the restored part of each chain begins.
@@ -45,7 +49,18 @@ type ChainStarts = BTreeMap<ChainId, Position>;
 impl Backup {
     /// Opens a backup by reading its main list. Returns `None` if there is no complete backup.
     pub fn open(objects: Arc<dyn Objects>) -> Result<Option<Backup>> {
-        Ok(read_contents(&*objects)?.map(|(contents, _)| Backup { objects, contents }))
+        let names = objects.list()?;
+        let Some(list) = read_contents(&*objects)? else {
+            return find_unlisted(&*objects, &names, 1)?.map_or(Ok(None), Err);
+        };
+        // An unfinished backup leaves files with the next number. Without a second list, it may have been a complete one.
+        let sequence_max = list.contents.sequence + u64::from(list.problem.is_none());
+        Ok(Some(Backup {
+            outdated: find_unlisted(&*objects, &names, sequence_max)?,
+            objects,
+            contents: list.contents,
+            problem: list.problem,
+        }))
     }
 
     /// Reads the manifest of the data directory that was backed up.
@@ -74,7 +89,7 @@ impl Backup {
             "the moment is covered"
         );
         assert!(base.since <= until, "the base holds no later commit");
-        let (files, log) = self.files_for(base, until)?;
+        let (files, log) = files_for(&*self.objects, &self.contents, base, until)?;
         let store = open_store(io, data_dir).await?;
         inventory::create(io, data_dir).await?;
         let mut needed = ChainStarts::new();
@@ -103,32 +118,6 @@ impl Backup {
             is_replica: false,
         };
         verify::finish_new(io, directory, Depth::Pages).await
-    }
-
-    /// Returns the pieces of a base's shards, and the log files that bring the base to `until`, in their order.
-    fn files_for(&self, base: Base, until: CommitTs) -> Result<(Vec<Listed>, Vec<LogFile>)> {
-        let (mut files, mut log) = match base.list {
-            Some(list) => read_sublist(&*self.objects, list).map(|own| (own.files, own.log))?,
-            None => (self.contents.files.clone(), Vec::new()),
-        };
-        files.retain(|file| file.name.base() == Some(base.number));
-        let is_within =
-            |file: Listed, after: CommitTs| file.name.sequence() >= base.sequence && after < until;
-        let is_needed = |log: &LogFile| log.run == base.run && is_within(log.file, log.after);
-        for list in &self.contents.log_lists {
-            if is_within(list.file, list.after) {
-                let listed = read_sublist(&*self.objects, list.file)?.log;
-                log.extend(listed.into_iter().filter(is_needed));
-            }
-        }
-        log.extend(
-            self.contents
-                .log
-                .iter()
-                .filter(|log| is_needed(log))
-                .cloned(),
-        );
-        Ok((files, log))
     }
 
     /// Puts a shard's file together from its pieces among `files`, and returns its root.
@@ -218,6 +207,31 @@ impl Backup {
         }
         Ok(())
     }
+}
+
+/// Returns the pieces of a base's shards, and the log files that bring the base to `until`, in their order.
+pub(super) fn files_for(
+    objects: &dyn Objects,
+    contents: &Contents,
+    base: Base,
+    until: CommitTs,
+) -> Result<(Vec<Listed>, Vec<LogFile>)> {
+    let (mut files, mut log) = match base.list {
+        Some(list) => read_sublist(objects, list).map(|own| (own.files, own.log))?,
+        None => (contents.files.clone(), Vec::new()),
+    };
+    files.retain(|file| file.name.base() == Some(base.number));
+    let is_within =
+        |file: Listed, after: CommitTs| file.name.sequence() >= base.sequence && after < until;
+    let is_needed = |log: &LogFile| log.run == base.run && is_within(log.file, log.after);
+    for list in &contents.log_lists {
+        if is_within(list.file, list.after) {
+            let listed = read_sublist(objects, list.file)?.log;
+            log.extend(listed.into_iter().filter(is_needed));
+        }
+    }
+    log.extend(contents.log.iter().filter(|log| is_needed(log)).cloned());
+    Ok((files, log))
 }
 
 /// Extends `needed` back over the newest `retention_bytes` of log before the checkpoints. As in

@@ -23,6 +23,7 @@ impl State {
             return Err(Failure::new(SqlState::DiskFull, "the disk is full")
                 .with_hint("Free some space first: a backup begins with a checkpoint."));
         }
+        self.switch_if_requested().await?;
         self.await_checkpoint(reply).await
     }
 

@@ -15,12 +15,12 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 
 use nodedb_bridge::report::CheckpointReport;
 use nodedb_bridge::upcall::Upcall;
-use nodedb_types::{Failure, Result, ShardId, SqlState, TxnId};
+use nodedb_types::{Result, ShardId, SqlState, TxnId};
 
 use super::reply::Reply;
 use super::state::State;
@@ -28,7 +28,7 @@ use crate::executor::{Signal, first_of};
 use crate::offload::cancelled;
 use crate::shard::Shard;
 use crate::shard::checkpoint::{CheckpointInfo, ShardSnapshot};
-use crate::wal::{Chain, Position};
+use crate::wal::Position;
 
 /// A unit is about 100 ns.
 const UNITS_PER_US: u64 = 10;
@@ -68,11 +68,6 @@ pub struct Checkpoint {
     decisions: RefCell<VecDeque<(TxnId, Position)>>,
     /// The directory that holds the shard files, to which checkpoints are written.
     pub store_dir: RefCell<PathBuf>,
-    /// The path of the WAL directory, and the WAL chains that earlier runs of the server have left in it. A chain is the
-    /// log that one core wrote during one run.
-    pub older: RefCell<(PathBuf, Vec<Chain>)>,
-    /// On core 0, the size in bytes of the WAL files that earlier runs have left.
-    pub older_bytes: Cell<u64>,
     /// `VACUUM FULL` wants the segments of the current WAL chain with lower numbers to be removed.
     pub switched_at: Cell<u32>,
     /// The values of `switched_at` before which segments may still exist.
@@ -189,7 +184,10 @@ impl State {
         let changed =
             self.checkpoint.replay.units.get() > 0 || self.maintenance.has_caught_up.get();
         // Where the log could not be begun for want of space, nobody makes checkpoints.
-        if changed && self.may_checkpoint() && self.wal().has_begun() {
+        if (changed || self.retention.is_overdue.get())
+            && self.may_checkpoint()
+            && self.wal().has_begun()
+        {
             self.want_checkpoint();
         }
     }
@@ -223,6 +221,14 @@ impl State {
         let checkpoint = &self.checkpoint;
         // It lasts from a round that finds the disk full until the end of the next round.
         let mut _claim = None;
+        // A core cannot stop while it wants a round, so it asks only for one that can begin.
+        while self.retention.is_overdue.get() && checkpoint.is_idle() {
+            if self.may_checkpoint() || self.read_only.why().is_some() {
+                self.want_checkpoint();
+                break;
+            }
+            self.pause().await;
+        }
         loop {
             let asked = checkpoint.wanted.wait();
             if !checkpoint.is_wanted.get() {
@@ -440,61 +446,5 @@ impl State {
             .chain(followed)
             .chain(decided)
             .fold(applied, Position::min)
-    }
-
-    /// Removes what neither a start nor a change stream nor a backup needs of the log: of this core's chain what
-    /// lies before `passed`, and the chains of older starts once every shard of every core has a
-    /// checkpoint of this one.
-    async fn release_log(&self, passed: Position) -> Result<()> {
-        let watermarks = &self.watermarks;
-        if watermarks.is_log_held() {
-            return Ok(());
-        }
-        if self.config.core.0 == 0 && watermarks.all_checkpointed() && !watermarks.is_older_gone() {
-            let (dir, chains) = self.checkpoint.older.take();
-            let mut left = Vec::new();
-            let released = self.release_older(&dir, chains, &mut left).await;
-            if left.is_empty() && released.is_ok() {
-                watermarks.note_older_gone();
-            }
-            *self.checkpoint.older.borrow_mut() = (dir, left);
-            released?;
-        }
-        if watermarks.is_older_gone() {
-            self.wal().older_chains_released();
-        }
-        let needed = passed.min(self.log_kept_from());
-        self.wal().release_before(needed).await?;
-        self.retention.forget_before(needed.segment());
-        Ok(())
-    }
-
-    /// Removes what streams and backups do not need of older chains, oldest first: the first segment of a
-    /// chain names the ends of those before it and stays as long as there is one.
-    async fn release_older(
-        &self,
-        dir: &Path,
-        chains: Vec<Chain>,
-        left: &mut Vec<Chain>,
-    ) -> Result<()> {
-        let mut result = Ok(());
-        let mut measured = Vec::with_capacity(chains.len());
-        for chain in chains {
-            let used = chain.used_bytes(&self.io, dir).await;
-            let used = used.map_err(|error| result = Err(Failure::from(error)));
-            measured.push((chain, used.unwrap_or_default()));
-        }
-        let needed = self.older_log_kept_from(&measured);
-        for ((mut chain, _), from) in measured.into_iter().zip(needed) {
-            let names_ends = left.iter().any(|c| c.id.epoch < chain.id.epoch);
-            if result.is_ok() {
-                let released = chain.release_before(&self.io, dir, from, names_ends);
-                result = released.await.map(drop).map_err(Failure::from);
-            }
-            if !chain.segments.is_empty() {
-                left.push(chain);
-            }
-        }
-        result
     }
 }

@@ -458,7 +458,7 @@ impl State {
                 }
                 // A checkpoint releases log segments, which may be what fills the disk. Core 0 releases
                 // those of older starts, once every core has made one.
-                let is_first = core.0 == 0 && !self.watermarks.is_older_gone();
+                let is_first = core.0 == 0 && !self.watermarks.retained().is_older_gone();
                 let is_due = !is_asked || is_first && tries.is_multiple_of(TRIES_PER_CHECKPOINT);
                 if is_due && wal.has_begun() {
                     is_asked = true;

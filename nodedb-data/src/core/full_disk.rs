@@ -165,7 +165,7 @@ impl State {
                 (
                     wal.stats().bytes,
                     self.held_shards(),
-                    self.watermarks.backed_up(self.config.core),
+                    self.watermarks.retained().backed_up(self.config.core),
                 )
             };
             let now = (self.is_out_of_space() && wal.has_begun()).then(progress);

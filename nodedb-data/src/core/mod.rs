@@ -625,7 +625,7 @@ fn report(state: &State, turns: Turns) -> CoreReport {
         },
         turns_cpu_ns: turns.cpu_ns,
         turns_wall_ns: turns.wall_ns,
-        wal_bytes: state.wal().bytes_live() + state.checkpoint.older_bytes.get(),
+        wal_bytes: state.wal().bytes_live() + state.retention.older_bytes.get(),
         memory: memory(state),
         pages: page_report(&state.buffer_pool),
         checkpoints: state.checkpoint_report(),

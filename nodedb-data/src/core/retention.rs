@@ -1,80 +1,95 @@
-//! Computes how much of the logs change streams and backups still need.
+//! A core's part in the retention of log: it measures segments, and removes those that `wal::retained` does not keep.
 //!
-//! Streams have no storage but the logs. A stream retains the newest bytes of log, counted over all
-//! cores. A checkpointed segment can be removed once that many bytes were logged, by any core,
-//! after its own core moved on to the next segment.
+//! A stream retains the newest bytes of log, counted over all cores. A checkpointed segment can be removed once that many
+//! bytes were logged, by any core, after its own core moved on to the next segment. A segment counts with all that it has
+//! allocated, however early it was left.
 //!
-//! [`Retention`] counts this for the current chain. For a chain of an earlier start, only bytes
-//! that certainly came later count: its own later segments, all later starts, and this start.
+//! Core 0 also looks after the chains of earlier starts. It returns their unused space to the file system, so a start
+//! leaves only the frames that it has written.
 //!
-//! Backups need the log that the last one has not copied (`core::watermarks`), up to a limit.
-//! Beyond it, the next backup begins with checkpoints.
-//!
-//! A stream's retention is logged in its collection's shards (`SchemaStep::SetEmit`), so it
-//! survives a restart. A reader finds out from the remaining segments what is complete
-//! (`emit::log`).
+//! A stream's retention is logged in its collection's shards (`SchemaStep::SetEmit`), so it survives a restart. A reader
+//! finds out from the remaining segments what is complete (`emit::log`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use nodedb_types::limits::CONSUMER_LOG_BYTES_MAX;
+use nodedb_types::{CoreId, Result};
 
+use super::commit::{Ticket, Work, WorkKind};
 use crate::core::state::State;
-use crate::wal::reserve::PIECES;
-use crate::wal::{Chain, Position};
+use crate::wal::reserve::{Allowance, PIECES};
+use crate::wal::retained::{Limits, LogGap, Measured};
+use crate::wal::{Chain, Position, Record, RecordHeader, RecordKind, file_bytes, spare_name};
 
 /// Lack of space never reduces the log that is retained for backups below this, in bytes.
 const BACKUP_LOG_BYTES_MIN: u64 = 8 << 20;
+/// Each start with a number that is a multiple of this makes checkpoints, if so many earlier starts have left log.
+const STARTS_PER_CHECKPOINT: u32 = 8;
+/// How many pauses core 0 then waits for the checkpoints of the other cores.
+const PAUSES_MAX: usize = 20;
 
-/// Tracks how much of a core's current WAL chain the change streams still need.
+/// The segments that one core is responsible for.
+#[derive(Default)]
 pub struct Retention {
-    /// Bytes that all cores have logged since the start.
+    /// Bytes that the logs of all cores have taken since the start.
     logged: Arc<AtomicU64>,
-    /// Bytes of this core in `logged`.
-    counted: Cell<u64>,
-    /// The segment that is being written.
-    segment: Cell<u32>,
+    /// The end of this core's chain, as far as it is counted in `logged`.
+    counted: Cell<Position>,
     /// Segments behind which the core has gone on, with `logged` at that moment.
     closed: RefCell<VecDeque<(u32, u64)>>,
+    /// The requests for a new segment that this core has served.
+    switches: Cell<u32>,
+    /// The folder of the log, and the chains that earlier starts have left in it.
+    pub older: RefCell<(PathBuf, Vec<Chain>)>,
+    /// On core 0, the bytes that the files of earlier starts take.
+    pub older_bytes: Cell<u64>,
+    /// Whether the file system has taken back the unused space of all these chains. `None` before the first try.
+    is_shrunk: Cell<Option<bool>>,
+    /// Whether this start makes checkpoints only in order to release them.
+    pub is_overdue: Cell<bool>,
 }
 
 impl Retention {
     pub fn new(logged: Arc<AtomicU64>) -> Retention {
         Retention {
             logged,
-            counted: Cell::new(0),
-            segment: Cell::new(0),
-            closed: RefCell::default(),
+            ..Retention::default()
         }
     }
 
-    /// Records how far this core's WAL has grown. `end` is its durable end, and `bytes` is the total that the core has
-    /// logged since the server started.
-    pub fn note(&self, end: Position, bytes: u64) {
-        let more = bytes - self.counted.replace(bytes);
-        let logged = match more {
-            0 => return,
-            _ => self.logged.fetch_add(more, Ordering::Relaxed) + more,
-        };
-        for segment in self.segment.get()..end.segment() {
+    /// Records that this core's chain is durable up to `end`. `bytes_of` returns the length of a segment.
+    pub fn note(&self, end: Position, bytes_of: impl Fn(u32) -> u64) {
+        let before = self.counted.replace(end);
+        if before == end {
+            return;
+        }
+        let closed = before.segment()..end.segment();
+        let whole = closed.clone().map(bytes_of).sum::<u64>() + u64::from(end.offset());
+        let more = whole.saturating_sub(u64::from(before.offset()));
+        let logged = self.logged.fetch_add(more, Ordering::Relaxed) + more;
+        for segment in closed {
             self.closed.borrow_mut().push_back((segment, logged));
         }
-        self.segment.set(end.segment());
+    }
+
+    fn logged(&self) -> u64 {
+        self.logged.load(Ordering::Relaxed)
     }
 
     /// The first segment that holds something of the newest `kept` bytes.
     fn first_needed(&self, kept: u64) -> u32 {
-        let logged = self.logged.load(Ordering::Relaxed);
-        let closed = self.closed.borrow();
+        let (logged, closed) = (self.logged(), self.closed.borrow());
         let needed = closed.iter().find(|(_, at)| logged - at < kept);
-        needed.map_or(self.segment.get(), |(segment, _)| *segment)
+        needed.map_or(self.counted.get().segment(), |(segment, _)| *segment)
     }
 
-    /// Forgets the WAL segments before `segment`, which have been removed.
-    pub fn forget_before(&self, segment: u32) {
+    /// Forgets the segments before `segment`, which have been removed.
+    fn forget_before(&self, segment: u32) {
         let mut closed = self.closed.borrow_mut();
         while closed.front().is_some_and(|(first, _)| *first < segment) {
             closed.pop_front();
@@ -83,40 +98,17 @@ impl Retention {
 }
 
 impl State {
-    /// Returns how many bytes of WAL to retain for change streams. This is the largest retention setting of any stream on
-    /// this core's tables, or 0 if there are no streams. More is retained for lagging consumers, up to a limit.
+    /// The bytes of log that are retained for the change streams on this core's tables and for their consumers. It is 0
+    /// without streams.
     pub fn kept_for_streams(&self) -> u64 {
         let tables = self.shards.values().flat_map(|shard| shard.tables());
-        let kept = tables.filter_map(|table| table.emit.get());
-        let kept = kept.max().map_or(0, NonZeroU64::get);
-        let behind = match self.watermarks.consumers_from().load(Ordering::Relaxed) {
-            from if from == u64::MAX || kept == 0 => return kept,
-            0 => u64::MAX,
-            from => self
-                .retention
-                .logged
-                .load(Ordering::Relaxed)
-                .saturating_sub(from),
-        };
-        kept.saturating_add(
-            behind
-                .min(CONSUMER_LOG_BYTES_MAX)
-                .min(self.wal().free_bytes() / 4),
+        let largest = tables.filter_map(|table| table.emit.get()).max();
+        let (logged, free_bytes) = (self.retention.logged(), self.wal().free_bytes());
+        (self.watermarks.retained()).with_consumers(
+            largest.map_or(0, NonZeroU64::get),
+            logged,
+            free_bytes,
         )
-    }
-
-    /// Returns the oldest position in this core's current WAL that any change stream of the node still needs.
-    pub fn streams_need_from(&self) -> Position {
-        let first = self.retention.first_needed(self.kept_for_streams());
-        Position::new(first, 0)
-    }
-
-    /// Where the part of this core's present chain begins that the next backup is to copy. `None`
-    /// where there was no backup, which then begins with checkpoints.
-    fn backup_needs_from(&self) -> Option<Position> {
-        let copied = self.watermarks.backed_up(self.config.core)?;
-        let kept = self.retention.first_needed(self.kept_for_backups());
-        Some(copied.max(Position::new(kept, 0)))
     }
 
     /// The most bytes of log that wait for the next backup. Others need the disk, too.
@@ -134,41 +126,206 @@ impl State {
             .min(floor.max(wal.free_bytes() / 4))
     }
 
-    /// Returns the earliest position in this core's current WAL chain that change streams or backups still need.
+    fn log_limits(&self) -> Limits {
+        Limits {
+            streams: self.kept_for_streams(),
+            backups: self.kept_for_backups(),
+        }
+    }
+
+    /// Whether a backup is running, or log is kept for the next one.
+    pub(super) fn keeps_log_for_backups(&self) -> bool {
+        let retained = self.watermarks.retained();
+        retained.backed_up(self.config.core).is_some() || retained.is_held()
+    }
+
+    /// The earliest position in this core's chain that is retained.
     pub fn log_kept_from(&self) -> Position {
-        let streams = self.streams_need_from();
-        self.backup_needs_from()
-            .map_or(streams, |from| streams.min(from))
+        let newest = |bytes| Position::new(self.retention.first_needed(bytes), 0);
+        (self.watermarks.retained()).kept_from(self.config.core, self.log_limits(), newest)
     }
 
-    /// For each WAL chain left from before the last restart, returns the earliest position that change streams or backups
-    /// still need. `chains` lists the existing chains of all cores, with the size of each segment in bytes.
-    pub fn older_log_kept_from(&self, chains: &[(Chain, Vec<u64>)]) -> Vec<Position> {
-        let streams = self.newest_of_older(chains, self.kept_for_streams());
-        let backups = self.newest_of_older(chains, self.kept_for_backups());
-        let both = streams.into_iter().zip(backups).zip(chains);
-        let from = |((streams, backups), (chain, _)): ((Position, Position), &(Chain, _))| {
-            let copied = self.watermarks.backed_up_of_older(chain.id);
-            copied.map_or(streams, |copied| streams.min(backups.max(copied)))
-        };
-        both.map(from).collect()
-    }
-
-    /// Where the newest `kept` bytes of all logs begin in each of these chains.
-    fn newest_of_older(&self, chains: &[(Chain, Vec<u64>)], kept: u64) -> Vec<Position> {
-        let logged = self.retention.logged.load(Ordering::Relaxed);
-        let needed = |(chain, used): &(Chain, Vec<u64>)| {
-            let later = chains.iter().filter(|(c, _)| c.id.epoch > chain.id.epoch);
-            let mut after = logged + later.flat_map(|(_, used)| used).sum::<u64>();
-            for (&segment, bytes) in chain.segments.iter().zip(used).rev() {
-                if after >= kept {
-                    return Position::new(segment + 1, 0);
-                }
-                after += bytes;
+    /// Takes over the chains of earlier starts, at the end of recovery. Their `lost` segments stay in the inventory until
+    /// retention would have removed them, so that readers know of the gap.
+    pub(super) async fn inherit_log(
+        &self,
+        dir: PathBuf,
+        mut chains: Vec<Chain>,
+        lost: &[LogGap],
+    ) -> Result<()> {
+        let epoch = self.config.epoch;
+        for gap in lost {
+            let at = chains.binary_search_by_key(&gap.chain, |chain| chain.id);
+            let at = at.unwrap_or_else(|at| {
+                chains.insert(
+                    at,
+                    Chain {
+                        id: gap.chain,
+                        segments: Vec::new(),
+                        end: None,
+                    },
+                );
+                at
+            });
+            if let Err(place) = chains[at].segments.binary_search(&gap.first) {
+                chains[at].segments.insert(place, gap.first);
             }
-            Position::START
+        }
+        // Other cores may still be looking for the ends of the last start's chains.
+        if self.config.core.0 == 0 && self.wal().has_begun() {
+            let is_final = |chain: &&mut Chain| chain.end.is_some() && chain.id.epoch + 1 < epoch;
+            for chain in chains.iter_mut().filter(is_final) {
+                chain.trim(&self.io, &dir).await?;
+                if chain.id.epoch + 2 == epoch {
+                    chain.shrink(&self.io, &dir).await;
+                }
+            }
+        }
+        // Without it, a server that starts often and writes little would never release its log.
+        let starts = chains.chunk_by(|a, b| a.id.epoch == b.id.epoch).count() as u32;
+        let is_due =
+            epoch.is_multiple_of(STARTS_PER_CHECKPOINT) && starts + 1 >= STARTS_PER_CHECKPOINT;
+        let is_overdue = is_due && self.wal().reserve().is_some();
+        self.retention.is_overdue.set(is_overdue);
+        *self.retention.older.borrow_mut() = (dir, chains);
+        Ok(())
+    }
+
+    /// Removes the log that neither a start needs nor a reader claims. A start needs this core's chain from `passed` on, and
+    /// the chains of earlier starts until every shard of every core has a checkpoint of this one.
+    pub(super) async fn release_log(&self, passed: Position) -> Result<()> {
+        let (watermarks, retained) = (&self.watermarks, self.watermarks.retained());
+        let is_first = self.config.core.0 == 0;
+        if self.retention.is_overdue.take() && is_first {
+            for _ in (0..PAUSES_MAX).take_while(|_| !watermarks.all_checkpointed()) {
+                self.pause().await;
+            }
+        }
+        if retained.is_held() {
+            return Ok(());
+        }
+        if is_first && watermarks.all_checkpointed() && !retained.is_older_gone() {
+            let (dir, mut chains) = self.retention.older.take();
+            let released = self.release_older(&dir, &mut chains).await;
+            chains.retain(|chain| !chain.segments.is_empty());
+            if chains.is_empty() {
+                retained.note_older_gone();
+            }
+            *self.retention.older.borrow_mut() = (dir, chains);
+            released?;
+        }
+        if retained.is_older_gone() {
+            self.wal().older_chains_released();
+        }
+        let needed = passed.min(self.log_kept_from());
+        self.wal().release_before(needed).await?;
+        self.retention.forget_before(needed.segment());
+        Ok(())
+    }
+
+    /// Removes what is not retained of older chains, oldest first. The first segment of a chain names the ends of those
+    /// before it, and stays as long as there is one.
+    async fn release_older(&self, dir: &Path, chains: &mut [Chain]) -> Result<()> {
+        let is_shrunk = self.retention.is_shrunk.get();
+        let mut measured: Vec<Measured> = Vec::with_capacity(chains.len());
+        for chain in chains.iter_mut() {
+            if chain.end.is_some() {
+                chain.trim(&self.io, dir).await?;
+            }
+            let segments = chain.allocated(&self.io, dir, is_shrunk != Some(false));
+            measured.push((chain.id, segments.await?));
+        }
+        let (limits, logged) = (self.log_limits(), self.retention.logged());
+        let kept = (self.watermarks.retained()).older_kept_from(&measured, limits, logged);
+        let (mut oldest_left, mut all_shrunk) = (u32::MAX, true);
+        for (chain, from) in chains.iter_mut().zip(kept) {
+            let names_ends = oldest_left < chain.id.epoch;
+            chain
+                .release_before(&self.io, dir, from, names_ends)
+                .await?;
+            if !chain.segments.is_empty() {
+                oldest_left = oldest_left.min(chain.id.epoch);
+            }
+            if is_shrunk.is_none() {
+                all_shrunk &= chain.shrink(&self.io, dir).await;
+            }
+        }
+        self.retention.is_shrunk.set(is_shrunk.or(Some(all_shrunk)));
+        Ok(())
+    }
+
+    /// Measures the files of earlier starts, unless they are still as `known` describes them.
+    pub(super) async fn measure_older_log(&self, known: &mut Option<(usize, Option<bool>)>) {
+        let (dir, chains) = self.retention.older.borrow().clone();
+        let is_shrunk = self.retention.is_shrunk.get();
+        let now = (
+            chains.iter().map(|chain| chain.segments.len()).sum(),
+            is_shrunk,
+        );
+        // The list is absent during recovery, and while a checkpoint removes segments.
+        if dir.as_os_str().is_empty() || known.replace(now) == Some(now) {
+            return;
+        }
+        let mut bytes = 0;
+        for chain in &chains {
+            let is_shrunk = is_shrunk.unwrap_or(chain.id.epoch + 1 < self.config.epoch);
+            let segments = chain.allocated(&self.io, &dir, is_shrunk).await;
+            bytes += segments.iter().flatten().map(|(_, own)| own).sum::<u64>();
+        }
+        for core in self.config.cores..self.config.shards {
+            let spare = dir.join(spare_name(CoreId(core)));
+            bytes += file_bytes(&self.io, spare).await.unwrap_or(0);
+        }
+        self.retention.older_bytes.set(bytes);
+    }
+
+    /// Whether the log has room for the record of [`State::switch_segment`].
+    pub(super) fn can_switch_segment(&self) -> bool {
+        self.wal().has_room(seal().encoded_bytes())
+    }
+
+    /// Logs an empty record in a new segment, so that the next checkpoint needs no earlier one. Returns the number of that
+    /// segment, and the ticket of the record.
+    pub(super) fn switch_segment(&self) -> (u32, Result<Rc<Ticket>>) {
+        let (wal, mut record) = (self.wal(), seal());
+        // Change streams learn from the timestamp that the log is complete from here on.
+        let followed = self.replication.as_ref().map(|own| own.newest());
+        record.header.commit_ts = self.clock.now().max(followed.unwrap_or_default());
+        let first = wal.switch_segment();
+        let ticket = match &self.replication {
+            Some(replication) => Ok(self.append_local(replication, &record)),
+            None => {
+                let work = Work::new(WorkKind::Followed, Vec::new());
+                let ticket = work.ticket.clone();
+                wal.allow_reserve(Allowance::Checkpoint);
+                let appended = wal.append(&[record], work);
+                appended
+                    .map(|()| ticket)
+                    .map_err(|refused| refused.error.into())
+            }
         };
-        chains.iter().map(needed).collect()
+        wal.hurry();
+        (first, ticket)
+    }
+
+    /// Begins a new segment if a backup has asked for that since the last call, because it has found damage.
+    pub(super) async fn switch_if_requested(&self) -> Result<()> {
+        let requested = self.watermarks.retained().requested_switches();
+        if self.retention.switches.replace(requested) == requested {
+            return Ok(());
+        }
+        while !self.can_switch_segment() {
+            self.read_only.check()?;
+            self.pause().await;
+        }
+        self.switch_segment().1?.wait().await
+    }
+}
+
+fn seal() -> Record<'static> {
+    Record {
+        header: RecordHeader::of_log(RecordKind::Seal),
+        payload: &[],
     }
 }
 
@@ -177,18 +334,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_is_needed_until_enough_was_logged_after_it_by_any_core() {
+    fn a_segment_is_needed_until_enough_was_allocated_after_it_by_any_core() {
         let logged = Arc::new(AtomicU64::new(0));
         let one = Retention::new(logged.clone());
         let other = Retention::new(logged);
-        one.note(Position::new(0, 4096), 1000);
+        let length = |_| 1 << 20;
+        one.note(Position::new(0, 4096), length);
         assert_eq!(one.first_needed(0), 0, "it is being written");
-        one.note(Position::new(1, 4096), 1500);
+        one.note(Position::new(1, 4096), length);
+        assert_eq!(one.logged(), (1 << 20) + 4096, "the unused rest counts");
         assert_eq!(one.first_needed(600), 0);
-        other.note(Position::new(0, 8192), 600);
-        assert_eq!(one.first_needed(601), 0);
-        assert_eq!(one.first_needed(600), 1);
-        one.note(Position::new(3, 0), 2000);
+        other.note(Position::new(0, 8192), length);
+        assert_eq!((one.first_needed(8193), one.first_needed(8192)), (0, 1));
+        one.note(Position::new(3, 0), length);
         assert_eq!((one.first_needed(1), one.first_needed(0)), (1, 3));
         one.forget_before(3);
         assert_eq!(one.first_needed(u64::MAX), 3);

@@ -219,7 +219,7 @@ impl State {
 
     /// The durable log that may have records of a shard which its last checkpoint lacks, oldest first.
     fn log_since_checkpoint(&self, shard: &Shard) -> Vec<(Chain, Position)> {
-        let mut chains = self.checkpoint.older.borrow().1.clone();
+        let mut chains = self.retention.older.borrow().1.clone();
         chains.push(self.wal().chain());
         let needed = |chain: Chain| {
             let from = match shard.last_checkpoint().1 {

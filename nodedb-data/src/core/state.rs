@@ -275,7 +275,9 @@ impl State {
         let low = active.iter().filter_map(|o| o.lower_bound()).min();
         let low = low.unwrap_or(CommitTs(u64::MAX));
         let end = self.wal().durable_end();
-        self.retention.note(end, self.wal().stats().bytes);
+        let wal = self.wal();
+        let length = |segment| wal.bytes_before(segment + 1) - wal.bytes_before(segment);
+        self.retention.note(end, length);
         self.emitter.publish(low, end);
     }
 

@@ -11,18 +11,23 @@
 //! removed is older than the first such record that is left. A chain is complete from that stamp
 //! on, and the first stamp of a start does the same for all earlier starts. A transaction whose
 //! Prepare is gone is incomplete too.
+//!
+//! **Gaps.** The index skips damaged frames and lost segments, and reports them. The same rule says from where on the log
+//! is complete again: from the next stamp of that chain.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
+use std::sync::Arc;
 
 use nodedb_types::{CommitTs, Result};
 
 use crate::io::IoHandle;
 use crate::shard::payload::PreparedAt;
+use crate::wal::retained::{LogGap, RetainedLog, expected_segments};
 use crate::wal::{
-    Chain, ChainId, ChainReader, Frame, Position, RecordHeader, RecordKind, all_logged_ends,
-    list_segments,
+    Chain, ChainId, ChainReader, Frame, Position, RecordHeader, RecordKind, WalError,
+    all_logged_ends,
 };
 
 /// The approximate number of WAL bytes per entry of the sparse index that maps commit timestamps to WAL positions.
@@ -62,6 +67,17 @@ pub struct ChainIndex {
     needed_until: BTreeMap<(ChainId, u32), CommitTs>,
 }
 
+/// Frames of a chain that cannot be read.
+struct Gap {
+    chain: ChainId,
+    from: Position,
+    to: Position,
+    /// All commits in these frames are below this timestamp. `None` until that is known.
+    stamp: Option<CommitTs>,
+    /// The newest commit whose Prepare is in these frames.
+    outcome: CommitTs,
+}
+
 /// A sparse index from commit timestamps to positions in the WALs of all cores. Change streams use it to find where to
 /// start reading.
 pub struct LogIndex {
@@ -73,10 +89,18 @@ pub struct LogIndex {
     pub chains: BTreeMap<ChainId, ChainIndex>,
     /// Every older chain that there was when this start began.
     ends: Option<BTreeMap<ChainId, Position>>,
+    gaps: Vec<Gap>,
+    retained: Arc<RetainedLog>,
 }
 
 impl LogIndex {
-    pub fn new(io: Rc<IoHandle>, data_dir: &Path, database: u64, epoch: u32) -> LogIndex {
+    pub fn new(
+        io: Rc<IoHandle>,
+        data_dir: &Path,
+        database: u64,
+        epoch: u32,
+        retained: Arc<RetainedLog>,
+    ) -> LogIndex {
         LogIndex {
             io,
             dir: data_dir.join("wal"),
@@ -84,7 +108,15 @@ impl LogIndex {
             epoch,
             chains: BTreeMap::new(),
             ends: None,
+            gaps: Vec::new(),
+            retained,
         }
+    }
+
+    /// Forgets all that was read.
+    pub fn clear(&mut self) {
+        self.chains.clear();
+        self.gaps.clear();
     }
 
     /// Extends this index of commit timestamps over newly written WAL, and forgets deleted WAL segments. It reads at most
@@ -122,7 +154,7 @@ impl LogIndex {
 
     /// Updates the index's list of the WAL segments that exist on disk.
     pub async fn list(&mut self) -> Result<()> {
-        let mut segments = list_segments(&self.io, &self.dir).await?;
+        let mut segments = expected_segments(&self.io, &self.dir).await?;
         segments.retain(|id, _| id.epoch <= self.epoch);
         if self.ends.is_none() {
             let ends = all_logged_ends(&self.io, &self.dir, self.database, &segments).await?;
@@ -150,6 +182,12 @@ impl LogIndex {
             known.chain.segments = segments;
             known.release_before(first);
         }
+        let mut gaps = std::mem::take(&mut self.gaps);
+        gaps.retain(|gap| {
+            let first = self.chains.get(&gap.chain).map(|own| own.chain.segments[0]);
+            first.is_some_and(|first| first <= gap.to.segment())
+        });
+        self.gaps = gaps;
         Ok(())
     }
 
@@ -162,18 +200,77 @@ impl LogIndex {
             if read >= bytes_max {
                 break false;
             }
-            let Some(frame) = reader.next().await? else {
-                break true;
+            let frame = match reader.next().await {
+                Ok(Some(frame)) => frame,
+                Ok(None) => break true,
+                Err(damage @ WalError::Corrupt { .. }) => {
+                    let goes_on = self.skip_gap(id, &mut reader, damage).await?;
+                    if goes_on {
+                        continue;
+                    }
+                    break true;
+                }
+                Err(error) => return Err(error.into()),
             };
             read += u64::from(frame.end().offset() - frame.position().offset());
             let known = self.chains.get_mut(&id).expect("it is being read");
-            known.take(&frame)?;
+            known.take(&frame, &mut self.gaps)?;
         };
         let known = self.chains.get_mut(&id).expect("it is being read");
-        known.indexed = reader.end();
+        known.indexed = known.indexed.max(reader.end());
         known.finished = complete && id.epoch < self.epoch;
         reader.close().await?;
         Ok((read, complete))
+    }
+
+    /// Records and reports the gap at which `reader` has failed. Returns whether valid frames follow it.
+    async fn skip_gap(
+        &mut self,
+        id: ChainId,
+        reader: &mut ChainReader,
+        damage: WalError,
+    ) -> Result<bool> {
+        let from = reader.end();
+        let goes_on = reader.skip_damage().await?;
+        let listed = expected_segments(&self.io, &self.dir).await?;
+        if !(listed.get(&id)).is_some_and(|segments| segments.contains(&from.segment())) {
+            // Retention has removed it meanwhile. The caller begins again with what is left.
+            return Err(damage.into());
+        }
+        let known = self.chains.get_mut(&id).expect("it is being read");
+        let to = known
+            .chain
+            .end
+            .filter(|_| !goes_on)
+            .unwrap_or_default()
+            .max(reader.end());
+        known.indexed = to;
+        self.retained.report(&LogGap::between(id, from, to));
+        self.gaps.push(Gap {
+            chain: id,
+            from,
+            to,
+            stamp: None,
+            outcome: CommitTs(0),
+        });
+        Ok(goes_on)
+    }
+
+    /// Returns the gap with the newest commits, and the timestamp from which no commit is in any gap. All commits below
+    /// `before` are in the part of the log that was indexed.
+    pub fn last_gap(&mut self, before: CommitTs) -> Option<(LogGap, CommitTs)> {
+        for at in 0..self.gaps.len() {
+            if self.gaps[at].stamp.is_none() {
+                let of_later_start = self.first_stamp_from(self.gaps[at].chain.epoch + 1);
+                self.gaps[at].stamp = Some(of_later_start.min(before));
+            }
+        }
+        let whole_from = |gap: &Gap| gap.stamp.unwrap_or(before).max(CommitTs(gap.outcome.0 + 1));
+        let last = self.gaps.iter().max_by_key(|gap| whole_from(gap))?;
+        Some((
+            LogGap::between(last.chain, last.from, last.to),
+            whole_from(last),
+        ))
     }
 
     /// Creates a reader for the WAL chain `id`, starting at the frame at position `from`.
@@ -214,7 +311,8 @@ impl LogIndex {
             }
         }
         let ends = self.ends.iter().flatten();
-        for (id, _) in ends.filter(|(id, _)| id.epoch >= oldest) {
+        // A chain without frames is removed by the next start.
+        for (id, _) in ends.filter(|(id, end)| id.epoch >= oldest && **end > Position::START) {
             if !self.chains.contains_key(id) {
                 from = from.max(self.first_stamp_from(id.epoch + 1));
             }
@@ -272,11 +370,11 @@ impl ChainIndex {
         self.indexed = self.indexed.max(first);
     }
 
-    /// Adds a frame to the last block, or begins another.
-    fn take(&mut self, frame: &Frame) -> Result<()> {
+    /// Adds a frame to the last block, or begins another. Notes what the frame says about the `gaps`.
+    fn take(&mut self, frame: &Frame, gaps: &mut [Gap]) -> Result<()> {
         let at = frame.position();
         let open = self.blocks.back();
-        let fits = |b: &Block| b.bytes < BLOCK_BYTES && b.from.segment() == at.segment();
+        let fits = |b: &Block| b.bytes < BLOCK_BYTES && b.to == at;
         if !open.is_some_and(fits) {
             self.blocks.push_back(Block {
                 from: at,
@@ -294,6 +392,9 @@ impl ChainIndex {
         for record in frame.records() {
             let header = &record.header;
             block.stamp = block.stamp.or(stamp(header));
+            for gap in gaps.iter_mut().filter(|gap| gap.chain == self.chain.id) {
+                gap.stamp = gap.stamp.or(stamp(header));
+            }
             if is_event(header) {
                 block.min_ts = block.min_ts.min(header.commit_ts);
                 block.max_ts = block.max_ts.max(header.commit_ts);
@@ -301,6 +402,11 @@ impl ChainIndex {
             if header.kind == RecordKind::Decided {
                 let prepared = PreparedAt::decode(header.shard, record.payload)?;
                 for (chain, at) in prepared.frames {
+                    let has_it =
+                        |gap: &&mut Gap| gap.chain == chain && (gap.from..gap.to).contains(&at);
+                    for gap in gaps.iter_mut().filter(has_it) {
+                        gap.outcome = gap.outcome.max(header.commit_ts);
+                    }
                     let until = self
                         .needed_until
                         .entry((chain, at.segment()))

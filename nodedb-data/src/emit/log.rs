@@ -16,7 +16,7 @@
 //!
 //! This runs on a thread of its own and may block. It shares only the durable end of the log with
 //! each core. If a segment is removed during a read, the page is built again from the rest, or
-//! refused.
+//! refused. Damage is a gap (W5): a read that would cross it is refused, and one that begins behind it works.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
@@ -38,6 +38,7 @@ use crate::fields::{Fields, malformed};
 use crate::io::{Io, IoHandle, drive};
 use crate::shard::effect::{self, Piece, RowEffect};
 use crate::shard::payload::{PreparedAt, participants};
+use crate::wal::retained::{LogGap, RetainedLog};
 use crate::wal::{ChainId, Frame, Position, Record, RecordHeader, RecordKind};
 
 /// Bytes of log that one page reads at the most, but for one block.
@@ -65,6 +66,8 @@ pub struct EventLogConfig {
     /// so each is read only up to its durable end in `log_ends`.
     pub epoch: u32,
     pub log_ends: Vec<Arc<AtomicU64>>,
+    /// Gets the gaps that a read finds.
+    pub retained: Arc<RetainedLog>,
     /// The memory pool that is charged when large rows are reassembled from the WAL.
     pub memory: Arc<MemoryPool>,
 }
@@ -110,7 +113,13 @@ impl LogReader {
         let io = IoHandle::new(io);
         let (dir, database) = (&config.data_dir, config.database);
         Ok(LogReader {
-            index: LogIndex::new(io.clone(), dir, database, config.epoch),
+            index: LogIndex::new(
+                io.clone(),
+                dir,
+                database,
+                config.epoch,
+                config.retained.clone(),
+            ),
             io,
             log_ends: config.log_ends,
             memory: config.memory,
@@ -145,6 +154,17 @@ impl LogReader {
     async fn page_of(&mut self, query: &LogQuery) -> Result<LogPage> {
         let kept = self.index.kept_from(query.retention_bytes);
         let kept = kept.max(self.index.complete_from()).min(query.before);
+        // Without this check, a read from the oldest event would begin behind the gap.
+        let wanted = query
+            .from
+            .map_or(kept, |from| from.commit_ts)
+            .max(query.since);
+        if let Some((gap, whole_from)) = self.index.last_gap(query.before)
+            && wanted < whole_from
+            && kept < whole_from
+        {
+            return Err(lost(&gap, whole_from));
+        }
         let start = match query.from {
             Some(from) if from.commit_ts < kept && kept > query.since => return Err(gone(kept)),
             Some(from) => from.max(EventPosition::at(query.since)),
@@ -436,15 +456,24 @@ impl EventLog for LogReader {
                 .map(|(id, c)| (*id, c.chain.segments.clone()))
                 .collect()
         };
+        let mut is_indexed_anew = false;
         loop {
             let page = drive::run(&io, self.read_page(query)).ok_or_else(gone)?;
             let Err(failure) = page else { return page };
             // A segment that was being read may have been released: what is left decides.
             let before = segments(self);
             drive::run(&io, self.index.list()).ok_or_else(gone)??;
-            if before == segments(self) {
+            if before != segments(self) {
+                continue;
+            }
+            // The damage may be newer than the index, which then finds its extent.
+            if failure.code() != SqlState::DataCorrupted
+                || std::mem::replace(&mut is_indexed_anew, true)
+            {
                 return Err(failure);
             }
+            self.index.clear();
+            self.cursors.clear();
         }
     }
 }
@@ -544,4 +573,13 @@ fn gone(kept: CommitTs) -> Failure {
     )
     .with_detail(format!("The oldest position is {kept}."))
     .with_hint("Read from that position, or increase the retention of the stream.")
+}
+
+fn lost(gap: &LogGap, whole_from: CommitTs) -> Failure {
+    Failure::new(
+        SqlState::ObjectNotInPrerequisiteState,
+        format!("the stream has lost events, because the log is damaged or missing in {gap}"),
+    )
+    .with_detail(format!("Events before position {whole_from} may be missing in {gap}. The oldest position is {whole_from}."))
+    .with_hint("Read from that position. The tables are not affected.")
 }

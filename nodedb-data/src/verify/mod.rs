@@ -31,6 +31,7 @@ use crate::io::{IoErrorKind, IoHandle};
 use crate::shard::manifest::{self, Root};
 use crate::shard::set_aside;
 use crate::store::file::OpenFile;
+use crate::wal::retained::LogGap;
 use crate::wal::synced::{self, SharedSynced, Slot, Synced};
 use crate::wal::{
     Chain, ChainId, Position, WalError, all_logged_ends, list_segments, segment_name,
@@ -99,6 +100,8 @@ pub struct Verifier {
     pub chains: Vec<Chain>,
     /// The files that must exist and do not.
     pub missing: BTreeSet<PathBuf>,
+    /// Missing segments that the checkpoints have passed. For a server they are gaps, and not among `missing` (W5).
+    pub lost: Vec<LogGap>,
     /// For each shard, the last record that was found in its checkpoint or in the log.
     pub reached: Vec<Lsn>,
     pub short_chains: Vec<ShortChain>,
@@ -142,6 +145,7 @@ impl Verifier {
             roots: Vec::new(),
             chains: Vec::new(),
             missing: BTreeSet::new(),
+            lost: Vec::new(),
             reached: Vec::new(),
             short_chains: Vec::new(),
             has_gap: false,
@@ -167,6 +171,9 @@ impl Verifier {
             .extend(inventory::missing(&self.io, &self.directory.path).await?);
         // The roots come first: the log must reach them.
         self.read_roots().await?;
+        if matches!(self.usage, Usage::Starting(..) | Usage::Running(..)) {
+            self.set_lost_aside();
+        }
         self.list_chains().await?;
         self.report_missing();
         if let Some(problem) = synced_problem.filter(|_| !self.is_unused()) {
@@ -302,6 +309,34 @@ impl Verifier {
             }
         }
         Ok(())
+    }
+
+    /// Moves the segments that no start needs from `missing` to `lost`.
+    fn set_lost_aside(&mut self) {
+        for path in self.missing.clone() {
+            let is_passed = |gap: &LogGap| {
+                let whole = Chain {
+                    id: gap.chain,
+                    segments: Vec::new(),
+                    end: None,
+                };
+                (self.replay_from(&whole)).is_none_or(|from| gap.last < from.segment())
+            };
+            if let Some(gap) = LogGap::of_file(&path).filter(is_passed) {
+                self.missing.remove(&path);
+                self.lost.push(gap);
+            }
+        }
+    }
+
+    /// Leaves out the segments that the checkpoints have passed. Call it after [`Verifier::open`].
+    pub fn forget_passed_log(&mut self) {
+        for mut chain in std::mem::take(&mut self.chains) {
+            if let Some(from) = self.replay_from(&chain) {
+                chain.segments.retain(|segment| *segment >= from.segment());
+                self.chains.push(chain);
+            }
+        }
     }
 
     fn report_missing(&mut self) {

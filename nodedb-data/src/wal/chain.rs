@@ -1,6 +1,5 @@
 //! Lists the chains in the log's directory, finds their ends and removes their segments.
 
-use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
@@ -151,6 +150,16 @@ pub fn epoch_after(names: &[String]) -> u32 {
     epochs.map(|(chain, _)| chain.epoch).max().unwrap_or(0) + 1
 }
 
+/// The length of a file of the log, or 0 if it is lost.
+pub async fn file_bytes(io: &IoHandle, path: PathBuf) -> Result<u64, IoError> {
+    let file = match io.open(path, OpenMode::READ).await {
+        Err(error) if error.kind == IoErrorKind::NotFound => return Ok(0),
+        file => file?,
+    };
+    let bytes = io.size(file).await;
+    io.close(file).await.and(bytes)
+}
+
 impl Chain {
     /// Returns where to start reading this WAL chain (one core's log for one run of the server). This is normally the start
     /// of its oldest segment file.
@@ -165,24 +174,46 @@ impl Chain {
         }
     }
 
-    /// Returns the number of bytes that WAL frames occupy in each segment of the chain. The chain's end must be known.
-    pub async fn used_bytes(&self, io: &IoHandle, dir: &Path) -> Result<Vec<u64>, WalError> {
-        let end = self.end.unwrap_or(Position::START);
-        let mut used = Vec::with_capacity(self.segments.len());
+    /// Returns each segment with the bytes that it takes on the disk. `is_shrunk` says whether [`Chain::shrink`] has worked.
+    pub async fn allocated(
+        &self,
+        io: &IoHandle,
+        dir: &Path,
+        is_shrunk: bool,
+    ) -> Result<Vec<(u32, u64)>, WalError> {
+        let mut all = Vec::with_capacity(self.segments.len());
         for &segment in &self.segments {
-            used.push(match segment.cmp(&end.segment()) {
-                Ordering::Less => {
-                    let path = dir.join(segment_name(self.id, segment));
-                    let file = io.open(path, OpenMode::READ).await?;
-                    let bytes = io.size(file).await;
-                    io.close(file).await?;
-                    bytes?
-                }
-                Ordering::Equal => u64::from(end.offset()),
-                Ordering::Greater => 0,
-            });
+            let bytes = match self.end {
+                Some(end) if is_shrunk && segment == end.segment() => u64::from(end.offset()),
+                _ => file_bytes(io, dir.join(segment_name(self.id, segment))).await?,
+            };
+            all.push((segment, bytes));
         }
-        Ok(used)
+        Ok(all)
+    }
+
+    /// Returns the space behind the chain's end to the file system. The segment keeps its length. Returns false if the space
+    /// stays allocated, as on a file system without holes.
+    ///
+    /// Call it only after a later chain has logged where this one ends.
+    pub async fn shrink(&self, io: &IoHandle, dir: &Path) -> bool {
+        let Some(end) = self
+            .end
+            .filter(|end| self.segments.contains(&end.segment()))
+        else {
+            return true;
+        };
+        let path = dir.join(segment_name(self.id, end.segment()));
+        let file = match io.open(path, OpenMode::WRITE).await {
+            Ok(file) => file,
+            Err(error) => return error.kind == IoErrorKind::NotFound,
+        };
+        let used = u64::from(end.offset());
+        let released = match io.size(file).await {
+            Ok(bytes) if bytes > used => io.release(file, used, bytes - used).await,
+            other => other.map(drop),
+        };
+        io.close(file).await.and(released).is_ok()
     }
 
     /// Removes the WAL segment files that lie after the end of this chain, and returns how many it removed. They are unused

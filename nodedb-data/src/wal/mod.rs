@@ -32,6 +32,7 @@ mod error;
 mod group;
 mod reader;
 pub mod reserve;
+pub mod retained;
 mod segment;
 mod signal;
 mod space;
@@ -40,7 +41,8 @@ pub mod watermarks;
 mod writer;
 
 pub use chain::{
-    Chain, all_logged_ends, epoch_after, list_segments, next_epoch, open_dir, scan_chains,
+    Chain, all_logged_ends, epoch_after, file_bytes, list_segments, next_epoch, open_dir,
+    scan_chains,
 };
 pub use codec::{ChainEnd, ChainId, Position, Record, RecordHeader, RecordKind};
 pub use durable::Durable;

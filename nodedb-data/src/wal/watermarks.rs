@@ -5,31 +5,17 @@
 //! * A commit decision is kept until no core has the transaction open. Each core publishes its
 //!   oldest transaction. A transaction counts from before its vote until its outcome is durable on
 //!   that core.
-//! * Log that the last backup has not copied is kept for the next one, up to a limit. So is log that a consumer has not read.
+//! * What streams, consumers and backups keep beyond that is decided by [`RetainedLog`].
 //! * While a backup copies files, nothing is removed that it may need ([`Hold`]).
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
 use nodedb_types::limits::SHARDS_MAX;
-use nodedb_types::{CoreId, ShardId, TxnId};
+use nodedb_types::{CommitTs, CoreId, Lsn, ShardId, TxnId};
 
+use crate::wal::retained::RetainedLog;
 use crate::wal::synced::SharedSynced;
-use crate::wal::{ChainId, Position};
-
-/// What the last backup has copied of the logs.
-#[derive(Debug)]
-struct BackedUp {
-    /// By chain of earlier starts, as it was when this start began; empty without a backup.
-    older: BTreeMap<ChainId, Position>,
-    /// There was a backup, in this start or before.
-    is_there: AtomicBool,
-    /// There was one in this start: it has all of the earlier ones.
-    is_new: AtomicBool,
-    /// By core: its end in the chain of this start.
-    ends: Box<[AtomicU64]>,
-}
 
 /// Tracks how far recovery, checkpoints, backups, consumers and open transactions have progressed. All cores share it,
 /// so that none removes WAL that is still needed.
@@ -47,16 +33,14 @@ struct RootHolds {
 struct Inner {
     recovered: AtomicU32,
     checkpointed: AtomicU32,
-    older_gone: AtomicBool,
-    /// Backups under way that still need what there is of the logs.
-    log_holds: AtomicU32,
+    retained: Arc<RetainedLog>,
+    /// See [`LogWatermarks::branch_point`].
+    inherited_lsns: Box<[AtomicU64]>,
+    inherited_ts: AtomicU64,
     /// Backups under way that may need what any checkpoint names.
     extent_holds: AtomicU32,
     /// By shard: the backups that have chosen a checkpoint and have not copied it yet.
     root_holds: Box<[RootHolds]>,
-    backed_up: BackedUp,
-    /// See [`LogWatermarks::consumers_from`].
-    consumers_from: Arc<AtomicU64>,
     /// The oldest open transaction of each core: 0 before it is known, the maximum for none.
     open: Box<[AtomicU64]>,
     synced: Arc<SharedSynced>,
@@ -64,25 +48,12 @@ struct Inner {
 
 impl LogWatermarks {
     pub fn new(cores: u16) -> LogWatermarks {
-        LogWatermarks::after_backup(cores, BTreeMap::new())
-    }
-
-    /// Creates the WAL watermarks for a node that already has a backup.
-    ///
-    /// `older` says how far the last backup has copied each WAL chain from earlier server runs.
-    pub fn after_backup(cores: u16, older: BTreeMap<ChainId, Position>) -> LogWatermarks {
         LogWatermarks(Arc::new(Inner {
-            backed_up: BackedUp {
-                is_there: AtomicBool::new(!older.is_empty()),
-                older,
-                is_new: AtomicBool::new(false),
-                ends: (0..cores).map(|_| AtomicU64::new(0)).collect(),
-            },
-            consumers_from: Arc::new(AtomicU64::new(u64::MAX)),
             recovered: AtomicU32::new(0),
             checkpointed: AtomicU32::new(0),
-            older_gone: AtomicBool::new(false),
-            log_holds: AtomicU32::new(0),
+            retained: Arc::new(RetainedLog::new(cores)),
+            inherited_lsns: (0..SHARDS_MAX).map(|_| AtomicU64::new(0)).collect(),
+            inherited_ts: AtomicU64::new(0),
             extent_holds: AtomicU32::new(0),
             root_holds: (0..SHARDS_MAX).map(|_| RootHolds::default()).collect(),
             open: (0..cores).map(|_| AtomicU64::new(0)).collect(),
@@ -95,11 +66,27 @@ impl LogWatermarks {
         &self.0.synced
     }
 
-    /// The WAL position of the slowest event consumer, which the control plane keeps up to date. The position counts the
-    /// bytes that all cores together have logged. It is 0 if the consumer is still reading WAL from before this server
-    /// start, and `u64::MAX` if there is no consumer.
-    pub fn consumers_from(&self) -> &Arc<AtomicU64> {
-        &self.0.consumers_from
+    /// The owner of the log that checkpoints have passed.
+    pub fn retained(&self) -> &Arc<RetainedLog> {
+        &self.0.retained
+    }
+
+    /// Records a shard's last record and the newest timestamp that its core knows, before this node adds any of its own.
+    pub fn note_inherited(&self, shard: ShardId, lsn: Lsn, newest: CommitTs) {
+        self.0.inherited_lsns[usize::from(shard.0)].store(lsn.0, Ordering::SeqCst);
+        self.0.inherited_ts.fetch_max(newest.0, Ordering::SeqCst);
+    }
+
+    /// The LSN of each shard and the newest timestamp at the end of the replay, or at the promotion of a leader. A history
+    /// of this node begins there (H1).
+    pub fn branch_point(&self, shards: u16) -> (Vec<Lsn>, CommitTs) {
+        assert!(self.all_recovered(), "every core has noted its shards");
+        let lsns = self.0.inherited_lsns[..usize::from(shards)].iter();
+        let newest = CommitTs(self.0.inherited_ts.load(Ordering::SeqCst));
+        (
+            lsns.map(|lsn| Lsn(lsn.load(Ordering::SeqCst))).collect(),
+            newest,
+        )
     }
 
     fn is_all(&self, count: &AtomicU32) -> bool {
@@ -123,47 +110,6 @@ impl LogWatermarks {
 
     pub fn all_checkpointed(&self) -> bool {
         self.is_all(&self.0.checkpointed)
-    }
-
-    /// Records that the WAL files from earlier runs of the server have been removed.
-    pub fn note_older_gone(&self) {
-        self.0.older_gone.store(true, Ordering::Release);
-    }
-
-    pub fn is_older_gone(&self) -> bool {
-        self.0.older_gone.load(Ordering::Acquire)
-    }
-
-    /// Records how much WAL a backup has copied, so that it need not be kept for the next backup. `ends` has the position
-    /// reached in each core's current WAL. The WAL of earlier server runs counts as fully copied.
-    pub fn note_backed_up(&self, ends: &BTreeMap<ChainId, Position>) {
-        let backed_up = &self.0.backed_up;
-        for (chain, end) in ends {
-            backed_up.ends[usize::from(chain.core.0)].store(end.to_bits(), Ordering::SeqCst);
-        }
-        backed_up.is_new.store(true, Ordering::SeqCst);
-        backed_up.is_there.store(true, Ordering::SeqCst);
-    }
-
-    /// Returns how far the last backup has copied the WAL that `core` has written since the server started. `None` if there
-    /// is no backup.
-    pub fn backed_up(&self, core: CoreId) -> Option<Position> {
-        let backed_up = &self.0.backed_up;
-        let end = backed_up.ends[usize::from(core.0)].load(Ordering::SeqCst);
-        let is_there = backed_up.is_there.load(Ordering::SeqCst);
-        is_there.then_some(Position::from_bits(end))
-    }
-
-    /// Returns how far the last backup has copied `chain`, the WAL that one core wrote in an earlier server run. Returns
-    /// `None` if none of it must be kept for the next backup.
-    pub fn backed_up_of_older(&self, chain: ChainId) -> Option<Position> {
-        let backed_up = &self.0.backed_up;
-        let last = backed_up.older.keys().next_back()?.epoch;
-        if backed_up.is_new.load(Ordering::SeqCst) || chain.epoch < last {
-            return None;
-        }
-        let end = backed_up.older.get(&chain).copied();
-        Some(end.unwrap_or(Position::START))
     }
 
     /// Prevents the removal of any WAL until the returned guard is dropped.
@@ -199,7 +145,7 @@ impl LogWatermarks {
 
     fn holds(&self, held: Held) -> &AtomicU32 {
         match held {
-            Held::Log => &self.0.log_holds,
+            Held::Log => &self.0.retained.holds,
             Held::Extents => &self.0.extent_holds,
             Held::Root(shard) => &self.0.root_holds[usize::from(shard.0)].count,
         }
@@ -207,10 +153,6 @@ impl LogWatermarks {
 
     fn is_held(&self, held: Held) -> bool {
         self.holds(held).load(Ordering::SeqCst) > 0
-    }
-
-    pub fn is_log_held(&self) -> bool {
-        self.is_held(Held::Log)
     }
 
     /// Publishes the oldest transaction that is open on a core. `None` means that the core has none.
@@ -278,25 +220,5 @@ mod tests {
         assert!(!watermarks.all_recovered());
         watermarks.note_recovered();
         assert!(watermarks.all_recovered() && !watermarks.all_checkpointed());
-    }
-
-    #[test]
-    fn a_backup_frees_the_log_that_it_has() {
-        let chain = |epoch, core| ChainId {
-            epoch,
-            core: CoreId(core),
-        };
-        let at = |segment| Position::new(segment, 4096);
-        assert_eq!(LogWatermarks::new(2).backed_up(CoreId(1)), None);
-        assert_eq!(LogWatermarks::new(2).backed_up_of_older(chain(1, 0)), None);
-        let older = [(chain(3, 0), at(5)), (chain(3, 1), at(6))];
-        let watermarks = LogWatermarks::after_backup(2, older.into());
-        assert_eq!(watermarks.backed_up(CoreId(1)), Some(Position::START));
-        let of_older = |epoch, core| watermarks.backed_up_of_older(chain(epoch, core));
-        assert_eq!([of_older(2, 1), of_older(3, 1)], [None, Some(at(6))]);
-        assert_eq!(of_older(4, 1), Some(Position::START));
-        watermarks.note_backed_up(&[(chain(5, 1), at(7))].into());
-        assert_eq!(watermarks.backed_up(CoreId(1)), Some(at(7)));
-        assert_eq!(of_older(4, 1), None);
     }
 }

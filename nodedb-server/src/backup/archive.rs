@@ -13,13 +13,15 @@ use nodedb_bridge::port::BackupReport;
 use nodedb_bridge::schedule;
 use nodedb_data::backup::base::NewBase;
 use nodedb_data::backup::check_wanted;
-use nodedb_data::backup::contents::{CONTENTS, Contents};
+use nodedb_data::backup::contents::{CONTENTS, CONTENTS_COPY, Contents};
 use nodedb_data::backup::make::{BackupWriter, Cut, Task};
 use nodedb_data::backup::objects::{Objects, read_contents, remove_where};
+use nodedb_data::backup::restorable::Fresh;
 use nodedb_files::location::Location;
+use nodedb_types::wall_time::Downtime;
 use nodedb_types::{CommitTs, Failure, Result, SqlState};
 
-use super::node::{NodeBackups, remove_garbage, repair, report};
+use super::node::{NodeBackups, note_time, remove_garbage, report};
 use super::storage::{Storage, in_use, warn_of_skipped};
 use crate::bucket::receive;
 
@@ -37,6 +39,8 @@ const NEEDED_BASE_PAUSE_MAX: Duration = Duration::from_secs(300);
 const CLEANUP_EVERY: Duration = Duration::from_secs(3600);
 /// A waiting archive notices a reloaded interval within this time.
 const RELOAD_DELAY_MAX: Duration = Duration::from_secs(1);
+/// How many bases one `BACKUP` statement takes to get past damaged files. The first may have been under way already.
+const REPAIRS_MAX: usize = 2;
 /// Failures are logged at most this often.
 const WARN_EVERY: Duration = Duration::from_secs(60);
 
@@ -69,7 +73,7 @@ impl Archive {
             objects: None,
             writer: None,
             has_written: false,
-            is_outdated: false,
+            refusal: None,
             new_base: None,
             taking: None,
             failed_base: None,
@@ -157,8 +161,8 @@ struct Archiver {
     /// `None` after a failure, because the list may or may not have been replaced.
     writer: Option<BackupWriter>,
     has_written: bool,
-    /// The archive has commits that this server lacks. That stays true, however much the server writes.
-    is_outdated: bool,
+    /// The error for an archive of another history. That does not change, however much the server writes.
+    refusal: Option<Failure>,
     new_base: Option<NewBase>,
     taking: Option<JoinHandle<Result<NewBase>>>,
     failed_base: Option<FailedBase>,
@@ -240,7 +244,7 @@ impl Archiver {
             }
         };
         self.objects = Some(objects.clone());
-        let writer = self.backups.open(&self.storage, objects)?;
+        let mut writer = self.backups.open(&self.storage, objects)?;
         if !writer.is_own_run() {
             // The files of a base in progress may be gone with the list that it was meant for.
             let _ = self.taking.take().map(join);
@@ -257,39 +261,40 @@ impl Archiver {
                 return Err(in_use(writer.task.objects.location()).with_hint(hint));
             }
         }
+        self.backups.adopt(&mut writer).inspect_err(|failure| {
+            if failure.code() == SqlState::ObjectNotInPrerequisiteState {
+                // The server that has the other history needs the lock of a folder.
+                (self.objects, self.refusal) = (None, Some(failure.clone()));
+            }
+        })?;
         Ok(writer)
     }
 
-    /// Fails with 55000 if the archive has commits that this server lacks. A new run would hide them from a restore, and
-    /// retention would remove them.
-    fn check_not_outdated(&mut self) -> Result<()> {
-        if !self.is_outdated {
-            return Ok(());
-        }
-        // The server that has these commits needs the lock of a folder.
-        self.objects = None;
-        let message = format!(
-            "{} has newer commits than this data directory",
-            self.storage.location
-        );
-        Err(
-            Failure::new(SqlState::ObjectNotInPrerequisiteState, message).with_hint(
-                "Restore the archive to get them, or restart this server with a new --archive.",
-            ),
-        )
+    /// The last timestamp that is `--archive-keep` older than `newest`. Only time during which a server ran counts, so a
+    /// wrong clock removes nothing (T1).
+    fn expired_at(&self, newest: CommitTs) -> CommitTs {
+        let Some(keep) = *self.backups.config.archive_keep.get() else {
+            return CommitTs(0);
+        };
+        let (times, keep_us) = (self.backups.cores.clock.wall_times(), keep.as_micros());
+        let keep_us = i64::try_from(keep_us).unwrap_or(i64::MAX);
+        let aged = times.aged(keep_us, times.unix_us(newest), Downtime::Ignored);
+        aged.min(newest)
     }
 
     /// Stores the log up to now.
     fn round(&mut self, is_periodic: bool) -> Result<BackupReport> {
         check_wanted(&self.storage.cancelled)?;
-        self.check_not_outdated()?;
+        self.refusal.clone().map_or(Ok(()), Err)?;
         let mut writer = self.writer.take().map_or_else(|| self.open(), Ok)?;
-        let keep = *self.backups.config.archive_keep.get();
-        let keep_ms = keep.map_or(u64::MAX, |keep| keep.as_millis() as u64);
-        writer.horizon = CommitTs(self.backups.now_ms().saturating_sub(keep_ms) << 16);
+        writer.horizon = self.expired_at(self.backups.cores.clock.now());
         let sequence = writer.contents.sequence;
-        let cut = self.store(&mut writer, is_periodic)?;
-        self.backups.archived_ms.fetch_max(cut.unix_ms, Relaxed);
+        let cut = if is_periodic {
+            self.store(&mut writer, true)?
+        } else {
+            self.store_restorable(&mut writer)?
+        };
+        note_time(&self.backups.archived_ms, cut);
         if writer.contents.sequence != sequence {
             self.backups.save_history();
             let mut counts = self.backups.archive_counts();
@@ -307,12 +312,37 @@ impl Archiver {
             .bases
             .last()
             .map_or(stored.until, |base| base.since);
-        if writer.is_base_due() || stored.until.unix_ms().saturating_sub(since.unix_ms()) > keep_ms
-        {
+        if writer.is_base_due() || since < self.expired_at(stored.until) {
             self.begin_base(&writer)?;
         }
         self.writer = Some(writer);
         Ok(stored)
+    }
+
+    /// Stores the log for a `BACKUP` statement, and takes a base if an earlier file that a restore needs is damaged.
+    fn store_restorable(&mut self, writer: &mut BackupWriter) -> Result<Cut> {
+        let mut fresh = Fresh::after(&writer.contents);
+        fresh.base += u32::from(self.taking.is_some() || self.new_base.is_some());
+        let mut repairs = 0;
+        loop {
+            let cut = self.store(writer, false)?;
+            match self.backups.find_damage(writer, Some(fresh))? {
+                None => return Ok(cut),
+                Some(damage) if repairs == REPAIRS_MAX => return Err(damage),
+                Some(_) => repairs += 1,
+            }
+            self.have_base(writer, Duration::ZERO)?;
+        }
+    }
+
+    /// Waits for the base that is being taken, or takes one. See [`Archiver::check_base_allowed`] for `pause_max`.
+    fn have_base(&mut self, writer: &BackupWriter, pause_max: Duration) -> Result<()> {
+        self.finish_base();
+        if self.new_base.is_none() {
+            self.check_base_allowed(pause_max)?;
+            self.note_base(take_base(&self.backups, &writer.task, &writer.contents))?;
+        }
+        Ok(())
     }
 
     fn store(&mut self, writer: &mut BackupWriter, is_periodic: bool) -> Result<Cut> {
@@ -326,18 +356,13 @@ impl Archiver {
         {
             Some(cut) => cut,
             None => {
-                self.finish_base();
-                if self.new_base.is_none() {
-                    // A `BACKUP` statement tries at once.
-                    self.check_base_allowed(if is_periodic {
-                        NEEDED_BASE_PAUSE_MAX
-                    } else {
-                        Duration::ZERO
-                    })?;
-                    self.is_outdated = self.backups.is_behind(writer)?;
-                    self.check_not_outdated()?;
-                    self.note_base(take_base(&self.backups, &writer.task, &writer.contents))?;
-                }
+                // A `BACKUP` statement tries at once.
+                let pause_max = if is_periodic {
+                    NEEDED_BASE_PAUSE_MAX
+                } else {
+                    Duration::ZERO
+                };
+                self.have_base(writer, pause_max)?;
                 // If the list cannot be written, the next round uses the same base.
                 let new = self.new_base.as_ref().expect("a base was taken");
                 self.backups.begin_run(writer, new)?;
@@ -406,7 +431,7 @@ impl Archiver {
     }
 
     /// Begins to remove unneeded files, if that is due. The list no longer names them (O4). It first checks that the
-    /// newest base is still there.
+    /// newest base and its log are still there.
     fn clean_up(&mut self, writer: &mut BackupWriter) -> Result<()> {
         if let Some(Err(failure)) = self
             .cleaning
@@ -422,7 +447,7 @@ impl Archiver {
         if self.cleaning.is_some() || self.cleaned.is_some_and(is_recent) {
             return Ok(());
         }
-        repair(writer)?;
+        self.backups.find_damage(writer, None)?;
         self.cleaned = Some((Instant::now(), oldest));
         let (backups, storage, horizon) =
             (self.backups.clone(), self.storage.clone(), writer.horizon);
@@ -451,16 +476,18 @@ fn remove_former_nodes(backups: &NodeBackups, storage: &Storage, horizon: Commit
             continue;
         }
         let read = read_contents(&*former.for_reading()?).inspect_err(warn_of_skipped);
-        let Ok(Some((contents, version))) = read else {
+        let Ok(Some(list)) = read else {
             continue;
         };
+        let contents = list.contents;
         if contents.database == backups.source.database
             && contents.runs.iter().all(|run| run.until < horizon)
         {
             let objects = former.for_writing(&backups.source.data_dir)?;
             // The empty list stays until the files are gone, so that an interrupted removal is repeated.
             let empty = Contents::new(contents.database).encode().into_bytes();
-            objects.replace(CONTENTS, empty, Some(&version))?;
+            objects.delete(&[CONTENTS_COPY.to_owned()])?;
+            objects.replace(CONTENTS, empty, list.version.as_deref())?;
             remove_where(&*objects, |_, _| true)?;
             objects.delete(&[format!("{CONTENTS}.probe"), CONTENTS.to_owned()])?;
         }

@@ -2,17 +2,23 @@
 
 use std::rc::Rc;
 use std::sync::atomic::AtomicBool;
-use std::sync::{OnceLock, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 
 use futures::future::{AbortHandle, Abortable};
+use nodedb_bridge::clock::Clock;
+use nodedb_bridge::replica::Replica;
 use nodedb_bridge::request::Op;
 use nodedb_bridge::runtime;
 use nodedb_control::worker::pool::Pool;
 use nodedb_data::backup::check_wanted;
 use nodedb_data::backup::make::{Cores, Cut};
-use nodedb_transaction::node::Worker;
+use nodedb_query::settings::FollowerReads;
 use nodedb_transaction::node::cluster::Role;
+use nodedb_transaction::node::lineage::KnownLineage;
+use nodedb_transaction::node::{Node, Worker};
+use nodedb_transaction::persist::{follower, lineage};
 use nodedb_transaction::shutdown;
+use nodedb_types::lineage::Lineage;
 use nodedb_types::{Result, SqlState};
 
 use crate::bucket::Pending;
@@ -21,18 +27,57 @@ use crate::bucket::Pending;
 const CATCH_UP_NS_MAX: u64 = 1_000_000_000;
 /// Pause between two looks at a node that is being promoted.
 const PROMOTION_POLL_NS: u64 = 20_000_000;
-/// A new leader's timestamps are less than this far ahead of its wall clock.
-const CLOCK_LEAD_MS_MAX: u64 = 3_000;
 /// The commit clock of a new cluster stays below this time until a leader has taken a timestamp.
 const UNSET_CLOCK_MS_MAX: u64 = 1_000;
 
-pub(super) struct NodeCores {
-    pub pool: Pool,
+pub(crate) struct NodeCores {
+    pool: Pool,
+    pub(super) clock: Arc<Clock>,
+    lineage: Arc<KnownLineage>,
+    replica: Option<Arc<Replica>>,
     /// Where the WAL ends, once the cores have stopped in order.
-    pub last_cut: OnceLock<Cut>,
+    pub(super) last_cut: OnceLock<Cut>,
 }
 
 impl NodeCores {
+    pub fn new(pool: Pool, node: &Node, replica: Option<Arc<Replica>>) -> NodeCores {
+        NodeCores {
+            pool,
+            clock: node.clock.clone(),
+            lineage: node.lineage.clone(),
+            replica,
+            last_cut: OnceLock::new(),
+        }
+    }
+
+    /// Reads the lineage of a follower, which may not have its catalog yet. With `catches_up`, it first waits for a short
+    /// time for the leader's commits. Returns whether no newer history exists than those of [`Cores::lineage`].
+    pub(super) fn load_lineage(&self, cancelled: &AtomicBool, catches_up: bool) -> Result<bool> {
+        if self.replica.is_none() {
+            return Ok(true);
+        }
+        self.run(cancelled, move |worker| async move {
+            let (cluster, runtime) = (worker.node.cluster(), &*worker.runtime);
+            let Some(cluster) = cluster.filter(|cluster| !cluster.is_leading()) else {
+                return Ok(true);
+            };
+            let deadline_ns = Some(runtime.now_ns() + CATCH_UP_NS_MAX);
+            let caught_up = follower::prepare_read(&worker, cluster, FollowerReads::On);
+            let is_current = catches_up
+                && matches!(
+                    runtime::until(runtime, deadline_ns, caught_up).await,
+                    Some(Ok(()))
+                );
+            match lineage::load(&worker).await {
+                // A node that has just joined may not have the table yet.
+                Err(_) if !is_current => return Ok(false),
+                loaded => loaded?,
+            }
+            let newest = worker.node.lineage.get(&worker.node.clock).newest();
+            Ok(is_current && newest == Some(cluster.replica.history()))
+        })
+    }
+
     /// Runs `task` on a worker, and blocks until it has the result. Fails with 57P01 when the node stops.
     pub fn run<T, F>(
         &self,
@@ -61,6 +106,13 @@ impl NodeCores {
 }
 
 impl Cores for NodeCores {
+    fn lineage(&self) -> Lineage {
+        let mut lineage = self.lineage.get(&self.clock);
+        lineage.present =
+            (self.replica.as_ref()).map_or(lineage.present, |replica| replica.history());
+        lineage
+    }
+
     fn checkpoint(&self, cancelled: &AtomicBool) -> Result<()> {
         self.run(cancelled, |worker| async move {
             until_clock_is_set(&worker).await;
@@ -146,7 +198,7 @@ async fn choose_cut(worker: &Worker) -> Cut {
             let until = cluster.raft.closed();
             return Cut {
                 until,
-                unix_ms: unix_ms.min(until.unix_ms().saturating_sub(CLOCK_LEAD_MS_MAX)),
+                unix_ms: unix_ms.min(clock.wall_times().unix_ms(until)),
                 is_current: false,
             };
         }

@@ -125,7 +125,8 @@ impl Objects for Encrypted {
 
     fn get(&self, name: &str, range: Option<Range<u64>>) -> Result<Option<Object>> {
         // A later piece of a shard's file may begin with any bytes, also with the magic.
-        let is_plain = self.keys.0.is_empty() && name != nodedb_data::backup::contents::CONTENTS;
+        let is_plain =
+            self.keys.0.is_empty() && !name.starts_with(nodedb_data::backup::contents::CONTENTS);
         match self.stored.get(name, range)? {
             Some(Object { bytes, version }) if !is_plain => match self.keys.decrypt(name, bytes) {
                 Ok(bytes) => Ok(Some(Object { bytes, version })),
@@ -142,6 +143,14 @@ impl Objects for Encrypted {
     fn replace(&self, name: &str, bytes: Vec<u8>, version: Option<&str>) -> Result<String> {
         self.stored
             .replace(name, self.keys.encrypt(name, bytes)?, version)
+    }
+
+    fn overwrite(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        self.stored.overwrite(name, self.keys.encrypt(name, bytes)?)
+    }
+
+    fn versions(&self) -> Result<std::collections::BTreeMap<String, String>> {
+        self.stored.versions()
     }
 
     fn list(&self) -> Result<Vec<String>> {

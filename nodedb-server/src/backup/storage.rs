@@ -1,9 +1,10 @@
 //! The two kinds of storage for a backup: a folder, and a prefix of a bucket.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt};
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -240,6 +241,19 @@ impl Objects for Prefix {
         Err(in_use(&self.shown))
     }
 
+    fn overwrite(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        self.put(name, bytes)
+    }
+
+    fn versions(&self) -> Result<BTreeMap<String, String>> {
+        let ((objects, _), prefix) = (self.bucket.list(&self.url.key)?, self.url.key_of(""));
+        let named = objects.into_iter().filter_map(|object| {
+            let name = object.key.strip_prefix(&prefix)?.to_owned();
+            Some((name, object.version.unwrap_or_default()))
+        });
+        Ok(named.collect())
+    }
+
     fn list(&self) -> Result<Vec<String>> {
         let (objects, folders) = self.bucket.list(&self.url.key)?;
         let keys = objects.into_iter().map(|object| object.key).chain(folders);
@@ -330,6 +344,28 @@ impl Objects for Folder {
             return Err(damaged(&self.path.join(name), "the file is missing"));
         }
         replace_file(&self.path, name, &bytes).map(|()| String::new())
+    }
+
+    fn overwrite(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
+        replace_file(&self.path, name, &bytes)
+    }
+
+    fn versions(&self) -> Result<BTreeMap<String, String>> {
+        let mut files = Vec::new();
+        for name in self.list()? {
+            let path = self.path.join(&name);
+            let found = existing("cannot read", &path, fs::metadata(&path))?;
+            files.extend(
+                found.map(|own| (name, (own.ctime(), own.ctime_nsec()), own.ino(), own.len())),
+            );
+        }
+        // Times of files are coarse. A file may change again within the tick of the newest change, and keep its time.
+        let newest = files.iter().map(|(_, changed, ..)| *changed).max();
+        let version = |(name, changed, inode, bytes): (String, (i64, i64), u64, u64)| {
+            let version = (Some(changed) < newest).then(|| format!("{changed:?} {inode} {bytes}"));
+            (name, version.unwrap_or_default())
+        };
+        Ok(files.into_iter().map(version).collect())
     }
 
     fn list(&self) -> Result<Vec<String>> {

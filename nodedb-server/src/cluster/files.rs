@@ -81,14 +81,28 @@ impl Files {
     /// Chooses the checkpoints and the log, and reads all of them.
     async fn verify(&mut self, io: &Rc<IoHandle>) -> Result<Verifier> {
         self.source.check_manifest(io).await?;
+        let mut has_retained_log = true;
         let mut verifier = loop {
             let mut verifier = self.source.verifier(io);
             verifier.open().await?;
+            if !has_retained_log {
+                verifier.forget_passed_log();
+            }
             let log = verifier.log(Depth::Full);
             log.read_all(&|| self.check_open()).await?;
             // This ends: with the hold, the cores begin no further removal.
-            if !verifier.is_outdated().await? {
-                break verifier;
+            if verifier.is_outdated().await? {
+                continue;
+            }
+            // Damage in log that only streams and backups need must not keep nodes from joining (W5).
+            match verifier.findings.problems.first() {
+                Some(detail) if std::mem::take(&mut has_retained_log) => {
+                    tracing::warn!(
+                        detail,
+                        "the snapshot leaves out the log that checkpoints have passed"
+                    );
+                }
+                _ => break verifier,
             }
         };
         verifier.findings.require_none()?;

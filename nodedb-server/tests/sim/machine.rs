@@ -209,6 +209,7 @@ impl Machine {
             over,
             broken: None,
             log_config: EventLogConfig {
+                retained: Arc::new(nodedb_data::wal::retained::RetainedLog::new(0)),
                 memory: nodedb_bridge::budget::account::MemoryPool::new(64 << 20),
                 data_dir: PathBuf::from("/"),
                 database: 0,

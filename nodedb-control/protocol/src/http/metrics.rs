@@ -126,6 +126,7 @@ fn backups(out: &mut String, worker: &Worker) {
         ("ndb_archive_lag_seconds", "gauge", "The archive has all commits that are older than this; 0 without an archive.", status.archive_lag_ms as f64 / 1000.0),
         ("ndb_archive_failures_total", "counter", "Failed steps of the archive.", status.archive.failed as f64),
         ("ndb_backup_gaps_total", "counter", "Full backups that left a period before them which cannot be restored.", status.gaps as f64),
+        ("ndb_log_gaps", "gauge", "Files of the WAL in which this start has found damage or loss. Streams and backups lack their changes.", status.log_gaps as f64),
     ];
     for (name, kind, help, value) in metrics {
         head(out, name, kind, help);

@@ -83,13 +83,14 @@ async fn recover_all(state: &Rc<State>, reserve: Option<Arc<Reserve>>) -> Result
     let start = load_and_replay(state, &mut verifier).await?;
     let synced = open_synced(state, &verifier).await?;
     let dir = open_dir(&state.io, &config.data_dir).await?;
-    let mut chains = verifier.chains;
+    let (chains, lost) = (verifier.chains, verifier.lost);
     let end_of = |chain: &Chain| {
         let (chain, end) = (chain.id, chain.end?);
         Some(ChainEnd { chain, end })
     };
     let ends: Vec<ChainEnd> = chains.iter().filter_map(end_of).collect();
     complete_inventory(state, &start, &dir, &chains).await?;
+    note_branch_point(state, state.clock.now());
     let mut wal_config = WalConfig::new(dir.clone(), config.database, state.chain());
     wal_config.reserve = reserve;
     if config.small_segments {
@@ -117,11 +118,14 @@ async fn recover_all(state: &Rc<State>, reserve: Option<Arc<Reserve>>) -> Result
         state.measure(&table);
         state.spend(1).await;
     }
-    if state.wal().has_begun() {
-        trim_chains(state, &dir, &mut chains).await?;
+    state.inherit_log(dir, chains, &lost).await
+}
+
+/// Publishes the point from which this node's own records go on (H1). `newest` is the newest timestamp before it.
+fn note_branch_point(state: &State, newest: CommitTs) {
+    for shard in state.shards.values() {
+        (state.watermarks).note_inherited(shard.id, shard.last_lsn(), newest);
     }
-    *state.checkpoint.older.borrow_mut() = (dir, chains);
-    Ok(())
 }
 
 /// Loads the checkpoints, and replays the log while it is verified. Fails with XX001 if anything is missing.
@@ -206,6 +210,9 @@ async fn complete_inventory(
 /// Runs the last phase of recovery: commits or aborts the transactions that are still prepared after WAL replay, and
 /// recovers the indexes. A cluster node does this only when it becomes the leader.
 pub async fn resolve(state: &Rc<State>) -> Result<()> {
+    if let Some(replication) = &state.replication {
+        note_branch_point(state, replication.newest());
+    }
     resolve_in_doubt(state, state.take_in_doubt()?).await?;
     recover_indexes(state).await
 }
@@ -294,19 +301,5 @@ async fn drop_index(state: &Rc<State>, id: IndexId) -> Result<()> {
         // What fails here is found and dropped by the next start.
         let _ = waiting.log_schema(SchemaRecord::DropIndex(id)).await;
     });
-    Ok(())
-}
-
-/// Removes segments behind the logged ends of chains that no core of this start reads so far:
-/// those of the starts before the last one. One core does it for all.
-async fn trim_chains(state: &State, dir: &std::path::Path, chains: &mut [Chain]) -> Result<()> {
-    if state.config.core.0 != 0 {
-        return Ok(());
-    }
-    for chain in chains {
-        if chain.end.is_some() && chain.id.epoch + 1 < state.config.epoch {
-            chain.trim(&state.io, dir).await?;
-        }
-    }
     Ok(())
 }

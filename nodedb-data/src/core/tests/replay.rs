@@ -61,6 +61,7 @@ fn reader(machine: &Machine, node: &Node) -> LogReader {
         database: config.database,
         epoch: config.epoch,
         log_ends: node.events.log_ends.clone(),
+        retained: node.shared.watermarks.retained().clone(),
     };
     LogReader::open(config, Box::new(machine.disk.io())).unwrap()
 }
@@ -221,7 +222,7 @@ fn release(node: &mut Node) -> u32 {
     let released = Rc::new(Cell::new(0));
     let mut gone = 0;
     for core in &node.cores {
-        let need = core.state.streams_need_from();
+        let need = core.state.log_kept_from();
         gone += need.segment();
         let (wal, released) = (core.state.wal().clone(), released.clone());
         core.state.spawner.spawn(async move {

@@ -20,15 +20,14 @@ use nodedb_bridge::reply::Frame;
 use nodedb_bridge::space::{Retainer, VacuumStep};
 use nodedb_types::{CommitTs, Result, SqlState};
 
-use super::commit::{Work, WorkKind};
 use super::queue::{Queue, QueueGuard};
 use super::reply::Reply;
 use super::state::State;
 use crate::executor::first_of;
 use crate::offload::cancelled;
 use crate::shard::Shard;
-use crate::wal::reserve::{Allowance, PIECES};
-use crate::wal::{Record, RecordHeader, RecordKind, WalError};
+use crate::wal::WalError;
+use crate::wal::reserve::PIECES;
 
 /// The pause between two looks at a condition.
 const POLL_NS: u64 = 5_000_000;
@@ -223,34 +222,15 @@ impl Vacuum<'_> {
 
     /// Logs an empty record in a new segment. The next checkpoint then needs no earlier segment.
     async fn switch_log(&self) -> Result<()> {
-        let (state, wal) = (self.state, self.state.wal());
-        let mut record = Record {
-            header: RecordHeader::of_log(RecordKind::Seal),
-            payload: &[],
-        };
-        self.until(|| wal.has_room(record.encoded_bytes())).await?;
+        let state = self.state;
+        self.until(|| state.can_switch_segment()).await?;
         if self.report_retained_switches() {
             return Ok(());
         }
-        // Change streams learn from the timestamp that the log is complete from here on.
-        let followed = state.replication.as_ref().map(|own| own.newest());
-        record.header.commit_ts = state.clock.now().max(followed.unwrap_or_default());
-        let first = wal.switch_segment();
+        let (first, ticket) = state.switch_segment();
         state.checkpoint.switched_at.set(first);
         state.checkpoint.switches.borrow_mut().push(first);
-        let ticket = match &state.replication {
-            Some(replication) => state.append_local(replication, &record),
-            None => {
-                let work = Work::new(WorkKind::Followed, Vec::new());
-                let ticket = work.ticket.clone();
-                wal.allow_reserve(Allowance::Checkpoint);
-                wal.append(&[record], work)
-                    .map_err(|refused| refused.error)?;
-                ticket
-            }
-        };
-        wal.hurry();
-        match ticket.wait().await {
+        match ticket?.wait().await {
             // The earlier segments would stay anyway, which is reported.
             Err(failure)
                 if failure.code() == SqlState::DiskFull && state.kept_for_streams() > 0 =>
@@ -294,7 +274,7 @@ impl Vacuum<'_> {
         if state.keeps_log_for_backups() {
             self.report(Retainer::Backup);
         }
-        if state.watermarks.is_older_gone() && state.wal().bytes_before(first) == 0 {
+        if state.watermarks.retained().is_older_gone() && state.wal().bytes_before(first) == 0 {
             return Ok(());
         }
         let (has_streams, is_replayed) = (
