@@ -29,7 +29,8 @@ from .statements import STATEMENTS, attempt
 
 ROLE = quote(END_USER)
 # What a copy of the database must have.
-CATALOG = [f"TABLE ndb_{view}" for view in ("auth_providers", "auth_secrets", "restricted_access", "budgets")]
+CATALOG = [f"TABLE ndb_{view}" for view in ("auth_providers", "auth_secrets", "restricted_access")]
+CATALOG += ["SELECT * FROM ndb_budgets WHERE NOT is_default"]
 PROVIDER = (
     f"CREATE AUTH PROVIDER IF NOT EXISTS login ISSUER '{ISSUER}' AUDIENCE '{AUDIENCE}' SECRET '{SECRET}' ROLES ({ROLE})"
 )

@@ -29,5 +29,6 @@ views       rows for which an incremental view fails are refused, or leave only 
 floods      one subject floods the server, and the p99 of another at most doubles; needs an idle machine
 lasting     definitions survive kill -9, a dump and a template
 
-`python -m end_users.cluster` tests them in a cluster. The last line says "end_users: N passed N failed".
+`python -m end_users.cluster` tests them in a cluster. `python -m end_users.hostile` runs the attacks as a plain role too.
+The last line says "end_users: N passed N failed".
 """

@@ -162,19 +162,22 @@ def shadowed_table(site):
     site.check("public.seats" in text and "auth.uid()" in text, f"a definition names its table: {text}")
 
 
+ATTACKS = [
+    idle_connections,
+    shadowed_table,
+    planted_plan,
+    planted_cursor,
+    aggregate,
+    left_cursor,
+    error_context,
+    paused_queries,
+    unread_result,
+    kept_memory,
+    free_requests,
+]
+
+
 def run(site, _):
-    for attack in [
-        idle_connections,
-        shadowed_table,
-        planted_plan,
-        planted_cursor,
-        aggregate,
-        left_cursor,
-        error_context,
-        paused_queries,
-        unread_result,
-        kept_memory,
-        free_requests,
-    ]:
+    for attack in ATTACKS:
         limit(site, "requests_per_second = 'unlimited'")
         attack(site)

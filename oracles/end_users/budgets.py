@@ -20,9 +20,7 @@ EMBEDDING = "SELECT count(embed('m', random()::text)) FROM generate_series(1, 40
 
 def limit(site, limits, kind=""):
     """Replaces the budget. Returns two new subjects."""
-    site.sql(
-        f"ALTER ROLE $role BUDGET DEFAULT; ALTER ROLE $role TOTAL BUDGET DEFAULT; ALTER ROLE $role {kind} BUDGET ({limits})"
-    )
+    site.set_budget(limits, kind)
     return [site.user(f"{name}{len(site.results)}") for name in ("eve", "ada")]
 
 
@@ -58,8 +56,9 @@ def run(site, _):
         eve, ada = limit(site, limits)
         eve.postgres("SET statement_timeout = 0")
         is_refused(site, eve, eve.postgres(sql), limits.split()[0])
-    sql = "INSERT INTO notes (id) SELECT generate_series(1, 11) RETURNING id"
-    tries = [pool.submit(eve.copy().ways[at], sql) for at in range(4)] + [pool.submit(eve.live, MANY)]
+    # Each has keys of its own, so that they cannot deadlock.
+    sql = "INSERT INTO notes (id) SELECT {} * 100 + generate_series(1, 11) RETURNING id"
+    tries = [pool.submit(eve.copy().ways[at], sql.format(at)) for at in range(4)] + [pool.submit(eve.live, MANY)]
     site.same([own.result() for own in tries], [EXCEEDED] * 5, "too many rows over each way")
     site.same(site.sql("TABLE notes"), [], "a refused write has no effect")
 

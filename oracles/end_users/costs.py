@@ -256,16 +256,26 @@ def hidden_values(site):
         site.sql("DROP TABLE docs")
 
 
-def run(site, _):
+def prepare(site):
     site.sql("CREATE EXTENSION pg_trgm")
     site.sql(WORK)
-    cpu_time(site)
-    hidden_values(site)
-    commit_time(site)
-    failed_writes(site)
-    request_bodies(site)
-    native_parameters(site)
-    endless_input(site)
-    live_queries(site)
-    large_results(site)
-    stream_readers(site)
+
+
+ATTACKS = [
+    cpu_time,
+    hidden_values,
+    commit_time,
+    failed_writes,
+    request_bodies,
+    native_parameters,
+    endless_input,
+    live_queries,
+    large_results,
+    stream_readers,
+]
+
+
+def run(site, _):
+    prepare(site)
+    for attack in ATTACKS:
+        attack(site)

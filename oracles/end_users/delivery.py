@@ -189,16 +189,19 @@ def measured_sessions(site):
         channel.close()
 
 
+ATTACKS = [
+    undelivered_rows,
+    commit_paths,
+    slow_fetches,
+    suspended_fetches,
+    read_sets,
+    large_arguments,
+    swept_row_types,
+    repeated_values,
+    measured_sessions,
+]
+
+
 def run(site, _):
-    for attack in [
-        undelivered_rows,
-        commit_paths,
-        slow_fetches,
-        suspended_fetches,
-        read_sets,
-        large_arguments,
-        swept_row_types,
-        repeated_values,
-        measured_sessions,
-    ]:
+    for attack in ATTACKS:
         attack(site)

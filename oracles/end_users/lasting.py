@@ -6,8 +6,10 @@ from .site import DENIED, User
 
 
 def state(site):
-    views = ["auth_providers", "auth_secrets", "restricted_access", "budgets"]
-    return [site.sql(f"TABLE ndb_{view}") for view in views], site.user("ada").http('SELECT auth.uid() FROM "Open"')
+    views = ["auth_providers", "auth_secrets", "restricted_access", "budgets WHERE NOT is_default"]
+    return [site.sql(f"SELECT * FROM ndb_{view}") for view in views], site.user("ada").http(
+        'SELECT auth.uid() FROM "Open"'
+    )
 
 
 def run(site, options):

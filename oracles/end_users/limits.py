@@ -215,17 +215,20 @@ def repeated_tables(site):
     site.same(reply.get("code"), EXCEEDED, "a pull of many slow tables")
 
 
+ATTACKS = [
+    encoded_results,
+    repeated_columns,
+    repeated_percentiles,
+    copying_operators,
+    repeated_references,
+    long_loops,
+    unsent_answers,
+    combining_marks,
+    growing_parameters,
+    repeated_tables,
+]
+
+
 def run(site, _):
-    for attack in [
-        encoded_results,
-        repeated_columns,
-        repeated_percentiles,
-        copying_operators,
-        repeated_references,
-        long_loops,
-        unsent_answers,
-        combining_marks,
-        growing_parameters,
-        repeated_tables,
-    ]:
+    for attack in ATTACKS:
         attack(site)

@@ -184,21 +184,24 @@ def hidden_reference_systems(site):
     site.check(isinstance(eve.postgres("TABLE far"), str) and "25833" not in eve.heard, eve.heard)
 
 
+ATTACKS = [
+    long_names,
+    reserved_members,
+    internal_names,
+    fragmented_messages,
+    kept_values,
+    backward_fetches,
+    guessed_values,
+    hidden_streams,
+    unread_snapshots,
+    skipped_updates,
+    captured_fields,
+    high_trees,
+    cached_plans,
+    hidden_reference_systems,
+]
+
+
 def run(site, _):
-    for attack in [
-        long_names,
-        reserved_members,
-        internal_names,
-        fragmented_messages,
-        kept_values,
-        backward_fetches,
-        guessed_values,
-        hidden_streams,
-        unread_snapshots,
-        skipped_updates,
-        captured_fields,
-        high_trees,
-        cached_plans,
-        hidden_reference_systems,
-    ]:
+    for attack in ATTACKS:
         attack(site)

@@ -63,6 +63,10 @@ class Site:
         cursor = self.owner.execute(text.replace("$role", self.role))
         return [list(row) for row in cursor] if cursor.description else []
 
+    def set_budget(self, limits, kind):
+        self.sql("ALTER ROLE $role BUDGET DEFAULT; ALTER ROLE $role TOTAL BUDGET DEFAULT")
+        self.sql(f"ALTER ROLE $role {kind} BUDGET ({limits})")
+
     def user(self, subject, **more):
         return User(self, jwt.encode(claims(subject, **more), SECRET))
 

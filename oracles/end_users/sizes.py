@@ -103,7 +103,7 @@ def stalled_readers(site):
     site.sql("GRANT RESTRICTED ACCESS ON CHANGE STREAM escaped")
     eve, _ = limit(site, "memory = '32MB'")
     site.same(eve.http("INSERT INTO notes (id, body) VALUES (1, repeat(chr(1), 2000000))"), "54000", "escapes")
-    site.sql(f"INSERT INTO notes VALUES (1, '{eve.http('SELECT auth.uid()')[0][0]}', repeat(chr(1), 2000000))")
+    site.sql(f"INSERT INTO notes VALUES (2, '{eve.http('SELECT auth.uid()')[0][0]}', repeat(chr(1), 2000000))")
     readers = [eve.copy() for _ in range(3)]
     starts = [own.begin_request("GET", "/v1/streams/escaped/events").read(3) for own in readers]
     site.same(starts, [b"id:", b"id:", b"eve"], "unread events count as memory, so the last reader gets an error event")
@@ -195,7 +195,7 @@ def expanding_values(site):
     """A value that grows in a batch or in a reply counts with that size."""
     create(site, "trees", "(id int PRIMARY KEY, doc jsonb) WITH (sync = true)")
     site.sql(f"INSERT INTO trees SELECT g, '[{','.join([nested(20)] * 15)}]' FROM generate_series(1, 800) g")
-    site.sql("ALTER ROLE $role BUDGET (memory = '24MB')")
+    site.set_budget("memory = '24MB', requests_per_second = 'unlimited'", "")
     eve, nulls = site.user("tree"), "array_fill(NULL::vector(16000), ARRAY[5000])"
     site.same(eve.http(f"SELECT count(x) FROM unnest({nulls}) x"), EXCEEDED, "NULL vectors as rows")
     reply = eve.begin_request(

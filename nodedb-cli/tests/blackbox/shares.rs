@@ -3,6 +3,7 @@
 //! No test measures time. Work that would never end must yield to a timeout, and other clients must get their answers
 //! meanwhile.
 
+mod defaults;
 mod requests;
 
 use std::pin::pin;
