@@ -24,6 +24,7 @@ use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::node::principal::{Basis, Principal};
 use nodedb_transaction::persist::ids;
 use nodedb_transaction::transaction::locks::advisory::SessionLocks;
+use nodedb_transaction::transaction::sequence_calls::SessionEffects;
 use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{Collection, DatabaseId, Failure, Result, SqlState};
@@ -226,8 +227,7 @@ impl Session {
             timeout_ns: None,
             block: transaction::Block::default(),
             commits: Default::default(),
-            sequences: Arc::default(),
-            locks,
+            effects: SessionEffects::new(locks),
             named: cursor::Named::default(),
             at_commit: false,
             preparing: Preparing {

@@ -92,8 +92,7 @@ use nodedb_transaction::node::cancel::{self, Deadline};
 use nodedb_transaction::node::registry::Registered;
 use nodedb_transaction::node::{Counters, Worker, monitor};
 use nodedb_transaction::persist::{audit, follower};
-use nodedb_transaction::transaction::locks::advisory::SessionLocks;
-use nodedb_transaction::transaction::sequence_calls::{Calls, Remembered};
+use nodedb_transaction::transaction::sequence_calls::{Calls, SessionEffects};
 use nodedb_transaction::transaction::{
     Command, CommitCounter, Nesting, SchemaVersions, ShownSettings, StatementContext,
 };
@@ -127,8 +126,8 @@ pub struct Session {
     timeout_ns: Option<u64>,
     block: transaction::Block,
     commits: CommitCounter,
-    sequences: Arc<Remembered>,
-    locks: Arc<SessionLocks>,
+    /// Its advisory locks, and its values of `currval`.
+    effects: Arc<SessionEffects>,
     named: cursor::Named,
     /// There may be a temporary table for which commits do something.
     at_commit: bool,
@@ -749,10 +748,9 @@ impl Session {
     fn sequence_calls(&self, bound: &Bound, is_trial: bool) -> Option<Arc<Calls>> {
         bound.calls_sequences().then(|| {
             let mode = self.mode();
-            let session = self.sequences.clone();
-            let locks = self.locks.clone();
+            let session = self.effects.clone();
             let who = self.sequence_rights();
-            Calls::new(self.catalog(), session, locks, who, mode, is_trial)
+            Calls::new(self.catalog(), session, who, mode, is_trial)
         })
     }
 
@@ -808,7 +806,7 @@ impl Session {
             shared: None,
             sequences: None,
             routines: None,
-            locks: self.locks.clone(),
+            effects: self.effects.clone(),
             commits: self.commits.clone(),
             nesting: Nesting {
                 statements: 0,

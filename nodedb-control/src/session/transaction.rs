@@ -302,7 +302,7 @@ impl Session {
             .transaction
             .as_ref()
             .map(|transaction| transaction.id);
-        self.locks.owner.set_txn(txn);
+        self.effects.locks.owner.set_txn(txn);
         self.show_block();
         self.show_modes();
     }
@@ -321,7 +321,7 @@ impl Session {
             self.kept.counted.end_transaction(!undoes);
         }
         self.named.end_transaction(undoes);
-        self.locks.owner.set_txn(None);
+        self.effects.locks.owner.set_txn(None);
         self.show_block();
         if let Some(transaction) = block.transaction {
             transaction.abort_later();

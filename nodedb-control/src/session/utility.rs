@@ -438,12 +438,12 @@ impl Session {
             self.named.forget_all();
             self.settings.reset_all();
             self.settings_changed();
-            self.locks.unlock_all();
+            self.effects.locks.unlock_all();
             let queue = &self.worker.node.sessions.notifications;
             queue.unlisten_all(self.listener());
         }
         if matches!(what, Discard::All | Discard::Sequences) {
-            self.sequences.forget();
+            self.effects.sequences.forget();
         }
         Ok(what.tag())
     }

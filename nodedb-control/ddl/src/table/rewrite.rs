@@ -346,6 +346,11 @@ pub(super) async fn copy(
         written.map_err(|failure| not_unique(&new.key_name(), failure))?;
         report(done);
     }
+    // The query of another role leaves no locks in this session (S2).
+    let is_own = ddl.context.info.acts_for.is_none() && run_as.role() == ddl.context.info.role;
+    if let Some(calls) = context.sequences.as_ref().filter(|_| is_own) {
+        ddl.command.transaction.keep_advisory(calls.locks.finish());
+    }
     Ok(done)
 }
 

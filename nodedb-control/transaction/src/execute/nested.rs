@@ -361,10 +361,9 @@ impl RunAs {
         environment.trigger_depth = context.nesting.triggers;
         environment.now_us = context.require_command()?.transaction.now_us;
         if calls_sequences {
-            // The session has not made these calls itself, so `currval` does not remember them.
-            let (session, locks) = (Arc::default(), context.locks.clone());
+            let session = context.effects.clone();
             let who = Some(self.authority(&catalog)).filter(|who| !who.is_superuser);
-            let calls = Calls::new(catalog, session, locks, who, Mode::ReadWrite, self.is_trial);
+            let calls = Calls::new(catalog, session, who, Mode::ReadWrite, self.is_trial);
             environment.sequences = Some(calls.clone());
             context.sequences = Some(calls);
         }

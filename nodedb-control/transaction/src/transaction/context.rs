@@ -17,10 +17,9 @@ use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SchemaVersion, ShardId, SqlState};
 
-use super::locks::advisory::SessionLocks;
 use super::read_set::Reads;
 use super::routine_calls::RoutineCalls;
-use super::sequence_calls::Calls;
+use super::sequence_calls::{Calls, SessionEffects};
 use super::{Command, CommitCounter};
 use crate::catalog::policy_changes::Epoch;
 use crate::node::Worker;
@@ -94,8 +93,8 @@ pub struct StatementContext {
     /// The channel through which the running statement asks its session to execute user-defined functions and triggers.
     /// `None` if the statement cannot call any.
     pub routines: Option<RoutineCalls>,
-    /// The session's advisory locks.
-    pub locks: Arc<SessionLocks>,
+    /// The session's advisory locks, and its values of `currval`.
+    pub effects: Arc<SessionEffects>,
     /// Where a commit of the statement is recorded.
     pub commits: CommitCounter,
     pub nesting: Nesting,

@@ -49,6 +49,20 @@ impl Remembered {
     }
 }
 
+/// What the functions of a statement leave in its session. Nested statements, such as the query of `CREATE TABLE … AS`,
+/// leave it there too.
+pub struct SessionEffects {
+    pub locks: Arc<SessionLocks>,
+    pub sequences: Remembered,
+}
+
+impl SessionEffects {
+    pub fn new(locks: Arc<SessionLocks>) -> Arc<SessionEffects> {
+        let sequences = Remembered::default();
+        Arc::new(SessionEffects { locks, sequences })
+    }
+}
+
 /// What a statement has done with one sequence.
 struct Use {
     sequence: NodeSequence,
@@ -97,7 +111,7 @@ impl Mode {
 /// The state of one statement's calls to sequence, advisory lock and notification functions.
 pub struct Calls {
     catalog: Arc<Snapshot>,
-    session: Arc<Remembered>,
+    session: Arc<SessionEffects>,
     /// `None`: it may call every one.
     who: Option<Arc<Authority>>,
     mode: Mode,
@@ -118,12 +132,12 @@ fn not_yet(what: &str) -> Failure {
 impl Calls {
     pub fn new(
         catalog: Arc<Snapshot>,
-        session: Arc<Remembered>,
-        locks: Arc<SessionLocks>,
+        session: Arc<SessionEffects>,
         who: Option<Arc<Authority>>,
         mode: Mode,
         is_trial: bool,
     ) -> Arc<Calls> {
+        let locks = session.locks.clone();
         Arc::new(Calls {
             catalog,
             session,
@@ -228,7 +242,13 @@ impl Calls {
                 last: 0,
                 taken: Some((0, position)),
                 is_set: false,
-                remembered: self.session.lock().values.get(&of.definition.id).copied(),
+                remembered: self
+                    .session
+                    .sequences
+                    .lock()
+                    .values
+                    .get(&of.definition.id)
+                    .copied(),
             });
             uses.len() - 1
         });
@@ -251,7 +271,7 @@ impl Calls {
             if let Some((calls, before)) = used.taken {
                 values.give_back(used.last, calls, before);
             }
-            let mut session = self.session.lock();
+            let mut session = self.session.sequences.lock();
             match used.remembered {
                 Some(value) => session.values.insert(definition.id, value),
                 None => session.values.remove(&definition.id),
@@ -341,7 +361,7 @@ impl Sequences for Calls {
             Ok(taken.value)
         })?;
         if !self.is_trial {
-            let mut session = self.session.lock();
+            let mut session = self.session.sequences.lock();
             session.values.insert(sequence.definition.id, value);
             session.sequence = Some(sequence.definition.id);
         }
@@ -351,13 +371,13 @@ impl Sequences for Calls {
     fn current(&self, sequence: SequenceRef<'_>) -> Result<i64> {
         let definition = &self.find(sequence)?.definition;
         self.check_may(definition, &[Privilege::Usage, Privilege::Select])?;
-        let session = self.session.lock();
+        let session = self.session.sequences.lock();
         let value = session.values.get(&definition.id).copied();
         value.ok_or_else(|| not_yet(&format!("currval of sequence \"{}\"", definition.name)))
     }
 
     fn last(&self) -> Result<i64> {
-        let session = self.session.lock();
+        let session = self.session.sequences.lock();
         let id = session.sequence;
         let id = id.filter(|id| self.catalog.sequence_by_id(*id).is_some());
         let value = id.and_then(|id| session.values.get(&id).copied());
@@ -387,7 +407,7 @@ impl Sequences for Calls {
             Ok(())
         })?;
         if is_called && !self.is_trial {
-            let mut session = self.session.lock();
+            let mut session = self.session.sequences.lock();
             session.values.insert(sequence.definition.id, value);
         }
         Ok(())

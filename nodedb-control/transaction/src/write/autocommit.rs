@@ -21,7 +21,7 @@ pub(super) async fn run<T>(
     loop {
         let transaction = Transaction::new(&context.worker, isolation);
         let command = transaction.command(context.lock_timeouts);
-        let _within = context.locks.owner.within(transaction.id);
+        let _within = context.effects.locks.owner.within(transaction.id);
         let mut context = context.clone();
         context.command = Some(command.clone());
         // The new transaction has an empty read set.

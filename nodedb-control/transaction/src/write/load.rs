@@ -137,7 +137,7 @@ impl Load {
                 Some(command) => command.clone(),
                 None => {
                     let transaction = Transaction::new(&context.worker, context.isolation);
-                    own_transaction = Some(context.locks.owner.within(transaction.id));
+                    own_transaction = Some(context.effects.locks.owner.within(transaction.id));
                     transaction.command(context.lock_timeouts)
                 }
             };
