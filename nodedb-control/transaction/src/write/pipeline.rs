@@ -425,6 +425,7 @@ impl Pipeline {
     pub async fn finish(mut self, context: &StatementContext, command: &Command) -> Result<()> {
         let (mut checks, mut exclusions) = (Vec::new(), Vec::new());
         let mut actions = foreign_key::Actions::default();
+        let mut postponed = trigger::Postponed::default();
         while let Some(written) = self.queue.pop_front() {
             let table = &written.collection;
             command
@@ -493,12 +494,13 @@ impl Pipeline {
                     ))
                     .await?;
                 }
-                let is_last = !self
-                    .queue
-                    .iter()
-                    .any(|later| trigger::fire_alike(later, &written));
+                let fired = (&written, &**triggers);
                 Box::pin(trigger::after(
-                    context, command, &written, triggers, is_last,
+                    context,
+                    command,
+                    fired,
+                    &self.queue,
+                    &mut postponed,
                 ))
                 .await?;
             }

@@ -6,7 +6,7 @@
 //! 1. `BEFORE` statement triggers, once for each table and event of a statement.
 //! 2. For each row, its `BEFORE` or `INSTEAD OF` triggers and then its write ([`row_by_row`]).
 //! 3. After the foreign keys, the `AFTER` triggers of each row. A deferred one is queued for the commit ([`deferred`]).
-//! 4. `AFTER` statement triggers.
+//! 4. `AFTER` statement triggers, once for all levels of a cascade within one table.
 //!
 //! Each trigger runs as the role of the write that has caused it, however late it fires (S3).
 //!
@@ -15,13 +15,16 @@
 mod deferred;
 pub(super) mod row_by_row;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_planner::plan::trigger::{PlannedTrigger, Triggers};
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::trigger::{Event, Timing, Trigger};
-use nodedb_types::{ActorId, Collection, Failure, Result, RoleId, SqlState, Value, budget};
+use nodedb_types::{
+    ActorId, Collection, CollectionId, Failure, Result, RoleId, SqlState, Value, budget,
+};
 
 use super::tracked::Written;
 use crate::transaction::routine_calls::{Invocation, Returned, TransitionTable, TriggerData};
@@ -145,52 +148,85 @@ fn values(row: &Option<Watched>) -> Option<&[Value]> {
     row.as_ref().map(|row| &row.values[..])
 }
 
-/// The rows that an event has changed, as far as a trigger asks for them.
-fn transition_tables(written: &Written, triggers: &Triggers, event: Event) -> Result<Transitions> {
-    let of_event = || {
-        triggers
-            .all
-            .iter()
-            .filter(move |trigger| trigger.event == event)
-    };
-    // An update that moves a row to another partition is a deletion and an insertion there.
-    let is_update = written.command == nodedb_planner::plan::Command::Update;
-    let changes = || {
-        let all = written.changes.iter().chain(&written.of_partitions);
-        all.filter(move |change| is_update || event_of(change) == event)
-    };
-    let table = |rows: Vec<&[Value]>| {
-        let rows = rows.into_iter().map(<[_]>::to_vec);
-        budget::scope(|| TransitionTable::new("", &written.collection, rows))
-            .map(|table| table.rows)
-    };
-    let old = of_event().any(|trigger| trigger.definition.old_table.is_some());
-    let new = of_event().any(|trigger| trigger.definition.new_table.is_some());
-    Ok(Transitions {
-        old: old
-            .then(|| table(changes().filter_map(|c| values(&c.before)).collect()))
-            .transpose()?,
-        new: new
-            .then(|| table(changes().filter_map(|c| values(&c.after)).collect()))
-            .transpose()?,
+/// The old and the new rows of one event, as far as triggers ask for them.
+#[derive(Default)]
+struct TransitionRows {
+    old: Vec<Vec<Value>>,
+    new: Vec<Vec<Value>>,
+}
+
+/// Whether one of the triggers reads the old rows, and whether one reads the new rows.
+fn wanted_tables<'t>(triggers: impl Iterator<Item = &'t PlannedTrigger>) -> (bool, bool) {
+    triggers.fold((false, false), |(old, new), own| {
+        let own = &own.definition;
+        (
+            old || own.old_table.is_some(),
+            new || own.new_table.is_some(),
+        )
     })
 }
 
-/// Fires the `AFTER` triggers of a write. `is_last` is true if no later write of the statement runs the same command on
-/// this table.
+impl TransitionRows {
+    /// Adds the rows that `event` has changed in a write.
+    fn add(&mut self, written: &Written, event: Event, (old, new): (bool, bool)) {
+        // An update that moves a row to another partition is a deletion and an insertion there.
+        let is_update = written.command == nodedb_planner::plan::Command::Update;
+        let all = written.changes.iter().chain(&written.of_partitions);
+        for change in all.filter(|change| (old || new) && (is_update || event_of(change) == event))
+        {
+            let copy = |row, is_wanted: bool| values(row).filter(|_| is_wanted).map(<[_]>::to_vec);
+            self.old.extend(copy(&change.before, old));
+            self.new.extend(copy(&change.after, new));
+        }
+    }
+
+    fn into_tables(self, of: &Collection, (old, new): (bool, bool)) -> Result<Transitions> {
+        let table = |rows: Vec<Vec<Value>>| {
+            budget::scope(|| TransitionTable::new("", of, rows)).map(|table| table.rows)
+        };
+        Ok(Transitions {
+            old: old.then(|| table(self.old)).transpose()?,
+            new: new.then(|| table(self.new)).transpose()?,
+        })
+    }
+}
+
+/// The `AFTER` statement triggers that wait for a later write of their statement, such as the next level of a cascade. Each
+/// entry has the role of the first write, and the rows of all writes so far.
+#[derive(Default)]
+pub(super) struct Postponed(Vec<(Firing, Option<RoleId>, TransitionRows)>);
+
+/// A table, an event, and the ids of the statement triggers that a write fires for them.
+type Firing = (CollectionId, Event, Vec<CollectionId>);
+
+fn firing(written: &Written, event: Event) -> Option<Firing> {
+    let triggers = written.triggers.as_deref()?;
+    let ids = triggers.of(Timing::After, false, event);
+    let ids = Vec::from_iter(ids.map(|own| own.definition.id));
+    (triggers.events.contains(&event) && !ids.is_empty()).then_some((
+        written.collection.id,
+        event,
+        ids,
+    ))
+}
+
+/// Fires the `AFTER` triggers of a write. As in PostgreSQL, a statement trigger fires once, after the last of the writes
+/// that are known by then. `later` has the writes that follow this one.
 pub(super) async fn after(
     context: &StatementContext,
     command: &Command,
-    written: &Written,
-    triggers: &Triggers,
-    is_last: bool,
+    (written, triggers): (&Written, &Triggers),
+    later: &VecDeque<Written>,
+    postponed: &mut Postponed,
 ) -> Result<()> {
     let table = &written.collection;
-    let transitions = triggers
-        .events
-        .iter()
-        .map(|event| Ok((*event, transition_tables(written, triggers, *event)?)));
-    let transitions = transitions.collect::<Result<Vec<_>>>()?;
+    let mut transitions = Vec::new();
+    for event in &triggers.events {
+        let wanted = wanted_tables(triggers.of(Timing::After, true, *event));
+        let mut rows = TransitionRows::default();
+        rows.add(written, *event, wanted);
+        transitions.push((*event, rows.into_tables(table, wanted)?));
+    }
     for change in &written.changes {
         let (event, old, new) = (
             event_of(change),
@@ -215,11 +251,33 @@ pub(super) async fn after(
             }
         }
     }
-    for (event, tables) in transitions.iter().rev() {
-        // Transition tables have the rows of this write only, so their triggers cannot wait for a later one.
-        if is_last || tables.old.is_some() || tables.new.is_some() {
-            let firing = (Timing::After, *event);
-            for_statement(context, table, triggers, firing, tables, written.role).await?;
+    for event in triggers.events.iter().rev().copied() {
+        let Some(own) = firing(written, event) else {
+            continue;
+        };
+        let known = postponed.0.iter().position(|(known, ..)| *known == own);
+        let (own, role, mut rows) = match known {
+            Some(at) => postponed.0.swap_remove(at),
+            None => (own, written.role, TransitionRows::default()),
+        };
+        let wanted = wanted_tables(triggers.of(Timing::After, false, event));
+        rows.add(written, event, wanted);
+        if later
+            .iter()
+            .any(|next| firing(next, event).as_ref() == Some(&own))
+        {
+            postponed.0.push((own, role, rows));
+        } else {
+            let tables = rows.into_tables(table, wanted)?;
+            for_statement(
+                context,
+                table,
+                triggers,
+                (Timing::After, event),
+                &tables,
+                role,
+            )
+            .await?;
         }
     }
     Ok(())
