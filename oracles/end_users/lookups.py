@@ -271,12 +271,15 @@ def soft_deletion(site):
     delete = "DELETE FROM tickets WHERE id = 2"
     for sql, wanted in [
         (f"WITH own AS ({delete}) {delete}", "27000"),
-        (f"WITH own AS (UPDATE tickets SET refunds = 9) {delete}", "21000"),
         (delete, []),
         (delete, []),
     ]:
         site.same(site.user("eve").postgres(sql), wanted, sql)
     site.same(site.sql("SELECT refunds FROM tickets ORDER BY id"), [[0], [1]], "the refunds")
+    # The deletion skips a row that another part has changed, and so does its trigger.
+    site.sql("UPDATE tickets SET refunds = 0")
+    site.same(site.user("eve").postgres(f"WITH own AS (UPDATE tickets SET refunds = 9) {delete}"), [], "two parts")
+    site.same(site.sql("SELECT refunds FROM tickets ORDER BY id"), [[9], [9]], "the refunds after two parts")
 
 
 def domains(site):

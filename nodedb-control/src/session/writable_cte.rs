@@ -51,6 +51,10 @@ impl Parts for Planned<'_> {
         self.planner.bound.written_collections()
     }
 
+    fn writes_table_twice(&self) -> bool {
+        self.planner.bound.writes_table_twice()
+    }
+
     fn plan<'a>(
         &'a self,
         at: usize,

@@ -247,6 +247,21 @@ impl Bound {
         }
     }
 
+    /// Whether a write in `WITH` and another write of the statement have the same table.
+    pub fn writes_table_twice(&self) -> bool {
+        let Template::Parts(parts, _) = &self.template else {
+            return false;
+        };
+        let is_in_with = |own: &with::Part| {
+            own.kind != PartKind::Counted && matches!(own.template, Template::Write(_))
+        };
+        parts.iter().any(is_in_with) && {
+            let mut tables = self.written_collections();
+            tables.sort_unstable();
+            tables.windows(2).any(|pair| pair[0] == pair[1])
+        }
+    }
+
     /// Plans one substatement, such as a write in `WITH`. `at` is an index into [`Bound::writes_before`]; an index past
     /// the end selects the main statement. [`Environment::written`] must hold the results of all earlier substatements.
     pub fn instantiate_part(

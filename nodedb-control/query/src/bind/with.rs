@@ -1,7 +1,8 @@
 //! WITH in front of a statement, and the parts of a statement that run before the rest.
 //!
 //! These parts are the writes of its WITH clause and its subqueries that lock rows, in the order in which they were
-//! bound. They run once, one after the other at one snapshot, so none sees what another writes but by its RETURNING.
+//! bound. They run once, one after the other at one snapshot, so none sees what another writes but by its RETURNING. A
+//! write that the rest of the statement does not read runs last.
 //! The rows of a part are a relation ([`PartRows`]) that is there when the next part is planned.
 
 use std::collections::HashMap;
@@ -101,6 +102,8 @@ pub enum PartKind {
     Locking,
     /// A `WITH` query that locks rows or has several readers. It runs once.
     Shared,
+    /// A write in `WITH` that the main statement does not read. It runs after that, in the turn with this number.
+    Trailing(usize),
     /// The statement's own write, or a step of it. The rows that it changes count for the command tag.
     Counted,
     /// A correlated subquery that locks rows. A later part calls it for each outer row.
@@ -209,6 +212,45 @@ pub(super) fn value_of_part(e: &Expr, environment: &Environment) -> Result<Expr>
         _ => value_at(rows.column(0), 0, &e.data_type())?,
     };
     Ok(Expr::Constant(value, e.data_type()))
+}
+
+/// Gives PostgreSQL's order to the writes in `WITH` that the main statement does not read: they run after it, from the last
+/// to the first, and each after those that it reads. That decides which of two writes changes a row.
+fn order_trailing(parts: &mut [Part]) {
+    // For each trailing part, the parts that it reads.
+    let mut reads: Vec<Option<Vec<usize>>> = vec![None; parts.len()];
+    let mut readers = vec![0; parts.len()];
+    for (at, part) in parts.iter().enumerate().rev() {
+        let is_write = part.kind == PartKind::Plain && part.command != Command::Select;
+        if !is_write || Arc::strong_count(&part.placeholder) > 1 + readers[at] {
+            continue;
+        }
+        let (rel, values) = match &part.template {
+            Template::Write(write) => write.reads(),
+            Template::Query(planned) => (Some(&planned.query().rel), Vec::new()),
+            _ => continue,
+        };
+        let mut own = Vec::new();
+        let mut note = |read: &VirtualRef| own.extend(read.table.written_by());
+        rel.into_iter()
+            .for_each(|rel| rel.partial_reads(true, &mut note));
+        values.iter().for_each(|e| e.partial_reads(true, &mut note));
+        own.iter().for_each(|read| readers[*read] += 1);
+        reads[at] = Some(own);
+    }
+    let (mut pending, mut turn) = (Vec::from_iter(0..parts.len()), 0);
+    while let Some(at) = pending.pop() {
+        let Some(own) = &mut reads[at] else {
+            continue;
+        };
+        if own.is_empty() {
+            (parts[at].kind, reads[at]) = (PartKind::Trailing(turn), None);
+            turn += 1;
+        } else {
+            pending.push(at);
+            pending.extend(own.drain(..).rev());
+        }
+    }
 }
 
 /// Whether a query reads neither columns of an outer query nor the working table of an enclosing recursion.
@@ -389,6 +431,10 @@ impl Binder<'_> {
             main
         } else {
             lock::note_demand(&mut parts, &main);
+            // A restricted session checks a new reference at once, so the row that it refers to must come first.
+            if !self.context.session.inputs.is_restricted {
+                order_trailing(&mut parts);
+            }
             Template::Parts(parts, Box::new(main))
         }
     }

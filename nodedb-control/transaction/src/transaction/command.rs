@@ -1,13 +1,18 @@
 //! A command: one statement of a transaction, with the snapshot at which it reads.
 
+use std::cell::RefCell;
+use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
 use std::sync::Arc;
 
+use arrow::array::{AsArray, BooleanArray, RecordBatch};
+use arrow::compute::filter_record_batch;
 use nodedb_bridge::clock::SnapshotGuard;
 use nodedb_bridge::plan::{Expected, StagedRow, TransactionRef};
+use nodedb_expr::batch::arrow_failure;
 use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{CollectionId, Failure, Result};
 
 use super::read_set::Reads;
 use super::{Cursor, Transaction, changed_meanwhile};
@@ -23,7 +28,12 @@ pub struct Command {
     pub(super) is_newest: bool,
     /// All its parts read here.
     pub(super) snapshot: Option<SnapshotGuard>,
+    /// Set if several parts of the statement write one table. A part skips the rows that an earlier one has changed.
+    pub(crate) changed: Option<Rc<ChangedRows>>,
 }
+
+/// The keys of the rows that a statement has updated or deleted so far, by table.
+pub(crate) type ChangedRows = RefCell<HashMap<CollectionId, HashSet<Box<[u8]>>>>;
 
 impl Command {
     /// Returns a guard that keeps the row versions that this statement sees, even if later statements of the transaction
@@ -136,22 +146,57 @@ impl Command {
         Arc::new(transaction_ref)
     }
 
-    /// Returns a copy of this command that keeps its snapshot but also sees everything that the transaction has written so
-    /// far.
-    pub(crate) fn with_own_writes(&self) -> Command {
+    /// Returns the command with which `ON CONFLICT` looks for existing rows. It sees everything that the transaction has
+    /// written so far, and at READ COMMITTED all that has been committed.
+    pub(crate) fn for_conflicts(&self) -> Command {
+        let keeps_snapshot = self.transaction_ref.keeps_snapshot;
         Command {
             transaction_ref: self.again().transaction_ref,
+            snapshot: self.snapshot.clone().filter(|_| keeps_snapshot),
             ..self.clone()
         }
     }
 
-    /// Records the deleted and moved rows of a write, for the cursors on its table.
+    /// Whether an earlier part of the statement has updated or deleted this row.
+    pub(crate) fn has_changed(&self, table: CollectionId, key: &[u8]) -> bool {
+        let mut all = self.changed.iter();
+        all.any(|all| {
+            all.borrow()
+                .get(&table)
+                .is_some_and(|keys| keys.contains(key))
+        })
+    }
+
+    /// Removes those rows from the input of an `UPDATE` or a `DELETE` that an earlier part of the statement has changed.
+    pub(crate) fn without_changed(
+        &self,
+        table: CollectionId,
+        rows: RecordBatch,
+    ) -> Result<RecordBatch> {
+        if self.changed.is_none() {
+            return Ok(rows);
+        }
+        let keys = rows.column(3).as_binary::<i32>().iter();
+        let is_kept = keys.map(|key| !key.is_some_and(|key| self.has_changed(table, key)));
+        let is_kept = BooleanArray::from(is_kept.collect::<Vec<_>>());
+        filter_record_batch(&rows, &is_kept).map_err(arrow_failure)
+    }
+
+    /// Records the deleted and moved rows of a write, for the cursors on its table and the later parts of its statement.
     pub(crate) fn record_moves(
         &self,
         table: &nodedb_types::Collection,
         kind: nodedb_planner::plan::Command,
         rows: &[StagedRow],
     ) {
+        if let Some(changed) = &self.changed {
+            let old = rows.iter().filter(|row| row.expected != Expected::Absent);
+            let mut changed = changed.borrow_mut();
+            changed
+                .entry(table.id)
+                .or_default()
+                .extend(old.map(|row| row.key.clone()));
+        }
         let number = self.transaction_ref.command;
         self.transaction
             .moved_rows

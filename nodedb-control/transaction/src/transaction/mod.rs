@@ -340,6 +340,7 @@ impl Transaction {
             lock_timeouts,
             is_newest: false,
             snapshot: None,
+            changed: None,
         }
     }
 

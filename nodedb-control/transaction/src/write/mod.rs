@@ -43,8 +43,8 @@ use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{
-    Arbiters, Change, Command, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan,
-    WriteSource, existing_output,
+    Arbiters, Change, Command, Folded, Plan, Returning, SinkKind, Staged, Staging, Taken,
+    WritePlan, WriteSource, existing_output,
 };
 use nodedb_types::limits::{SCOPE_FREE_BYTES, STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState, threshold};
@@ -269,7 +269,10 @@ async fn fold_all(
     let (mut held, mut memory) = (Charge::new(account.clone()), Charge::new(account));
     let mut bytes = 0;
     while let Some(batch) = deadline.guard(batches.next()).await? {
-        let more = match context.fold(sink, batch?).await? {
+        let more = match context
+            .fold(sink, unchanged(context, sink, batch?)?)
+            .await?
+        {
             Folded::Writes(rows) => {
                 let more = rows.iter().map(write_bytes).sum();
                 writes.extend(rows);
@@ -305,6 +308,21 @@ async fn fold_all(
         },
         changes: staged.changes,
     })
+}
+
+/// Returns the input rows of a write without those that an earlier part of its statement has changed. As in PostgreSQL,
+/// `UPDATE` and `DELETE` skip them, and `MERGE` and `ON CONFLICT` fail.
+fn unchanged(
+    context: &StatementContext,
+    sink: &nodedb_planner::plan::Sink,
+    rows: RecordBatch,
+) -> Result<RecordBatch> {
+    match (&context.command, &sink.kind) {
+        (Some(command), SinkKind::Update | SinkKind::Delete) => {
+            command.without_changed(sink.collection.id, rows)
+        }
+        _ => Ok(rows),
+    }
 }
 
 /// What the client is told of rows that were staged at once.

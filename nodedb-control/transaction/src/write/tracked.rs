@@ -133,7 +133,14 @@ pub(super) async fn write(
     };
     let (watched, checks) = (plan.watched, plan.check_queries.as_deref());
     let drained = match plan.source {
-        WriteSource::Keyed(writes) => Drained::Writes(writes),
+        WriteSource::Keyed(mut writes) => {
+            let table = target.collection.id;
+            writes.retain(|own| {
+                !matches!(own.action, RowAction::Rewrite(_))
+                    || !command.has_changed(table, &own.key)
+            });
+            Drained::Writes(writes)
+        }
         WriteSource::RowByRow(rows) => {
             let triggers = plan.triggers.unwrap_or_default();
             let write = row_by_row::Write {
@@ -253,7 +260,7 @@ pub(super) async fn decided(
     let has_on_conflict = writes.first().is_some_and(|write| matches!(&write.action, RowAction::Insert { on_conflict, .. } if !matches!(on_conflict, OnConflict::Fail)));
     let (statement, _guard) = if has_on_conflict || arbiters.is_some() {
         // A row that an earlier part or a routine of this statement has deleted is no conflict.
-        let command = context.command.as_ref().map(Command::with_own_writes);
+        let command = context.command.as_ref().map(Command::for_conflicts);
         StatementContext {
             command,
             ..context.clone()

@@ -1,8 +1,9 @@
 //! Runs a statement whose WITH clause writes, or whose subqueries lock rows.
 //!
 //! All parts have one command number and one snapshot, so each sees the tables as they were before the statement. They
-//! share one pipeline, whose later stages run after the last part. A conflict undoes the whole statement, and it runs
-//! again. So does a row that has changed before it could be locked; it keeps its locks.
+//! share one pipeline, whose later stages run after the last part. A part skips the rows that an earlier one has changed.
+//! A conflict undoes the whole statement, and it runs again with its locks: at the same snapshot after the conflict of an
+//! upsert, and otherwise at a new one.
 //!
 //! A query that locks rows has no turn if its readers may stop early, or if it is correlated. The lazy executor runs it
 //! when it is read. The ordinary executors call a correlated one through the channel of routine calls, and these requests
@@ -48,6 +49,9 @@ pub trait Parts {
 
     /// Returns the tables that a data-modifying `WITH` query writes, over all of its sub-statements.
     fn collections(&self) -> Vec<CollectionId>;
+
+    /// Whether a write in `WITH` and another write of the statement have the same table.
+    fn writes_table_twice(&self) -> bool;
 
     /// Plans the sub-statement at position `at`, such as a write in a `WITH` clause. `written` holds the rows that the
     /// earlier sub-statements have returned.
@@ -103,18 +107,35 @@ pub fn run<'a>(
     })
 }
 
+/// How often a statement runs again at its first snapshot, before it takes a new one whatever its conflict was.
+const KEPT_SNAPSHOT_TRIES: u32 = 8;
+
+/// What the `ON CONFLICT` clauses of one attempt have done.
+#[derive(Default)]
+struct Upserts {
+    /// The constraints whose conflicts they take.
+    arbiters: Vec<String>,
+    /// Whether the attempt has ended inside of a write with such a clause.
+    is_running: bool,
+}
+
 async fn within(context: &StatementContext, command: &Command, parts: &dyn Parts) -> Result<Done> {
     for collection in parts.collections() {
         table::enter_planned(context, collection).await?;
     }
     let (mut context, mut command) = (context.clone(), command.clone());
     let (mut tries, mut conflicts) = (0, 0);
+    command = command.at_one_snapshot();
     loop {
         context.deadline.check()?;
-        let mut arbiters = Vec::new();
+        let mut upserts = Upserts::default();
         // It also keeps what the parts see: what follows from their writes has higher numbers.
         let undo_point = command.cursor();
-        let done = attempt(&context, &command, parts, &mut arbiters).await;
+        let done = attempt(&context, &command, parts, &mut upserts).await;
+        let Upserts {
+            arbiters,
+            is_running,
+        } = upserts;
         // An ON CONFLICT may meet a key that has come since its snapshot.
         let came_between = |failure: &Failure| {
             !arbiters.is_empty()
@@ -133,7 +154,14 @@ async fn within(context: &StatementContext, command: &Command, parts: &dyn Parts
             other => return other,
         };
         tries += 1;
+        // An upsert finds the newest row in any case, so the statement goes on reading what it has read.
+        let is_of_upsert = is_running || failure.code() == SqlState::UniqueViolation;
+        let kept = (is_of_upsert && tries <= KEPT_SNAPSHOT_TRIES).then(|| command.snapshot());
         try_again(&mut context, &mut command, undo_point, tries, failure).await?;
+        command = match kept {
+            Some(snapshot) => command.at(snapshot),
+            None => command.at_one_snapshot(),
+        };
         parts.again();
     }
 }
@@ -142,10 +170,10 @@ async fn attempt(
     context: &StatementContext,
     command: &Command,
     parts: &dyn Parts,
-    arbiters: &mut Vec<String>,
+    upserts: &mut Upserts,
 ) -> Result<Done> {
     let (attempt, served) = Attempt::new(context, command, parts)?;
-    let work = Box::pin(attempt.run(arbiters));
+    let work = Box::pin(attempt.run(upserts));
     match served {
         Some(mut served) => while_served(work, &mut served).await,
         None => work.await,
@@ -208,7 +236,9 @@ impl Suspended {
             let (attempt, mut served) = Attempt::new(context, context.require_command()?, parts)?;
             let work = async {
                 let mut pipeline = Pipeline::default();
-                attempt.run_parts(&mut pipeline, &mut Vec::new()).await?;
+                attempt
+                    .run_parts(&mut pipeline, &mut Upserts::default())
+                    .await?;
                 let query = attempt.plan_lazily(parts.before()).await?;
                 LazyRows::open(attempt.context.clone(), query).await
             };
@@ -257,7 +287,8 @@ impl<'a> Attempt<'a> {
         command: &Command,
         parts: &'a dyn Parts,
     ) -> Result<(Attempt<'a>, Option<Served>)> {
-        let (mut own, command) = (context.clone(), command.clone().at_one_snapshot());
+        let (mut own, mut command) = (context.clone(), command.clone().at_one_snapshot());
+        command.changed = parts.writes_table_twice().then(Rc::default);
         own.command = Some(command.clone());
         let is_correlated = (0..parts.before()).any(|at| parts.kind(at) == PartKind::Correlated);
         let has_slots = is_correlated || (0..parts.before()).any(|at| parts.is_lazy(at));
@@ -289,11 +320,7 @@ impl<'a> Attempt<'a> {
         self.parts.plan(at, &written).await
     }
 
-    async fn run_parts(
-        &self,
-        pipeline: &mut Pipeline,
-        arbiters: &mut Vec<String>,
-    ) -> Result<Earlier> {
+    async fn run_parts(&self, pipeline: &mut Pipeline, upserts: &mut Upserts) -> Result<Earlier> {
         let parts = self.parts;
         let mut earlier = Earlier {
             affected: 0,
@@ -307,10 +334,12 @@ impl<'a> Attempt<'a> {
             if let Some(slots) = self.slots.as_ref().filter(|_| is_lazy || is_correlated) {
                 let part = self.plan_lazily(at).await?;
                 Box::pin(slots.add_part(&self.context, at, part, is_correlated)).await?;
+            } else if matches!(kind, PartKind::Trailing(_)) {
+                earlier.has_only_locked = false;
             } else if kind != PartKind::Paced {
                 let plan = self.plan(at).await?;
                 earlier.has_only_locked &= matches!(plan, Plan::Lock(_));
-                done = self.part(plan, pipeline, arbiters, false).await?;
+                done = self.part(plan, pipeline, upserts, false).await?;
             }
             if kind == PartKind::Counted {
                 earlier.affected += done.affected;
@@ -326,24 +355,48 @@ impl<'a> Attempt<'a> {
         Ok(earlier)
     }
 
-    async fn run(&self, arbiters: &mut Vec<String>) -> Result<Done> {
+    async fn run(&self, upserts: &mut Upserts) -> Result<Done> {
         let (parts, mut pipeline) = (self.parts, Pipeline::default());
         let Earlier {
             mut affected,
             has_only_locked,
             memory: _memory,
-        } = self.run_parts(&mut pipeline, arbiters).await?;
+        } = self.run_parts(&mut pipeline, upserts).await?;
         // Its steps have run without rows by now, which has fired their statement triggers.
         if let Some(at) = (0..parts.before()).find(|at| parts.kind(*at) == PartKind::Paced) {
             affected += Box::pin(self.paced(at, &mut pipeline)).await?;
         }
         let plan = self.plan(parts.before()).await?;
         let mut last = self
-            .part(plan, &mut pipeline, arbiters, has_only_locked)
+            .part(plan, &mut pipeline, upserts, has_only_locked)
             .await?;
         last.affected += affected;
+        let _memory = self.run_trailing(&mut pipeline, upserts).await?;
         pipeline.finish(&self.context, &self.command).await?;
         Ok(last)
+    }
+
+    /// Runs the writes in `WITH` that the main statement does not read. Returns the charges for their rows.
+    async fn run_trailing(
+        &self,
+        pipeline: &mut Pipeline,
+        upserts: &mut Upserts,
+    ) -> Result<Vec<Charge>> {
+        let turn = |at| match self.parts.kind(at) {
+            PartKind::Trailing(turn) => Some((turn, at)),
+            _ => None,
+        };
+        let mut turns = Vec::from_iter((0..self.parts.before()).filter_map(turn));
+        turns.sort_unstable();
+        let mut memory = Vec::new();
+        for (_, at) in turns {
+            let plan = Box::pin(self.plan(at)).await?;
+            let done = Box::pin(self.part(plan, pipeline, upserts, false)).await?;
+            let rows = self.parts.written(at, done.returning)?;
+            self.written.borrow_mut()[at] = rows;
+            memory.extend(done.memory);
+        }
+        Ok(memory)
     }
 
     /// Runs one part. `is_only_write`: the statement has no other write.
@@ -351,20 +404,23 @@ impl<'a> Attempt<'a> {
         &self,
         plan: Plan,
         pipeline: &mut Pipeline,
-        arbiters: &mut Vec<String>,
+        upserts: &mut Upserts,
         is_only_write: bool,
     ) -> Result<Done> {
         let (context, command) = (&self.context, &self.command);
         match plan {
             Plan::Write(plan) => {
-                arbiters.extend(plan.takes_conflicts_of());
+                upserts.arbiters.extend(plan.takes_conflicts_of());
+                upserts.is_running = plan.takes_conflicts();
                 context.wait_for_sequences().await?;
                 let form = if is_only_write && !plan.is_tracked() {
                     Form::InPlace
                 } else {
                     Form::Tracked
                 };
-                Box::pin(pipeline.write(context, command, *plan, form)).await
+                let done = Box::pin(pipeline.write(context, command, *plan, form)).await?;
+                upserts.is_running = false;
+                Ok(done)
             }
             Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan)).await,
             plan => {
@@ -403,7 +459,9 @@ impl<'a> Attempt<'a> {
                     self.written.borrow_mut()[at] = rows;
                     let step = last[2].as_primitive::<Int32Type>().value(row);
                     let plan = self.plan(steps[step as usize]).await?;
-                    let done = self.part(plan, pipeline, &mut Vec::new(), false).await?;
+                    let done = self
+                        .part(plan, pipeline, &mut Upserts::default(), false)
+                        .await?;
                     affected += done.affected;
                 }
             }

@@ -79,6 +79,7 @@ impl<'a> Write<'a> {
         let mut writer = self.writer(context, command, rows.sink);
         let mut input = Reader::new(context, rows.input, rows.is_paced)?;
         while let Some((batches, _memory)) = input.next(context).await? {
+            let batches = writer.unchanged(batches)?;
             writer.write(&batches).await?;
         }
         writer.done.memory = Some(writer.memory);
@@ -132,6 +133,7 @@ pub(in crate::write) async fn fire_before(
     };
     let writer = write.writer(context, command, sink);
     let ((batches, _memory), mut all) = (read_all(context, input).await?, Vec::new());
+    let batches = writer.unchanged(batches)?;
     writer.lock(&batches).await?;
     for batch in &batches {
         let mut kept = Vec::new();
@@ -232,6 +234,11 @@ pub(in crate::write) async fn read_all(
 }
 
 impl Writer<'_> {
+    fn unchanged(&self, batches: Vec<RecordBatch>) -> Result<Vec<RecordBatch>> {
+        let unchanged = |rows| crate::write::unchanged(self.context, &self.sink.sink, rows);
+        batches.into_iter().map(unchanged).collect()
+    }
+
     async fn write(&mut self, batches: &[RecordBatch]) -> Result<()> {
         let is_instead = self.plan.triggers.are_instead();
         if !is_instead && self.plan.triggers.is_row_by_row() {
