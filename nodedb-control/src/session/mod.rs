@@ -602,10 +602,10 @@ impl Session {
     }
 
     /// Fails with 40001 if a schema change has rewritten or populated one of the statement's tables since the transaction
-    /// took its snapshot. The snapshot cannot see those rows.
+    /// took its snapshot. The snapshot cannot see those rows. A refreshed view is read at a later snapshot instead.
     pub fn check_filled(&self, bound: &Bound) -> Result<()> {
         match self.transaction() {
-            Some(transaction) => transaction.check_filled(bound.schema_versions()),
+            Some(transaction) => transaction.admit_reads(bound.schema_versions()),
             None => Ok(()),
         }
     }

@@ -27,6 +27,7 @@ pub(super) async fn send_completed<T>(
     query: &Arc<SetQuery>,
     send: impl AsyncFn(&StatementContext, &Arc<Statement>, &Arc<SetQuery>) -> T,
 ) -> Result<T> {
+    let statement = &*context.reading_of(statement, query.collection);
     let completed = match &query.order {
         Order::Rank(RankSpec {
             index: Some(index),

@@ -74,7 +74,7 @@ pub async fn row(context: &StatementContext, get: GetRow) -> Result<Option<Box<[
         reads.note_keys(get.collection, [(get.shard, &*get.key)]);
     }
     let dispatcher = &context.worker.dispatcher;
-    let shard = get.shard;
+    let (shard, statement) = (get.shard, context.reading_of(&statement, get.collection));
     let reader = match dispatcher.try_send_to(shard, &statement, Op::GetRow(get)) {
         Ok(reader) => reader,
         Err(op) => Box::pin(dispatcher.send_to(shard, &statement, op)).await,
@@ -118,6 +118,7 @@ pub async fn ask_keys(
     if get.keys.is_empty() {
         return Vec::new();
     }
+    let statement = &*context.reading_of(statement, get.collection);
     if let Some(reads) = context.reads() {
         let keys = get.keys.iter().map(|(shard, key)| (*shard, &**key));
         match get
@@ -162,6 +163,7 @@ pub async fn ask(
     query: &Arc<SetQuery>,
 ) -> Vec<ReplyReader> {
     let op = || Op::Query(query.clone());
+    let statement = &*context.reading_of(statement, query.collection);
     let shards = begin_query(context, statement, query).await;
     context
         .worker
@@ -199,6 +201,7 @@ async fn ask_together(
     query: &Arc<SetQuery>,
 ) -> Gathered {
     let (dispatcher, op) = (&context.worker.dispatcher, || Op::Query(query.clone()));
+    let statement = &*context.reading_of(statement, query.collection);
     match begin_query(context, statement, query).await {
         None => dispatcher.gather(statement, |_| op()).await,
         shards => Gathered::new(dispatcher.send_to_owners(shards, statement, op).await),

@@ -123,7 +123,10 @@ impl Transaction {
     /// Runs `SET TRANSACTION SNAPSHOT`: all statements will read at the snapshot that was exported under this name.
     pub fn import_snapshot(&self, name: &str) -> Result<()> {
         let refused = |message: &str| Err(Failure::new(SqlState::FeatureNotSupported, message));
-        if self.last_command() > 0 || self.has_savepoints() || self.snapshot.borrow().is_some() {
+        if self.last_command() > 0
+            || self.has_savepoints()
+            || self.snapshots.main.borrow().is_some()
+        {
             let message = "SET TRANSACTION SNAPSHOT must be called before any query";
             return Err(Failure::new(SqlState::ActiveTransaction, message));
         }
@@ -144,7 +147,8 @@ impl Transaction {
         if exported.database != self.worker.database() {
             return refused("cannot import a snapshot from a different database");
         }
-        self.snapshot
+        self.snapshots
+            .main
             .replace(Some(self.worker.slot.share(exported.snapshot)));
         self.with_identity(|own| own.imported = Some(exported));
         Ok(())

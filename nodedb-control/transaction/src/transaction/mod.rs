@@ -23,6 +23,7 @@ pub mod payments;
 pub(crate) mod pinned;
 mod preemption;
 pub mod read_set;
+mod refreshed;
 mod replay;
 pub mod routine_calls;
 pub mod sequence_calls;
@@ -80,6 +81,14 @@ struct Savepoint {
     command: CommandNumber,
 }
 
+/// The snapshots that a transaction keeps for all its statements. READ COMMITTED has none.
+#[derive(Default)]
+struct Snapshots {
+    /// It is taken by the first statement.
+    main: RefCell<Option<SnapshotGuard>>,
+    views: refreshed::ReadViews,
+}
+
 /// A transaction that has begun and not ended.
 pub struct Transaction {
     pub id: TxnId,
@@ -87,8 +96,7 @@ pub struct Transaction {
     isolation: Cell<Isolation>,
     /// If true, rows are locked in the order of their cores and keys. Set for a statement that is retried after a deadlock.
     pub(crate) sorts_locks: Cell<bool>,
-    /// The snapshot of all statements, from the first one on. READ COMMITTED has none.
-    snapshot: RefCell<Option<SnapshotGuard>>,
+    snapshots: Snapshots,
     /// The last statement's number.
     last: Cell<CommandNumber>,
     /// Statements whose rows are still being read, by number.
@@ -157,7 +165,7 @@ impl Transaction {
             worker: worker.clone(),
             isolation: Cell::new(isolation.effective()),
             sorts_locks: Cell::new(false),
-            snapshot: RefCell::default(),
+            snapshots: Snapshots::default(),
             last: Cell::new(0),
             reading: Rc::default(),
             savepoints: RefCell::default(),
@@ -361,7 +369,7 @@ impl Transaction {
         if self.isolation() == Isolation::ReadCommitted {
             return self.worker.slot.acquire();
         }
-        let mut snapshot = self.snapshot.borrow_mut();
+        let mut snapshot = self.snapshots.main.borrow_mut();
         let guard = snapshot.get_or_insert_with(|| self.worker.slot.acquire());
         guard.clone()
     }
@@ -372,7 +380,13 @@ impl Transaction {
         if self.isolation() == Isolation::ReadCommitted {
             return Ok(());
         }
-        let Some(snapshot) = self.snapshot.borrow().as_ref().map(SnapshotGuard::snapshot) else {
+        let Some(snapshot) = self
+            .snapshots
+            .main
+            .borrow()
+            .as_ref()
+            .map(SnapshotGuard::snapshot)
+        else {
             return Ok(());
         };
         let catalog = self.catalog();
@@ -686,7 +700,7 @@ impl Transaction {
 
     /// The read set to validate at the commit.
     fn validate(&self) -> Option<Validate> {
-        let snapshot = self.snapshot.borrow();
+        let snapshot = self.snapshots.main.borrow();
         let since = snapshot.as_ref()?.snapshot();
         let reads = match self.isolation() {
             Isolation::Serializable => self.reads.take(self.worker.node.config.shards),
