@@ -42,7 +42,8 @@ use nodedb_types::limits::{MERGED_POINTS_BYTES_MAX, ROW_BYTES_MAX};
 use nodedb_types::schema::AtCommit;
 use nodedb_types::trigger::Event;
 use nodedb_types::{
-    Collection, DataType, Failure, Result, ShardId, SqlState, Value, budget, threshold,
+    Collection, DataType, Failure, RelationName, Result, ShardId, SqlState, Value, budget,
+    threshold,
 };
 use sqlparser::ast;
 
@@ -238,7 +239,8 @@ impl Session {
     ) -> Result<CopyIn> {
         self.check_writable("COPY FROM")?;
         let catalog = self.catalog();
-        let collection = catalog.require(&catalog.relation(&copy.relation)?)?.clone();
+        let name = catalog.relation(&copy.relation)?;
+        let collection = target(&catalog, &name, &self.info)?;
         if collection.at_commit == AtCommit::LosesRows && !self.is_in_transaction() {
             let what = "COPY outside of a transaction into a table with ON COMMIT DELETE ROWS";
             return Err(Failure::unsupported(what));
@@ -348,6 +350,23 @@ impl Session {
             _slot: super::budget::take_slot(self)?,
         })
     }
+}
+
+/// Returns the table of a `COPY FROM`. A view with an `INSTEAD OF INSERT` trigger counts as a table of its columns.
+fn target(catalog: &Snapshot, name: &RelationName, info: &SessionInfo) -> Result<Arc<Collection>> {
+    let Some(view) = catalog.view(name) else {
+        return catalog.require(name).cloned();
+    };
+    if !view.has_instead_of_in(info.inputs.is_replica, Event::Insert) {
+        let message = format!("cannot copy to view \"{name}\"");
+        return Err(Failure::new(SqlState::WrongObjectType, message)
+            .with_hint("To enable copying to a view, provide an INSTEAD OF INSERT trigger."));
+    }
+    let mut table = view.as_table();
+    for (at, column) in table.columns.iter_mut().enumerate() {
+        column.set_type(view.declared(at));
+    }
+    Ok(Arc::new(table))
 }
 
 /// The `INSERT` that each row is given to.
@@ -701,7 +720,7 @@ impl CopyIn {
     /// Whether the rows that the COPY has accepted are also right in a newer catalog (C1). It locks its table only when it writes.
     fn has_same_rules(&self, new: &Arc<Snapshot>) -> Result<bool> {
         let (old, table) = (&self.catalog, &self.columns.collection);
-        if new.collection(&table.name) != Some(table)
+        if target(new, &table.name, &self.context.info).ok().as_ref() != Some(table)
             || new.deciding_bounds(table) != old.deciding_bounds(table)
         {
             return Ok(false);

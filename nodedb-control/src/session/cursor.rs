@@ -74,6 +74,7 @@ pub(super) struct Cursor {
     /// Set by `SCROLL` or `NO SCROLL`.
     scrolls: Option<bool>,
     is_held: bool,
+    is_binary: bool,
     /// Whether trusted code of a restricted session has opened it, and has not given it to the client.
     is_private: bool,
     /// The statement that has declared it, until its transaction has committed.
@@ -423,7 +424,7 @@ impl Session {
             Remaining::All(parameters) => {
                 let declared = self.declare(
                     (name.to_owned(), text),
-                    (Some(false), false),
+                    (Some(false), false, false),
                     query,
                     &parameters,
                     deadline,
@@ -462,6 +463,7 @@ impl Session {
             position,
             scrolls: Some(false),
             is_held: false,
+            is_binary: false,
             is_private: false,
             declared_in,
         };
@@ -487,6 +489,7 @@ impl Session {
                 name,
                 scrolls,
                 is_held,
+                is_binary,
                 query,
             } => {
                 let parsed = Session::declared(&prepared.parsed.text, query)?;
@@ -498,7 +501,7 @@ impl Session {
                 }
                 let named = (fold(name)?, prepared.parsed.text.clone());
                 let declare = async |session: &mut Session| {
-                    let kind = (*scrolls, *is_held);
+                    let kind = (*scrolls, *is_held, *is_binary);
                     session
                         .declare(named, kind, &query, parameters, deadline)
                         .await
@@ -586,7 +589,7 @@ impl Session {
     pub(super) async fn declare(
         &mut self,
         (name, text): (String, Arc<str>),
-        (scrolls, is_held): (Option<bool>, bool),
+        (scrolls, is_held, is_binary): (Option<bool>, bool, bool),
         query: &Rc<Prepared>,
         parameters: &Arc<[Value]>,
         deadline: &Deadline,
@@ -656,7 +659,7 @@ impl Session {
                 text,
                 Details::Cursor {
                     is_held,
-                    is_binary: false,
+                    is_binary,
                     scrolls: scrolls == Some(true),
                 },
             ),
@@ -667,6 +670,7 @@ impl Session {
             position: 0,
             scrolls,
             is_held,
+            is_binary,
             is_private: super::end_user::is_in_trusted_code(self),
             declared_in: self
                 .transaction()
@@ -705,7 +709,7 @@ impl Session {
             }
             let (columns, tag) = (cursor.columns.clone(), Tag::Rows("FETCH"));
             let rows = cursor.shown(cursor.rows(first, last))?;
-            let execution = match span {
+            let mut execution = match span {
                 Span::Down(..) if first < last => {
                     let rows = reversed(rows, deadline.clone());
                     Execution::streaming(columns, tag, deadline.clone(), rows)
@@ -713,6 +717,7 @@ impl Session {
                 _ => Execution::ready(columns, tag, rows)
                     .until(self.principal().is_restricted().then(|| deadline.clone())),
             };
+            execution.is_binary = cursor.is_binary;
             let memory = cursor.batches.iter().map(|batch| batch.memory.clone());
             Ok(execution.sharing(memory.collect()))
         });

@@ -63,6 +63,8 @@ pub struct Execution {
     pub tag: Tag,
     /// Notices for the client, for example that an object already exists.
     pub notices: Vec<Failure>,
+    /// Whether the rows come from a `BINARY` cursor. That matters only where the client cannot choose a format.
+    pub is_binary: bool,
     rows: Rows,
     deadline: Option<Deadline>,
     /// The statement runs until this is dropped.
@@ -127,6 +129,7 @@ impl Execution {
             columns: None,
             tag,
             notices: Vec::new(),
+            is_binary: false,
             rows: Rows::None,
             deadline: None,
             running: None,

@@ -11,6 +11,7 @@ use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_transaction::node::Counters;
 use nodedb_types::{Failure, Result};
 
+use super::frame::Format;
 use super::reply;
 use super::socket::{End, OUT_BYTES, Socket};
 use super::value::{self, Form};
@@ -61,7 +62,7 @@ pub(super) async fn watched<T>(
     }
 }
 
-/// Sends the rows of a statement in text format, followed by its command tag.
+/// Sends the rows of a statement, followed by its command tag. They are text, unless they come from a `BINARY` cursor.
 pub(super) async fn show(
     socket: &mut Socket,
     session: &Session,
@@ -70,8 +71,9 @@ pub(super) async fn show(
     let columns = execution.columns.clone();
     let mut sent = 0;
     if let Some(columns) = &columns {
-        let form = Form::of(session, &[]);
-        reply::row_description(&mut socket.out, columns, &[], form.encoding);
+        let formats = &[Format::Binary][..usize::from(execution.is_binary)];
+        let form = Form::of(session, formats);
+        reply::row_description(&mut socket.out, columns, formats, form.encoding);
         let mut scratch = String::new();
         if let Some(row) = execution.take_row() {
             value::data_row(&mut socket.out, &row, columns, form, &mut scratch)

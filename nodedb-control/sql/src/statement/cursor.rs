@@ -26,6 +26,8 @@ pub enum CursorStatement {
         scrolls: Option<bool>,
         /// `WITH HOLD`: the cursor outlives its transaction.
         is_held: bool,
+        /// `BINARY`: the simple protocol sends its rows in the binary format.
+        is_binary: bool,
         query: Box<ast::Statement>,
     },
     Fetch {
@@ -64,17 +66,16 @@ fn name_or_all(parser: &mut Parser) -> ParseResult<Option<Ident>> {
 pub(super) fn declare(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("declare")?;
     let name = parser.name()?;
-    let mut scrolls = None;
-    // What a cursor reads does not change while it is open, so these words have no effect.
+    let (mut scrolls, mut is_binary) = (None, false);
     loop {
         if parser.eat("no scroll") {
             scrolls = Some(false);
         } else if parser.eat("scroll") {
             scrolls = Some(true);
-        } else if !["binary", "insensitive", "asensitive"]
-            .iter()
-            .any(|word| parser.eat(word))
-        {
+        } else if parser.eat("binary") {
+            is_binary = true;
+        } else if !parser.eat("insensitive") && !parser.eat("asensitive") {
+            // What a cursor reads does not change while it is open, so those two words have no effect.
             break;
         }
     }
@@ -89,6 +90,7 @@ pub(super) fn declare(parser: &mut Parser) -> ParseResult<Statement> {
         name,
         scrolls,
         is_held,
+        is_binary,
         query,
     })))
 }
@@ -255,9 +257,11 @@ impl Print for CursorStatement {
                 name,
                 scrolls,
                 is_held,
+                is_binary,
                 query,
             } => {
                 let kind = (
+                    when(*is_binary, " BINARY"),
                     scrolls.map(|scrolls| if scrolls { " SCROLL" } else { " NO SCROLL" }),
                     " CURSOR",
                     when(*is_held, " WITH HOLD"),

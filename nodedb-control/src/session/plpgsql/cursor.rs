@@ -282,7 +282,11 @@ impl Machine<'_> {
         }
         let name = given.unwrap_or_else(|| self.session.unused_cursor_name());
         // Only a cursor that scrolls keeps all rows behind its position.
-        let kind = (scrolls.or(self.code.body.scrolls.then_some(true)), false);
+        let kind = (
+            scrolls.or(self.code.body.scrolls.then_some(true)),
+            false,
+            false,
+        );
         let declared = self.session.declare(
             (name.clone(), ready.prepared.parsed.text.clone()),
             kind,
