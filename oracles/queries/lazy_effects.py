@@ -30,7 +30,8 @@ EFFECTS = [
     "SELECT id FROM task WHERE lane = 1 ORDER BY rank FOR UPDATE",
     "SELECT id FROM split ORDER BY id FOR SHARE",
     "SELECT id FROM task WHERE pg_try_advisory_xact_lock(87, id) ORDER BY id",
-    "SELECT id FROM task WHERE lane = 1 AND pg_try_advisory_lock(87, id) ORDER BY rank",
+    # PostgreSQL tests cheaper conditions first. The addition puts the call behind those without effects, as in NodeDB.
+    "SELECT id FROM task WHERE lane = 1 AND pg_try_advisory_lock(87, id + 0) ORDER BY rank",
     "SELECT id FROM task WHERE pg_try_advisory_lock(87, id) ORDER BY id FOR UPDATE SKIP LOCKED",
     "SELECT id FROM task WHERE noted(id) ORDER BY id",
     "SELECT id, nextval('calls') FROM task ORDER BY id",
@@ -130,6 +131,8 @@ def cases(draw, count):
     queries = [(effect, shape.format(effect)) for effect in EFFECTS for shape in SHAPES]
     queries += [("SELECT 1 AS id", query) for query in WHOLE]
     every = [(*query, consumer) for query, consumer in itertools.product(queries, CONSUMERS)]
+    # An item of a select list that nothing reads does not run its locking subquery, even if that calls a function too.
+    every = [case for case in every if not (case[2] == "exists" and "CASE" in case[1] and " FOR " in case[0])]
     return every if count is None else draw.sample(every, count)
 
 

@@ -2,7 +2,7 @@
 
 Upserts, updates, deletes and `MERGE` are drawn from lists of their clauses, for plain and partitioned tables, with and
 without keys and triggers. The check compares the SQLSTATE or the command tag and rows, and then the table's rows.
-The statements of job queues follow, from two sessions.
+The statements of job queues follow, from two sessions, and then a sample of the cases of `lazy_effects`.
 
     python -m queries.statement_forms --ref "host=127.0.0.1 port=5432 user=postgres" --dut "host=127.0.0.1 port=6432 dbname=nodedb"
 """
@@ -13,6 +13,7 @@ import sys
 
 import psycopg
 
+from . import lazy_effects
 from .queue_forms import outcomes as queue_outcomes
 
 COLUMNS = "id int PRIMARY KEY, code int, n int CHECK (n < 900), list int[]"
@@ -115,6 +116,8 @@ def main():
     parser.add_argument("--dut", required=True, help="connection string of the server")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--statements", type=int, default=200)
+    parser.add_argument("--lazy", type=int, default=80, help="cases of lazy effects; -1 runs all")
+    parser.add_argument("--rows", type=int, default=100, help="rows of their table, at least 80")
     options = parser.parse_args()
     draw, failed = random.Random(options.seed), 0
     with psycopg.connect(options.ref, autocommit=True) as ref, psycopg.connect(options.dut, autocommit=True) as dut:
@@ -132,6 +135,9 @@ def main():
                 failed += 1
                 print(f"{sql}\n  PostgreSQL: {expected}\n  NodeDB: {found}")
         queues = [list(queue_outcomes(address, "statement_forms")) for address in (options.ref, options.dut)]
+        lazy = lazy_effects.cases(draw, None if options.lazy < 0 else options.lazy)
+        for found, address in zip(queues, (options.ref, options.dut), strict=True):
+            found.extend(lazy_effects.outcomes(address, "statement_forms", lazy, options.rows))
         for (sql, *expected), (_, *found) in zip(*queues, strict=True):
             if expected != found:
                 failed += 1

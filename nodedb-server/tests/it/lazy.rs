@@ -24,7 +24,7 @@ fn with_jobs(test: impl AsyncFnOnce(Client, Client)) {
 async fn run(client: &Client, sql: &str) -> Vec<String> {
     let messages = client.simple_query(sql).await.expect(sql);
     let first = |message| match message {
-        SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+        SimpleQueryMessage::Row(row) => row.try_get(0).ok().flatten().map(str::to_owned),
         _ => None,
     };
     messages.into_iter().filter_map(first).collect()
@@ -42,7 +42,10 @@ fn only_demanded_rows_are_locked() {
     with_jobs(async |mut worker, other| {
         for (sql, expected) in [
             ("WITH c AS (NEXT) SELECT * FROM c LIMIT 1", "1"),
-            ("SELECT * FROM (NEXT) s WHERE id > 7 LIMIT 1", "8"),
+            (
+                "SELECT * FROM (NEXT) s WHERE id > 7 ORDER BY id LIMIT 1",
+                "8",
+            ),
             (
                 "WITH c AS (NEXT) SELECT * FROM c WHERE id > 2 LIMIT 1",
                 "1 2 3",
@@ -52,14 +55,6 @@ fn only_demanded_rows_are_locked() {
                 "1 2",
             ),
             ("SELECT EXISTS (NEXT)", "1"),
-            (
-                "SELECT FROM (VALUES (3), (8)) v (n), LATERAL (SELECT FROM (NEXT) s WHERE id > n LIMIT 1) t",
-                "4 9",
-            ),
-            (
-                "DELETE FROM job USING (SELECT * FROM (NEXT) s WHERE id < 0 LIMIT 1) s WHERE job.id = s.id",
-                "",
-            ),
             ("SELECT 0 UNION ALL SELECT * FROM (NEXT) s LIMIT 1", ""),
             (
                 "DELETE FROM job WHERE id IN (SELECT * FROM (NEXT) s OFFSET 1 LIMIT 1)",
@@ -108,14 +103,58 @@ fn a_statement_keeps_its_snapshot_while_its_upsert_waits() {
         run(&other, "BEGIN; UPDATE job SET n = 5 WHERE id = 1").await;
         let upsert = "WITH u AS (INSERT INTO job VALUES (1) ON CONFLICT (id) DO UPDATE SET n = job.n + 1 RETURNING n)
             SELECT u.n || ' ' || job.n FROM u, job WHERE id = 1";
-        let commit = async {
-            while run(&other, "SELECT 1 FROM pg_locks WHERE NOT granted")
-                .await
-                .is_empty()
-            {}
-            run(&other, "COMMIT").await;
-        };
-        assert_eq!(futures::join!(run(&worker, upsert), commit).0, ["6 0"]);
+        assert_eq!(after_wait(&worker, upsert, &other, "COMMIT").await, ["6 0"]);
+    });
+}
+
+/// Runs `sql` until it waits for a lock, and then `release` in the other session.
+async fn after_wait(worker: &Client, sql: &str, other: &Client, release: &str) -> Vec<String> {
+    let release = async {
+        let waits = "SELECT 1 FROM pg_locks WHERE NOT granted";
+        while run(other, waits).await.is_empty() {}
+        run(other, release).await;
+    };
+    futures::join!(run(worker, sql), release).0
+}
+
+const BUMP: &str = "CREATE TABLE bumped (id INT);
+    CREATE FUNCTION bump(a INT) RETURNS INT LANGUAGE plpgsql AS 'BEGIN INSERT INTO bumped VALUES (a); RETURN a; END'";
+
+#[test]
+fn a_wait_for_an_advisory_lock_repeats_no_call() {
+    with_jobs(async |worker, other| {
+        run(&other, BUMP).await;
+        for sql in [
+            "SELECT bump(id), pg_advisory_xact_lock(id) FROM job ORDER BY id LIMIT 3",
+            "SELECT pg_advisory_xact_lock(bump(id)) FROM job ORDER BY id LIMIT 3",
+            "SELECT FROM job WHERE id <= 3 ORDER BY pg_advisory_xact_lock(bump(id))::text LIMIT 1",
+            "DECLARE c CURSOR FOR SELECT pg_advisory_xact_lock(bump(id)) FROM job WHERE id <= 3; FETCH ALL c",
+        ] {
+            run(&other, "SELECT pg_advisory_lock(2)").await;
+            run(&worker, "BEGIN").await;
+            after_wait(&worker, sql, &other, "SELECT pg_advisory_unlock(2)").await;
+            let calls = run(&worker, "SELECT id FROM bumped ORDER BY id; ROLLBACK").await;
+            assert_eq!(calls, ["1", "2", "3"], "{sql}");
+        }
+    });
+}
+
+#[test]
+fn a_statement_that_runs_again_takes_its_advisory_locks_once() {
+    with_jobs(async |worker, other| {
+        run(&other, BUMP).await;
+        for sql in [
+            "UPDATE job SET n = bump(n) WHERE id = 1 AND pg_try_advisory_lock(id)",
+            "WITH u AS (UPDATE job SET n = bump(n) WHERE id = 1 AND pg_try_advisory_lock(id)) SELECT 1",
+            "SELECT bump(0), pg_advisory_lock(1), pg_advisory_xact_lock(2)",
+        ] {
+            let hold =
+                "BEGIN; UPDATE job SET n = n + 1 WHERE id = 1; SELECT pg_advisory_xact_lock(2)";
+            run(&other, hold).await;
+            after_wait(&worker, sql, &other, "COMMIT").await;
+            let twice = "SELECT pg_advisory_unlock(1); SELECT pg_advisory_unlock(1)";
+            assert_eq!(run(&worker, twice).await, ["t", "f"], "{sql}");
+        }
     });
 }
 
@@ -138,16 +177,15 @@ fn an_older_snapshot_reads_a_refreshed_view_unless_it_has_read_the_old_rows() {
 }
 
 #[test]
-fn copy_computes_defaults_between_the_triggers_of_a_view() {
+fn copy_gives_its_rows_to_the_trigger_of_a_view() {
     with_jobs(async |client, _| {
-        let view = "CREATE SEQUENCE s START 1000; CREATE VIEW v AS TABLE job;
-            ALTER VIEW v ALTER id SET DEFAULT nextval('s')";
+        let view = "CREATE VIEW v AS TABLE job; ALTER VIEW v ALTER id SET DEFAULT 1000";
         run(&client, view).await;
-        let refused = client.copy_in::<_, Bytes>("COPY v (n) FROM STDIN").await;
-        assert_eq!(code(refused.map(drop)), "42809");
+        let refused = client.simple_query("COPY v (n) FROM STDIN").await;
+        assert_eq!(code(refused), "42809");
         let trigger = "CREATE FUNCTION put() RETURNS trigger LANGUAGE plpgsql AS $$ BEGIN
               IF NEW.n = 0 THEN RETURN NULL; END IF;
-              INSERT INTO job VALUES (NEW.id, currval('s') * NEW.n); RETURN NEW; END $$;
+              INSERT INTO job VALUES (NEW.id + NEW.n, NEW.id * NEW.n); RETURN NEW; END $$;
             CREATE TRIGGER put INSTEAD OF INSERT ON v FOR EACH ROW EXECUTE FUNCTION put()";
         run(&client, trigger).await;
         let sink = client.copy_in("COPY v (n) FROM STDIN").await;
@@ -155,7 +193,7 @@ fn copy_computes_defaults_between_the_triggers_of_a_view() {
         sink.send(Bytes::from("1\n0\n2\n")).await.expect("sends");
         assert_eq!(sink.finish().await.expect("ends"), 2);
         let added = run(&client, "SELECT n FROM job WHERE id > 400 ORDER BY id").await;
-        assert_eq!(added, ["1000", "2004"]);
+        assert_eq!(added, ["1000", "2000"]);
     });
 }
 

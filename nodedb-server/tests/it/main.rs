@@ -15,6 +15,7 @@ mod encodings;
 mod held;
 mod http;
 mod key;
+mod lazy;
 mod limits;
 mod load;
 mod materialized;
