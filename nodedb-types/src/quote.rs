@@ -169,6 +169,16 @@ static RESERVED_HERE: &[&str] = &[
     "unnest",
 ];
 
+/// Formats an identifier as `quote_ident` does. It quotes only PostgreSQL's keywords, and `asof`, which can change the
+/// meaning of a join.
+pub fn quoted_as_postgres(s: &str) -> String {
+    if s != "asof" && RESERVED_HERE.contains(&s) {
+        s.to_owned()
+    } else {
+        quoted(s)
+    }
+}
+
 /// Formats an identifier for SQL, adding double quotes only if they are needed.
 pub fn quoted(s: &str) -> String {
     let plain = s

@@ -327,6 +327,16 @@ impl Session {
                 let parameters = bound(query)?.parameters().to_vec();
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
+            Statement::ReadStream(read)
+                if read.since.is_none()
+                    && self
+                        .catalog()
+                        .has_relation(&self.catalog().find(None, "stream")) =>
+            {
+                let bound = bound(&read.as_query()?)?;
+                let (parameters, columns) = (bound.parameters().to_vec(), bound.columns().into());
+                prepared(Kind::Bound(bound), parameters, Some(columns))
+            }
             Statement::ReadStream(_) => {
                 let parameters = services::registered()?.parameters(&parsed.statement, hints)?;
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)

@@ -29,6 +29,7 @@ use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
+use super::recorded;
 use crate::attempt;
 use crate::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::stop::Stop;
@@ -271,6 +272,11 @@ async fn create(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     check_free(&ddl.catalog(), &name)?;
+    if ddl.catalog().has_relation(&name) && !matches!(definition, Definition::Composite(_)) {
+        return Err(Failure::unsupported(
+            "a type with the name of an index or a sequence",
+        ));
+    }
     let id = super::reserve(ddl, &name, stop).await?;
     let body = match definition {
         Definition::Enum(texts) => {

@@ -6,8 +6,11 @@ use nodedb_types::datetime::{
 };
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{timestamp_at, unit_name, unknown_truncation};
-use super::{DATE, FLOAT8, Function, INT4, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments, row};
+use super::datetime::{scaled, timestamp_at, unit_name, unknown_truncation};
+use super::record::internal;
+use super::{
+    Argument, DATE, FLOAT8, Function, INT4, INTERVAL, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments, row,
+};
 
 const DAY_US: i64 = 86_400_000_000;
 
@@ -193,6 +196,31 @@ fn is_finite_value(values: &[Value]) -> Result<Value> {
         [Value::Timestamp(micros) | Value::TimestampTz(micros)] => is_finite(*micros),
         _ => true,
     }))
+}
+
+/// `*` and `make_interval` for a result that is added to a timestamp in UTC, where each day has 24 hours. A batch cannot
+/// hold a time part of more than 292 years, so such a part becomes days.
+pub static WITH_CARRY: [Function; 2] = [
+    internal("*", &[Argument::Any; 2], |values, _| match values {
+        [Value::Interval(a), Value::Float8(x)] | [Value::Float8(x), Value::Interval(a)] => {
+            with_carry(Value::Interval(scaled(*a, |part| part * x)?))
+        }
+        other => Err(super::wrong_arguments(other)),
+    }),
+    internal("make_interval", &[Argument::Any], |values, _| {
+        with_carry(make_interval(values)?)
+    })
+    .variadic(),
+];
+
+fn with_carry(value: Value) -> Result<Value> {
+    match value {
+        Value::Interval(own) if own.micros.checked_mul(1000).is_none() => {
+            let (days, micros) = carried(own.micros, DAY_US);
+            made(own.months.into(), days + i64::from(own.days), micros).map(Value::Interval)
+        }
+        other => Ok(other),
+    }
 }
 
 const IV: DataType = DataType::Interval;

@@ -31,7 +31,7 @@ mod fuzzy;
 mod hash;
 pub mod highlight;
 pub mod history;
-mod interval;
+pub mod interval;
 pub mod introspection;
 mod json;
 mod json_edit;

@@ -1,6 +1,6 @@
 //! Quoting of identifiers and literals, and `format`.
 
-use nodedb_types::quote::quoted;
+use nodedb_types::quote::quoted_as_postgres as quoted;
 use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
 use super::string::{as_text, shown};

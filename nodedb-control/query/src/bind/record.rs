@@ -258,6 +258,18 @@ impl Binder<'_> {
         self.anonymous_row(named.map(|(e, number)| (format!("f{number}"), e)).collect())
     }
 
+    /// Binds a list of expressions, in which `t.*` and `(row).*` stand for their fields.
+    pub(super) fn expanded_list(&mut self, items: &[ast::Expr]) -> Result<Vec<Expr>> {
+        let mut all = Vec::with_capacity(items.len());
+        for item in items {
+            match self.expanded_item(item)? {
+                Some(fields) => all.extend(fields.into_iter().map(|(_, e)| e)),
+                None => all.push(self.expr(item)?),
+            }
+        }
+        Ok(all)
+    }
+
     /// The fields that `t.*` or `(row).*` stands for in a list. `None` for any other item.
     pub(super) fn expanded_item(
         &mut self,

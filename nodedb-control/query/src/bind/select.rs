@@ -315,40 +315,32 @@ impl Binder<'_> {
     }
 
     pub(super) fn values(&mut self, values: &ast::Values) -> Result<Query> {
-        let width = values.rows.first().map_or(0, |row| row.content.len());
-        let mut rows = Vec::with_capacity(values.rows.len());
         self.levels.scopes.push(Scope::default());
-        for row in &values.rows {
-            if row.content.len() != width {
-                self.levels.scopes.pop();
-                return Err(Failure::new(
-                    SqlState::SyntaxError,
-                    "VALUES lists must all be the same length",
-                ));
-            }
-            let bound = row
-                .content
-                .iter()
-                .map(|e| self.expr(e))
-                .collect::<Result<Vec<_>>>();
-            match bound {
-                Ok(row) => rows.push(row),
-                Err(failure) => {
-                    self.levels.scopes.pop();
-                    return Err(failure);
-                }
-            }
-        }
+        let rows = values
+            .rows
+            .iter()
+            .map(|row| self.expanded_list(&row.content));
+        let rows = rows.collect::<Result<Vec<_>>>();
         self.levels.scopes.pop();
+        let mut rows = rows?;
+        let width = rows.first().map_or(0, Vec::len);
+        if rows.iter().any(|row| row.len() != width) {
+            let message = "VALUES lists must all be the same length";
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        }
         let (mut columns, mut shown) = (Vec::new(), Vec::new());
         for i in 0..width {
             let data_type = common_type_of("VALUES", rows.iter().map(|r: &Vec<Expr>| &r[i]))?;
             let id = self.column_id();
             collation::inherit(&mut self.statement, id, rows.iter().map(|row| &row[i]));
             let pairs = values.rows.iter().zip(&rows);
-            let common = in_common(
-                pairs.map(|(written, row)| declared_of(self, &written.content[i], &row[i])),
-            );
+            let common = in_common(pairs.map(|(written, row)| {
+                if written.content.len() == width {
+                    declared_of(self, &written.content[i], &row[i])
+                } else {
+                    declared_value(self, &row[i])
+                }
+            }));
             let column = ResultColumn::new(
                 format!("column{}", i + 1),
                 data_type,

@@ -6,6 +6,7 @@
 
 use nodedb_expr::coercion::plain;
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::interval::WITH_CARRY;
 use nodedb_expr::function::record::{READ_IN_STYLE, SHOWN_IN_STYLE, TEXT_IN_STYLE, type_in_style};
 use nodedb_expr::function::{Function, relative_time, zone};
 use nodedb_expr::volatility::Volatility;
@@ -33,6 +34,28 @@ fn raw_cast(operand: Expr, to: DataType) -> Expr {
 pub(super) fn of_session<'a>(binder: &Binder<'a>) -> Option<&'a TimeZone> {
     let zone = &style::of_source(binder).zone;
     (!zone.is_utc()).then_some(zone)
+}
+
+/// Lets the seconds in `timestamp 'epoch' + n * interval '1 second'` reach any date.
+fn allow_long_intervals(operands: &mut [Expr], is_utc: bool) {
+    let has_equal_days = |e: &Expr| match e.data_type() {
+        DataType::Date | DataType::Timestamp => true,
+        of => of == DataType::TimestampTz && is_utc,
+    };
+    if !operands.iter().any(has_equal_days) {
+        return;
+    }
+    for e in operands {
+        if let Expr::Call {
+            function,
+            returns: DataType::Interval,
+            ..
+        } = e
+            && let Some(carrying) = WITH_CARRY.iter().find(|own| own.name == function.name)
+        {
+            *function = carrying;
+        }
+    }
 }
 
 /// A call of a function whose last argument is the session's zone.
@@ -159,6 +182,9 @@ pub(super) fn call_in_zone(
             show_moment(binder, argument, name)?;
         }
         return Ok(None);
+    }
+    if matches!(function.name, "+" | "-") {
+        allow_long_intervals(arguments, of_session(binder).is_none());
     }
     if of_session(binder).is_none() {
         return Ok(None);

@@ -8,6 +8,7 @@ use sqlparser::tokenizer::Token;
 
 use super::table::{Options, options, put_options};
 use super::{Statement, source};
+use crate::build::Sql;
 use crate::grammar::{Grammar, ParseResult, is};
 use crate::print::{Print, Printer, clause, items, when};
 
@@ -19,6 +20,27 @@ pub struct StreamRead {
     pub name: ast::Ident,
     pub since: Option<ast::Expr>,
     pub limit: Option<ast::Expr>,
+}
+
+impl StreamRead {
+    /// Returns what the same text means in PostgreSQL: a query of a table named `stream`, with an alias.
+    pub fn as_query(&self) -> nodedb_types::Result<ast::Statement> {
+        let name = |name: &ast::Ident| Sql::written(&name.clone().into());
+        let columns = match &self.columns {
+            Some(all) => Sql::list(all.iter().map(name)),
+            None => crate::sql!("*"),
+        };
+        let mut query = crate::sql!(
+            "SELECT {} FROM {} AS {}",
+            columns,
+            Sql::name("stream"),
+            name(&self.name)
+        );
+        if let Some(limit) = &self.limit {
+            query.push(crate::sql!(" LIMIT {}", Sql::expression(limit)));
+        }
+        query.tree()
+    }
 }
 
 /// Whether the statement is a plain `SELECT … FROM STREAM`. It may select only `*` or column names, and `SINCE` and `LIMIT`
