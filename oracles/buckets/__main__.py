@@ -31,6 +31,7 @@ TRIALS = [
     (bases.full_disk, 0, 1),
     (continuity.new_cluster, 1, 1),
     (continuity.earlier_clock, 1, 1),
+    (continuity.stepping_clock, 1, 1),
     (continuity.rolled_back_volume, 1, 1),
     (continuity.emptied_folder, 1, 1),
     (continuity.dropped_key, 1, 1),

@@ -259,10 +259,8 @@ def two_writers(trial):
     def refusals():
         return [refusal(connection, f"BACKUP TO '{trial.url}'") for connection in connections]
 
-    # The twin keeps the archive, unless the first server has logged something since the copy.
-    outcomes = [["55006", None], [None, "55000"]]
-    wait("a conflict", lambda: refusals() in outcomes)
-    assert refusals() == refusals() in outcomes
+    # The first server has begun another history since the copy, and keeps the archive.
+    assert refusals() == refusals() == [None, "55000"]
     lose(*servers)
     trial.ndb("check", trial.url)
     for _, until in trial.periods():

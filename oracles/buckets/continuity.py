@@ -50,6 +50,52 @@ def earlier_clock(trial):
     check_restore(trial, server)
 
 
+def stepping_clock(trial):
+    """The clock of a running server is a day ahead for a moment. Times keep their meaning, and nothing expires."""
+    libraries = glob.glob("/usr/lib*/*/faketime/libfaketimeMT.so.1")
+    if not libraries:
+        return "skipped: libfaketime is not installed"
+    trial.url, usual, offset = f"{trial.folder}/archive", trial.environment, pathlib.Path(trial.folder, "offset")
+
+    def set_clock(seconds):
+        offset.with_suffix(".new").write_text(f"{seconds:+d}")
+        offset.with_suffix(".new").replace(offset)
+
+    set_clock(0)
+    fake = {"FAKETIME_TIMESTAMP_FILE": str(offset), "FAKETIME_NO_CACHE": "1", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
+    fake |= {"LD_PRELOAD": libraries[0], "FAKETIME_FORCE_MONOTONIC_FIX": "0", "NO_FAKE_STAT": "1"}
+    trial.environment = usual | fake
+    server, backup = trial.archiving(3600, "--archive-keep", "1h"), f"BACKUP TO '{trial.url}'"
+    trial.environment = usual
+    connection = trial.stack.enter_context(connect(server))
+    versioned = ["ALTER TABLE t ADD PRIMARY KEY (id)", "ALTER TABLE t ADD SYSTEM VERSIONING"]
+    execute(server, CREATE, *versioned, "ALTER TABLE t SET (history_retention = '1 hour')", backup)
+
+    def write(note):
+        """Returns a time at which the table has this note, and its digest."""
+        execute(server, f"UPDATE t SET note = '{note}'")
+        digest, moment = connection.execute(f"SELECT ({DIGEST}), now()::text FROM pg_sleep(0.01)").fetchone()
+        return moment, (digest,)
+
+    moments = [write("before")]
+    set_clock(86400)
+    moments.append(write("ahead"))
+    execute(server, backup, "SELECT pg_sleep(1.2)", backup)
+    set_clock(0)
+    execute(server, "SELECT pg_sleep(0.2)")
+    moments += [write("after"), write("later")]
+    execute(server, backup)
+    for moment, digest in moments:
+        assert restored_digest(trial, "--to", moment)[0] == digest, moment
+    # The time of the wrong clock is in the future, which shows the present.
+    for moment, digest in moments[:1] + moments[2:]:
+        assert connection.execute(f"{DIGEST} FOR SYSTEM_TIME AS OF '{moment}'").fetchone() == digest, moment
+    set_clock(-60)
+    execute(server, "SELECT 1")
+    set_clock(0)
+    assert "the clock was set back" in (execute(server, backup) or trial.ndb("backups", trial.url))
+
+
 def rolled_back_volume(trial):
     """A snapshot of a running server's volume does not continue a backup that was made after it."""
     trial.url, other = f"{trial.folder}/backup", f"BACKUP TO '{trial.folder}/other'"
@@ -60,8 +106,10 @@ def rolled_back_volume(trial):
     execute(server, UPDATE, backup)
     server = trial.serve(name="snapshot")
     # After the other backup, the checkpoints remove the log of the first start.
-    execute(server, other, "CHECKPOINT", "CHECKPOINT", backup)
-    check_restore(trial, server)
+    execute(server, other, "CHECKPOINT", "CHECKPOINT")
+    with connect(server) as connection:
+        assert refusal(connection, backup) == "55000"
+    check_restore(trial, trial.servers[0])
 
 
 def emptied_folder(trial):

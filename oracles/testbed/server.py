@@ -115,11 +115,22 @@ class Process:
         with open(f"/proc/{self.pid}/status") as status:
             return int(re.search(rf"^{field}:\s*(\d+)", status.read(), re.M)[1])
 
+    def pause(self):
+        """Stops all threads of the process, until it gets SIGCONT."""
+        while True:
+            self.process.send_signal(signal.SIGSTOP)
+            for _ in range(100):
+                if os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT | os.WNOHANG):
+                    return
+                time.sleep(0.01)
+            # A thread that is ending waits in the kernel for its io_uring workers, and these have stopped.
+            self.process.send_signal(signal.SIGCONT)
+            time.sleep(0.05)
+
     def copy_data(self, target, left_out=()):
         """Copies the data directory as a snapshot of its volume would. The process is paused meanwhile."""
-        self.process.send_signal(signal.SIGSTOP)
+        self.pause()
         try:
-            os.waitid(os.P_PID, self.pid, os.WSTOPPED | os.WEXITED | os.WNOWAIT)
             shutil.copytree(self.data_dir, target, ignore=shutil.ignore_patterns("reserve", "spare-*", *left_out))
         finally:
             self.process.send_signal(signal.SIGCONT)

@@ -6,6 +6,8 @@
 //! those of the stream up to there, the sum of the accounts is the same, and the tables are those
 //! that the rows name.
 
+mod second_events;
+
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::{Command, Output};

@@ -135,3 +135,70 @@ async fn old_nodes_and_a_recovered_one_do_not_mix() {
     until(&recovered, "SELECT count(*) FROM ndb_nodes", "1").await;
     until(&recovered, "SELECT sum(n) FROM t", "100").await;
 }
+
+#[tokio::test]
+async fn versions_have_wall_times_right_after_a_failover() {
+    if !is_full() {
+        return;
+    }
+    let (cluster, nodes, [_, next, _]) = numbered().await;
+    let node = running(&nodes, next);
+    let create =
+        "CREATE TABLE IF NOT EXISTS v (id int PRIMARY KEY) WITH SYSTEM VERSIONING; SELECT 1";
+    until(node, create, "1").await;
+    printed(&ndb(
+        &["cluster", "transfer", &next.to_string()],
+        &cluster.data(next),
+    ));
+    for id in ["1", "2"] {
+        let insert =
+            format!("INSERT INTO v VALUES ({id}) ON CONFLICT DO NOTHING; SELECT max(id) FROM v");
+        until(node, &insert, id).await;
+    }
+    let sql = "SELECT count(*), (SELECT max(row_start) <= now() FROM v) \
+         FROM v FOR SYSTEM_TIME AS OF (SELECT row_start FROM v WHERE id = 1)";
+    let found = rows(&node.connect().await, sql).await;
+    assert_eq!(found, [["1", "t"].map(|value| Some(value.to_owned()))]);
+}
+
+#[tokio::test]
+async fn a_cluster_from_an_older_copy_leaves_the_backup_of_its_lost_commits_alone() {
+    if !is_full() {
+        return;
+    }
+    let (cluster, nodes) = grow().await;
+    drop(nodes);
+    let path = |name: &str| cluster.folder.path().join(name);
+    let back_up = |name: &str| format!("BACKUP TO '{}'", path(name).display());
+    let restart = |goes_back: bool| {
+        for node in 1..=3 {
+            let (data, copy) = (cluster.data(node), path(&format!("copy{node}")));
+            if goes_back {
+                put_back(&copy, &data);
+            } else {
+                put_back(&data, &copy);
+            }
+        }
+        [1, 2, 3].map(|node| cluster.start(node, None))
+    };
+    let first = restart(false);
+    until(&first[0], "UPDATE t SET n = 1; SELECT sum(n) FROM t", "100").await;
+    rows(&first[0].connect().await, &back_up("backup")).await;
+    drop(first);
+
+    let second = restart(true);
+    // It writes more than the cluster had written since the copy.
+    for sum in ["200", "300", "400"] {
+        let update = format!("UPDATE t SET n = {sum} / 100; SELECT sum(n) FROM t");
+        until(&second[0], &update, sum).await;
+    }
+    until(&second[0], &back_up("backup"), "55000").await;
+    rows(&second[0].connect().await, &back_up("new")).await;
+    drop(second);
+    for (name, sum) in [("backup", "100"), ("new", "400")] {
+        let restored = path(&format!("restored-{name}"));
+        printed(&ndb(&["restore", &path(name).to_string_lossy()], &restored));
+        let single = Server::launch(&mut crate::server::serving(&restored, &[]));
+        until(&single.expect("it starts"), "SELECT sum(n) FROM t", sum).await;
+    }
+}

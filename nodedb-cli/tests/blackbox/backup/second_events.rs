@@ -1,0 +1,276 @@
+//! Backups after something else has happened: an older copy came back (H1), a stored file is damaged, or retained log is (W5).
+
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use nodedb_testing::by_level;
+
+use super::{back_up, files, run};
+use crate::damage::ndb;
+use crate::load::rows;
+use crate::server::{Folder, Server, Start};
+
+fn start(data: &Path) -> Server {
+    let (cores, io) = (1, "auto");
+    Server::start(data, Start { cores, io })
+}
+
+/// Copies the directory of a running server at one moment, as a snapshot of its volume does.
+fn copy(server: &Server, from: &Path, to: &Path) {
+    let script =
+        r#"kill -STOP $0; cp -a --sparse=always "$1" "$2"; done=$?; kill -CONT $0; exit $done"#;
+    let mut command = Command::new("sh");
+    let done = command
+        .args(["-c", script, &server.pid().to_string()])
+        .args([from, to]);
+    assert!(done.status().expect("it runs").success());
+}
+
+async fn value(server: &Server, sql: &str) -> String {
+    let mut found = rows(&server.connect().await, sql).await;
+    found.remove(0).remove(0).expect("a value")
+}
+
+/// The SQLSTATE, the message and the detail with which a statement fails.
+async fn refusal(server: &Server, sql: &str) -> String {
+    let error = server.connect().await.simple_query(sql).await;
+    let error = error.expect_err(sql);
+    let error = error.as_db_error().expect("an answer");
+    let detail = error.detail().unwrap_or_default();
+    format!("{} {} {detail}", error.code().code(), error.message())
+}
+
+/// Restores a backup. Returns the sum of the ids in `t`, or the error of the restore.
+async fn restored(backup: &Path, options: &[&str]) -> Result<String, String> {
+    let data = backup.with_file_name("restored");
+    let _ = fs::remove_dir_all(&data);
+    let backup = backup.to_str().expect("UTF-8");
+    let (is_done, said) = ndb(
+        &[&["restore", backup], options, &["--data-dir"]].concat(),
+        &data,
+    );
+    if !is_done {
+        return Err(said);
+    }
+    let server = start(&data);
+    let sum = value(&server, "SELECT sum(id) FROM t").await;
+    server.kill();
+    Ok(sum)
+}
+
+#[tokio::test]
+async fn an_older_copy_is_not_mixed_with_its_lost_future() {
+    let folder = Folder::new("histories");
+    let [data, older, both] = ["data", "older", "both"].map(|name| folder.path().join(name));
+    let [first, second] = ["nodes/1", "nodes/2"].map(|name| both.join(name));
+    let server = start(&data);
+    let client = server.connect().await;
+    run(
+        &client,
+        &["CREATE TABLE t (id int)", "INSERT INTO t VALUES (1)"],
+    )
+    .await;
+    back_up(&client, &second).await;
+    let shared = back_up(&client, &first).await.to_string();
+    run(&client, &["CHECKPOINT"]).await;
+    copy(&server, &data, &older);
+    run(&client, &["INSERT INTO t VALUES (10)"]).await;
+    back_up(&client, &first).await;
+    server.kill();
+
+    // The copy passes the LSNs of the original in every shard.
+    let server = start(&older);
+    let client = server.connect().await;
+    run(
+        &client,
+        &["INSERT INTO t SELECT 1 FROM generate_series(1, 50)"; 4],
+    )
+    .await;
+    let said = refusal(&server, &format!("BACKUP TO '{}'", first.display())).await;
+    assert!(
+        said.starts_with("55000") && said.contains("another history"),
+        "{said}"
+    );
+    back_up(&client, &second).await;
+    server.kill();
+
+    let (_, listed) = ndb(&["backups"], &both);
+    let ids = listed
+        .lines()
+        .filter_map(|line| line.strip_prefix("history ")?.get(..16));
+    let ids: Vec<&str> = ids.collect();
+    assert_eq!(ids.len(), 2, "{listed}");
+    let asked = restored(&both, &[]).await.expect_err("there are two");
+    for (id, sum) in ids.into_iter().zip(["201", "11"]) {
+        assert!(asked.contains(id) && asked.contains("--history"), "{asked}");
+        assert_eq!(
+            restored(&both, &["--history", id]).await.as_deref(),
+            Ok(sum)
+        );
+    }
+    assert_eq!(
+        restored(&both, &["--to", &shared]).await.as_deref(),
+        Ok("1")
+    );
+}
+
+#[tokio::test]
+async fn a_backup_that_succeeds_can_be_restored() {
+    let folder = Folder::new("stored-files");
+    let [data, backup] = ["data", "backup"].map(|name| folder.path().join(name));
+    let server = start(&data);
+    let client = server.connect().await;
+    run(&client, &["CREATE TABLE t (id int)"]).await;
+    back_up(&client, &backup).await;
+    let all = [
+        ("backup.list", "older"),
+        ("-shard-001", "zero"),
+        ("log-0", "cut"),
+        ("backup.list", "remove"),
+        ("backup.list", "zero"),
+        ("backup.list.copy", "cut"),
+        ("data-manifest", "remove"),
+        ("-log-", "remove"),
+    ];
+    for (sum, (kind, event)) in (1..).zip(&all[..by_level(3, all.len())]) {
+        let older = fs::read(backup.join("backup.list")).expect("the list");
+        run(&client, &["INSERT INTO t VALUES (1)"]).await;
+        back_up(&client, &backup).await;
+        let is_of_kind = |name: &&String| {
+            name.contains(kind) && name.ends_with("copy") == kind.ends_with("copy")
+        };
+        let name = files(&backup).iter().rfind(is_of_kind).expect(kind).clone();
+        let path = backup.join(&name);
+        let mut bytes = fs::read(&path).expect("a file");
+        let half = bytes.len() / 2;
+        match *event {
+            "older" => bytes = older,
+            "zero" => bytes[half..].fill(0),
+            _ => bytes.truncate(half),
+        }
+        let changed = if *event == "remove" {
+            fs::remove_file(&path)
+        } else {
+            fs::write(&path, bytes)
+        };
+        changed.expect("a file");
+        match restored(&backup, &[]).await {
+            Ok(found) => assert_eq!(found, sum.to_string(), "{event} {name}"),
+            Err(said) => assert!(said.contains(&name), "{event} {name}: {said}"),
+        }
+        back_up(&client, &backup).await;
+        assert_eq!(
+            restored(&backup, &[]).await,
+            Ok(sum.to_string()),
+            "{event} {name}"
+        );
+    }
+}
+
+/// The segment that has this text, and the text's offset.
+fn segment_with(data: &Path, text: &str) -> (PathBuf, usize) {
+    let find = |name: String| {
+        let path = data.join("wal").join(name);
+        let bytes = fs::read(&path).ok()?;
+        let at = bytes
+            .windows(text.len())
+            .position(|own| own == text.as_bytes());
+        at.map(|at| (path, at))
+    };
+    files(&data.join("wal"))
+        .into_iter()
+        .find_map(find)
+        .expect(text)
+}
+
+#[tokio::test]
+async fn damage_in_retained_log_is_a_gap() {
+    let folder = Folder::new("gaps");
+    let [data, backup] = ["data", "backup"].map(|name| folder.path().join(name));
+    let mut server = start(&data);
+    run(
+        &server.connect().await,
+        &[
+            "CREATE TABLE t (id int, note text)",
+            "CREATE CHANGE STREAM s ON t",
+        ],
+    )
+    .await;
+    back_up(&server.connect().await, &backup).await;
+    // The first is in the segment that is being written. The second is a file that is lost between two starts.
+    for (sum, note) in [("2", "flipped"), ("4", "removed")] {
+        let insert = format!("INSERT INTO t VALUES (1, '{note}')");
+        run(&server.connect().await, &[&insert, "CHECKPOINT"]).await;
+        let (path, at) = segment_with(&data, note);
+        if note == "flipped" {
+            let file = fs::OpenOptions::new().write(true).open(&path);
+            std::os::unix::fs::FileExt::write_all_at(&file.expect("a segment"), b"?", at as u64)
+                .expect("a write");
+        } else {
+            server.kill();
+            server = start(&data);
+            run(&server.connect().await, &["CHECKPOINT"]).await;
+            server.kill();
+            fs::remove_file(&path).expect("a segment");
+            server = start(&data);
+        }
+        run(
+            &server.connect().await,
+            &["INSERT INTO t VALUES (1, 'next')"],
+        )
+        .await;
+        back_up(&server.connect().await, &backup).await;
+        assert_eq!(restored(&backup, &[]).await.as_deref(), Ok(sum), "{note}");
+    }
+    let said = refusal(&server, "SELECT * FROM STREAM s").await;
+    assert!(
+        said.starts_with("55000") && said.contains("wal/wal-00000001-"),
+        "{said}"
+    );
+    let oldest = said
+        .trim_end_matches('.')
+        .rsplit(' ')
+        .next()
+        .expect("a position");
+    assert_eq!(
+        value(
+            &server,
+            &format!("SELECT count(*) FROM STREAM s SINCE {oldest}")
+        )
+        .await,
+        "1"
+    );
+}
+
+#[tokio::test]
+async fn a_start_leaves_only_its_frames() {
+    let folder = Folder::new("starts");
+    let data = folder.path().join("data");
+    let allocated = || -> u64 {
+        let wal = data.join("wal");
+        let segments = files(&wal)
+            .into_iter()
+            .filter(|name| name.starts_with("wal-"));
+        let blocks = |name| fs::metadata(wal.join(name)).map_or(0, |own| own.blocks());
+        segments.map(blocks).sum::<u64>() * 512
+    };
+    let mut server = start(&data);
+    run(
+        &server.connect().await,
+        &["CREATE TABLE t (id int)", "CREATE CHANGE STREAM s ON t"],
+    )
+    .await;
+    for _ in 0..4 {
+        server.kill();
+        server = start(&data);
+        run(
+            &server.connect().await,
+            &["INSERT INTO t VALUES (1)", "CHECKPOINT"],
+        )
+        .await;
+    }
+    assert!(allocated() < 2 << 20, "{} bytes", allocated());
+    assert_eq!(value(&server, "SELECT count(*) FROM STREAM s").await, "4");
+}
