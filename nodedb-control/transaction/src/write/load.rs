@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::plan::{LoadRow, LoadRows, OnConflict, RowAction, RowList, RowWrite};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
@@ -83,6 +84,24 @@ pub(super) async fn insert(
         Err(failure) if failure.code() == SqlState::LockNotAvailable => Ok(false),
         loaded => loaded,
     }
+}
+
+/// Returns the statement for the requests of a load. The cores keep the key of each row until the commit, so a load may use
+/// all memory of its role, and not only that of one statement.
+fn with_whole_pool(context: &StatementContext) -> Arc<Statement> {
+    let (usual, deadline) = (context.within_statement(), &context.deadline);
+    let pool = deadline
+        .pool
+        .as_ref()
+        .unwrap_or(&context.worker.node.memory);
+    let account = MemoryAccount::of(pool.clone(), pool.limit());
+    Arc::new(Statement {
+        account: Arc::new(account.counting(deadline.examined.clone())),
+        trace: usual.trace.clone(),
+        schema_versions: usual.schema_versions.clone(),
+        transaction_ref: usual.transaction_ref.clone(),
+        ..*usual
+    })
 }
 
 /// Rows of one collection that are not sent yet, by shard. The first is the table, the others have the entries of
@@ -175,7 +194,7 @@ impl Load {
                 });
             }
             Ok(Some(Load {
-                statement: context.within_statement(),
+                statement: with_whole_pool(&context),
                 command,
                 own_transaction,
                 relation: (&*table.name).into(),

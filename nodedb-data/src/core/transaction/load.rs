@@ -50,6 +50,8 @@ const ROW_UNITS: u32 = 6;
 /// Memory of a row beside its key and content, bytes; and of one whose content has left memory.
 const ROW_BYTES: usize = 160;
 const KEY_BYTES: usize = 64;
+/// Rows leave memory once a load holds this many bytes, however much it may hold.
+const KEPT_BYTES_MAX: usize = 512 << 20;
 /// Units for dropping a part of a set of keys.
 const DROP_UNITS: u32 = 100;
 
@@ -328,7 +330,9 @@ impl State {
         };
         let loaded = &transaction.loaded;
         let mut at = 0;
-        let is_much = || account.free() < account.limit() / 2 + bytes;
+        let is_much = || {
+            account.free() < account.limit() / 2 + bytes || account.used() + bytes > KEPT_BYTES_MAX
+        };
         while self.config.page_faults || is_much() {
             let next = {
                 let chunks = loaded.chunks.borrow();
