@@ -14,7 +14,8 @@
 //! 2. It follows a leader, and votes only for a candidate whose log reaches the floor.
 //! 3. When its own log reaches the floor, it begins a new line of runs.
 //!
-//! The file `raft/ancestry` also has the LSNs that the shards have reached, so that older data files are noticed.
+//! The file `raft/ancestry` also has the LSNs that the shards have reached, so that older data files are noticed,
+//! and the [`Tenures`] of the committed entries.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -29,7 +30,8 @@ use tokio::sync::Notify;
 
 use crate::identity::{Identity, random, read_file, write_file};
 use crate::raft_log::{RaftLog, SYNCED_FILE};
-use crate::types::{LeaderId, LogId, NodeId, Vote, invalid, lock};
+use crate::tenures::Tenures;
+use crate::types::{Entry, LeaderId, LogId, NodeId, Vote, invalid, lock};
 use crate::version::ANCESTRY;
 
 const FILE: &str = "ancestry";
@@ -157,6 +159,7 @@ struct Stored {
     seen: BTreeMap<NodeId, Seen>,
     /// By shard: an LSN that the data files have held durably.
     lsns: Vec<u64>,
+    tenures: Tenures,
 }
 
 #[derive(Default)]
@@ -406,6 +409,20 @@ impl Ancestry {
         line.begin_run(end)?;
         (state.stored.line, state.stored.is_outdated, state.floor) = (line, false, None);
         Ok(())
+    }
+
+    /// Remembers the author of a committed entry.
+    pub fn note_committed(&self, entry: &Entry) {
+        lock(&self.state).stored.tenures.note(entry);
+    }
+
+    pub fn tenures(&self) -> Tenures {
+        lock(&self.state).stored.tenures.clone()
+    }
+
+    /// Takes the tenures of a snapshot that is about to be installed.
+    pub fn adopt_tenures(&self, tenures: Tenures) {
+        lock(&self.state).stored.tenures = tenures;
     }
 
     /// Remembers the durable LSN of each shard. The next [`Ancestry::save`] stores them.

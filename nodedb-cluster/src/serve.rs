@@ -18,6 +18,7 @@ use crate::identity::{ANY_GENERATION, fingerprint, generation_of};
 use crate::keyring::{Credential, FIRST_GENERATION, Trust, newest_in};
 use crate::link::closed_timestamp;
 use crate::shared::{Event, LAGGING, LEASE, Shared};
+use crate::tenures::Tenures;
 use crate::transport::Client;
 use crate::types::{NodeId, invalid, version_needed};
 use crate::version::{ANCESTRY, KEY_ROTATION, NodeRecord, READ_REPLICAS, RECEIPTS, too_old};
@@ -200,7 +201,9 @@ async fn serve_member(
 async fn refusal(shared: &Shared, request: &Request) -> Option<Response> {
     let (vote, previous, entries) = match request {
         Request::Append(r) => (r.vote, r.prev_log_id, &r.entries[..]),
-        Request::Snapshot(r) => (r.vote, r.position.log_id, &[][..]),
+        Request::Snapshot(r) | Request::SnapshotWithTenures(r, _) => {
+            (r.vote, r.position.log_id, &[][..])
+        }
         Request::Vote(r) | Request::PreVote(r) => {
             let refusal = shared.ancestry.may_elect(r.vote.leader_id, r.last_log_id);
             return refusal.err().map(|refusal| match refusal.vote() {
@@ -218,6 +221,11 @@ async fn refusal(shared: &Shared, request: &Request) -> Option<Response> {
             _ => Response::Refused(OUTDATED.to_owned()),
         });
     }
+    if let Request::SnapshotWithTenures(_, tenures) = request
+        && let Err(why) = shared.check_snapshot(tenures).await
+    {
+        return Some(Response::Refused(why));
+    }
     let checked = shared.check_history(vote.leader_id, previous, entries);
     checked.await.err().map(Response::Refused)
 }
@@ -232,7 +240,9 @@ async fn answer(
     let raft = shared.raft();
     let needed = match &request {
         Request::Append(append) => append.entries.iter().map(version_needed).max(),
-        Request::Snapshot(transfer) => Some(transfer.position.version()),
+        Request::Snapshot(transfer) | Request::SnapshotWithTenures(transfer, _) => {
+            Some(transfer.position.version())
+        }
         _ => None,
     };
     // This node went back to an older release just as the leader logged the new version.
@@ -259,8 +269,10 @@ async fn answer(
             Response::TransferLeader(raft.handle_transfer_leader(r).await.map_err(E::other)?)
         }
         Request::Snapshot(transfer) => {
-            let received = snapshot::receive(shared, stream, transfer).await;
-            received.inspect_err(|error| tracing::warn!("a snapshot was not copied: {error}"))?
+            snapshot::receive(shared, stream, transfer, Tenures::default()).await?
+        }
+        Request::SnapshotWithTenures(transfer, tenures) => {
+            snapshot::receive(shared, stream, transfer, tenures).await?
         }
         Request::Abandon => snapshot::abandoned(shared).await?,
         Request::Status => Response::Status(shared.status()),

@@ -19,6 +19,7 @@ use crate::ancestry::Testimony;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::link::Blob;
+use crate::tenures::Tenures;
 use crate::types::{NodeId, Position, Types, Vote, decode, encode, invalid};
 use crate::version::{Generation, NodeRecord, OLDEST, Release};
 
@@ -169,6 +170,8 @@ pub enum Request {
     /// Tells how many bytes the sender has written to the connections of relayed clients, each with its id.
     Relayed(Vec<(u64, u64)>),
     RotateKeys,
+    /// As [`Request::Snapshot`], with the authors of the entries that the snapshot stands for.
+    SnapshotWithTenures(Transfer, Tenures),
 }
 
 #[derive(Serialize, Deserialize)]

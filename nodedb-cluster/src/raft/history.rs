@@ -3,6 +3,7 @@
 //! That cannot happen while every node keeps what it has acknowledged. If an outdated node has voted unnoticed, the
 //! cluster has two histories. openraft would take the leader's word for all committed entries, and the cores would skip
 //! records by their LSNs, so this node would follow with other rows. It stops instead, before its log is changed.
+//! A snapshot would replace its rows, so that is checked too, by the [`Tenures`] that come with it.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -12,6 +13,7 @@ use openraft::EntryPayload;
 
 use crate::link::Command;
 use crate::shared::{Event, LOADING, Shared};
+use crate::tenures::Tenures;
 use crate::types::{Entry, LeaderId, LogId};
 
 /// The failure of a node whose applied entry `index` is not in the history of its cluster.
@@ -33,7 +35,35 @@ impl Shared {
         previous: Option<LogId>,
         entries: &[Entry],
     ) -> Result<(), String> {
-        let found = self.contradiction(leader, previous, entries).await;
+        self.stop_if_found(self.contradiction(leader, previous, entries).await)
+    }
+
+    /// Checks that a snapshot with these tenures has all entries that this node has applied. An error is the reason to
+    /// refuse it.
+    pub async fn check_snapshot(&self, tenures: &Tenures) -> Result<(), String> {
+        self.stop_if_found(self.missing_in(tenures).await)
+    }
+
+    /// Returns the index of an applied entry that has another author in `tenures`.
+    async fn missing_in(&self, tenures: &Tenures) -> io::Result<Option<u64>> {
+        let committed = self.committed.borrow().index();
+        let mut own = self.ancestry.tenures();
+        // The cores may have applied these before this start.
+        let mut range = committed + 1..self.progress.inherited.load(Ordering::SeqCst) + 1;
+        while !range.is_empty() {
+            let entries = self.log.read_some(range.clone()).await?;
+            entries.iter().for_each(|entry| own.note(entry));
+            range.start = entries
+                .last()
+                .map_or(range.end, |last| last.log_id.index + 1);
+        }
+        match own.first_difference(tenures) {
+            Some(index) if index > committed => self.applied_before_start(index).await,
+            found => Ok(found),
+        }
+    }
+
+    fn stop_if_found(&self, found: io::Result<Option<u64>>) -> Result<(), String> {
         let Some(index) = found.map_err(|error| error.to_string())? else {
             return Ok(());
         };

@@ -53,6 +53,7 @@ impl RaftStateMachine<Types> for Machine {
                 leader_ms = Some(CommitTs(*ceiling).unix_ms());
             }
             lock(&progress.backlog).note(entry.log_id.index, leader_ms, Instant::now());
+            self.0.ancestry.note_committed(&entry);
             self.0.committed.send_modify(|at| at.advance(&entry));
             if matches!(entry.payload, EntryPayload::Membership(_)) {
                 progress.members_changed.notify_one();

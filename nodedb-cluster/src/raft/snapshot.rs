@@ -28,7 +28,9 @@ use crate::machine::snapshot_at;
 use crate::raft_log::RaftLog;
 use crate::shared::{Event, Shared};
 use crate::staging::{self, Staging, incoming, remove};
+use crate::tenures::Tenures;
 use crate::types::{NodeId, Position, Types, Vote, lock};
+use crate::version::ANCESTRY;
 use crate::wire::{
     self, FilePiece, MESSAGE_BYTES_MAX, Piece, Purpose, Request, Response, Stream, Transfer, within,
 };
@@ -123,7 +125,11 @@ struct Sender<'a> {
 impl Sender<'_> {
     /// Sends the pieces that the receiver lacks, and waits for the installation.
     async fn attempt(&mut self, mut stream: Stream) -> io::Result<SnapshotResponse<Types>> {
-        let request = Request::Snapshot(self.transfer.clone());
+        let request = if self.shared.logged_version() >= ANCESTRY {
+            Request::SnapshotWithTenures(self.transfer.clone(), self.shared.ancestry.tenures())
+        } else {
+            Request::Snapshot(self.transfer.clone())
+        };
         let mut next = match within(PIECE_MAX, wire::ask(&mut stream, &request)).await? {
             Response::Staged(pieces) => pieces,
             other => return Err(other.unexpected()),
@@ -317,9 +323,10 @@ pub async fn receive(
     shared: &Arc<Shared>,
     stream: &mut Stream,
     transfer: Transfer,
+    tenures: Tenures,
 ) -> io::Result<Response> {
     let mut ended = shared.snapshots.receiving.lock().await;
-    let received = copy_and_install(shared, stream, transfer).await;
+    let received = copy_and_install(shared, stream, transfer, tenures).await;
     *ended = received.is_err().then(Instant::now);
     *lock(&shared.snapshots.refused) = None;
     if matches!(&received, Err(error) if error.kind() == io::ErrorKind::StorageFull) {
@@ -334,13 +341,14 @@ pub async fn receive(
         )
         .await?;
     }
-    received
+    received.inspect_err(|error| tracing::warn!("a snapshot was not copied: {error}"))
 }
 
 async fn copy_and_install(
     shared: &Arc<Shared>,
     stream: &mut Stream,
     transfer: Transfer,
+    tenures: Tenures,
 ) -> io::Result<Response> {
     let (data_dir, id, total) = (shared.data_dir.clone(), transfer.id, transfer.bytes);
     let mut staging = spawn_blocking(move || Staging::open(data_dir, id)).await??;
@@ -371,6 +379,10 @@ async fn copy_and_install(
         let why = format!("the snapshot is damaged: {}", failure.message());
         tracing::error!("this node keeps its files, because {why}");
         return Ok(Response::Refused(why));
+    }
+    // Raft ignores a snapshot that is not ahead of this node.
+    if transfer.position.index() > shared.committed.borrow().index() {
+        shared.ancestry.adopt_tenures(tenures);
     }
     let snapshot = snapshot_at(transfer.position);
     let installed = shared.raft().install_full_snapshot(transfer.vote, snapshot);

@@ -31,8 +31,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cluster",
-        "lag version link watch types catch_up stall identity keyring raft_log ancestry wire pool staging tunnels \
-         raft check driver transport rotation monitor serve node admin",
+        "lag version link watch types catch_up stall tenures identity keyring raft_log ancestry wire pool staging \
+         tunnels raft check driver transport rotation monitor serve node admin",
     ),
     ("nodedb-control", "session worker"),
     (

@@ -107,14 +107,26 @@ async fn a_node_stops_if_the_cluster_has_lost_its_commits() {
     (nodes[leader], nodes[first]) = (None, None);
     put_back(&copy(first), &cluster.data(first));
     for node in [first, second] {
-        nodes[node] = Some(cluster.start(node, None));
+        let started = Server::launch(cluster.command(node).args(["--raft-log", "1MB"]));
+        nodes[node] = Some(started.expect("it starts"));
     }
     until(running(&nodes, first), "SELECT sum(n) FROM t", "0").await;
-    // Its log is unchanged, so each start ends in the same way.
-    for _ in 0..2 {
+    let stops = || {
         let said = refusal(&mut cluster.command(leader));
         assert!(said.contains("another history than this node"), "{said}");
+    };
+    // Its log is unchanged, so each start ends in the same way.
+    stops();
+    stops();
+
+    // The cluster purges its log beyond the end of that node's, and can only send a snapshot.
+    // The starts above may have caused an election.
+    let update = "UPDATE t SET n = n + 1 WHERE id = 1; SELECT 1";
+    for _ in 0..50 {
+        until(running(&nodes, first), update, "1").await;
     }
+    rows(&running(&nodes, first).connect().await, "VACUUM FULL").await;
+    stops();
 }
 
 #[tokio::test]

@@ -11,11 +11,15 @@ use crate::load::rows;
 
 const TEXT: &str = "QZXJKWVYPLMH";
 
-/// Changes a byte wherever the files of a folder have [`TEXT`]. Returns the number of these places.
-fn damage(folder: &Path) -> usize {
+/// Changes a byte wherever those files of a folder whose names end with `suffix` have [`TEXT`]. Returns the number of these
+/// places.
+fn damage(folder: &Path, suffix: &str) -> usize {
     let mut count = 0;
     for entry in fs::read_dir(folder).expect("a folder") {
         let path = entry.expect("an entry").path();
+        if !path.to_string_lossy().ends_with(suffix) {
+            continue;
+        }
         // A spare segment may be renamed meanwhile.
         let bytes = fs::read(&path).unwrap_or_default();
         let windows = bytes.windows(TEXT.len()).zip(0..);
@@ -50,7 +54,7 @@ async fn join_after_damage_to(folder: &str) {
     let leader = leader_of(&nodes).await;
     let client = nodes[leader - 1].connect().await;
     client.batch_execute("CHECKPOINT").await.expect("it leads");
-    damage(&cluster.data(leader).join(folder));
+    assert!(damage(&cluster.data(leader).join(folder), "") > 0);
 
     let joined = cluster.start(4, Some(&nodes[leader - 1]));
     // After its tenure the node replays its log, and stops if the damage lies in that part.
@@ -77,7 +81,8 @@ async fn a_snapshot_leaves_out_retained_log_that_is_damaged() {
     // The log goes on in new segments, and the stream retains the old ones.
     let client = nodes[leader - 1].connect().await;
     client.batch_execute("VACUUM FULL").await.expect("it leads");
-    assert!(damage(&cluster.data(leader).join("wal")) > 0);
+    // A background job may have logged the text again in a new segment.
+    assert!(damage(&cluster.data(leader).join("wal"), "-00000000.log") > 0);
 
     let joined = cluster.start(4, Some(&nodes[leader - 1]));
     until(&joined, HEALTHY, "4").await;
