@@ -15,20 +15,22 @@ use nodedb_bridge::request::Statement;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::limits::CHUNK_IDS;
 use nodedb_types::row::RowView;
-use nodedb_types::{CollectionId, CommitTs, DataType, Result, ShardId, Surrogate, Value};
+use nodedb_types::{CollectionId, DataType, Result, ShardId, Surrogate, Value};
 
 use super::overtaking::Overtaking;
 use super::reply::Reply;
 use super::state::State;
 use crate::index::{Hashes, mix};
+use crate::offload::Task;
 use crate::row_set::RowSet;
 use crate::rows::Rows;
 use crate::shard::table::{Table, TableIndex};
 
 /// Rows or keys looked at in one piece.
 const PIECE: usize = 128;
-/// Units for a row that is hashed.
+/// Units for a row that is hashed, and the bytes of it that cost one more.
 const HASH_UNITS: u32 = 10;
+const HASH_BYTES_PER_UNIT: usize = 32;
 /// Findings reported at the most.
 const FINDINGS_MAX: usize = 100;
 
@@ -73,7 +75,7 @@ impl State {
         // What is applied from now on lies above the snapshot, so no trim forgets that it changed.
         self.wait_applied(&tables, statement, reply).await?;
         for table in tables {
-            self.check_table(&table, statement.snapshot, reply, &mut findings)
+            self.check_table(&table, statement, reply, &mut findings)
                 .await?;
         }
         if findings.is_empty() {
@@ -86,10 +88,11 @@ impl State {
     async fn check_table(
         &self,
         table: &Rc<Table>,
-        snapshot: CommitTs,
+        statement: &Statement,
         reply: &Reply,
         findings: &mut Vec<Finding>,
     ) -> Result<()> {
+        let task = self.task(statement, reply);
         self.check_keys(table, reply, findings).await?;
         self.check_rows(table, reply, findings).await?;
         for index in table.indexes().into_iter().filter(TableIndex::is_current) {
@@ -105,9 +108,9 @@ impl State {
                 continue;
             }
             let mark = table.mark();
-            let wrong = self.compare(table, &index, reply).await?;
+            let wrong = self.compare(table, &index, task).await?;
             let changed: BTreeSet<u32> = table
-                .changed_after(mark, snapshot)?
+                .changed_after(mark, statement.snapshot)?
                 .iter()
                 .map(|s| s / CHUNK_IDS)
                 .collect();
@@ -116,7 +119,7 @@ impl State {
             let mut wrong = sure;
             if !again.is_empty() {
                 let _held = ApplyPause::new(&self.overtaking, table);
-                let still = self.compare(table, &index, reply).await?;
+                let still = self.compare(table, &index, task).await?;
                 wrong.extend(still.into_iter().filter(|chunk| again.contains(chunk)));
             }
             findings.extend(wrong.into_iter().map(|chunk| Finding {
@@ -212,13 +215,13 @@ impl State {
         &self,
         table: &Rc<Table>,
         index: &TableIndex,
-        reply: &Reply,
+        task: Task<'_>,
     ) -> Result<Vec<u32>> {
         let mut sums = Hashes::new();
         let mut hash_scan = index.method.borrow().hash_scan();
         self.budget
             .drive(|turn| {
-                if reply.is_cancelled() {
+                if task.requester.is_cancelled() {
                     Poll::Ready(Err(crate::offload::cancelled()))
                 } else {
                     index
@@ -236,28 +239,48 @@ impl State {
             };
             let end = last.get().checked_add(1);
             for surrogate in rows {
-                let hash = |table: &Table| {
-                    table.latest(surrogate, |version| {
-                        let view = RowView::new(version.row)?;
-                        index.method.borrow().row_hash(surrogate, &view)
-                    })
-                };
-                let hash = table.paged(hash).await?;
                 // What is in both takes itself out; what is left over differs.
-                if let Some(hash) = hash {
-                    mix(&mut sums, surrogate.get(), hash?);
+                if let Some(hash) = self.row_hash(table, index, surrogate, task).await? {
+                    mix(&mut sums, surrogate.get(), hash);
                 }
-                self.spend(HASH_UNITS).await;
             }
             match end {
                 Some(next) => from = next,
                 None => break,
             }
-            if reply.is_cancelled() {
+            if task.requester.is_cancelled() {
                 return Err(crate::offload::cancelled());
             }
         }
         Ok(sums.into_keys().collect())
+    }
+
+    /// The checksum of the entries that a row should have. `None` if the row is gone.
+    async fn row_hash(
+        &self,
+        table: &Table,
+        index: &TableIndex,
+        surrogate: Surrogate,
+        task: Task<'_>,
+    ) -> Result<Option<u64>> {
+        let (mut slow, mut bytes) = (None, 0);
+        let hash = table.paged(|table| {
+            table.latest(surrogate, |version| {
+                let (view, method) = (RowView::new(version.row)?, index.method.borrow());
+                (slow, bytes) = (method.slow_row_hash(surrogate, &view), version.row.len());
+                match slow {
+                    Some(_) => Ok(0),
+                    None => method.row_hash(surrogate, &view),
+                }
+            })
+        });
+        let hash = hash.await?.transpose()?;
+        self.spend_large(HASH_UNITS + (bytes / HASH_BYTES_PER_UNIT) as u32)
+            .await;
+        match slow {
+            Some(work) => Box::pin(task.offload(|| Ok(work()))).await?.map(Some),
+            None => Ok(hash),
+        }
     }
 }
 

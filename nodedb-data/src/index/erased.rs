@@ -23,7 +23,7 @@ use super::pages::Pages;
 use super::step::{Step, Stop};
 use super::{
     EntrySink, Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Ranked,
-    SharedIndex, Truth,
+    SharedIndex, SlowHash, Truth,
 };
 use crate::executor::message_of;
 use crate::pace::{Budget, Turn};
@@ -231,6 +231,7 @@ pub trait DynIndexMethod {
     fn ranges(&self, source: &Source) -> Option<KeyRanges>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
+    fn slow_row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Option<SlowHash>;
     fn hash_scan(&self) -> HashScan;
     fn poll_hashes(
         &self,
@@ -474,6 +475,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         self.valid()?.row_hash(surrogate, row)
+    }
+
+    fn slow_row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Option<SlowHash> {
+        self.method.as_ref().ok()?.slow_row_hash(surrogate, row)
     }
 
     fn hash_scan(&self) -> HashScan {

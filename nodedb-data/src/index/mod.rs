@@ -182,6 +182,9 @@ pub type OrderPosition = (Box<[u8]>, u32);
 /// Chunks whose checksum is zero are left out.
 pub type Hashes = BTreeMap<u32, u64>;
 
+/// Computes the checksum of one row's index entries, on any thread.
+pub type SlowHash = Box<dyn FnOnce() -> u64 + Send>;
+
 /// Adds one index entry to the checksums that `CHECK COLLECTION` compares. There is one checksum per 1,024 row ids, and
 /// the entry's `hash` is XORed into the one for the row id `surrogate`. A second identical call undoes the first.
 pub fn mix(hashes: &mut Hashes, surrogate: u32, hash: u64) {
@@ -430,6 +433,11 @@ pub trait IndexMethod: 'static {
     /// the XOR of the 64-bit hashes of each (row id, entry) pair. `CHECK COLLECTION` compares it with
     /// [`IndexMethod::poll_hashes`].
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
+
+    /// Returns [`IndexMethod::row_hash`] as work for another thread, if it is too long for a turn.
+    fn slow_row_hash(&self, _: Surrogate, _: &RowView<'_>) -> Option<SlowHash> {
+        None
+    }
 
     /// Scans the index and computes checksums of its entries, for `CHECK COLLECTION` to compare with those of the rows
     /// ([`IndexMethod::row_hash`]). Each call continues from `hash_scan` and updates `hashes`, which has one checksum per

@@ -105,6 +105,13 @@ fn commits_overtake_a_slow_one_on_another_table() {
             .await
             .expect("counts");
         assert_eq!((row.get(0), row.get(1)), (written, 180_i64));
+        // The checksum of a long text is computed on another thread.
+        let client = connect(&node).await;
+        let long = "CREATE TABLE long AS SELECT body FROM texts LIMIT 2; \
+                    CREATE INDEX ON long USING fulltext (body)";
+        client.batch_execute(long).await.expect("an index");
+        let problems = client.query("CHECK COLLECTION long", &[]).await;
+        assert!(problems.expect("it is checked").is_empty());
     });
     node.stop().expect("stops");
 }

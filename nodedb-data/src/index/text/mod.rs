@@ -53,7 +53,7 @@ use nodedb_bridge::op::text::analyze::Analyzer;
 use nodedb_bridge::op::{IndexOp, IndexRank};
 use nodedb_bridge::plan::TextStatistics;
 use nodedb_types::row::{RowView, ValueRef};
-use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Surrogate};
+use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Surrogate, threshold};
 
 use self::backlog::Backlog;
 use self::corpus::{Corpus, Limits};
@@ -61,7 +61,7 @@ use self::load::Loader;
 use self::prepared::Prepared;
 use super::pages::Pages;
 use super::step::{self, Step};
-use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, Truth};
+use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, Ranked, SlowHash, Truth};
 use crate::pace::{Budget, Turn};
 use crate::row_set::{BlockSet, RowSet};
 
@@ -71,6 +71,8 @@ pub use self::source::TextSource;
 
 /// Bytes of text that may wait before [`IndexMethod::poll_ready`] holds writers back.
 const BACKLOG_BYTES: usize = 1 << 20;
+/// Bytes of text whose checksum can take a few milliseconds.
+const SLOW_HASH_BYTES: usize = 8 << 10;
 /// With more sealed tails a writer waits until they are runs; with so many it helps to make them.
 const SEALED_TAILS_MAX: usize = 2;
 /// With more runs that could be merged, writers help to merge them.
@@ -336,6 +338,19 @@ impl IndexMethod for FullText {
             texts.as_deref(),
             &self.analyzer,
         ))
+    }
+
+    fn slow_row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Option<SlowHash> {
+        let texts = self.texts(row).ok()??;
+        if texts.iter().map(|text| text.len()).sum::<usize>() < threshold(SLOW_HASH_BYTES, 512) {
+            return None;
+        }
+        let texts: Vec<String> = texts.into_iter().map(str::to_owned).collect();
+        let analyzer = self.analyzer.clone();
+        Some(Box::new(move || {
+            let texts: Vec<&str> = texts.iter().map(String::as_str).collect();
+            hash_scan::row_hash(surrogate.get(), Some(&texts), &analyzer)
+        }))
     }
 
     fn poll_hashes(
