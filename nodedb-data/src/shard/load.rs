@@ -70,12 +70,15 @@ impl Keys {
         list.contains(key) || self.others.get(key).is_some()
     }
 
-    fn insert(&mut self, key: &[u8]) {
+    /// Returns whether the key is above all others.
+    fn insert(&mut self, key: &[u8]) -> bool {
         if !self.last.is_below(key) {
             let before = self.others.insert(key.into(), ());
-            return assert!(before.is_none(), "a load locks a key once");
+            assert!(before.is_none(), "a load locks a key once");
+            return false;
         }
         if self.last.ends.len() == LIST_KEYS {
+            self.last.bytes.shrink_to_fit();
             let next = KeyList {
                 bytes: Vec::with_capacity(self.last.bytes.len()),
                 ends: Vec::with_capacity(LIST_KEYS),
@@ -88,6 +91,7 @@ impl Keys {
             self.last.ends.len() <= LIST_KEYS,
             "a full list is set aside"
         );
+        true
     }
 
     /// Drops some of the keys; false when there are only a few.
@@ -133,8 +137,14 @@ impl Loads {
     }
 
     /// Locks the key of a row that a bulk load inserts. `owner` is the loading transaction, and `command` is the number of
-    /// the statement within it. The key must not be locked yet.
-    pub fn put_intent(&mut self, key: &[u8], owner: &Rc<IntentOwner>, command: CommandNumber) {
+    /// the statement within it. The key must not be locked yet. Returns whether it is above all earlier keys of the load,
+    /// so that it takes little memory.
+    pub fn put_intent(
+        &mut self,
+        key: &[u8],
+        owner: &Rc<IntentOwner>,
+        command: CommandNumber,
+    ) -> bool {
         let is_it = |load: &Load| load.command == command && Rc::ptr_eq(&load.owner, owner);
         let at = self.0.iter().position(is_it).unwrap_or_else(|| {
             self.0.push(Load {
@@ -145,7 +155,7 @@ impl Loads {
             });
             self.0.len() - 1
         });
-        self.0[at].keys.insert(key);
+        self.0[at].keys.insert(key)
     }
 
     /// Reserves the row ids `ids` for the new rows of a bulk load, so that no other insert takes them. `owner` is the
@@ -243,7 +253,8 @@ mod tests {
     fn keys_are_found_in_whatever_order_they_came() {
         let mut keys = Keys::default();
         let all = (0..2000_u32).step_by(2).chain((1..3000).step_by(4).rev());
-        all.clone().for_each(|n| keys.insert(&n.to_be_bytes()));
+        let ascending = all.clone().filter(|n| keys.insert(&n.to_be_bytes()));
+        assert_eq!(ascending.count(), 1001);
         let mut wanted: Vec<u32> = all.collect();
         wanted.sort_unstable();
         let found = (0..4000_u32).filter(|n| keys.contains(&n.to_be_bytes()));

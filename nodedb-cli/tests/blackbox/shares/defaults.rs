@@ -76,6 +76,50 @@ async fn the_session_that_holds_the_most_ends() {
 }
 
 #[tokio::test]
+async fn a_role_inserts_more_rows_than_its_memory_holds() {
+    let node = Node::start("defaults-load").await;
+    let tables = "CREATE TABLE parent (id int PRIMARY KEY); INSERT INTO parent VALUES (1);
+        CREATE TABLE plain (id serial PRIMARY KEY, v text);
+        CREATE TABLE checked (id int PRIMARY KEY, n int UNIQUE, parent int REFERENCES parent, v text)";
+    run(&node.eve, tables).await;
+    // The role has 24 MiB.
+    let plain = "INSERT INTO plain (v) SELECT repeat('x', 4000) FROM generate_series(1, 7000)";
+    assert_eq!(node.eve.execute(plain, &[]).await.expect(plain), 7000);
+    assert_eq!(
+        count(&node.eve, "SELECT max(id)::int8 FROM plain").await,
+        7000
+    );
+    let checked = |values: &str, rows: u32| {
+        format!("INSERT INTO checked SELECT {values}, v FROM plain WHERE id <= {rows} ORDER BY id")
+    };
+    for (values, refusal) in [
+        ("id % 1400, id, 1", "23505"),
+        ("id, id % 1400, 1", "23505"),
+        ("id, id, 1 + id / 1400", "23503"),
+        ("id, id, 1 / sign(1400 - id)::int", "22012"),
+    ] {
+        assert_eq!(
+            code(
+                &node.eve,
+                &checked(values, 1400 + u32::from(refusal == "23505"))
+            )
+            .await,
+            refusal,
+            "{values}"
+        );
+    }
+    run(&node.eve, "BEGIN; SAVEPOINT s").await;
+    run(&node.eve, &checked("id, -id, 1", 1000)).await;
+    run(&node.eve, "ROLLBACK TO s").await;
+    run(&node.eve, &checked("id, id, 1", 1000)).await;
+    let own = "INSERT INTO checked SELECT -id, -n, parent, v FROM checked";
+    assert_eq!(node.eve.execute(own, &[]).await.expect(own), 1000);
+    run(&node.eve, "COMMIT").await;
+    let all = "SELECT count(*) FROM checked WHERE id = n";
+    assert_eq!(count(&node.eve, all).await, 2000);
+}
+
+#[tokio::test]
 async fn an_owner_stores_no_more_than_its_limit() {
     let node = Node::start("defaults-stored").await;
     let shown = "SELECT count(*) FROM ndb_budgets WHERE role_name = 'eve' AND is_default AND value <> 'unlimited'";

@@ -12,6 +12,7 @@ use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::plan::{LoadRow, LoadRows, OnConflict, RowAction, RowList, RowWrite};
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_bridge::request::{Op, Statement};
+use nodedb_planner::plan;
 use nodedb_query::NewRow;
 use nodedb_types::row::RowView;
 use nodedb_types::{
@@ -67,14 +68,10 @@ pub(super) async fn insert(
     table: &Arc<Collection>,
     rows: &[RowWrite],
 ) -> Result<bool> {
-    // The statement holds a table lock that deadlock detection does not attribute to the load. So the load must not wait.
-    let mut context = context.clone();
-    context.lock_timeouts.lock_timeout_ns = Some(0);
     let loaded = async {
-        let Some(mut load) = Load::begin(&context, table).await? else {
+        let Some(mut load) = Load::of_insert(context, table).await? else {
             return Ok(false);
         };
-        (load.is_counted, load.relation) = (false, Arc::default());
         match load.push_all(rows).await {
             Ok(()) => load.finish().await.map(|_| true),
             Err(failure) => Err(load.give_up(failure).await),
@@ -137,8 +134,8 @@ pub struct Load {
     /// By shard: its position in `parts`.
     part_of_shard: Vec<usize>,
     rows: u64,
-    /// Whether the load adds its rows to the table's statistics.
-    is_counted: bool,
+    /// `Copy` or `Insert`. The caller of an `INSERT` adds its rows to the table's statistics.
+    kind: plan::Command,
 }
 
 impl Load {
@@ -205,10 +202,27 @@ impl Load {
                 parts,
                 part_of_shard,
                 rows: 0,
-                is_counted: true,
+                kind: plan::Command::Copy,
                 context,
             }))
         })
+    }
+
+    /// Like [`Load::begin`], for the rows of an `INSERT`. Outside of a transaction it fails with 55P03 instead of waiting for
+    /// a lock, because the statement holds a table lock that deadlock detection does not attribute to the load.
+    pub(super) async fn of_insert(
+        context: &StatementContext,
+        table: &Arc<Collection>,
+    ) -> Result<Option<Load>> {
+        let mut context = context.clone();
+        if context.command.is_none() {
+            context.lock_timeouts.lock_timeout_ns = Some(0);
+        }
+        let mut begun = Load::begin(&context, table).await?;
+        if let Some(load) = &mut begun {
+            (load.kind, load.relation) = (plan::Command::Insert, Arc::default());
+        }
+        Ok(begun)
     }
 
     /// Buffers a row of the load. The caller must call [`Load::send_full`] regularly to drain the buffers.
@@ -224,7 +238,8 @@ impl Load {
         Ok(())
     }
 
-    async fn push_all(&mut self, rows: &[RowWrite]) -> Result<()> {
+    /// Adds writes that are plain inserts.
+    pub(super) async fn push_all(&mut self, rows: &[RowWrite]) -> Result<()> {
         for row in rows.iter().filter_map(inserted) {
             self.push(row, 0)?;
             if self.rows.is_multiple_of(ROWS_PER_CHECK)
@@ -363,11 +378,11 @@ impl Load {
         self.constraints
             .check_references(&self.context, &self.command)
             .await?;
-        if self.is_counted {
+        if self.kind == plan::Command::Copy {
             self.context
                 .count_write(CountedWrite::load(self.table.id), self.rows);
         }
-        let pipeline = Pipeline::after_load(&self.table, self.rows);
+        let pipeline = Pipeline::after_load(&self.table, self.kind, self.rows);
         Box::pin(pipeline.finish(&self.context, &self.command)).await?;
         match self.own_transaction {
             Some(_) => self.command.transaction.commit(&self.context).await,

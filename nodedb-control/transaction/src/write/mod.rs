@@ -6,7 +6,7 @@
 //! 3. In a transaction, the write passes the stages of `pipeline` and waits for locks. A statement gets a transaction
 //!    of its own (`autocommit`) for one of the reasons in `path`, or after repeated conflicts.
 //!
-//! [`key_operation`] and [`batch`] serve protocols without SQL, and [`load`] serves a large COPY.
+//! [`key_operation`] and [`batch`] serve protocols without SQL, and [`load`] serves a large COPY or INSERT.
 
 pub mod audit;
 mod autocommit;
@@ -16,6 +16,7 @@ mod embedding;
 pub mod exclusion;
 mod foreign_key;
 mod history;
+mod insert_query;
 pub mod key_operation;
 pub mod load;
 mod new_rows;
@@ -184,8 +185,16 @@ async fn pause(context: &StatementContext, tries: u32) -> Result<()> {
     context.deadline.guard(sleep).await
 }
 
-async fn attempt(context: &StatementContext, plan: WritePlan) -> Result<Done> {
+async fn attempt(context: &StatementContext, mut plan: WritePlan) -> Result<Done> {
     context.wait_for_sequences().await?;
+    if insert_query::can_load(context, &plan)
+        && let Some(affected) = Box::pin(insert_query::run(context, &mut plan)).await?
+    {
+        return Ok(Done {
+            affected,
+            ..Done::default()
+        });
+    }
     match plan.source {
         WriteSource::Keyed(rows) => {
             keyed(

@@ -30,7 +30,8 @@ use nodedb_types::{Collection, CollectionId, Result, Value};
 use super::optimistic::Completed;
 use super::tracked::{self, Written};
 use super::{
-    Done, audit, embedding, exclusion, foreign_key, history, portion, staged, sync, trigger, unique,
+    Done, audit, embedding, exclusion, foreign_key, history, insert_query, portion, staged, sync,
+    trigger, unique,
 };
 use crate::execute::nested::{Replan, Writer};
 use crate::transaction::counting::CountedWrite;
@@ -89,9 +90,18 @@ async fn call_returning(
 pub(super) async fn run(
     context: &StatementContext,
     command: &Command,
-    plan: WritePlan,
+    mut plan: WritePlan,
 ) -> Result<Done> {
     context.wait_for_sequences().await?;
+    if insert_query::can_load(context, &plan)
+        && let Some(affected) = Box::pin(insert_query::run(context, &mut plan)).await?
+    {
+        context.count_write(CountedWrite::load(plan.collection.id), affected);
+        return Ok(Done {
+            affected,
+            ..Done::default()
+        });
+    }
     if !is_needed(&plan) && !deletes_followed(command, &plan) {
         command
             .transaction
@@ -398,10 +408,10 @@ impl Pipeline {
 
     /// Creates a write pipeline for the work that remains after a bulk load, such as writing the audit log. The load has
     /// already written its rows and their unique index entries. `rows` is the number of rows.
-    pub fn after_load(table: &Arc<Collection>, rows: u64) -> Pipeline {
+    pub fn after_load(table: &Arc<Collection>, kind: plan::Command, rows: u64) -> Pipeline {
         let written = Written {
             collection: table.clone(),
-            command: plan::Command::Copy,
+            command: kind,
             affected: rows,
             watched: [].into(),
             changes: Vec::new(),

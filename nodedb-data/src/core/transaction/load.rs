@@ -50,6 +50,8 @@ const ROW_UNITS: u32 = 6;
 /// Memory of a row beside its key and content, bytes; and of one whose content has left memory.
 const ROW_BYTES: usize = 160;
 const KEY_BYTES: usize = 64;
+/// Replaces [`KEY_BYTES`] for a key that is above all earlier ones.
+const ASCENDING_KEY_BYTES: usize = 6;
 /// Rows leave memory once a load holds this many bytes, however much it may hold.
 const KEPT_BYTES_MAX: usize = 512 << 20;
 /// Units for dropping a part of a set of keys.
@@ -84,6 +86,8 @@ struct Size {
     /// Keys and contents.
     bytes: usize,
     keys: usize,
+    /// The rows whose key was above all earlier ones.
+    ascending: usize,
     /// Out-of-line values, which are in pages.
     large: usize,
 }
@@ -95,6 +99,7 @@ impl Size {
             rows: rows.len(),
             bytes: rows.bytes(),
             keys: rows.key_bytes(),
+            ascending: 0,
         }
     }
 
@@ -103,6 +108,7 @@ impl Size {
             rows: self.rows + other.rows,
             bytes: self.bytes + other.bytes,
             keys: self.keys + other.keys,
+            ascending: self.ascending + other.ascending,
             large: self.large + other.large,
         }
     }
@@ -118,7 +124,7 @@ impl Size {
 
     /// The memory that these loaded rows take when only their keys are kept, in bytes.
     fn kept(self) -> usize {
-        self.keys + self.rows * KEY_BYTES
+        self.keys + (self.rows - self.ascending) * KEY_BYTES + self.ascending * ASCENDING_KEY_BYTES
     }
 }
 
@@ -255,9 +261,11 @@ impl State {
             self.await_earlier_loads(&transaction, reply).await?;
             transaction.charge(size.held())?;
             loaded.enter(&table);
-            let accepted = self.lock_new_rows(&writer, &table, relation, rows).await?;
+            let (accepted, ascending) = self.lock_new_rows(&writer, &table, relation, rows).await?;
             loaded.keep(&table, accepted, large > 0);
-            loaded.size.set(loaded.size.get().add(size));
+            loaded
+                .size
+                .set(loaded.size.get().add(Size { ascending, ..size }));
         }
         // What all cores hold of rows that are not logged is a small part of what the statement may hold.
         let account = transaction.account.as_ref();
@@ -270,14 +278,14 @@ impl State {
         }
     }
 
-    /// Locks the keys of new rows and gives the rows their ids.
+    /// Locks the keys of new rows and gives the rows their ids. Also returns how many keys were above all earlier ones.
     async fn lock_new_rows(
         &self,
         writer: &Writer<'_>,
         table: &Rc<Table>,
         relation: &str,
         rows: RowList,
-    ) -> Result<Inserts> {
+    ) -> Result<(Inserts, usize)> {
         let placed = |failure: Failure, row: LoadRow<'_>| match failure.code() {
             SqlState::UniqueViolation | SqlState::ProgramLimitExceeded => {
                 at_line(failure, relation, row.line)
@@ -285,7 +293,7 @@ impl State {
             _ => failure,
         };
         let (owner, command) = (&writer.transaction().owner, writer.command());
-        let has_key = table.has_key();
+        let (has_key, mut ascending) = (table.has_key(), 0);
         // The rows that the load has locked. `None` as long as that is all of them.
         let mut accepted: Option<RowList> = None;
         for (at, row) in rows.iter().enumerate() {
@@ -295,10 +303,11 @@ impl State {
             // No other row ever gets the same hidden key.
             if !has_key || is_free(table, row.key, owner).await? {
                 let intents = &table.intents;
-                intents
+                let is_above = intents
                     .borrow_mut()
                     .loads
                     .put_intent(row.key, owner, command);
+                ascending += usize::from(is_above);
                 accepted.iter_mut().for_each(|accepted| accepted.push(row));
             } else {
                 let written = Box::pin(write_row(writer, table, row)).await;
@@ -319,7 +328,7 @@ impl State {
             ids.push(run);
             self.spend(ROW_UNITS + run.len() as u32 / 8).await;
         }
-        Ok(Inserts::new(rows, ids))
+        Ok((Inserts::new(rows, ids), ascending))
     }
 
     /// Lets rows leave memory that are in the log, while the statement holds much of what it may, or little
@@ -590,7 +599,7 @@ impl State {
         // All of it now, so that nothing is changed when it does not fit.
         transaction.charge(bytes).map_err(|failure| {
             failure.with_hint(
-                "Commit after COPY. Loaded rows that the same transaction reads again must fit in memory.",
+                "Commit after a large COPY or INSERT. Loaded rows that the same transaction reads again must fit in memory.",
             )
         })?;
         loop {
