@@ -6,8 +6,8 @@ Both callers have the default budget. The attacks are those of the other parts, 
 expect a small budget, so they do not count here. These do:
 
 * The server's memory stays within `--memory` plus a quarter.
-* A superuser logs in and cancels the statements that have run for two seconds. Both take at most two seconds together.
-  The statements end within ten times that, because the encoding of one result row cannot be interrupted.
+* A superuser logs in and cancels the statements that have run for two seconds. All of that, and the end of those
+  statements, takes at most two seconds.
 * The server does not panic, and serves another role afterwards.
 
 The first two figures need a release build, an idle machine and `--strict`. Without it, the pages of the program do not count
@@ -242,7 +242,7 @@ def main():
             problems = {
                 "too much memory": peak > memory_max,
                 "the superuser has waited": cancel_s > seconds_max,
-                "a cancelled statement goes on": end_s > min(10 * seconds_max, 100),
+                "a cancelled statement goes on": end_s > seconds_max,
                 "its setup has failed": not is_set_up,
                 "another role is refused": not clean_up(server, site),
                 "a panic": "panicked" in server.output(0),

@@ -16,7 +16,7 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::size::encoded::{self, Expanding};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_transaction::node::activity::Running;
-use nodedb_transaction::node::cancel::{Deadline, timed_out};
+use nodedb_transaction::node::cancel::{Cancel, Deadline, timed_out};
 use nodedb_transaction::transaction::Cursor;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::datatype::Pin;
@@ -67,6 +67,8 @@ pub struct Execution {
     pub is_binary: bool,
     rows: Rows,
     deadline: Option<Deadline>,
+    /// Stops the encoding of rows. It is set only if that can take long.
+    cancel: Option<Arc<Cancel>>,
     /// The statement runs until this is dropped.
     running: Option<Running>,
     /// For rows that are there already.
@@ -132,6 +134,7 @@ impl Execution {
             is_binary: false,
             rows: Rows::None,
             deadline: None,
+            cancel: None,
             running: None,
             memory: None,
             cursor: None,
@@ -252,6 +255,27 @@ impl Execution {
         );
         Failure::new(SqlState::StatementCompletionUnknown, message)
             .with_hint("Do not repeat it. Read the rows with a query.")
+    }
+
+    /// Lets `cancel` stop [`Execution::encode`].
+    pub(super) fn watch(&mut self, cancel: &Arc<Cancel>) {
+        let columns = self.columns.as_deref().unwrap_or_default();
+        if columns
+            .iter()
+            .any(|own| encoded::may_be_slow(own.data_type))
+        {
+            self.cancel = Some(cancel.clone());
+        }
+    }
+
+    /// Runs `work`, which encodes rows for the client (P5). A cancel request unwinds it, so its output may be incomplete after
+    /// an error. The error is that of [`Execution::undelivered`].
+    pub fn encode<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let done = match &self.cancel {
+            Some(cancel) => cancel.interruptible(work).flatten(),
+            None => work(),
+        };
+        done.map_err(|cause| self.undelivered(cause))
     }
 
     /// Fails if the budget would refuse a row that is computed already. Call it before the statement commits.
@@ -476,7 +500,8 @@ impl Execution {
             .unwrap_or_default();
         let fitting = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns));
         let paced = batch.slice(0, self.paced_rows(&batch)?);
-        let rows = Expanding::new(columns.iter().map(|own| own.data_type)).leading_rows(&paced)?;
+        let expanding = Expanding::new(columns.iter().map(|own| own.data_type));
+        let rows = self.encode(|| expanding.leading_rows(&paced))?;
         let rows = fitting.map_or(rows, |most| most.min(rows)).max(1);
         if batch.num_rows() > rows {
             self.rest = Some(batch.slice(rows, batch.num_rows() - rows));

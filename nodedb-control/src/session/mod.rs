@@ -371,6 +371,7 @@ impl Session {
         let commits = self.commits.count();
         let answer = |session: &Session, mut execution: Execution| {
             execution.is_committed = session.commits.count() > commits;
+            execution.watch(session.cancel());
             execution
         };
         if temporary::watches_commits(self) && prepared.writes_rows()

@@ -120,6 +120,14 @@ async fn a_role_inserts_more_rows_than_its_memory_holds() {
 }
 
 #[tokio::test]
+async fn a_cancel_request_stops_the_encoding_of_a_row() {
+    let node = Node::start("defaults-encoding").await;
+    let row = "SELECT array_fill(1.5::float8, ARRAY[20000]), pg_cancel_backend(pg_backend_pid())";
+    assert_eq!(code(&node.eve, row).await, "57014");
+    assert_eq!(count(&node.eve, "SELECT 1::int8").await, 1);
+}
+
+#[tokio::test]
 async fn an_owner_stores_no_more_than_its_limit() {
     let node = Node::start("defaults-stored").await;
     let shown = "SELECT count(*) FROM ndb_budgets WHERE role_name = 'eve' AND is_default AND value <> 'unlimited'";

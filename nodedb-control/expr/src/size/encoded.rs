@@ -1,6 +1,6 @@
 //! The memory that a listener needs to encode result rows (P5).
 //!
-//! Encoding runs on a worker and cannot be interrupted, so its size is bounded beforehand. Rows can be far larger encoded
+//! Encoding runs on a worker and cannot pause, so its size is bounded beforehand. Rows can be far larger encoded
 //! than in their batch:
 //!
 //! * The columns of a batch can share one array, so `SELECT a, a, a, …` costs its statement the size of `a` once.
@@ -92,6 +92,14 @@ fn encoding_cost(of: DataType) -> usize {
         DataType::Logical(_) if matches!(of.physical(), Physical::Bytea) => NUMBERS_COST,
         _ => 1,
     }
+}
+
+/// Whether values of this type are encoded part by part, so that a single row can take seconds.
+pub fn may_be_slow(of: DataType) -> bool {
+    matches!(
+        of,
+        DataType::Array(_) | DataType::Record(_) | DataType::Vector(_) | DataType::Logical(_)
+    )
 }
 
 fn too_slow() -> Failure {

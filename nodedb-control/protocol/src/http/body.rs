@@ -214,8 +214,9 @@ impl Body {
                 if rows > 0 && self.shape == Shape::Json {
                     self.text.push(',');
                 }
-                let written =
-                    cells_json(&batch, row, &columns, self.int8_as_string, &mut self.text);
+                let written = execution.encode(|| {
+                    cells_json(&batch, row, &columns, self.int8_as_string, &mut self.text)
+                });
                 if let Err(failure) = written.and_then(|()| self.counted.resize(self.text.len())) {
                     self.text.truncate(at);
                     return Err(failure);

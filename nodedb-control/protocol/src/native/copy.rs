@@ -69,7 +69,7 @@ impl Connection {
                 Err(failure) => return Ok(Err(failure)),
             };
             for row in 0..batch.num_rows() {
-                match encoder.row(&batch, row, session) {
+                match copy.execution.encode(|| encoder.row(&batch, row, session)) {
                     Ok(bytes) => out.extend_from_slice(&bytes),
                     Err(failure) => return Ok(Err(failure)),
                 }

@@ -544,8 +544,8 @@ impl Connection {
                 };
                 sent += batch.num_rows() as u64;
                 for part in encoded::parts(&batch, usize::MAX) {
-                    if let Err(failure) = rows.write(&part) {
-                        return Ok(Err(execution.undelivered(failure)));
+                    if let Err(failure) = execution.encode(|| rows.write(&part)) {
+                        return Ok(Err(failure));
                     }
                     self.send_written(number, &mut rows, &execution).await?;
                 }

@@ -121,9 +121,9 @@ pub(super) async fn copy_to(
             break;
         };
         for row in 0..batch.num_rows() {
-            let line = encoder
-                .row(&batch, row, session)
-                .map_err(|cause| copy.execution.undelivered(cause))?;
+            let line = copy
+                .execution
+                .encode(|| encoder.row(&batch, row, session))?;
             reply::copy_data(&mut socket.out, &line);
             socket.flush_if_full().await?;
         }

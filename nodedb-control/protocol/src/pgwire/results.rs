@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
+use bytes::BytesMut;
 use futures::future::{Either, select};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
@@ -62,6 +63,24 @@ pub(super) async fn watched<T>(
     }
 }
 
+/// Runs `write`, which adds messages with rows of `execution` to `out`. If it is cancelled, none of them stays.
+pub(super) fn put_rows<T>(
+    execution: &Execution,
+    out: &mut BytesMut,
+    write: impl FnOnce(&mut BytesMut) -> Result<T>,
+) -> Result<T> {
+    let (start, mut has_returned) = (out.len(), false);
+    let written = execution.encode(|| {
+        let written = write(out);
+        has_returned = true;
+        written
+    });
+    if !has_returned {
+        out.truncate(start);
+    }
+    written
+}
+
 /// Sends the rows of a statement, followed by its command tag. They are text, unless they come from a `BINARY` cursor.
 pub(super) async fn show(
     socket: &mut Socket,
@@ -76,8 +95,9 @@ pub(super) async fn show(
         reply::row_description(&mut socket.out, columns, formats, form.encoding);
         let mut scratch = String::new();
         if let Some(row) = execution.take_row() {
-            value::data_row(&mut socket.out, &row, columns, form, &mut scratch)
-                .map_err(|cause| execution.undelivered(cause))?;
+            put_rows(execution, &mut socket.out, |out| {
+                value::data_row(out, &row, columns, form, &mut scratch)
+            })?;
             socket.flush_if_full().await?;
             sent = 1;
         }
@@ -88,16 +108,9 @@ pub(super) async fn show(
             let mut from = 0;
             while from < batch.num_rows() {
                 let rows = from..batch.num_rows();
-                from += value::data_rows(
-                    &mut socket.out,
-                    &batch,
-                    columns,
-                    form,
-                    rows,
-                    OUT_BYTES,
-                    &mut scratch,
-                )
-                .map_err(|cause| execution.undelivered(cause))?;
+                from += put_rows(execution, &mut socket.out, |out| {
+                    value::data_rows(out, &batch, columns, form, rows, OUT_BYTES, &mut scratch)
+                })?;
                 socket.flush_if_full().await?;
             }
             sent += batch.num_rows() as u64;

@@ -5,6 +5,7 @@
 //! write that has been sent is never abandoned, because its outcome would be unknown. So writes check the deadline
 //! before they send.
 
+use std::cell::RefCell;
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::rc::Rc;
@@ -19,7 +20,7 @@ use nodedb_bridge::budget::write_meter::WriteMeter;
 use nodedb_bridge::examined::Examined;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::trace::Parent;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::Node;
 use crate::shutdown::{self, FAREWELL};
@@ -43,6 +44,11 @@ tokio::task_local! {
     static TASK: Arc<Cancel>;
 }
 
+thread_local! {
+    /// The flag that stops the running call of [`Cancel::interruptible`].
+    static WATCHED: RefCell<Option<Arc<Cancel>>> = const { RefCell::new(None) };
+}
+
 /// Runs a task that may serve a client. If the client's session is terminated, the task gets the grace period [`FAREWELL`]
 /// to finish, and is then dropped. This keeps a client that stops reading from holding on to its locks, whatever its
 /// protocol (B2).
@@ -63,6 +69,20 @@ impl Cancel {
         if let Ok(task) = TASK.try_with(Arc::clone) {
             self.task.get_or_init(|| task);
         }
+    }
+
+    /// Runs synchronous code that this flag stops wherever it calls [`budget::tick`]. The code then unwinds.
+    pub fn interruptible<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> Result<T> {
+        fn review(_: usize) -> Result<()> {
+            WATCHED.with_borrow(|flag| match flag {
+                Some(flag) if flag.is_raised() => Err(flag.why()),
+                _ => Ok(()),
+            })
+        }
+        WATCHED.set(Some(self.clone()));
+        let done = budget::supervise(review, work);
+        WATCHED.set(None);
+        done
     }
 
     /// Stops the statement that runs now, if there is one.

@@ -254,7 +254,7 @@ async fn rows(
         for row in 0..batch.num_rows() {
             let mut text = String::new();
             if !is_cut && rows.len() < rows_max {
-                row_json(&batch, row, &columns, &mut text)?;
+                execution.encode(|| row_json(&batch, row, &columns, &mut text))?;
             }
             bytes += text.len();
             is_cut = text.is_empty() || bytes > RESULT_BYTES_MAX;

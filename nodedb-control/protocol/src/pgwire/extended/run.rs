@@ -13,7 +13,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::{Portal, Run};
 use crate::pgwire::reply;
-use crate::pgwire::results::{Stop, check_alive, complete, count_rows, watched};
+use crate::pgwire::results::{Stop, check_alive, complete, count_rows, put_rows, watched};
 use crate::pgwire::socket::{OUT_BYTES, Socket};
 use crate::pgwire::value::{self, Form};
 
@@ -142,8 +142,9 @@ fn row(form: Form<'_>, execution: &mut Execution, socket: &mut Socket) -> Result
         return Ok(0);
     };
     let mut scratch = String::new();
-    value::data_row(&mut socket.out, &row, &columns, form, &mut scratch)
-        .map_err(|cause| execution.undelivered(cause))?;
+    put_rows(execution, &mut socket.out, |out| {
+        value::data_row(out, &row, &columns, form, &mut scratch)
+    })?;
     Ok(1)
 }
 
@@ -171,16 +172,10 @@ async fn rows(
         let wanted = (limit - sent).min(batch.num_rows() as u64) as usize;
         let mut from = 0;
         while from < wanted {
-            from += value::data_rows(
-                &mut socket.out,
-                &batch,
-                &columns,
-                form,
-                from..wanted,
-                OUT_BYTES,
-                &mut scratch,
-            )
-            .map_err(|cause| execution.undelivered(cause))?;
+            let rows = from..wanted;
+            from += put_rows(execution, &mut socket.out, |out| {
+                value::data_rows(out, &batch, &columns, form, rows, OUT_BYTES, &mut scratch)
+            })?;
             socket.flush_if_full().await?;
         }
         sent += wanted as u64;
