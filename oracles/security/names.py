@@ -229,6 +229,32 @@ class Gen:
             places.append(("default", [table.format(f" DEFAULT ({e})"), grant], [insert, read]))
         return self.r.choice(places)
 
+    def rule(self, q):
+        """Returns a name, the statements that store a call with a column as its argument, and those that compute it."""
+        of, grant = self.r.choice(["int", "numeric", "smallint"]), "GRANT ALL ON nm_kit.log TO PUBLIC"
+        table, insert = f"CREATE TABLE nm_kit.log (n {of}{{}})", "INSERT INTO nm_kit.log VALUES (1)"
+        generated = f"r text GENERATED ALWAYS AS ({q}g(n)) STORED"
+        like = "CREATE TABLE nm_kit.twin (LIKE nm_kit.log INCLUDING ALL)"
+        copy = [*SUPERUSER, like, "INSERT INTO nm_kit.twin VALUES (1) RETURNING r"]
+        noted = ["SELECT nm_kit.note('')", insert, "SELECT current_setting('nm.note')"]
+        return self.r.choice(
+            [
+                ("generated column", [table.format(f", {generated}"), grant], [f"{insert} RETURNING r"]),
+                ("added column", [table.format(""), grant, f"ALTER TABLE nm_kit.log ADD {generated}"], copy),
+                ("check", [table.format(f" CHECK (nm_kit.note({q}g(n)))"), grant], noted),
+                (
+                    "domain",
+                    [f"CREATE DOMAIN nm_kit.noted AS {of} CHECK (nm_kit.note({q}g(VALUE)))"],
+                    [noted[0], "SELECT 1::nm_kit.noted", noted[2]],
+                ),
+                (
+                    "index",
+                    [table.format(""), f"CREATE INDEX by_g ON nm_kit.log ({q}g(n))"],
+                    [*SUPERUSER, "SET search_path = ''", "SELECT pg_get_indexdef('nm_kit.by_g'::regclass)"],
+                ),
+            ]
+        )
+
     def case(self):
         """Returns what the case is about, and its statements. The answer of the last one counts."""
         q, dice = self.qualifier(), self.r.random()
@@ -246,6 +272,9 @@ class Gen:
         if dice < 0.28:
             write = f"UPDATE {q}t SET home = home RETURNING home"
             return "UPDATE", [*self.state(), write]
+        if dice < 0.34:
+            place, define, run = self.rule(q)
+            return place, [*self.state(), *define, *self.state(), *run]
         use = self.r.choice(SCALARS + QUERIES)
         place, define, run = self.place(use.replace("{q}", q), use in SCALARS)
         rename = [*SUPERUSER, "ALTER ROLE nm_own RENAME TO nm_missing"] * (self.r.random() < 0.05)
@@ -331,8 +360,8 @@ def run_round(sides, gen, options, count, shown):
             count["errors" if isinstance(found, tuple) else "rows"] += 1
         elif isinstance(found, tuple) and found[1] == "0A000" or FOREIGN in wanted:
             count["refused"] += 1
-        elif "cached plan" in why or subject.startswith("default") and wanted[1] == "42883" and "public" in found:
-            # NodeDB binds a prepared statement again, and a default finds the functions of public on any path.
+        elif "cached plan" in why:
+            # NodeDB binds a prepared statement again.
             count["known"] += 1
         else:
             count["failed"] += 1

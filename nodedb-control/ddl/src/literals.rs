@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_expr::user_type::Domain;
-use nodedb_query::Place;
+use nodedb_query::{Operands, Place};
 use nodedb_sql::parse;
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_sql::stored::stored_expression;
@@ -74,11 +74,11 @@ pub(super) fn fixed_index(ddl: &DdlContext, create: &CreateIndex) -> Result<Crea
     let elements = create.elements.iter_mut().map(|element| &mut element.value);
     for e in elements.chain(&mut create.condition) {
         // An invalid expression is reported when the index is defined.
-        let stored = catalog.with_routine_schemas(e);
+        let stored = catalog.with_routine_schemas(e, Operands::Row(table));
         if let Ok(text) = stored.and_then(|e| stored_expression(&e))
             && let Some(text) = fixed(ddl, Place::Row(table, None), &text)?
         {
-            *e = catalog.parse_stored(&text)?;
+            *e = catalog.parse_stored(&text, Operands::Row(table))?;
         }
     }
     Ok(create)

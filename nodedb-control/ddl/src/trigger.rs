@@ -223,7 +223,9 @@ async fn create(
     }
     let condition = definition.condition.as_ref().map(|written| {
         let catalog = ddl.catalog();
-        let mut written = type_use::with_schemas(&catalog, catalog.with_routine_schemas(written)?)?;
+        let versions = nodedb_query::Operands::Versions(&subject.table);
+        let written = catalog.with_routine_schemas(written, versions)?;
+        let mut written = type_use::with_schemas(&catalog, written)?;
         let place = nodedb_query::Place::When(&subject.table);
         super::literals::fix_expression(ddl, place, &mut written)?;
         ddl.bind(|context| {

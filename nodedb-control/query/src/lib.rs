@@ -31,8 +31,8 @@ pub use bind::{
 };
 pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
 pub use bind::{
-    CallSite, check_body, declared_type, has_built_in_meaning, is_built_in, result_of, routine_of,
-    routines_in,
+    CallSite, Operands, check_body, declared_type, has_built_in_meaning, is_built_in, result_of,
+    routine_of, schema_of_call,
 };
 pub use bind::{
     Conflict, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,

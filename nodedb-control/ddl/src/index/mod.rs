@@ -15,6 +15,7 @@ pub mod reindex;
 mod spatial;
 
 use nodedb_bridge::op;
+use nodedb_query::Operands;
 use nodedb_sql::name::{fold, qualified};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_sql::stored::stored_expression;
@@ -56,7 +57,8 @@ fn take_properties(
     let table = create.table.clone();
     let shape = spatial::take(create, |element| {
         let table = catalog.require(&catalog.relation(&table).ok()?).ok()?;
-        let element = stored_expression(&catalog.with_routine_schemas(element).ok()?).ok()?;
+        let element = catalog.with_routine_schemas(element, Operands::Row(table));
+        let element = stored_expression(&element.ok()?).ok()?;
         typed(table, &element).ok().filter(|_| exclusion.is_none())
     })?;
     let mut properties = declared::take(create, exclusion.is_some())?;
@@ -78,12 +80,12 @@ pub fn index(
 ) -> Result<NewIndex> {
     let create = &mut create.clone();
     let mut properties = take_properties(create, exclusion, catalog, typed)?;
+    let collection = catalog.require(&catalog.relation(&create.table)?)?;
     let elements = create.elements.iter_mut().map(|element| &mut element.value);
     for expression in elements.chain(&mut create.condition) {
-        *expression = catalog.with_routine_schemas(expression)?;
+        *expression = catalog.with_routine_schemas(expression, Operands::Row(collection))?;
     }
     let create = &*create;
-    let collection = catalog.require(&catalog.relation(&create.table)?)?;
     let written = create.method.as_ref();
     let mut method = written.map_or(Ok("btree".to_owned()), fold)?;
     if method == "spgist" && !create.is_unique

@@ -627,7 +627,8 @@ async fn set_type(
         return Err(Failure::unsupported("USING for a generated column"));
     }
     if let Some(using) = &using {
-        let text = stored_expression(&ddl.catalog().with_routine_schemas(using)?)?;
+        let row = nodedb_query::Operands::Row(collection);
+        let text = stored_expression(&ddl.catalog().with_routine_schemas(using, row)?)?;
         let is_volatile =
             ddl.bind(|context| nodedb_query::check_transform(collection, &text, context))?;
         super::history::refuse_volatile(collection, is_volatile)?;

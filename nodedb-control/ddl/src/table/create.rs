@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::user_type::Declared;
-use nodedb_query::ObjectLiteral;
+use nodedb_query::{ObjectLiteral, Operands};
 use nodedb_sql::name::fold;
 use nodedb_sql::query::names_in;
 use nodedb_sql::statement::table::{
@@ -52,7 +52,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
     let mut columns = Vec::with_capacity(create.columns.len());
     let (mut key, mut key_name) = (Vec::new(), None);
     let mut seen = BTreeSet::new();
-    let mut checks = Vec::new();
+    let (mut checks, mut generated) = (Vec::new(), Vec::new());
     for definition in &create.columns {
         let column_name = fold(&definition.name)?;
         if !seen.insert(column_name.clone()) {
@@ -63,6 +63,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         }
         let defined = column(definition, column_name, catalog)?;
         checks.extend(defined.checks);
+        generated.push(defined.generated);
         if defined.is_key {
             set_key(&mut key, vec![columns.len()], &name)?;
             key_name = defined.key_name;
@@ -99,7 +100,7 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         id: CollectionId(0),
         engine,
         version: SchemaVersion(1),
-        checks: budget::scope(|| named_checks(&name, &columns, checks, catalog))?,
+        checks: Vec::new(),
         references: Vec::new(),
         key_name,
         added: None,
@@ -119,6 +120,10 @@ fn defined(create: &CreateTable, catalog: &Snapshot) -> Result<Collection> {
         columns,
         key,
     };
+    for (at, value) in generated.into_iter().enumerate() {
+        set_generated(&mut collection, at, value, catalog)?;
+    }
+    collection.checks = budget::scope(|| named_checks(&collection, checks, catalog))?;
     given.store(&mut collection)?;
     key_value::apply(&mut collection, true)?;
     check_key_types(&collection)?;
@@ -209,6 +214,8 @@ pub(super) struct Defined {
     pub column: Column,
     /// The column's check constraints, each with its name if it has one.
     pub checks: Vec<(Option<Ident>, Expr)>,
+    /// The expression of a generated column, which must be passed to [`set_generated`].
+    pub generated: Option<Expr>,
     /// Whether the column is declared as the primary key. If that constraint was given a name, it is in `key_name`.
     pub is_key: bool,
     pub key_name: Option<String>,
@@ -223,6 +230,7 @@ pub(super) fn column(
     let mut defined = Defined {
         column: Column::of_declared(name, declared),
         checks: Vec::new(),
+        generated: None,
         is_key: false,
         key_name: None,
     };
@@ -243,7 +251,8 @@ pub(super) fn column(
                 return Err(default_and_generated(column));
             }
             ColumnClause::Generated(value) => {
-                column.default = Some(stored_expression(&catalog.with_routine_schemas(value)?)?);
+                column.default = Some(stored_expression(value)?);
+                defined.generated = Some(value.clone());
                 column.is_generated = true;
             }
             ColumnClause::Constraint(Constraint {
@@ -271,6 +280,20 @@ pub(super) fn column(
     Ok(defined)
 }
 
+/// Stores the expression of the column `at`, if it is generated. Its calls can be resolved only when all columns are known.
+pub(super) fn set_generated(
+    table: &mut Collection,
+    at: usize,
+    value: Option<Expr>,
+    catalog: &Snapshot,
+) -> Result<()> {
+    if let Some(value) = value {
+        let value = catalog.with_routine_schemas(&value, Operands::Row(table))?;
+        table.columns[at].default = Some(stored_expression(&value)?);
+    }
+    Ok(())
+}
+
 /// Fails with 0A000 if a column of the primary key has a type that keys do not support.
 pub fn check_key_types(collection: &Collection) -> Result<()> {
     let types = collection
@@ -296,8 +319,7 @@ fn default_and_generated(column: &Column) -> Failure {
 /// Check constraints with their names: those given, else made of the table's and the column's, as
 /// PostgreSQL does.
 fn named_checks(
-    table: &str,
-    columns: &[Column],
+    table: &Collection,
     checks: Vec<(Option<Ident>, Expr)>,
     catalog: &Snapshot,
 ) -> Result<Vec<Check>> {
@@ -308,14 +330,14 @@ fn named_checks(
             None => {
                 let read: BTreeSet<String> = names_in(&condition)
                     .into_iter()
-                    .filter(|name| columns.iter().any(|c| c.name == *name))
+                    .filter(|name| table.columns.iter().any(|c| c.name == *name))
                     .collect();
                 let mut read = read.into_iter();
                 let only = read
                     .next()
                     .filter(|_| read.next().is_none())
                     .unwrap_or_default();
-                super::constraint::free_name(table, &only, "check", |name| {
+                super::constraint::free_name(&table.name, &only, "check", |name| {
                     named.iter().any(|c| c.name == name)
                 })
             }
@@ -326,10 +348,11 @@ fn named_checks(
                 format!("check constraint \"{name}\" already exists"),
             ));
         }
+        let condition = catalog.with_routine_schemas(&condition, Operands::Row(table))?;
         named.push(Check {
             name,
             is_valid: true,
-            condition: stored_expression(&catalog.with_routine_schemas(&condition)?)?,
+            condition: stored_expression(&condition)?,
         });
     }
     Ok(named)
@@ -343,7 +366,7 @@ pub fn check_of(
     catalog: &Snapshot,
 ) -> Result<Check> {
     let given = (name.cloned(), condition.clone());
-    let named = named_checks(&collection.name, &collection.columns, vec![given], catalog)?;
+    let named = named_checks(collection, vec![given], catalog)?;
     let Some(mut check) = named.into_iter().next() else {
         return Err(Failure::internal("a check constraint without a name"));
     };
@@ -402,7 +425,7 @@ pub fn default(value: &Expr, catalog: &Snapshot) -> Result<Option<String>> {
     let (_, text) = serial::called(
         &type_use::qualified(
             catalog,
-            &stored_expression(&catalog.with_routine_schemas(value)?)?,
+            &stored_expression(&catalog.with_routine_schemas(value, Operands::None)?)?,
         ),
         meant,
     );

@@ -36,6 +36,7 @@ pub fn with_column(
     serial.iter_mut().for_each(|serial| serial.column = at);
     let defined = create::column(&plain.columns[0], name, catalog)?;
     changed.columns.push(defined.column);
+    create::set_generated(&mut changed, at, defined.generated, catalog)?;
     if defined.is_key {
         refuse_key_of_points(collection)?;
         set_key(&mut changed.key, vec![at], &collection.name)?;

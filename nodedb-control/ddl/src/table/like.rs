@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use nodedb_expr::array::is_tile_index;
 use nodedb_expr::collation::declared_columns;
-use nodedb_query::Rename;
+use nodedb_query::{Operands, Rename};
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::{ident, written as written_name};
 use nodedb_sql::sql;
@@ -135,7 +135,12 @@ impl Copied<'_> {
         let renamed = self
             .ddl
             .bind(|context| nodedb_query::renamed_expression(self.source, text, &rename, context));
-        self.ddl.catalog().parse_stored(&renamed?)
+        // The text now has the name of the target table, with the columns of the source.
+        let target = Collection {
+            name: self.name.clone(),
+            ..Collection::clone(self.source)
+        };
+        (self.ddl.catalog()).parse_stored(&renamed?, Operands::Row(&target))
     }
 
     pub fn names(&self, columns: &[usize]) -> Vec<Ident> {
@@ -160,9 +165,9 @@ impl Copied<'_> {
                 (None, _, Some(value)) if column.is_generated && self.has("generated") => {
                     Some(ColumnClause::Generated(self.expression(value)?))
                 }
-                (None, _, Some(value)) if !column.is_generated && self.has("defaults") => {
-                    Some(ColumnClause::Default(catalog.parse_stored(value)?))
-                }
+                (None, _, Some(value)) if !column.is_generated && self.has("defaults") => Some(
+                    ColumnClause::Default(catalog.parse_stored(value, Operands::None)?),
+                ),
                 // The default of an identity column is its sequence, which belongs to the source.
                 _ => None,
             },

@@ -37,8 +37,8 @@ pub(super) async fn alter(
         (ddl.catalog(), Collection::clone(table), Vec::new());
     if let ColumnChange::SetMask(written) = &change {
         ddl.require_cluster_version(MASKS_VERSION, "a mask")?;
-        catalog.check_schemas_in(written)?;
-        let mut value = type_use::with_schemas(&catalog, catalog.with_routine_schemas(written)?)?;
+        let value = catalog.with_routine_schemas(written, nodedb_query::Operands::Row(table))?;
+        let mut value = type_use::with_schemas(&catalog, value)?;
         let place = nodedb_query::Place::Row(table, Some(table.columns[at].data_type));
         crate::literals::fix_expression(ddl, place, &mut value)?;
         changed

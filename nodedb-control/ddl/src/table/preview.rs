@@ -433,8 +433,9 @@ impl Subject<'_> {
         }
         let mut changed = Collection::clone(collection);
         changed.columns[at].data_type = to;
+        let row = nodedb_query::Operands::Row(collection);
         let value = match using {
-            Some(using) => stored_expression(&self.ddl.catalog().with_routine_schemas(using)?)?,
+            Some(using) => stored_expression(&ddl.catalog().with_routine_schemas(using, row)?)?,
             None => print::text(&name::ident(&collection.columns[at].name)),
         };
         ddl.bind(|context| nodedb_query::check_transform(collection, &value, context))?;

@@ -226,7 +226,8 @@ async fn create(ddl: &DdlContext, new: &CreateStatistics, stop: &mut Stop) -> Re
 /// The stored text of an expression. It may need nothing but the table's columns, because it has no dependencies.
 fn expression(ddl: &DdlContext, table: &Arc<Collection>, written: &Expr) -> Result<String> {
     let catalog = ddl.catalog();
-    let text = stored_expression(&catalog.with_routine_schemas(written)?)?;
+    let row = nodedb_query::Operands::Row(table);
+    let text = stored_expression(&catalog.with_routine_schemas(written, row)?)?;
     ddl.bind_as(ddl.who(), |context| {
         nodedb_query::type_over(table, &text, context)
     })?;

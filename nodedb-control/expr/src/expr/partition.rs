@@ -7,14 +7,21 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_sql::name::lowered;
+use nodedb_sql::parse;
+use nodedb_sql::print::Edits;
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::name::PUBLIC;
 use nodedb_types::partition::{self, Bound, KeyRange, Strategy};
 use nodedb_types::schema::Reference;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value, budget, text};
+use sqlparser::ast;
 
 use super::rel::Scan;
 use crate::batch::arrow_failure;
 use crate::expr::{ColumnId, Expr, eval};
+use crate::function::overloads;
+use crate::name::name_parts;
 
 /// The tree of partitions below a partitioned table.
 #[derive(Debug)]
@@ -287,6 +294,34 @@ fn names<'a>(table: &'a Collection, columns: &[usize]) -> Vec<&'a str> {
     columns.iter().map(|at| &*table.columns[*at].name).collect()
 }
 
+/// Whether two lists have the same stored expressions. A call of a routine in `public` may lack the schema in one of them.
+fn are_same_texts<T: AsRef<str>>(wanted: &[T], own: &[T]) -> bool {
+    let is_same = |(a, b): (&T, &T)| {
+        let (a, b) = (a.as_ref(), b.as_ref());
+        // The replacement only saves the parsing of texts that differ in more.
+        a == b
+            || a.replace("public.", "") == b.replace("public.", "")
+                && without_public(a).is_some_and(|a| Some(a) == without_public(b))
+    };
+    wanted.len() == own.len() && wanted.iter().zip(own).all(is_same)
+}
+
+/// Removes the schema `public` from the calls of a stored expression that do not need it.
+fn without_public(text: &str) -> Option<String> {
+    let (tree, mut edits) = (parse::expression(text).ok()?, Edits::default());
+    Edits::default().text_with(&tree, &mut |part| {
+        if let ast::Expr::Function(call) = part
+            && let [schema, name] = name_parts(&call.name).ok()?[..]
+            && lowered(schema) == PUBLIC
+            && overloads(&lowered(name)).is_empty()
+        {
+            edits.names.insert(schema.span.start, Vec::new());
+        }
+        None
+    });
+    Some(edits.text(&tree))
+}
+
 /// Whether a partition has the primary key of its parent.
 pub fn has_same_key(parent: &Collection, partition: &Collection) -> bool {
     parent.has_primary_key() && names(parent, &parent.key) == names(partition, &partition.key)
@@ -347,9 +382,13 @@ pub fn same_indexes(
         let unique = |of: &Index| of.unique.map(|unique| unique.nulls_are_equal);
         (&wanted.method, &wanted.orders, &wanted.operator_class)
             == (&index.method, &index.orders, &index.operator_class)
-            && (&wanted.options, &wanted.condition) == (&index.options, &index.condition)
+            && wanted.options == index.options
+            && are_same_texts(wanted.condition.as_slice(), index.condition.as_slice())
             && (unique(wanted), exclusion(wanted)) == (unique(index), exclusion(index))
-            && names(parent, &wanted.columns) == names(partition, &index.columns)
+            && are_same_texts(
+                &names(parent, &wanted.columns),
+                &names(partition, &index.columns),
+            )
             && names(parent, &wanted.included) == names(partition, &index.included)
             && (index.is_constraint() || !wanted.is_constraint())
     };

@@ -6,7 +6,7 @@ use nodedb_expr::catalog::Registry;
 use nodedb_expr::function::text_search::takes_configuration;
 use nodedb_expr::name::{names_in, qualified, relation_name};
 use nodedb_expr::user_type::is_built_in;
-use nodedb_query::ObjectLiteral;
+use nodedb_query::{ObjectLiteral, Operands};
 use nodedb_sql::parse;
 use nodedb_sql::print::Edits;
 use nodedb_types::name::{PUBLIC, SearchPath};
@@ -264,11 +264,11 @@ impl Snapshot {
         }
     }
 
-    /// Parses a stored expression. Literals such as `'t'::regclass` are rewritten so that they still name the same objects
-    /// under this snapshot's search path.
-    pub fn parse_stored(&self, text: &str) -> Result<Expr> {
+    /// Parses a stored expression. Its calls, and literals such as `'t'::regclass`, are rewritten so that they still name the
+    /// same objects under this snapshot's search path.
+    pub fn parse_stored(&self, text: &str, operands: Operands<'_>) -> Result<Expr> {
         self.respell(
-            parse::expression(text)?,
+            self.with_kept_calls(&parse::expression(text)?, operands)?,
             &Arc::default(),
             &Arc::new(self.path().clone()),
         )

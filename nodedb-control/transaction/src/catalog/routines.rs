@@ -7,16 +7,15 @@ use nodedb_expr::extension::Package;
 use nodedb_expr::function::registry::written_schema;
 use nodedb_expr::routine::{Form, Routine};
 use nodedb_expr::user_type::UserType;
-use nodedb_query::BindContext;
-use nodedb_query::CallSite;
+use nodedb_query::{BindContext, CallSite, Operands, schema_of_call};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};
 use nodedb_types::access::Authority;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::name::{PG_CATALOG, PUBLIC, Sought};
-use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId};
-use sqlparser::ast::{Expr, ObjectNamePart};
+use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId, SqlState};
+use sqlparser::ast::{Expr, Ident, ObjectNamePart};
 
 use super::Snapshot;
 use super::dependency::{Address, Part};
@@ -120,74 +119,111 @@ impl Snapshot {
     /// Adds the schema to each call of a user-defined function in an expression, before it is stored in a table or domain
     /// definition (Q2). Fails with 42501 if the role lacks `USAGE` on a schema that the expression names. That privilege is
     /// checked only now, and not when the stored expression runs.
-    pub fn with_routine_schemas(&self, expression: &Expr) -> Result<Expr> {
+    pub fn with_routine_schemas(&self, expression: &Expr, operands: Operands<'_>) -> Result<Expr> {
         self.check_schemas_in(expression)?;
-        let (mut is_changed, mut checked) = (false, Ok(()));
-        let text = Edits::default().text_with(expression, &mut |part| {
-            let Expr::Function(call) = part else {
-                return None;
-            };
-            let [ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
-                return None;
-            };
-            let schema = self.stored_schema(&lowered(name), part);
-            let schema = schema.map_err(|failure| checked = Err(failure)).ok()??;
-            let mut call = call.clone();
-            call.name
-                .0
-                .insert(0, ObjectNamePart::Identifier(ident(&schema)));
-            is_changed = true;
-            Some(Expr::Function(call))
-        });
-        checked?;
-        let expression = if is_changed {
-            parse::expression(&text)?
-        } else {
-            expression.clone()
-        };
+        let expression = with_call_schemas(expression, |call| self.stored_schema(call, operands))?;
         self.with_stored_literals(self.with_collation_schemas(expression)?)
     }
 
-    /// The schema that a call of this name needs in a stored expression, where a name alone means a built-in function or a
-    /// routine of `public`.
-    fn stored_schema(&self, name: &str, call: &Expr) -> Result<Option<String>> {
+    /// The schema that a call needs in a stored expression, where a name alone means a built-in function or a routine of
+    /// `public`. Fails with 42883 if only `public` has the name, and the search path lacks that schema.
+    fn stored_schema(&self, call: BareCall<'_>, operands: Operands<'_>) -> Result<Option<String>> {
+        let name = &*lowered(call.1);
         let (found, public) = (self.routines_called(None, name)?, RelationName::from(name));
-        if let Some(chosen) = self.chosen_among(&found, call) {
-            let schema = chosen.name.schema();
-            let is_plain = schema == PUBLIC && !nodedb_query::has_built_in_meaning(name);
-            return Ok((!is_plain).then(|| schema.to_owned()));
+        let is_taken = nodedb_query::has_built_in_meaning(name);
+        let is_plain = match &found[..] {
+            [] => self.routines_named(&public).next().is_none(),
+            all => !is_taken && all.iter().all(|own| own.name == public),
+        };
+        if is_plain {
+            return Ok(None);
         }
-        let is_in_sight = found.iter().any(|routine| routine.name == public);
-        let mut unseen = self.routines_named(&public).filter(|_| !is_in_sight);
-        let is_built_in = nodedb_query::is_built_in(name)
-            || found.is_empty() && nodedb_query::has_built_in_meaning(name);
+        let bound = self.bind_as_role(|context| schema_of_call(call, operands, context));
+        let is_built_in = match bound {
+            Ok(Some(schema)) if schema != PG_CATALOG => {
+                return Ok((is_taken || schema != PUBLIC).then_some(schema));
+            }
+            Ok(_) if !is_taken || Package::of_function(name).is_some() => return Ok(None),
+            Ok(_) => true,
+            Err(failure) if found.is_empty() && !is_taken => {
+                return match failure.code() {
+                    SqlState::UndefinedFunction => Err(failure),
+                    _ => self.check_uses(Some(PUBLIC)).map(|()| None),
+                };
+            }
+            // The caller reports the error when it binds the whole expression.
+            Err(_) => nodedb_query::is_built_in(name) || found.is_empty(),
+        };
         if is_built_in && Package::of_function(name).is_none() {
-            // An overload that the author cannot see must not take the call (S3). A dump, which is loaded with an empty
-            // path, may mean one that it has just created.
-            let is_foreign = |routine: &Arc<Routine>| {
-                let owner = routine.access.owner;
-                Some(owner) != self.role && !self.authority(owner).is_superuser
-            };
-            return Ok(unseen.any(is_foreign).then(|| PG_CATALOG.to_owned()));
+            let is_in_sight = found.iter().any(|routine| routine.name == public);
+            let is_contested = !is_in_sight && self.may_be_captured(call, operands);
+            return Ok(is_contested.then(|| PG_CATALOG.to_owned()));
         }
-        if found.is_empty() && unseen.next().is_some() {
+        if found.is_empty() {
             self.check_uses(Some(PUBLIC))?;
         }
         let schema = found.first().map(|routine| routine.name.schema());
         Ok(schema.filter(|own| *own != PUBLIC).map(str::to_owned))
     }
 
-    /// Returns the routine that a call means, if its name alone does not tell the schema. `found` are the routines of that
-    /// name. `None` if it means a built-in function, or if the types of its arguments depend on columns.
-    fn chosen_among<'r>(&self, found: &'r [Arc<Routine>], call: &Expr) -> Option<&'r Arc<Routine>> {
-        let first = &found.first()?.name;
-        if found.iter().all(|own| own.name == *first) && !nodedb_query::is_built_in(first) {
+    /// Whether an overload in `public` would take a stored call of a built-in function, or belongs to another role (S3).
+    fn may_be_captured(&self, call: BareCall<'_>, operands: Operands<'_>) -> bool {
+        let public = RelationName::from(&*lowered(call.1));
+        let owners = Vec::from_iter(self.routines_named(&public).map(|own| own.access.owner));
+        let is_foreign =
+            |owner: &RoleId| Some(*owner) != self.role && !self.authority(*owner).is_superuser;
+        let is_chosen = || {
+            let bound = self.bind_as_node(|context| schema_of_call(call, operands, context));
+            bound.is_ok_and(|schema| schema.as_deref() == Some(PUBLIC))
+        };
+        owners.iter().any(is_foreign) || !owners.is_empty() && is_chosen()
+    }
+
+    /// Adds schemas to the calls of a stored expression, so that they mean the same functions along this search path (S3).
+    pub(super) fn with_kept_calls(&self, stored: &Expr, operands: Operands<'_>) -> Result<Expr> {
+        with_call_schemas(stored, |call| {
+            if matches!(self.stored_schema(call, operands), Ok(None)) {
+                return Ok(None);
+            }
+            let name = &*lowered(call.1);
+            let is_core = nodedb_query::is_built_in(name) && Package::of_function(name).is_none();
+            let bound = self.bind_as_node(|context| schema_of_call(call, operands, context));
+            let schema = bound.ok().flatten();
+            Ok(schema.or_else(|| is_core.then(|| PG_CATALOG.to_owned())))
+        })
+    }
+}
+
+/// A call without a schema, and the name in it.
+type BareCall<'e> = (&'e Expr, &'e Ident);
+
+/// Gives each call without a schema the one that `schema_of` returns for it.
+fn with_call_schemas(
+    expression: &Expr,
+    schema_of: impl Fn(BareCall<'_>) -> Result<Option<String>>,
+) -> Result<Expr> {
+    let (mut is_changed, mut checked) = (false, Ok(()));
+    let text = Edits::default().text_with(expression, &mut |part| {
+        let Expr::Function(call) = part else {
             return None;
-        }
-        let last = self
-            .bind_as_role(|context| nodedb_query::routines_in(call, context))?
-            .pop()?;
-        found.iter().find(|own| own.id == last)
+        };
+        let [ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
+            return None;
+        };
+        let schema = schema_of((part, name));
+        let schema = schema.map_err(|failure| checked = Err(failure)).ok()??;
+        let mut call = call.clone();
+        call.name
+            .0
+            .insert(0, ObjectNamePart::Identifier(ident(&schema)));
+        is_changed = true;
+        Some(Expr::Function(call))
+    });
+    checked?;
+    if is_changed {
+        parse::expression(&text)
+    } else {
+        Ok(expression.clone())
     }
 }
 

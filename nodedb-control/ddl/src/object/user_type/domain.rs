@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use nodedb_expr::collation::checked_collation;
 use nodedb_expr::user_type::{Body, Declared, Domain, UserType};
+use nodedb_query::Operands;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::user_type::{DomainChange, DomainClause};
 use nodedb_sql::stored::stored_expression;
@@ -111,7 +112,8 @@ fn apply(
                     .chain(numbered)
                     .find(is_free),
             };
-            let condition = stored_expression(&catalog.with_routine_schemas(condition)?)?;
+            let value = Operands::Value(domain.base.data_type);
+            let condition = stored_expression(&catalog.with_routine_schemas(condition, value)?)?;
             domain.checks.push(Check {
                 is_valid: true,
                 name: own.unwrap_or_default(),

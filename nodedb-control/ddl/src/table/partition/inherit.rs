@@ -350,7 +350,7 @@ pub(super) fn column_operation(
                 ddl,
             };
             let using = Some(copied.expression(&nodedb_sql::stored::stored_expression(
-                &catalog.with_routine_schemas(using)?,
+                &catalog.with_routine_schemas(using, nodedb_query::Operands::Row(old))?,
             )?)?);
             let change = ColumnChange::SetType {
                 to: to.clone(),

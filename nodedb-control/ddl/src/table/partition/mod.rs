@@ -112,7 +112,8 @@ fn key_column(ddl: &DdlContext, table: &mut Collection, part: &Expr) -> Result<u
             )
         });
     }
-    let part = ddl.catalog().with_routine_schemas(part)?;
+    let row = nodedb_query::Operands::Row(table);
+    let part = ddl.catalog().with_routine_schemas(part, row)?;
     let (text, of) = (stored_expression(&part)?, Arc::new(table.clone()));
     let reads = ddl.bind(|context| nodedb_query::reads_in(&of, &text, context))?;
     if reads.is_empty() {

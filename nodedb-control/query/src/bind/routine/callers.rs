@@ -9,11 +9,13 @@ use nodedb_sql::parse;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, DataType, IndexId, RelationName, Result, budget};
+use sqlparser::ast;
 
 use super::RoutineState;
+use crate::bind::name::{NamedColumn, Scope, fold_case};
 use crate::bind::resolve::Resolver;
 use crate::bind::write::trigger;
-use crate::bind::{Binder, define, domain, policy};
+use crate::bind::{Binder, define, domain, from, policy};
 use crate::context::BindContext;
 
 /// A stored definition that can call routines, such as a view, a row policy or a default.
@@ -64,17 +66,66 @@ pub(in crate::bind) fn need_index(binder: &Binder<'_>, table: &Collection, index
     }
 }
 
-/// Returns the routines that an expression without columns calls along the session's search path. A call comes after those
-/// in its arguments. `None` if the expression does not bind.
-pub fn routines_in(
-    e: &sqlparser::ast::Expr,
+/// The values that an expression of a table or a domain can name.
+#[derive(Clone, Copy)]
+pub enum Operands<'a> {
+    /// A default names none.
+    None,
+    /// The columns of a table.
+    Row(&'a Collection),
+    /// `OLD` and `NEW` in the condition of a trigger.
+    Versions(&'a Collection),
+    /// `VALUE` in the check of a domain with this base type.
+    Value(DataType),
+}
+
+impl Operands<'_> {
+    fn scope(self, binder: &mut Binder<'_>) -> Result<Scope> {
+        let relation = match self {
+            Operands::None => return Ok(Scope::default()),
+            Operands::Versions(table) => return Ok(trigger::versions(binder, table)?.1),
+            Operands::Row(table) => {
+                let all = binder.columns_of(table);
+                let shown = table.shown().map(|(at, _)| all[at].clone());
+                let mut row = from::named(table.name.to_string(), shown.collect(), None)?;
+                row.document = table.document().map(|at| all[at].id);
+                row
+            }
+            Operands::Value(data_type) => {
+                let value = NamedColumn {
+                    name: "value".to_owned(),
+                    id: binder.column_id(),
+                    data_type,
+                };
+                from::named(String::new(), vec![value], None)?
+            }
+        };
+        Ok(Scope {
+            relations: vec![relation],
+            merged: Vec::new(),
+        })
+    }
+}
+
+/// Binds a call whose `name` has no schema, along the search path of `context`. Returns the schema of the function that it
+/// means. `None` stands for a built-in function without a namesake in `public`, or for syntax such as `coalesce`.
+pub fn schema_of_call(
+    (call, name): (&ast::Expr, &ast::Ident),
+    operands: Operands<'_>,
     context: &BindContext<'_>,
-) -> Option<Vec<CollectionId>> {
+) -> Result<Option<String>> {
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_view = true;
-    binder.definition.begin().resolver = Some(Resolver::qualifying(None));
-    budget::scope(|| binder.beside(e)).ok()?;
-    Some(binder.statement.routines.named().collect())
+    binder.definition.begin().resolver = Some(Resolver::with_every_schema());
+    let scope = operands.scope(&mut binder)?;
+    binder.levels.scopes.push(scope);
+    budget::scope(|| binder.expr(call))?;
+    let mut edits = binder.definition.take_edits();
+    let parts = edits.names.remove(&name.span.start).unwrap_or_default();
+    Ok(match &parts[..] {
+        [schema, _] => Some(fold_case(schema)),
+        _ => None,
+    })
 }
 
 impl CallSite<'_> {
