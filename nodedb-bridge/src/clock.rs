@@ -12,12 +12,12 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::rc::Rc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_types::CommitTs;
 use nodedb_types::limits::CLOCK_PERIODS_MAX;
-use nodedb_types::wall_time::{Beginning, Pace, Period, WallTimes};
+use nodedb_types::wall_time::{Beginning, Pace, Period, SHORT_LEAD_US_MAX, WallTimes};
 
 /// If the commit clock is so many timestamps (5 ms) ahead of its pace, the wall clock has stepped back.
 const STEP_BACK_MIN: u64 = 5 << 16;
@@ -47,6 +47,8 @@ pub struct Clock {
     local: AtomicU64,
     /// The [`Pace`] of the present period.
     pace: AtomicU64,
+    /// The wall time at which a short lead of the present period ends. It is 0 after a longer one.
+    short_lead_end_us: AtomicI64,
     periods: Mutex<Periods>,
     time: Arc<dyn TimeSource>,
 }
@@ -76,6 +78,7 @@ impl Clock {
             is_following: AtomicBool::new(false),
             local: AtomicU64::new(0),
             pace: AtomicU64::new(0),
+            short_lead_end_us: AtomicI64::new(0),
             periods: Mutex::default(),
             time,
         }
@@ -127,6 +130,14 @@ impl Clock {
     #[inline]
     pub fn due_at(&self, unix_us: i64) -> CommitTs {
         Pace(self.pace.load(Ordering::Relaxed)).timestamp(unix_us)
+    }
+
+    /// How many nanoseconds it takes until timestamps are wall times again, after a failover or a small step back. `None`
+    /// if they are, or if that takes too long to wait for.
+    pub fn short_lead_ns(&self) -> Option<u64> {
+        let end_us = Some(self.short_lead_end_us.load(Ordering::Relaxed)).filter(|us| *us > 0)?;
+        let left_us = end_us - self.time.unix_us();
+        (left_us > 0).then(|| left_us.min(SHORT_LEAD_US_MAX) as u64 * 1000)
     }
 
     /// A core may call this, so it does not wait (P2). If another thread has the lock, the next timestamp tries again.
@@ -182,6 +193,14 @@ impl Clock {
             },
         };
         self.pace.store(period.pace().0, Ordering::Relaxed);
+        let is_short = period.first > CommitTs::at_unix_us(start_us) && !period.is_far_ahead();
+        // A millisecond more covers the rounding.
+        let end_us = if is_short {
+            period.caught_up_us() + 1000
+        } else {
+            0
+        };
+        self.short_lead_end_us.store(end_us, Ordering::Relaxed);
         periods.own.0.push(period);
         periods.own.limit(CLOCK_PERIODS_MAX);
         periods.join();
@@ -211,13 +230,14 @@ impl Clock {
         periods.join();
     }
 
-    /// Advances a clock that has begun to at least `passed`. Unlike [`Clock::observe`], it keeps the wall times right.
+    /// Advances a clock that has begun to at least `passed`. Unlike [`Clock::observe`], it keeps the wall times right. On a
+    /// leader the clock gets there only when the next Raft entry has raised its ceiling.
     pub fn skip_to(&self, passed: CommitTs) {
         let mut periods = self.periods();
         let last = self.next();
         if passed > last {
             self.begin_period(&mut periods, last, passed, self.time.unix_us());
-            self.observe(passed);
+            self.observe(passed.min(CommitTs(self.ceiling.load(Ordering::SeqCst))));
         }
     }
 
@@ -435,6 +455,21 @@ mod tests {
             assert!(taken[3] < between && between < taken[4]);
             time.0.store(20_000_000, Ordering::Relaxed);
             assert_eq!(clock.next().unix_ms(), 20_000_000);
+        }
+    }
+
+    #[test]
+    fn only_a_short_lead_is_waited_for() {
+        for (lead_ms, wait_ms) in [(0, None), (2_100, Some(2_801)), (60_000, None)] {
+            let time = Arc::new(Fixed(AtomicU64::new(100_000)));
+            let clock = Clock::new(time.clone());
+            clock.begin(CommitTs(((100_000 + lead_ms) << 16) - 1));
+            assert_eq!(clock.short_lead_ns().map(|ns| ns / 1_000_000), wait_ms);
+            if let Some(ms) = wait_ms {
+                time.0.fetch_add(ms, Ordering::Relaxed);
+                assert_eq!(clock.next().unix_ms(), 100_000 + ms);
+                assert_eq!(clock.short_lead_ns(), None);
+            }
         }
     }
 

@@ -436,8 +436,7 @@ class Run:
         for receipt, (role, sent, acknowledged) in self.receipts.items():
             if not (version := stored.get(receipt)) or version.start_role != role:
                 self.fail(f"receipt {receipt} of {role} is {version}")
-            # After a failover, times are ahead of the clock.
-            elif times[version.start] < sent or times[version.start] > acknowledged and not self.is_cluster:
+            elif not sent <= times[version.start] <= acknowledged:
                 self.fail(f"a commit between {sent} and {acknowledged} has the time {times[version.start]}")
 
     def check_periods(self):

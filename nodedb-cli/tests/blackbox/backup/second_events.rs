@@ -274,3 +274,31 @@ async fn a_start_leaves_only_its_frames() {
     assert!(allocated() < 2 << 20, "{} bytes", allocated());
     assert_eq!(value(&server, "SELECT count(*) FROM STREAM s").await, "4");
 }
+
+#[tokio::test]
+async fn versions_from_a_clock_that_was_ahead_are_loaded() {
+    let folder = Folder::new("ahead");
+    let server = start(&folder.path().join("data"));
+    let given = "CREATE TABLE given AS SELECT 1 AS id, at AS row_start, 'infinity'::timestamptz AS row_end, \
+         (extract(epoch FROM at) * 1000)::bigint << 16 AS row_start_commit, 9223372036854775807 AS row_end_commit, \
+         '' AS row_start_role, '' AS row_end_role FROM (SELECT date_trunc('second', now()) + interval '2 hours' AS at) v";
+    let add = "ALTER TABLE t ADD SYSTEM VERSIONING USING given";
+    let owner = "CREATE ROLE ada; ALTER TABLE t OWNER TO ada; ALTER TABLE given OWNER TO ada";
+    let client = server.connect().await;
+    run(
+        &client,
+        &[
+            given,
+            "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)",
+            owner,
+        ],
+    )
+    .await;
+    let said = refusal(&server, &format!("SET ROLE ada; {add}")).await;
+    assert!(said.starts_with("22023"), "{said}");
+    run(&client, &[add, "UPDATE t SET id = 2"]).await;
+    let ended = "SELECT count(*) FROM t FOR SYSTEM_TIME ALL WHERE row_end_commit > row_start_commit AND row_end >= row_start";
+    assert_eq!(value(&server, ended).await, "2");
+    let present = "SELECT sum(id) FROM t FOR SYSTEM_TIME AS OF now()";
+    assert_eq!(value(&server, present).await, "2");
+}

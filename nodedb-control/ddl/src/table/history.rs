@@ -16,9 +16,11 @@ use nodedb_transaction::persist::cores::everywhere;
 use nodedb_transaction::transaction::StatementContext;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::write::put_hidden;
+use nodedb_types::arrow_map::value_at;
 use nodedb_types::history::{
     self, COLUMNS, OPEN, PENDING_COMMIT, PENDING_US, VERSION, Versioning, column_named,
 };
+use nodedb_types::wall_time::SHORT_LEAD_US_MAX;
 use nodedb_types::{
     Collection, CommitTs, DataType, Engine, Failure, Index, RelationName, Result, SqlState, Value,
     text,
@@ -33,6 +35,11 @@ use crate::object;
 use crate::stop::Stop;
 
 pub const RETENTION: &str = "history_retention";
+
+/// How far a superuser may move the commit clock ahead by loading versions. It never goes back, so a typo must not.
+const LOADED_LEAD_US_MAX: i64 = 86_400_000_000;
+/// The pause between two looks at the commit clock.
+const CLOCK_POLL_NS: u64 = 10_000_000;
 
 /// The name of a table of versions in the query that joins it. No name of a user has a NUL.
 const GIVEN: &str = "\0versions";
@@ -72,8 +79,11 @@ pub async fn add(
         ));
     }
     rewrite::check_snapshot(ddl)?;
+    if let Some(lead_ns) = ddl.worker().node.clock.short_lead_ns() {
+        pause(ddl, lead_ns, stop).await?;
+    }
     // The table is locked, so all its rows are older.
-    let now = ddl.worker().node.clock.next();
+    let mut now = ddl.worker().node.clock.next();
     let published = ddl.worker().catalog.load();
     let known = published
         .all_collections()
@@ -101,10 +111,9 @@ pub async fn add(
             } else {
                 i64::MIN
             };
-            (
-                since_us.min(now.unix_us()),
-                Some(given_versions(ddl, table, &name, now, stop).await?),
-            )
+            let given = given_versions(ddl, table, &name, stop).await?;
+            now = ddl.worker().node.clock.next();
+            (since_us.min(now.unix_us()), Some(given))
         }
     };
     let changed = with_history(ddl, table, since_us, stop).await?;
@@ -233,12 +242,54 @@ fn time(unix_us: i64) -> Sql {
     sql!("{}::timestamptz", Sql::string(&shown))
 }
 
-/// Locks the table of `USING`, and fails with 22023 unless its versions are in order and before `now`.
+async fn pause(ddl: &DdlContext, ns: u64, stop: &mut Stop) -> Result<()> {
+    let runtime = &ddl.worker().runtime;
+    stop.unless(runtime.sleep_until(runtime.now_ns() + ns))
+        .await
+}
+
+/// The newest timestamp that the versions in the table `name` may have. It is above the commit clock if they come from a
+/// server whose clock was ahead, and that lead is acceptable.
+async fn newest_allowed(ddl: &DdlContext, name: &RelationName) -> Result<CommitTs> {
+    let query = sql!(
+        "SELECT max(greatest(row_start_commit, nullif(row_end_commit, {})))::bigint FROM {}",
+        Sql::integer(OPEN),
+        Sql::relation(name)
+    );
+    let found = ddl.first_row(name, &query).await?;
+    let found = found.map(|row| value_at(row.column(0), 0, &DataType::Int8));
+    let newest = match found.transpose()? {
+        Some(Value::Int8(commit @ 1..)) => CommitTs(commit as u64),
+        _ => CommitTs(0),
+    };
+    let lead_us_max = if ddl.who().is_superuser {
+        LOADED_LEAD_US_MAX
+    } else {
+        SHORT_LEAD_US_MAX
+    };
+    let clock = &ddl.worker().node.clock;
+    let is_acceptable = newest.unix_us() - clock.time().unix_us() <= lead_us_max;
+    let now = clock.next();
+    Ok(if is_acceptable { newest.max(now) } else { now })
+}
+
+/// Waits until new commits are later than `newest`. After more than a short lead, the commit clock skips to it.
+async fn pass(ddl: &DdlContext, newest: CommitTs, stop: &mut Stop) -> Result<()> {
+    let clock = &ddl.worker().node.clock;
+    if newest.unix_us() - clock.time().unix_us() > SHORT_LEAD_US_MAX {
+        clock.skip_to(newest);
+    }
+    while clock.next() <= newest {
+        pause(ddl, CLOCK_POLL_NS, stop).await?;
+    }
+    Ok(())
+}
+
+/// Locks the table of `USING`, and fails with 22023 unless its versions are in order. They are in the past on return.
 async fn given_versions(
     ddl: &DdlContext,
     of: &Collection,
     name: &ObjectName,
-    now: CommitTs,
     stop: &mut Stop,
 ) -> Result<Arc<Collection>> {
     let name = ddl.catalog().relation(name)?;
@@ -249,10 +300,15 @@ async fn given_versions(
         given.id == of.id || given.is_partitioned() || given.properties.versioning.is_some(),
         "taking versions from this table",
     )?;
+    if !of.has_primary_key() {
+        // The caller refuses such a table.
+        return Ok(given);
+    }
     let key = Sql::list(of.key.iter().map(|at| Sql::name(&of.columns[*at].name)));
+    let newest = newest_allowed(ddl, &name).await?;
     let (now_us, now, open_us, open) = (
-        time(now.unix_us()),
-        Sql::integer(now.0),
+        time(newest.unix_us()),
+        Sql::integer(newest.0),
         time(OPEN),
         Sql::integer(OPEN),
     );
@@ -275,10 +331,12 @@ async fn given_versions(
         Sql::relation(&name),
         key
     );
-    if of.has_primary_key() && ddl.first_row(&name, &query).await?.is_some() {
+    if ddl.first_row(&name, &query).await?.is_some() {
         return Err(Failure::new(SqlState::InvalidParameterValue, format!("table \"{name}\" has invalid versions"))
-            .with_detail("A version must start before it ends, lie in the past, and overlap no other version of its row."));
+            .with_detail("A version must start before it ends, lie in the past, and overlap no other version of its row.")
+            .with_hint("A superuser can load versions that a wrong clock has put up to a day ahead."));
     }
+    pass(ddl, newest, stop).await?;
     Ok(given)
 }
 

@@ -38,6 +38,7 @@ pub(super) async fn record(
     let Some(versioning) = &table.properties.versioning else {
         return Ok(());
     };
+    wait_for_wall_clock(context).await?;
     let (history, first, types) = (versioning.history, versioning.first, table.types());
     let at_a_time = threshold(CHANGES_AT_A_TIME, 2);
     let role = context.info.acts_for.as_ref().unwrap_or(&context.info.user);
@@ -123,6 +124,16 @@ pub(super) async fn record(
         put(context, command, history, versions).await?;
     }
     Ok(())
+}
+
+/// Waits for the end of a short lead of the commit clock, as after a failover. Versions get their times from it (T1).
+async fn wait_for_wall_clock(context: &StatementContext) -> Result<()> {
+    let Some(lead_ns) = context.worker.node.clock.short_lead_ns() else {
+        return Ok(());
+    };
+    let runtime = &context.worker.runtime;
+    let caught_up = runtime.sleep_until(runtime.now_ns() + lead_ns);
+    context.deadline.guard(caught_up).await
 }
 
 fn no_current_version(table: &Collection) -> Failure {
