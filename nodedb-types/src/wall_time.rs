@@ -18,6 +18,8 @@ use crate::sqlstate::SqlState;
 const SLOWDOWN: u64 = 4;
 /// A lead that is gone within so many microseconds is short. A failover leaves one of less than 3 seconds.
 pub const SHORT_LEAD_US_MAX: i64 = 5_000_000;
+/// If the wall clock jumps ahead by more than so many microseconds, retention counts that only after as many have passed.
+const JUMP_US: i64 = 3_600_000_000;
 
 /// The relation of the commit clock to the wall clock within one period. The default is a clock that is never ahead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -131,9 +133,9 @@ impl fmt::Display for Period {
 pub enum Downtime {
     /// No downtime counts. No wrong clock can make anything look older.
     Ignored,
-    /// Downtime counts if the wall clock has never contradicted it.
+    /// Downtime counts if the wall clock has never contradicted it. More than an hour of it counts only an hour later.
     Confirmed,
-    /// Downtime counts if it was [`Downtime::Confirmed`] at any time. Retention may have gone by it.
+    /// Downtime counts unless it was contradicted before it was [`Downtime::Confirmed`]. Retention may have gone by it.
     EverConfirmed,
 }
 
@@ -279,13 +281,15 @@ impl WallTimes {
             if at == 0 {
                 return plain(start.saturating_sub(left));
             }
+            let gap = (start - spans[at - 1].1).max(0);
+            let is_settled = |until_us: i64| gap <= JUMP_US || until_us - start >= JUMP_US;
             let counts = match downtime {
                 Downtime::Ignored => false,
-                Downtime::Confirmed => contradiction(&spans, at).is_none(),
-                Downtime::EverConfirmed => contradiction(&spans[..=at], at).is_none(),
+                Downtime::Confirmed => is_settled(now_us) && contradiction(&spans, at).is_none(),
+                Downtime::EverConfirmed => contradiction(&spans, at)
+                    .is_none_or(|by| (at..by).any(|before| is_settled(spans[before].1))),
             };
             if counts && period.beginning == Beginning::Start {
-                let gap = (start - spans[at - 1].1).max(0);
                 if left <= gap {
                     return period.in_gap(plain(start - left));
                 }
@@ -293,6 +297,22 @@ impl WallTimes {
             }
         }
         plain(now_us.saturating_sub(age_us))
+    }
+
+    /// The present for a retention of `age_us` that compares wall times. It is `now_us` without the jumps ahead of the last
+    /// hour, because a wrong clock may still be corrected. A shorter retention waits only for its own length.
+    pub fn settled_us(&self, age_us: i64, now_us: i64) -> i64 {
+        let mut settled_us = now_us;
+        for pair in self.spans(now_us).windows(2).rev() {
+            let (end, start) = (pair[0].1, pair[1].0);
+            if !(0..age_us.min(JUMP_US)).contains(&(settled_us - start)) {
+                break;
+            }
+            if start - end > JUMP_US {
+                settled_us -= start - end;
+            }
+        }
+        settled_us
     }
 
     /// Parses what [`fmt::Display`] has written.
@@ -395,14 +415,28 @@ mod tests {
     fn a_wrong_clock_makes_nothing_older() {
         for wrong in [(7400, 7410), (5, 15)] {
             let times = runs(&[(100, 200), wrong, (220, 300)]);
-            for downtime in [Downtime::Ignored, Downtime::Confirmed] {
+            for downtime in [
+                Downtime::Ignored,
+                Downtime::Confirmed,
+                Downtime::EverConfirmed,
+            ] {
                 let aged = times.aged(140 * SECOND, 300 * SECOND, downtime);
                 assert_eq!((times.unix_us(aged) + 10) / SECOND, 150);
             }
         }
-        // While the clock was ahead, retention could not know that.
-        let times = runs(&[(100, 200), (7400, 7410), (220, 300)]);
-        let aged = times.aged(140 * SECOND, 300 * SECOND, Downtime::EverConfirmed);
+        // This clock was ahead for so long that retention has gone by it.
+        let times = runs(&[(100, 200), (7400, 12_000), (220, 300)]);
+        let aged = times.aged(4740 * SECOND, 300 * SECOND, Downtime::EverConfirmed);
         assert!(aged >= times.0[1].previous);
+    }
+
+    #[test]
+    fn a_jump_ahead_counts_after_an_hour() {
+        let (times, age) = (runs(&[(100, 200), (90_000, 90_010)]), 5000 * SECOND);
+        let aged = |now: i64| times.aged(age, now * SECOND, Downtime::Confirmed);
+        assert!(aged(93_599) < times.0[0].first && aged(93_600) >= times.0[1].previous);
+        let settled = |age: i64, now: i64| times.settled_us(age, now * SECOND) / SECOND;
+        assert_eq!([settled(age, 90_010), settled(age, 93_600)], [210, 93_600]);
+        assert_eq!(settled(5 * SECOND, 90_010), 90_010);
     }
 }

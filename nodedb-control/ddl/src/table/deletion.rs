@@ -41,7 +41,7 @@ pub(super) fn by_option(
         }
         RETENTION | PERIOD | TIME_COLUMN if !keeps_rows(old, new)? => {
             let time = timeseries::time_column(new).map(|at| Sql::name(&new.columns[at].name));
-            let parts = time.zip(timeseries::oldest_kept(new)?);
+            let parts = time.zip(timeseries::oldest_kept(new, &sql!("now()"))?);
             return Ok(Some(Deletion {
                 what: "the expired rows",
                 condition: parts.map(|(time, oldest)| sql!("{} < {}", time, oldest)),

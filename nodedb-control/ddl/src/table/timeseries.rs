@@ -51,9 +51,9 @@ pub fn period(collection: &Collection) -> Result<Option<Interval>> {
     }
 }
 
-/// Returns an expression for the oldest time that a time series keeps now, in the type of its time column. It does not
+/// Returns an expression for the oldest time that a time series keeps at `now`, in the type of its time column. It does not
 /// depend on the session's time zone. `None` if the table has no retention.
-pub fn oldest_kept(collection: &Collection) -> Result<Option<Sql>> {
+pub fn oldest_kept(collection: &Collection, now: &Sql) -> Result<Option<Sql>> {
     let (Some(time), Some(retention)) = (time_column(collection), retention(collection)?) else {
         return Ok(None);
     };
@@ -62,7 +62,7 @@ pub fn oldest_kept(collection: &Collection) -> Result<Option<Sql>> {
         text::format(&Value::Interval(interval), &mut shown);
         sql!("{}::interval", Sql::string(&shown))
     };
-    let mut oldest = sql!("(now() AT TIME ZONE 'UTC') - {}", literal(retention));
+    let mut oldest = sql!("({} AT TIME ZONE 'UTC') - {}", now, literal(retention));
     if let Some(period) = period(collection)? {
         oldest = sql!("time_bucket({}, {})", literal(period), oldest);
     }

@@ -142,14 +142,17 @@ impl Pass {
         ) else {
             return Ok(());
         };
-        if self.spans.is_empty() && now < self.due {
+        // The wall clock may have been set back.
+        if self.spans.is_empty() && now < self.due && self.due <= now + MOST_US {
             return Ok(());
         }
         let mut session = Session::of_owner(worker, Origin::default(), &self.table)?;
         if self.spans.is_empty() {
             let pause = (retention.span() / 100).clamp(i128::from(LEAST_US), i128::from(MOST_US));
             (self.due, self.kept, self.failure) = (now + pause as i64, 0, None);
-            let end = self.oldest(&mut session).await?;
+            let age_us = i64::try_from(retention.span()).unwrap_or(i64::MAX);
+            let settled = worker.node.clock.wall_times().settled_us(age_us, now);
+            let end = self.oldest(&mut session, settled).await?;
             self.spans.push(Span::before(self.table.clone(), time, end));
         }
         let mut failures = 0;
@@ -166,9 +169,10 @@ impl Pass {
     }
 
     /// The oldest time that stays: one moment for all statements, and for rows that come meanwhile.
-    async fn oldest(&self, session: &mut Session) -> Result<Value> {
-        let oldest = match timeseries::oldest_kept(&self.table)? {
-            Some(oldest) => ask(session, sql!("SELECT {}", oldest), &[]).await?.pop(),
+    async fn oldest(&self, session: &mut Session, now_us: i64) -> Result<Value> {
+        let now = [Value::TimestampTz(now_us)];
+        let oldest = match timeseries::oldest_kept(&self.table, &sql!("($1::timestamptz)"))? {
+            Some(oldest) => ask(session, sql!("SELECT {}", oldest), &now).await?.pop(),
             None => None,
         };
         oldest.ok_or_else(|| Failure::internal("an expression without a value"))

@@ -67,7 +67,10 @@ impl BackgroundJob for TopicRetention {
                 let known = self.visited.entry(table.id).or_insert_with(new);
                 let has_grown =
                     topic.retention_bytes.is_some() && known.news.borrow_and_update().has_changed();
-                if now_us < known.due_us && !has_grown {
+                // The wall clock may have been set back.
+                let is_early =
+                    now_us < known.due_us && known.due_us <= now_us + PAUSE_US_MAX as i64;
+                if is_early && !has_grown {
                     continue;
                 }
                 let pause_us = topic
@@ -95,6 +98,9 @@ async fn trim_all(
     now_us: i64,
 ) -> Result<()> {
     let worker = &context.worker;
+    let age_us = topic.retention.map_or(0, |time| time.span_max());
+    let age_us = i64::try_from(age_us).unwrap_or(i64::MAX);
+    let now_us = worker.node.clock.wall_times().settled_us(age_us, now_us);
     let is_old = |message: &Message| {
         topic.retention.is_some_and(|time| {
             i128::from(now_us) - i128::from(message.published_us) > time.span_max()
