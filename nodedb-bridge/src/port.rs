@@ -395,6 +395,10 @@ pub trait Backups: Send + Sync {
 
     /// Returns the figures for the metrics. It does not block.
     fn status(&self) -> BackupStatus;
+
+    /// Returns the gaps that this start has found in the retained log. Each is the names of its files, and the Unix time in
+    /// milliseconds at which it was found.
+    fn log_gaps(&self) -> Vec<(String, u64)>;
 }
 
 /// How far the backups and the archive of this node have come.
@@ -407,8 +411,6 @@ pub struct BackupStatus {
     pub archive: ArchiveCounts,
     /// How often a backup or the archive could not continue its log, and left a period that cannot be restored.
     pub gaps: u64,
-    /// The files of the WAL in which this start has found damage or loss.
-    pub log_gaps: u64,
 }
 
 /// What the archive has done since the start. The times are Unix times in milliseconds.

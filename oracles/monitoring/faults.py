@@ -271,6 +271,21 @@ def flipped_bit(site):
         yield
 
 
+@fault("LogGap")
+def damaged_retained_log(site):
+    with site.single() as node:
+        backup, marker = f"BACKUP TO '{node.data_dir}.backup'", os.urandom(16).hex()
+        node.sql("CREATE TABLE notes (note text)", backup, f"INSERT INTO notes VALUES ('{marker}')", "CHECKPOINT")
+        yield
+        for path in Path(node.data_dir, "wal").glob("wal-*"):
+            if (at := path.read_bytes().find(marker.encode())) >= 0:
+                with path.open("r+b") as segment:
+                    os.pwrite(segment.fileno(), b"?", at)
+        node.sql(backup)
+        yield
+        yield
+
+
 @fault("BackupOld")
 def no_backup(site):
     with site.single() as node:

@@ -147,6 +147,15 @@ groups:
           summary: "{{ $labels.instance }} has found damage in {{ $value }} of its tables."
           runbook: docs/guides/troubleshooting.md#a-table-is-damaged
 
+      # The gauge keeps its value until the next start, so this fires for some time after each new gap.
+      - alert: NodeDBLogGap
+        expr: ndb_log_gaps > min_over_time(ndb_log_gaps[15m])
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has found damage in its retained WAL."
+          runbook: docs/guides/troubleshooting.md#the-retained-log-has-a-gap
+
       - alert: NodeDBInvalidIndex
         expr: ndb_invalid_indexes > 0
         for: 5m

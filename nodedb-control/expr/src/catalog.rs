@@ -252,6 +252,7 @@ pub enum StateView {
     Checkpoints,
     Cursors,
     Locks,
+    LogGaps,
     PreparedStatements,
     Replication,
     /// The rows of `pg_settings` for the settings of the server.

@@ -91,8 +91,13 @@ pub struct Limits {
 /// The segments of a chain of an earlier start, each with its allocated bytes.
 pub type Measured = (ChainId, Vec<(u32, u64)>);
 
-/// Announces a gap, and returns whether it is a new one.
-pub type GapListener = Box<dyn Fn(&LogGap) -> bool + Send + Sync>;
+/// Remembers the gaps that were found, and announces the new ones. Calls may block.
+pub trait GapList: Send + Sync {
+    fn add(&self, gap: &LogGap);
+
+    /// Returns each gap with the Unix time in milliseconds at which it was found.
+    fn all(&self) -> Vec<(LogGap, u64)>;
+}
 
 /// The claims on the retained log of one start. All threads share it.
 pub struct RetainedLog {
@@ -108,8 +113,7 @@ pub struct RetainedLog {
     pub(super) holds: AtomicU32,
     is_older_gone: AtomicBool,
     switches: AtomicU32,
-    gaps: AtomicU64,
-    listener: OnceLock<GapListener>,
+    gaps: OnceLock<Box<dyn GapList>>,
 }
 
 impl fmt::Debug for RetainedLog {
@@ -128,18 +132,18 @@ impl RetainedLog {
             holds: AtomicU32::new(0),
             is_older_gone: AtomicBool::new(false),
             switches: AtomicU32::new(0),
-            gaps: AtomicU64::new(0),
-            listener: OnceLock::new(),
+            gaps: OnceLock::new(),
         }
     }
 
-    /// Sets what the last backup has copied of earlier starts, and who announces gaps. Call it before the cores start.
-    pub fn open(&self, backed_up: Ends, listener: GapListener) {
-        let is_first = self.backed_up_before.set(backed_up).is_ok();
-        assert!(
-            is_first && self.listener.set(listener).is_ok(),
-            "it is opened once"
-        );
+    /// Sets what the last backup has copied of earlier starts. Call it before the cores start.
+    pub fn set_backed_up_before(&self, ends: Ends) {
+        assert!(self.backed_up_before.set(ends).is_ok(), "it is set once");
+    }
+
+    /// Sets the list that gets the reported gaps. Call it before the cores start.
+    pub fn set_gap_list(&self, gaps: Box<dyn GapList>) {
+        assert!(self.gaps.set(gaps).is_ok(), "it is set once");
     }
 
     /// The position of the slowest consumer, which the control plane keeps up to date. It counts the bytes that all cores
@@ -250,17 +254,17 @@ impl RetainedLog {
         self.switches.load(Ordering::SeqCst)
     }
 
-    /// Reports damage or loss. The listener may block, so cores do not call it.
+    /// Reports damage or loss. That may block, so cores do not call it.
     pub fn report(&self, gap: &LogGap) {
         assert!(gap.first <= gap.last, "a gap has a segment");
-        if self.listener.get().is_some_and(|announce| announce(gap)) {
-            self.gaps.fetch_add(1, Ordering::Relaxed);
+        if let Some(gaps) = self.gaps.get() {
+            gaps.add(gap);
         }
     }
 
-    /// The number of different gaps that were reported.
-    pub fn gaps(&self) -> u64 {
-        self.gaps.load(Ordering::Relaxed)
+    /// The gaps that were reported since the start, as [`GapList::all`] returns them.
+    pub fn gaps(&self) -> Vec<(LogGap, u64)> {
+        self.gaps.get().map(|gaps| gaps.all()).unwrap_or_default()
     }
 }
 
@@ -302,10 +306,7 @@ mod tests {
         assert_eq!(retained.backed_up(CoreId(1)), None);
         assert_eq!(kept(&retained, &chains, 0, 999), [2, 2, 2, 2]);
         assert_eq!(kept(&retained, &chains, 30, 999), [2, 1, 1, 0]);
-        retained.open(
-            [(chain(3, 0), Position::new(1, 4096))].into(),
-            Box::new(|_| true),
-        );
+        retained.set_backed_up_before([(chain(3, 0), Position::new(1, 4096))].into());
         assert_eq!(retained.backed_up(CoreId(1)), Some(Position::START));
         assert_eq!(kept(&retained, &chains, 0, 999), [2, 1, 0, 0]);
         assert_eq!(kept(&retained, &chains, 0, 10), [2, 2, 2, 1]);

@@ -431,8 +431,12 @@ impl Backups for NodeBackups {
             },
             archive: *self.archive_counts(),
             gaps: self.gaps.load(Relaxed),
-            log_gaps: self.source.watermarks.retained().gaps(),
         }
+    }
+
+    fn log_gaps(&self) -> Vec<(String, u64)> {
+        let gaps = self.source.watermarks.retained().gaps().into_iter();
+        gaps.map(|(gap, ms)| (gap.to_string(), ms)).collect()
     }
 }
 

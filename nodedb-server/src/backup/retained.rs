@@ -1,34 +1,51 @@
 //! Connects the owner of retained log to the data directory and to the server's log (W5).
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::{Mutex, PoisonError};
 
+use nodedb_bridge::clock::TimeSource;
 use nodedb_data::backup::mark;
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::inventory;
-use nodedb_data::wal::retained::{LogGap, RetainedLog};
+use nodedb_data::wal::retained::{GapList, LogGap, RetainedLog};
 use nodedb_types::Result;
 
 use crate::data_dir::with_io;
+use crate::time::MachineTime;
 
-/// Tells `retained` what the last backup has copied, and makes it log each gap once. Call it before the cores start.
+/// The gaps of this start. Each is logged once.
+#[derive(Default)]
+struct LoggedGaps(Mutex<Vec<(LogGap, u64)>>);
+
+impl GapList for LoggedGaps {
+    fn add(&self, gap: &LogGap) {
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // Readers meet the same gap from different segments.
+        if (known.iter()).any(|(own, _)| (own.chain, own.last) == (gap.chain, gap.last)) {
+            return;
+        }
+        known.push((*gap, MachineTime::new().unix_ms()));
+        drop(known);
+        tracing::warn!(
+            files = %gap,
+            hint = "The tables are not affected. Make a backup, and check the disk.",
+            "a part of the log is damaged or missing; change streams and incremental backups cannot read across it"
+        );
+    }
+
+    fn all(&self) -> Vec<(LogGap, u64)> {
+        self.0
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .clone()
+    }
+}
+
+/// Tells `retained` what the last backup has copied, and where to report gaps. Call it before the cores start.
 pub(crate) fn open(retained: &RetainedLog, data_dir: &Path) -> Result<()> {
     let backed_up = with_io(IoChoice::Threads, async |io| mark::read(io, data_dir).await)?;
-    let known = Mutex::new(BTreeSet::new());
-    let announce = move |gap: &LogGap| {
-        let mut known = known.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_new = known.insert((gap.chain, gap.last));
-        if is_new {
-            tracing::warn!(
-                files = %gap,
-                hint = "The tables are not affected. Make a backup, and check the disk.",
-                "a part of the log is damaged or missing; change streams and incremental backups cannot read across it"
-            );
-        }
-        is_new
-    };
-    retained.open(backed_up, Box::new(announce));
+    retained.set_backed_up_before(backed_up);
+    retained.set_gap_list(Box::new(LoggedGaps::default()));
     Ok(())
 }
 

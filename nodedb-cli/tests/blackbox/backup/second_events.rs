@@ -224,6 +224,8 @@ async fn damage_in_retained_log_is_a_gap() {
         back_up(&server.connect().await, &backup).await;
         assert_eq!(restored(&backup, &[]).await.as_deref(), Ok(sum), "{note}");
     }
+    let listed = value(&server, "SELECT min(files) FROM ndb_log_gaps").await;
+    assert!(listed.starts_with("wal/wal-00000001-"), "{listed}");
     let said = refusal(&server, "SELECT * FROM STREAM s").await;
     assert!(
         said.starts_with("55000") && said.contains("wal/wal-00000001-"),

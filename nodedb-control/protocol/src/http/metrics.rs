@@ -120,13 +120,14 @@ pub async fn text(worker: &Worker) -> Result<String> {
 fn backups(out: &mut String, worker: &Worker) {
     let status = worker.node.backups.get().map(|backups| backups.status());
     let status = status.unwrap_or_default();
+    let log_gaps = (worker.node.backups.get()).map_or(0, |backups| backups.log_gaps().len());
     #[rustfmt::skip]
     let metrics = [
         ("ndb_last_backup_timestamp_seconds", "gauge", "Unix time up to which a backup or the archive of this node has all commits; 0 without any.", status.stored_ms as f64 / 1000.0),
         ("ndb_archive_lag_seconds", "gauge", "The archive has all commits that are older than this; 0 without an archive.", status.archive_lag_ms as f64 / 1000.0),
         ("ndb_archive_failures_total", "counter", "Failed steps of the archive.", status.archive.failed as f64),
         ("ndb_backup_gaps_total", "counter", "Full backups that left a period before them which cannot be restored.", status.gaps as f64),
-        ("ndb_log_gaps", "gauge", "Files of the WAL in which this start has found damage or loss. Streams and backups lack their changes.", status.log_gaps as f64),
+        ("ndb_log_gaps", "gauge", "Damaged or lost parts of the retained WAL that this start has found. Streams and backups lack their changes.", log_gaps as f64),
     ];
     for (name, kind, help, value) in metrics {
         head(out, name, kind, help);

@@ -1,5 +1,5 @@
-//! The views of the node's state: locks, cursors, prepared statements and `pg_stat_statements`. Control has their rows.
-//! Also the time zones, and the roles with their passwords.
+//! The views of the node's state: locks, cursors, prepared statements, gaps of the log and `pg_stat_statements`. Control
+//! has their rows. Also the time zones, and the roles with their passwords.
 
 use std::sync::{Arc, LazyLock};
 
@@ -15,6 +15,9 @@ use super::pg_other::configuration;
 use super::{NULL, Row, Snapshot, Table, named};
 
 pub(super) static TABLES: &[Table] = &[
+    named("ndb_log_gaps", |snapshot| {
+        state(snapshot, StateView::LogGaps)
+    }),
     named("pg_authid", roles),
     named("pg_cursors", |snapshot| state(snapshot, StateView::Cursors)),
     named("pg_locks", |snapshot| state(snapshot, StateView::Locks)),

@@ -181,6 +181,7 @@ impl SessionTables for Registry {
             }
             StateView::Archiver => vec![monitor::archiver(&node)],
             StateView::Checkpoints => vec![monitor::checkpoints(&node)],
+            StateView::LogGaps => monitor::log_gaps(&node),
             StateView::Wal => vec![monitor::wal(&node)],
             StateView::Replication => monitor::replication(&node, &reader.who),
             StateView::ServerSettings => node.config.settings.rows(&reader.who),

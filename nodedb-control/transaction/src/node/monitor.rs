@@ -191,6 +191,16 @@ pub(super) fn archiver(node: &Node) -> Fields {
     ]
 }
 
+/// The rows of `ndb_log_gaps`.
+pub(super) fn log_gaps(node: &Node) -> Vec<Fields> {
+    let gaps = node.backups.get().map(|backups| backups.log_gaps());
+    let row = |(files, ms): (String, u64)| {
+        let found_at = Value::TimestampTz(ms as i64 * 1000);
+        vec![("files", Value::Text(files)), ("found_at", found_at)]
+    };
+    gaps.into_iter().flatten().map(row).collect()
+}
+
 /// The row of `pg_stat_database` with `datid` 0. All databases share the buffer pools and the temporary files.
 pub(super) fn shared_by_databases(node: &Node, reader: &Authority) -> Fields {
     let mut row: Fields = vec![("datid", Value::Int8(0))];
