@@ -404,7 +404,7 @@ impl<'a> Planner<'a> {
     /// Plans the statement for a retry. It first releases the sequence values that the previous attempt has taken, if
     /// possible.
     pub async fn plan_again(&self, environment: &Environment) -> Result<Plan> {
-        self.give_back();
+        self.begin_again();
         self.plan(environment).await
     }
 
@@ -436,7 +436,16 @@ impl<'a> Planner<'a> {
         }
     }
 
-    pub fn give_back(&self) {
+    /// Prepares for a retry of the statement. If it calls routines, these may have used its values of sequences, so those
+    /// are not given back.
+    pub fn begin_again(&self) {
+        match self.sequences {
+            Some(calls) if self.bound.calls_routines() => calls.begin_again(),
+            _ => self.give_back(),
+        }
+    }
+
+    fn give_back(&self) {
         if let Some(calls) = self.sequences {
             calls.give_back();
         }

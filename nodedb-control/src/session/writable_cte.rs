@@ -92,10 +92,7 @@ impl Parts for Planned<'_> {
     }
 
     fn again(&self) {
-        // A routine may have used the values.
-        if !self.planner.bound.calls_routines() {
-            self.planner.give_back();
-        }
+        self.planner.begin_again();
     }
 }
 

@@ -42,10 +42,7 @@ fn only_demanded_rows_are_locked() {
     with_jobs(async |mut worker, other| {
         for (sql, expected) in [
             ("WITH c AS (NEXT) SELECT * FROM c LIMIT 1", "1"),
-            (
-                "SELECT * FROM (NEXT) s WHERE id > 7 ORDER BY id LIMIT 1",
-                "8",
-            ),
+            ("SELECT * FROM (NEXT) s WHERE id > 7 LIMIT 1", "8"),
             (
                 "WITH c AS (NEXT) SELECT * FROM c WHERE id > 2 LIMIT 1",
                 "1 2 3",
@@ -55,6 +52,14 @@ fn only_demanded_rows_are_locked() {
                 "1 2",
             ),
             ("SELECT EXISTS (NEXT)", "1"),
+            (
+                "SELECT FROM (VALUES (3), (8)) v (n), LATERAL (SELECT FROM (NEXT) s WHERE id > n LIMIT 1) t",
+                "4 9",
+            ),
+            (
+                "DELETE FROM job USING (SELECT * FROM (NEXT) s WHERE id < 0 LIMIT 1) s WHERE job.id = s.id",
+                "",
+            ),
             ("SELECT 0 UNION ALL SELECT * FROM (NEXT) s LIMIT 1", ""),
             (
                 "DELETE FROM job WHERE id IN (SELECT * FROM (NEXT) s OFFSET 1 LIMIT 1)",

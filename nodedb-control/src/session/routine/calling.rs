@@ -111,6 +111,9 @@ async fn run_to_end(
         if !has_waited {
             break done;
         }
+        if let Some(calls) = locking {
+            calls.begin_again();
+        }
     };
     if let Some(calls) = locking {
         transaction.keep_advisory(calls.locks.finish());
@@ -160,8 +163,7 @@ async fn attempt(
     let work = pin!(async {
         let done = match plan {
             Plan::Write(write) => {
-                // A routine may have used the values of sequences, so they are not given back.
-                let again = async || written_again(planner.plan(&environment).await?);
+                let again = async || written_again(planner.plan_again(&environment).await?);
                 Box::pin(write::write(&context, *write, &again)).await?
             }
             Plan::Lock(lock) => Box::pin(write::row_locks::select(&context, &lock)).await?,

@@ -261,11 +261,16 @@ impl Calls {
         self.lock().iter().any(|used| used.is_set)
     }
 
-    /// Undoes the statement's `nextval` calls before a retry, so that their values can be used again. A sequence is skipped
-    /// if another statement has taken values from it since.
-    pub fn give_back(&self) {
+    /// Prepares for a retry, which must not take an advisory lock or send a notification a second time.
+    pub fn begin_again(&self) {
         self.locks.begin_again();
         self.notifications.take();
+    }
+
+    /// Like [`Calls::begin_again`]. It also undoes the statement's `nextval` calls, so that their values can be used again.
+    /// A sequence is skipped if another statement has taken values from it since.
+    pub fn give_back(&self) {
+        self.begin_again();
         for used in self.lock().drain(..) {
             let NodeSequence { definition, values } = &used.sequence;
             if let Some((calls, before)) = used.taken {
