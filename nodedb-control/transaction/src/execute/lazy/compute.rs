@@ -1,5 +1,6 @@
 //! The filters, projections and joins of a lazy query.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 
 use arrow::array::{ArrayRef, RecordBatch, UInt32Array};
@@ -17,7 +18,8 @@ use nodedb_planner::relational::lazy::{among, fill, filled, stands_alone, used_b
 use nodedb_types::{Failure, Result, Value, budget};
 
 use super::node::{Node, Operator, batch_with};
-use super::{ALL, Run, constants};
+use super::portion::Portions;
+use super::{ALL, Run, constants, one_row};
 
 /// Tests a condition on its input, and computes columns of the rows that pass.
 pub(super) struct Compute {
@@ -32,10 +34,12 @@ pub(super) struct Compute {
     /// The effects of one row must come before those of the next.
     is_row_by_row: bool,
     has_effects: bool,
+    /// Set if it has subqueries and no effects.
+    portions: Option<Portions>,
 }
 
 impl Compute {
-    /// `list` has the meanings of the columns. Those that it lacks are columns of `input`.
+    /// `list` has the meanings of the columns. Those that it lacks are columns of `input`. With a `condition` it is empty.
     pub fn new(
         run: &Run,
         input: Rel,
@@ -69,7 +73,21 @@ impl Compute {
                 positioned(own, &mut |id| read.iter().position(|(own, _)| *own == id))?
             };
         }
+        let portions = (is_stepped && !has_effects).then(|| {
+            let input = Box::new(one_row());
+            let operator = match condition.clone() {
+                Some(predicate) => Rel::Filter { input, predicate },
+                None => {
+                    let ids = columns.iter().map(|(id, _)| *id);
+                    let distinct = BTreeMap::from_iter(ids.zip(cells.iter().cloned()));
+                    let expressions = distinct.into_iter().collect();
+                    Rel::Project { input, expressions }
+                }
+            };
+            Portions::new(operator, columns)
+        });
         Ok(Compute {
+            portions,
             input: Node::new(input, read),
             condition,
             cells,
@@ -132,6 +150,11 @@ impl Operator for Compute {
         wanted: u64,
     ) -> LocalBoxFuture<'a, Result<Option<RecordBatch>>> {
         Box::pin(async move {
+            if let Some(portions) = &mut self.portions
+                && let Some(rows) = Box::pin(portions.next(run, &mut self.input, wanted)).await?
+            {
+                return Ok(Some(rows));
+            }
             let wanted = if self.is_row_by_row {
                 1
             } else if !self.has_effects && self.input.is_free() {
@@ -149,6 +172,10 @@ impl Operator for Compute {
             }
         })
     }
+
+    fn is_free(&self) -> bool {
+        !self.has_effects && self.input.is_free()
+    }
 }
 
 /// A nested loop: evaluates a query for one row of its left side after another, with that row's values as constants.
@@ -162,14 +189,17 @@ pub(super) struct Loop {
     is_outer: bool,
     /// The left row, the evaluation of the body for it, and whether that has given a row.
     current: Option<(RecordBatch, Node, bool)>,
+    portions: Option<Portions>,
 }
 
 impl Loop {
-    /// `used` has the columns of `left` that the body refers to.
+    /// `used` has the columns of `left` that the body refers to. `whole` is the operator that the loop stands for, if
+    /// evaluating the body has no effect.
     pub fn new(
         left: Rel,
-        (body, mut used): (Rel, std::collections::BTreeSet<ColumnId>),
+        (body, mut used): (Rel, BTreeSet<ColumnId>),
         is_outer: bool,
+        whole: Option<Rel>,
         columns: &Columns,
     ) -> Loop {
         let shown = columns.iter().map(|(id, _)| *id);
@@ -182,6 +212,7 @@ impl Loop {
             columns: columns.clone(),
             is_outer,
             current: None,
+            portions: whole.map(|operator| Portions::new(operator, columns)),
         }
     }
 
@@ -212,6 +243,12 @@ impl Operator for Loop {
         Box::pin(async move {
             loop {
                 let Some((left, mut body, has_matched)) = self.current.take() else {
+                    if let Some(portions) = &mut self.portions
+                        && let Some(rows) =
+                            Box::pin(portions.next(run, &mut self.left, wanted)).await?
+                    {
+                        return Ok(Some(rows));
+                    }
                     // One left row may give all the rows that are wanted.
                     let Some(left) = self.left.next(run, 1).await? else {
                         return Ok(None);

@@ -10,6 +10,7 @@
 mod compute;
 mod lock;
 mod node;
+mod portion;
 mod source;
 mod value;
 

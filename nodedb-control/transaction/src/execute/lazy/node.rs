@@ -418,10 +418,7 @@ impl Run {
                 left,
                 right,
                 on,
-            } => {
-                let body = self.join_body(*right, on, columns);
-                Box::new(Loop::new(*left, body, kind == JoinKind::Left, columns))
-            }
+            } => Box::new(self.join(kind, *left, *right, on, columns)),
             Rel::Expand { input, calls } => self.expansion(*input, calls, columns, memory).await?,
             Rel::Recursive {
                 name, start, step, ..
@@ -453,13 +450,7 @@ impl Run {
         self.shared_node(Node::of(&part, &[]), &columns)
     }
 
-    /// Returns what a join evaluates for each left row, and the columns that this refers to.
-    fn join_body(
-        &self,
-        mut right: Rel,
-        on: Expr,
-        columns: &Columns,
-    ) -> (Rel, std::collections::BTreeSet<ColumnId>) {
+    fn join(&self, kind: JoinKind, left: Rel, mut right: Rel, on: Expr, columns: &Columns) -> Loop {
         /// Whether a condition on the rows can become a lookup in their tables.
         fn takes_conditions(rel: &Rel) -> bool {
             match rel {
@@ -471,19 +462,30 @@ impl Run {
             }
         }
         let mut used = used_by([&on]);
-        if stands_alone(&mut right) && (right.is_volatile() || !takes_conditions(&right)) {
+        let is_shared =
+            stands_alone(&mut right) && (right.is_volatile() || !takes_conditions(&right));
+        if is_shared {
             let shown = columns.iter().map(|(id, _)| *id);
             let read = among(&right, used.iter().copied().chain(shown).collect());
             right = self.shared(right, read);
         }
         used.extend(right.outer_columns().into_iter().map(|(id, _)| id));
+        // The first left row reads a shared side to its end.
+        let is_free =
+            on.laziness() == Laziness::Never && (is_shared || right.laziness() == Laziness::Never);
+        let whole = is_free.then(|| Rel::Join {
+            kind,
+            left: Box::new(one_row()),
+            right: Box::new(right.clone()),
+            on: on.clone(),
+        });
         if on != Expr::bool(true) {
             right = Rel::Filter {
                 input: Box::new(right),
                 predicate: on,
             };
         }
-        (right, used)
+        Loop::new(left, (right, used), kind == JoinKind::Left, whole, columns)
     }
 
     /// Set-returning calls run for one input row after another.
@@ -505,7 +507,14 @@ impl Run {
                 input: Box::new(one_row()),
                 calls,
             };
-            return Ok(Box::new(Loop::new(input, (body, used), false, columns)));
+            let whole = (body.laziness() == Laziness::Never).then(|| body.clone());
+            return Ok(Box::new(Loop::new(
+                input,
+                (body, used),
+                false,
+                whole,
+                columns,
+            )));
         }
         let Some(at) = locking else {
             let input = Box::new(input);
@@ -526,6 +535,11 @@ impl Run {
 impl Operator for Source {
     fn next<'a>(&'a mut self, run: &'a Run, _: u64) -> Next<'a> {
         Box::pin(self.read(run))
+    }
+
+    /// Its effects do not depend on the demand.
+    fn is_free(&self) -> bool {
+        true
     }
 }
 
