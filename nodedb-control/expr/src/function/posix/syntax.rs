@@ -23,12 +23,12 @@ const LOOKS_MAX: usize = 64;
 /// No later character has another case.
 const LAST_CASED: char = '\u{1E943}';
 
-/// The binder puts one of these before a pattern whose collation has other letters than the default. No valid pattern
-/// begins like this.
+/// The binder puts one of these before a pattern whose collation has other letters than the default. Each ends with a
+/// Unicode noncharacter, because the literal pattern of the flag `q` can begin with any ordinary text.
 const DIRECTORS: [(&str, Case); 3] = [
-    ("***C", Case::Ascii),
-    ("***T", Case::SimpleTurkic),
-    ("***U", Case::Full(Language::Other)),
+    ("***\u{FDD0}", Case::Ascii),
+    ("***\u{FDD1}", Case::SimpleTurkic),
+    ("***\u{FDD2}", Case::Full(Language::Other)),
 ];
 
 pub fn director(case: Case) -> &'static str {
