@@ -330,7 +330,8 @@ impl Ancestry {
         }
         let (known, their_end) = (stored.seen.get(&from).copied(), told.holdings.end);
         if known.is_some_and(|known| !told.line.continues(known, their_end)) {
-            // It learns that from the answer. A testimony that a newer one has overtaken looks the same.
+            // The sender learns from this node's answer that it is outdated. A message that arrives after a newer one
+            // also takes this branch.
             told.is_outdated = true;
         } else if let Some(seen) = told.line.seen_at(their_end) {
             stored.seen.insert(from, seen);

@@ -1,5 +1,5 @@
-//! The periodic work of a node: asking the others for their status, looking for progress, truncating the log, completing changes of the
-//! members, and activating a new cluster version.
+//! The periodic work of a node: asking the others for their status, looking for progress, truncating the log,
+//! completing changes of the members, and activating a new cluster version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;

@@ -52,7 +52,7 @@ impl CollectionId {
     /// The lowest id of a user's collection. Lower ids belong to system collections, whose schemas are compiled in.
     pub const FIRST_USER: CollectionId = CollectionId(1024);
 
-    /// The ids of all existing tables and objects differ modulo this number, so that OIDs can be computed from that rest.
+    /// The ids of all existing tables and objects differ modulo this number, so OIDs can be computed from the remainder.
     pub const SLOTS: u32 = 1 << 20;
 
     /// Whether this is a system collection of the catalog. System collections emit no write events.

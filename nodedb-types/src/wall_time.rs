@@ -194,7 +194,7 @@ impl WallTimes {
             let shortest = (1..spans.len() - 1).min_by_key(|at| spans[*at].1 - spans[*at].0);
             let at = shortest.expect("there are at least three");
             let was_wrong = self.0[at - 1..=at + 1].iter().any(Period::is_far_ahead);
-            // Otherwise the period before takes its place.
+            // If the clock was right, the previous period covers the timestamps of the removed one.
             let old = self.0.remove(at);
             if was_wrong || old.beginning == Beginning::Forgotten {
                 self.0[at].previous = old.previous;

@@ -1,4 +1,4 @@
-//! Measures the sessions of all who are not superusers, and terminates those that hold too much memory (B2).
+//! Measures the sessions of all roles except superusers, and terminates those that hold too much memory (B2).
 //!
 //! Accounts know only what code charges to them. This module reads the allocator's count instead ([`nodedb_types::heap`]), so
 //! it also covers what nobody has charged. It cannot tell what holds the memory, and only the end of the session frees all

@@ -1,4 +1,4 @@
-//! Charges every line of the server's log to somebody, at a finite rate (B2).
+//! Limits the rate at which each author can write lines to the server's log (B2).
 //!
 //! Code that logs because of a client names the [`Author`]. The logger asks its [`Limiter`] before it writes a line. A line
 //! without an author is charged to its place in the code, so a forgotten one cannot fill the disk either.

@@ -1,7 +1,7 @@
 //! The OIDs of catalog objects. Each kind has a range, in which an OID is computed from the id of the object.
 //!
-//! Ids are larger than most ranges, so only their rest counts. The node gives out no id whose rest an existing object has
-//! ([`CollectionId::SLOTS`]). So no two rows of a catalog table have the same OID.
+//! Ids are larger than most ranges, so only the remainder modulo [`CollectionId::SLOTS`] counts. The node gives out no id
+//! with the same remainder as that of an existing object. So no two rows of a catalog table have the same OID.
 
 use nodedb_types::limits::{COLUMNS_MAX, CONSTRAINTS_MAX, ENUM_LABELS_MAX};
 use nodedb_types::schema::Namespace;

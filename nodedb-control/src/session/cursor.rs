@@ -1,9 +1,9 @@
 //! Cursors that clients declare in SQL.
 //!
 //! A cursor reads its query as far as it is asked to, at the snapshot of its declaration. A query with effects does not
-//! even compute ahead ([`Session::demand`]). A cursor keeps all rows
-//! behind its position with SCROLL, none with NO SCROLL, and otherwise the most recent ones. One WITH HOLD has all
-//! its rows from the beginning, since nothing of its transaction is left later.
+//! even compute ahead ([`Session::demand`]). A cursor keeps all rows behind its position with SCROLL, none with NO SCROLL,
+//! and otherwise the most recent ones. One WITH HOLD has all its rows from the beginning, since nothing of its transaction
+//! is left later.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::rc::Rc;

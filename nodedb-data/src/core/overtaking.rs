@@ -1,6 +1,7 @@
 //! Lets commits overtake a slow commit on other tables, so that no commit stops the writes of a whole core (P2, B2).
 //!
-//! Works are usually applied one after the other, in log order. Once a work is *overdue*, an *episode* begins:
+//! A [`Work`] is one append to the WAL, with the action that follows it. Works are usually applied one after the other, in
+//! log order. A work is *overdue* if it is still unfinished [`OVERDUE_NS`] after it became durable. Then an *episode* begins:
 //!
 //! 1. Later works are admitted. Each joins the *queue* of every collection that it changes.
 //! 2. A work runs in a task of its own when it is the first in all its queues. So each collection keeps its log order.
@@ -336,7 +337,7 @@ impl State {
         }
     }
 
-    /// The fault `slow_commits`: stops every fourth commit in its midst.
+    /// The fault `slow_commits`: pauses every fourth commit while it is half applied.
     pub(super) async fn planted_pause(&self, commit_ts: CommitTs) {
         if commit_ts.0.is_multiple_of(4) {
             let until_ns = self.timers.now_ns() + PLANTED_PAUSE_NS;

@@ -165,7 +165,7 @@ impl Plan {
                 continue;
             }
             self.ends.insert(id, end);
-            // Otherwise the checkpoints have all that was in the lost part.
+            // If none of these holds, the checkpoints contain everything that was in the lost part of the log.
             if lacks_records || is_corrupt || synced.is_none() || self.has_prepared(io, id).await? {
                 let reached = self.moment_of(id);
                 self.until = Some(self.until.map_or(reached, |until| until.min(reached)));

@@ -9,8 +9,8 @@
 //! [`RetainedLog`] turns the claims into the first position that a chain keeps. Bytes count as the disk has allocated them.
 //! The cores measure their segments and remove them (`core::retention`).
 //!
-//! Damage or loss in retained log stops nothing. The reader that finds it reports a [`LogGap`]. A stream then refuses to read across
-//! it, and a backup goes on with a new base.
+//! Damage or loss in retained log stops nothing. The reader that finds it reports a [`LogGap`]. A stream then refuses
+//! to read across the gap, and a backup goes on with a new base.
 
 use std::collections::BTreeMap;
 use std::fmt;

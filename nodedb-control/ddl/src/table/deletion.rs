@@ -1,7 +1,7 @@
 //! What a new value of a table's option would delete. `EXPLAIN ALTER TABLE` prints it, and `ndb schema` asks for it.
 //!
 //! The answer follows from the two definitions. It depends neither on the rows nor on today's date. An option counts as
-//! harmless only if [`by_option`] says so, so a new option deletes data until somebody has looked at it.
+//! harmless only if [`by_option`] says so. A new option is reported as deleting data until it is listed there.
 
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;

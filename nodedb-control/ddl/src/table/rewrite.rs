@@ -3,7 +3,8 @@
 //! The new collection gets an id that no other session knows, and is filled in separate commits while readers use the old
 //! one. The transaction's commit gives it the table's name. So memory does not grow with the number of rows, and a crash or
 //! a rollback leaves the old table. A transaction with an older snapshot can see neither version completely, and fails
-//! with 40001 if it uses the table, unless that is a materialized view which it has not read yet. Change streams move to the new collection ([`stream_history`]).
+//! with 40001 if it uses the table, unless that is a materialized view which it has not read yet. Change streams move to
+//! the new collection ([`stream_history`]).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

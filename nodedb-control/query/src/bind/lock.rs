@@ -3,7 +3,8 @@
 //! The query is bound as without the clause, with extra columns that identify each row to be locked.
 //! LIMIT counts locked rows, so it is removed from the query and applied by the caller that runs the plan
 //! ([`LockPlan`]). A subquery with the clause is a part of its statement ([`super::with`]), which runs first or as far as
-//! it is read ([`demand`]). If it refers to an outer query, it is instead called for each outer row, like a set-returning function ([`subquery`]).
+//! it is read ([`demand`]). If it refers to an outer query, it is instead called for each outer row, like a
+//! set-returning function ([`subquery`]).
 
 mod demand;
 mod subquery;

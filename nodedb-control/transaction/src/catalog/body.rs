@@ -15,7 +15,7 @@ use nodedb_types::{RelationName, budget};
 /// The key of the index for a quoted name. A name without a letter or a digit can be in a text that has one.
 const QUOTE: &str = "\"";
 
-/// An index of the names in SQL texts. It errs on the side of yes.
+/// An index of the names in SQL texts. A lookup can give a false positive.
 #[derive(Clone, PartialEq, Debug, Default)]
 pub struct BodyNames {
     /// The sorted hashes of the words, and of the calls with their qualifiers.

@@ -2,7 +2,7 @@
 //!
 //! A rollback or a temporary table uses ids up, so each counter wraps around and skips the ids that exist (B2). An id returns
 //! only after 2^27 or more others, when no log or snapshot has its old object any more. OIDs have less room. They are
-//! computed from the *slot* of an id, which is its rest modulo a smaller number. So a counter also skips the slots in use.
+//! computed from the *slot* of an id, which is the id modulo a smaller number. So a counter also skips the slots in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
