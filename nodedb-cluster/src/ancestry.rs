@@ -9,7 +9,7 @@
 //!
 //! An outdated node recovers in three steps:
 //!
-//! 1. It accepts no entries and grants no votes, until it has heard from enough nodes to meet every majority that it
+//! 1. It accepts no entries and grants no votes, until it has heard from enough nodes to overlap every majority that it
 //!    may have been part of. The best of their logs is its **floor**, and it adopts the highest of their votes.
 //! 2. It follows a leader, and votes only for a candidate whose log reaches the floor.
 //! 3. When its own log reaches the floor, it begins a new line of runs.
@@ -99,7 +99,7 @@ impl Line {
 
 /// What a node holds in Raft's terms.
 #[derive(Clone, Default, Serialize, Deserialize)]
-pub struct Holdings {
+pub struct RaftState {
     pub last: Option<LogId>,
     pub vote: Option<LeaderId>,
     /// The voters of its newest membership. There are two sets during a change.
@@ -110,9 +110,9 @@ pub struct Holdings {
 
 /// What a node tells another one about the past of both.
 #[derive(Clone, Serialize, Deserialize)]
-pub struct Testimony {
+pub struct AncestryReport {
     line: Line,
-    holdings: Holdings,
+    raft_state: RaftState,
     is_outdated: bool,
     /// The last point in the receiver's past that the sender has seen.
     yours: Option<Seen>,
@@ -165,8 +165,8 @@ struct Stored {
 #[derive(Default)]
 struct State {
     stored: Stored,
-    /// The last testimony of each node since this start.
-    heard: BTreeMap<NodeId, Testimony>,
+    /// The last report of each node since this start.
+    heard: BTreeMap<NodeId, AncestryReport>,
     /// While the node is outdated: the floor, once it is known.
     floor: Option<Option<LogId>>,
     /// How many new runs of other nodes were seen, and how many of them a finished write has covered.
@@ -216,11 +216,13 @@ pub fn reset(dir: &Path, own: &Identity) -> io::Result<()> {
 }
 
 impl State {
-    /// The best log and the highest vote of the other nodes, if those that were heard meet every majority.
-    fn floor_of_others(&self, own: &Holdings) -> Option<(Option<LogId>, Option<LeaderId>)> {
-        let others = || self.heard.values().map(|other| &other.holdings);
+    /// The best log and the highest vote of the other nodes, if those that were heard overlap every majority.
+    fn floor_of_others(&self, own: &RaftState) -> Option<(Option<LogId>, Option<LeaderId>)> {
+        let others = || self.heard.values().map(|other| &other.raft_state);
         // This node's own membership may be as old as its log.
-        let newest = others().chain([own]).max_by_key(|holdings| holdings.last)?;
+        let newest = others()
+            .chain([own])
+            .max_by_key(|raft_state| raft_state.last)?;
         let is_met = |voters: &BTreeSet<NodeId>| {
             let rest = voters.iter().filter(|voter| **voter != self.stored.node);
             let heard: Vec<_> = rest.map(|voter| self.heard.get(voter)).collect();
@@ -228,8 +230,8 @@ impl State {
             // If all have answered, nothing better exists.
             intact.count() >= voters.len().div_ceil(2) || heard.iter().all(Option::is_some)
         };
-        let last = others().filter_map(|holdings| holdings.last).max();
-        let vote = others().filter_map(|holdings| holdings.vote).max();
+        let last = others().filter_map(|raft_state| raft_state.last).max();
+        let vote = others().filter_map(|raft_state| raft_state.vote).max();
         (!newest.voters.is_empty() && newest.voters.iter().all(is_met)).then_some((last, vote))
     }
 }
@@ -303,19 +305,19 @@ impl Ancestry {
     }
 
     /// What this node tells the node `to`.
-    pub fn testimony(&self, to: NodeId, mut holdings: Holdings) -> Testimony {
+    pub fn report(&self, to: NodeId, mut raft_state: RaftState) -> AncestryReport {
         let stored = &lock(&self.state).stored;
-        holdings.vote = holdings.vote.max(stored.promised);
-        Testimony {
+        raft_state.vote = raft_state.vote.max(stored.promised);
+        AncestryReport {
             line: stored.line.clone(),
-            holdings,
+            raft_state,
             is_outdated: stored.is_outdated,
             yours: stored.seen.get(&to).copied(),
         }
     }
 
     /// Takes in what the node `from` has told. `end` is the durable end of this node's log, read after that has arrived.
-    pub fn hear(&self, from: NodeId, mut told: Testimony, end: u64) {
+    pub fn hear(&self, from: NodeId, mut told: AncestryReport, end: u64) {
         let state = &mut *lock(&self.state);
         let stored = &mut state.stored;
         let is_behind = told
@@ -328,7 +330,7 @@ impl Ancestry {
             );
             self.changed.notify_one();
         }
-        let (known, their_end) = (stored.seen.get(&from).copied(), told.holdings.end);
+        let (known, their_end) = (stored.seen.get(&from).copied(), told.raft_state.end);
         if known.is_some_and(|known| !told.line.continues(known, their_end)) {
             // The sender learns from this node's answer that it is outdated. A message that arrives after a newer one
             // also takes this branch.
@@ -381,7 +383,7 @@ impl Ancestry {
     }
 
     /// Looks for the floor of an outdated node, and returns whether its log has reached it.
-    pub fn reaches_floor(&self, own: &Holdings) -> bool {
+    pub fn reaches_floor(&self, own: &RaftState) -> bool {
         let state = &mut *lock(&self.state);
         assert!(
             state.stored.is_outdated,
@@ -401,6 +403,7 @@ impl Ancestry {
     pub fn begin_line(&self, end: u64) -> io::Result<()> {
         let state = &mut *lock(&self.state);
         assert!(state.floor.is_some(), "a node catches up to its floor");
+        assert!(state.stored.is_outdated, "only an outdated node recovers");
         let seen = state.heard.values().filter_map(|told| told.yours);
         let numbers = seen.map(|seen| seen.number);
         let mut line = Line {
@@ -449,7 +452,7 @@ mod tests {
     }
 
     /// A node whose log has one byte for each entry.
-    struct Node(Ancestry, Holdings);
+    struct Node(Ancestry, RaftState);
 
     impl Node {
         fn new(node: NodeId, voters: NodeId) -> Node {
@@ -457,11 +460,11 @@ mod tests {
                 node,
                 ..Stored::default()
             };
-            let holdings = Holdings {
+            let raft_state = RaftState {
                 voters: vec![(1..=voters).collect()],
-                ..Holdings::default()
+                ..RaftState::default()
             };
-            Node(Ancestry::of(PathBuf::new(), stored), holdings).started()
+            Node(Ancestry::of(PathBuf::new(), stored), raft_state).started()
         }
 
         /// Starts a copy of the node's files.
@@ -476,10 +479,10 @@ mod tests {
             (self.1.vote, self.1.end) = (Some(leader(term)), index);
         }
 
-        fn meet(&self, other: &Node) {
+        fn greet(&self, other: &Node) {
             let id = |node: &Node| lock(&node.0.state).stored.node;
             for (from, to) in [(self, other), (other, self)] {
-                let told = from.0.testimony(id(to), from.1.clone());
+                let told = from.0.report(id(to), from.1.clone());
                 to.0.hear(id(from), told, to.1.end);
             }
         }
@@ -500,15 +503,15 @@ mod tests {
         node.append(1, 5);
         let running = node.started();
         node.append(1, 9);
-        node.meet(&witness);
+        node.greet(&witness);
         for copy in [&stopped, &at_once.started(), &running] {
-            copy.meet(&witness);
+            copy.greet(&witness);
             assert!(copy.0.is_outdated());
         }
         // The witness may miss any number of starts.
         for starts in [1, 3, 2 * RUNS_MAX] {
             (0..starts).for_each(|_| node = node.started());
-            node.meet(&witness);
+            node.greet(&witness);
             assert!(!node.0.is_outdated() && !witness.0.is_outdated());
         }
     }
@@ -519,12 +522,12 @@ mod tests {
             let mut others: Vec<Node> = (2..=voters).map(|id| Node::new(id, voters)).collect();
             let original = Node::new(1, voters);
             let mut copy = original.started();
-            original.started().meet(&others[0]);
+            original.started().greet(&others[0]);
             others[needed - 1].append(4, 100);
             for other in &others[..needed] {
                 assert!(!copy.0.is_outdated() || !copy.0.reaches_floor(&copy.1));
                 assert_eq!(copy.0.may_follow(leader(9)).is_err(), copy.0.is_outdated());
-                copy.meet(other);
+                copy.greet(other);
             }
             assert!(!copy.0.reaches_floor(&copy.1));
             let log = |index| Some(LogId::new(leader(4), index));
@@ -536,7 +539,7 @@ mod tests {
             assert!(copy.0.reaches_floor(&copy.1));
             copy.0.begin_line(copy.1.end).expect("entropy");
             let copy = copy.started();
-            others.iter().for_each(|other| copy.meet(other));
+            others.iter().for_each(|other| copy.greet(other));
             assert!(!copy.0.is_outdated());
             let promised = Refusal::Promised(leader(4));
             assert_eq!(copy.0.may_follow(leader(3)), Err(promised));
@@ -548,9 +551,9 @@ mod tests {
     fn the_newest_membership_says_who_must_be_heard() {
         let (node, mut other) = (Node::new(1, 1), Node::new(2, 3));
         let copy = node.started();
-        node.started().meet(&other);
+        node.started().greet(&other);
         other.append(2, 7);
-        copy.meet(&other);
+        copy.greet(&other);
         assert!(!copy.0.reaches_floor(&copy.1));
         assert_eq!(copy.0.may_follow(leader(2)), Err(Refusal::Outdated));
     }

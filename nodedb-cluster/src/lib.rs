@@ -11,7 +11,7 @@
 //! | `snapshot`, `staging` | copies a data directory to a node that the log cannot bring up to date |
 //! | `catch_up` | keeps the log that such a node needs |
 //! | `monitor`, `lag` | health, the truncation of the log, and changes of the members |
-//! | `ancestry`, `meeting`, `history`, `tenures` | keep older copies, clones and other histories of a node out |
+//! | `ancestry`, `greeting`, `history`, `tenures` | keep older copies, clones and other histories of a node out |
 //! | `stall`, `tunnels` | notice entries and relayed clients that make no progress |
 //! | `keyring`, `rotation` | the generations of the cluster's keys, and their replacement |
 //! | [`version`] | the versions of a cluster, for rolling upgrades |
@@ -43,7 +43,7 @@ pub mod version;
 mod watch;
 mod wire;
 
-use raft::{history, machine, meeting, shared, snapshot};
+use raft::{greeting, history, machine, shared, snapshot};
 
 pub use self::raft_log::LogTail;
 pub use node::{Cluster, ClusterConfig, Handle};

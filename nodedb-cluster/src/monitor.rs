@@ -197,10 +197,10 @@ async fn poll(shared: Arc<Shared>, node: NodeId) {
                     tracing::info!(node, "a node is reachable again");
                 }
                 if shared.logged_version() >= ANCESTRY
-                    && let Ok(response) = client.ask(shared.meeting(node)).await
+                    && let Ok(response) = client.ask(shared.greeting_request(node)).await
                 {
                     // The next status request fails too.
-                    let _ = shared.end_meeting(node, response);
+                    let _ = shared.finish_greeting(node, response);
                 }
             }
             other => {

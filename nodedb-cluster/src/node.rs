@@ -28,7 +28,7 @@ use crate::transport::{Client, Network};
 use crate::types::{NodeId, lock};
 use crate::version::too_old;
 use crate::wire::{self, ClientAddresses, Member, Purpose, Request, Response, Rotation, Stream};
-use crate::{check, meeting, monitor, rotation, serve, snapshot};
+use crate::{check, greeting, monitor, rotation, serve, snapshot};
 
 /// openraft ticks five times as often. At 100 ms that costs an idle node 1 % of a processor.
 const HEARTBEAT_MS: u64 = 200;
@@ -210,7 +210,7 @@ async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<
     tokio::spawn(serve::accept(shared.clone(), listener));
     tokio::spawn(monitor::run(shared.clone(), config.log_bytes_max));
     tokio::spawn(monitor::watch_tunnels(shared.clone()));
-    tokio::spawn(meeting::keep_ancestry(shared.clone()));
+    tokio::spawn(greeting::keep_ancestry(shared.clone()));
     tokio::spawn(rotation::follow(shared.clone()));
     Ok(())
 }
@@ -266,7 +266,7 @@ impl Cluster {
     pub fn introduce(&self) {
         let (runtime, shared) = (&self.handle.runtime, self.handle.shared.clone());
         // A panic was reported where it happened.
-        let _ = futures::executor::block_on(runtime.spawn(meeting::introduce(shared)));
+        let _ = futures::executor::block_on(runtime.spawn(greeting::introduce(shared)));
     }
 
     /// Connects the cores to Raft after they have replayed their WALs. They act as a follower until

@@ -184,9 +184,11 @@ async fn serve_member(
         let response = match request {
             _ if is_removed() => Response::Removed,
             _ if is_revoked(&shared.trust()) => return Err(not_of(node)),
-            Request::Meet(card) => {
-                process = Some(card.process);
-                shared.meet(node, address.clone(), *card).await
+            Request::Greet(greeting) => {
+                process = Some(greeting.process);
+                shared
+                    .answer_greeting(node, address.clone(), *greeting)
+                    .await
             }
             _ if process.is_some() && process != shared.process_of(node) => {
                 return Err(invalid(format!("another process runs node {node}")));
@@ -287,7 +289,7 @@ async fn answer(
         Request::Remove(node) => remove(shared, node).await,
         Request::Transfer(node) => transfer(shared, node).await,
         Request::SetPassword(password) => set_password(shared, password).await,
-        Request::Meet(_) => unreachable!("the caller answers it"),
+        Request::Greet(_) => unreachable!("the caller answers it"),
         Request::Process => Response::Process(shared.profile.process),
         Request::Relayed(counts) => {
             shared.tunnels.expect(from, &counts);

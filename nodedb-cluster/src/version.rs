@@ -28,7 +28,7 @@ pub const NEWEST: u16 = 6;
 pub(crate) const COMPRESSED_ENTRIES: u16 = 4;
 /// The version that introduced read replicas. An older leader would make them voters.
 pub(crate) const READ_REPLICAS: u16 = 4;
-/// The version that introduced the meetings in which nodes compare their pasts.
+/// The version that introduced the greetings with which nodes compare their pasts.
 pub(crate) const ANCESTRY: u16 = 6;
 /// The version that introduced receipts for slow requests and for the bytes of relayed clients.
 pub(crate) const RECEIPTS: u16 = 6;

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, TlsStream};
 
-use crate::ancestry::Testimony;
+use crate::ancestry::AncestryReport;
 use crate::identity::Identity;
 use crate::keyring::Keyring;
 use crate::link::Blob;
@@ -115,12 +115,12 @@ pub struct Status {
     pub release: Release,
 }
 
-/// What two nodes tell each other when they meet. It needs cluster version 6.
+/// What two nodes tell each other before any vote or entry. It needs cluster version 6.
 #[derive(Serialize, Deserialize)]
-pub struct Card {
+pub struct Greeting {
     /// A random id of the sender's process.
     pub process: u64,
-    pub testimony: Testimony,
+    pub report: AncestryReport,
     /// The fingerprint of the sender's certificate in each generation of keys that it has stored.
     pub certificates: BTreeMap<Generation, String>,
 }
@@ -164,7 +164,7 @@ pub enum Request {
     /// Asks to change the superuser's password to the given string.
     SetPassword(String),
     /// This request and the following ones need cluster version 6.
-    Meet(Box<Card>),
+    Greet(Box<Greeting>),
     /// Asks for the id of the receiver's process.
     Process,
     /// Tells how many bytes the sender has written to the connections of relayed clients, each with its id.
@@ -199,7 +199,7 @@ pub enum Response {
     /// The node that sent the request has been removed from the cluster.
     Removed,
     /// This response and the following ones need cluster version 6.
-    Met(Box<Card>),
+    Greeted(Box<Greeting>),
     Process(u64),
     /// Another process of the node that sent the request runs at this address.
     Duplicate(String),

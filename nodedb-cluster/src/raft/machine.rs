@@ -15,8 +15,8 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 
+use crate::greeting::save_ancestry;
 use crate::link::Command;
-use crate::meeting::save_ancestry;
 use crate::shared::Shared;
 use crate::snapshot;
 use crate::types::{LogId, Members, Position, Types, lock};

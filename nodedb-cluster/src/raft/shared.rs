@@ -126,11 +126,11 @@ pub struct Peer {
     pub address: Option<String>,
     pub status: Option<(Status, Instant)>,
     pub pool: Pool,
-    /// The id of the process that runs the peer, and the fingerprints of its certificates, as of the last meeting.
+    /// The id of the process that runs the peer, and the fingerprints of its certificates, as of the last greeting.
     pub process: Option<u64>,
     pub certificates: BTreeMap<Generation, String>,
-    /// Held while a card of the peer is checked.
-    pub meeting: Arc<tokio::sync::Mutex<()>>,
+    /// Held while a greeting of the peer is checked.
+    pub greeting: Arc<tokio::sync::Mutex<()>>,
 }
 
 /// This node's view of the cluster: the current leader and the reachable members. Client connections that are relayed to

@@ -1,11 +1,11 @@
 //! How a node connects to another one, and what the two tell each other before any vote or entry (R9, R11).
 //!
 //! 1. TLS proves who each is. The caller tries the generations of its keys, beginning with the one that the other has.
-//! 2. They **meet**: each sends a [`Card`]. So an outdated node learns that before it answers or asks for a vote.
-//! 3. If the card comes from another process than the last one, the receiver asks at the known address who runs there.
+//! 2. Each sends a [`Greeting`]. So an outdated node learns that before it answers or asks for a vote.
+//! 3. If the greeting comes from another process than the last one, the receiver asks at the known address who runs there.
 //!    A second process of one node is a clone, and must stop.
 //!
-//! The nodes meet again with each status request.
+//! The nodes exchange greetings again with each status request.
 
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
@@ -13,27 +13,26 @@ use std::time::{Duration, Instant};
 
 use nodedb_types::{Failure, SqlState};
 
-use crate::ancestry::Holdings;
+use crate::ancestry::RaftState;
 use crate::identity::{fingerprint, server_name};
 use crate::keyring::{Credential, Tls};
 use crate::pool::Connection;
 use crate::shared::{Event, LEASE, Shared};
 use crate::types::{NodeId, invalid, lock};
 use crate::version::ANCESTRY;
-use crate::wire::{self, CONNECT_MAX, Card, Hello, Purpose, Request, Response, Stream, within};
+use crate::wire::{self, CONNECT_MAX, Greeting, Hello, Purpose, Request, Response, Stream, within};
 
 /// The time in which the known process of a node must answer, or else a new process takes its place.
-const ROLL_CALL_MAX: Duration = Duration::from_secs(1);
-/// How long a meeting waits for the disk to save a new run, and the pause between two looks.
+const PROBE_MAX: Duration = Duration::from_secs(1);
+/// How long the answer to a greeting waits for the disk to save a new run, and the polling interval.
 const SAVE_WAIT_MAX: Duration = Duration::from_millis(500);
 const SAVE_POLL: Duration = Duration::from_millis(2);
-const _: () =
-    assert!(ROLL_CALL_MAX.as_millis() + SAVE_WAIT_MAX.as_millis() < CONNECT_MAX.as_millis());
-/// Pause between two looks at an outdated node.
+const _: () = assert!(PROBE_MAX.as_millis() + SAVE_WAIT_MAX.as_millis() < CONNECT_MAX.as_millis());
+/// The polling interval of an outdated node.
 const RECOVERY_POLL: Duration = Duration::from_millis(100);
 
 impl Shared {
-    /// Opens a connection to a node. With [`Purpose::Requests`], the two have met when this returns.
+    /// Opens a connection to a node. With [`Purpose::Requests`], the two have exchanged greetings when this returns.
     pub async fn connect(&self, node: NodeId, purpose: Purpose) -> io::Result<Stream> {
         Ok(self.open(node, purpose).await?.stream)
     }
@@ -47,9 +46,9 @@ impl Shared {
                 let own = Some(self.profile.address.clone());
                 let mut opened = self.dial(node, purpose.at(version), tls, own).await?;
                 if purpose == Purpose::Requests && version >= ANCESTRY {
-                    let request = self.meeting(node);
-                    let met = within(CONNECT_MAX, wire::ask(&mut opened.stream, &request));
-                    self.end_meeting(node, met.await?)?;
+                    let request = self.greeting_request(node);
+                    let answer = within(CONNECT_MAX, wire::ask(&mut opened.stream, &request));
+                    self.finish_greeting(node, answer.await?)?;
                 }
                 io::Result::Ok(opened)
             };
@@ -91,8 +90,8 @@ impl Shared {
         }
     }
 
-    fn holdings(&self) -> Holdings {
-        Holdings {
+    fn raft_state(&self) -> RaftState {
+        RaftState {
             last: self.log.last_log_id(),
             vote: self.log.marks().vote.map(|vote| vote.leader_id),
             voters: self.voters(),
@@ -100,34 +99,34 @@ impl Shared {
         }
     }
 
-    fn card(&self, to: NodeId) -> Box<Card> {
-        Box::new(Card {
+    fn greeting(&self, to: NodeId) -> Box<Greeting> {
+        Box::new(Greeting {
             process: self.profile.process,
-            testimony: self.ancestry.testimony(to, self.holdings()),
+            report: self.ancestry.report(to, self.raft_state()),
             certificates: self.trust().keyring.fingerprints(),
         })
     }
 
-    fn take_card(&self, from: NodeId, card: Card) {
-        (self.ancestry).hear(from, card.testimony, self.log.durable_end());
+    fn take_greeting(&self, from: NodeId, greeting: Greeting) {
+        (self.ancestry).hear(from, greeting.report, self.log.durable_end());
         let mut peers = lock(&self.peers);
         let peer = peers.entry(from).or_default();
-        peer.certificates = card.certificates;
-        if peer.process.replace(card.process) != Some(card.process) {
+        peer.certificates = greeting.certificates;
+        if peer.process.replace(greeting.process) != Some(greeting.process) {
             peer.pool.clear();
         }
     }
 
-    /// The request that begins a meeting with a node.
-    pub fn meeting(&self, node: NodeId) -> Request {
-        Request::Meet(self.card(node))
+    /// Returns the request that greets a node.
+    pub fn greeting_request(&self, node: NodeId) -> Request {
+        Request::Greet(self.greeting(node))
     }
 
-    /// Takes the answer to [`Shared::meeting`].
-    pub fn end_meeting(&self, node: NodeId, response: Response) -> io::Result<()> {
+    /// Takes the answer to [`Shared::greeting_request`].
+    pub fn finish_greeting(&self, node: NodeId, response: Response) -> io::Result<()> {
         match response {
-            Response::Met(card) => {
-                self.take_card(node, *card);
+            Response::Greeted(greeting) => {
+                self.take_greeting(node, *greeting);
                 Ok(())
             }
             other => Err(self.refused_with(other)),
@@ -152,30 +151,35 @@ impl Shared {
         ErrorKind::PermissionDenied.into()
     }
 
-    /// Answers the card of a node that listens at `address`.
-    pub async fn meet(&self, node: NodeId, address: Option<String>, card: Card) -> Response {
+    /// Answers the greeting of a node that listens at `address`.
+    pub async fn answer_greeting(
+        &self,
+        node: NodeId,
+        address: Option<String>,
+        greeting: Greeting,
+    ) -> Response {
         // A node that has started opens several connections at once. A handshake for each would delay heartbeats.
-        let turn = lock(&self.peers).entry(node).or_default().meeting.clone();
+        let turn = lock(&self.peers).entry(node).or_default().greeting.clone();
         let alone = turn.lock().await;
-        if self.process_of(node) != Some(card.process)
-            && let Ok(running) = within(ROLL_CALL_MAX, self.roll_call(node)).await
-            && running != card.process
+        if self.process_of(node) != Some(greeting.process)
+            && let Ok(running) = within(PROBE_MAX, self.probe(node)).await
+            && running != greeting.process
         {
             tracing::warn!(node, address, "a copy of a running node was refused");
             return Response::Duplicate(self.address_of(node).unwrap_or_default());
         }
         self.note_address(node, address);
-        self.take_card(node, card);
+        self.take_greeting(node, greeting);
         drop(alone);
         let began = Instant::now();
         while self.ancestry.has_unsaved_run() && began.elapsed() < SAVE_WAIT_MAX {
             // reason: another task writes the file.
             tokio::time::sleep(SAVE_POLL).await;
         }
-        Response::Met(self.card(node))
+        Response::Greeted(self.greeting(node))
     }
 
-    /// The process of a node that this one has met last.
+    /// Returns the process that sent a node's last greeting.
     pub fn process_of(&self, node: NodeId) -> Option<u64> {
         lock(&self.peers).get(&node).and_then(|peer| peer.process)
     }
@@ -186,8 +190,8 @@ impl Shared {
         }
     }
 
-    /// Asks which process runs at the known address of a node. The two do not meet, which would call this again.
-    async fn roll_call(&self, node: NodeId) -> io::Result<u64> {
+    /// Asks which process runs at the known address of a node. It sends no greeting, which would call this again.
+    async fn probe(&self, node: NodeId) -> io::Result<u64> {
         let trust = self.trust();
         for tls in trust.tls_for(node) {
             let attempt = async {
@@ -216,7 +220,7 @@ fn may_be_refusal(error: &io::Error) -> bool {
     [BrokenPipe, ConnectionReset, InvalidData, UnexpectedEof].contains(&error.kind())
 }
 
-/// Meets every member that answers in time, so that each of them has saved this run.
+/// Greets every member that answers in time, so that each of them has saved this run.
 pub async fn introduce(shared: Arc<Shared>) {
     // Raft has published its membership before it answers anything.
     if shared.raft().is_initialized().await.is_err() || shared.logged_version() < ANCESTRY {
@@ -224,11 +228,11 @@ pub async fn introduce(shared: Arc<Shared>) {
     }
     let members = shared.members();
     let others = members.iter().filter(|member| member.id != shared.id());
-    let meetings =
+    let greetings =
         others.map(|other| within(CONNECT_MAX, shared.open(other.id, Purpose::Requests)));
-    let meetings: Vec<_> = meetings.collect();
-    // The monitor meets the others later.
-    futures::future::join_all(meetings).await;
+    let greetings: Vec<_> = greetings.collect();
+    // The monitor greets the others later.
+    futures::future::join_all(greetings).await;
 }
 
 /// Saves what the node knows of the past. A failure only loses knowledge, and the next call tries again.
@@ -246,7 +250,7 @@ pub async fn keep_ancestry(shared: Arc<Shared>) {
         while ancestry.is_outdated() {
             // A copy may be from before other nodes joined. These get some time to call.
             if shared.profile.started.elapsed() >= LEASE
-                && ancestry.reaches_floor(&shared.holdings())
+                && ancestry.reaches_floor(&shared.raft_state())
                 && shared.log.change_marks(|_| {}).wait().await.is_ok()
                 && ancestry.begin_line(shared.log.durable_end()).is_ok()
             {
