@@ -33,8 +33,11 @@ LIMITS = {
 
 # Limits that no size in one statement reaches, by a part of their name. Other tests cover them.
 NOT_OF_A_STATEMENT = {
-    "a time": "_MS _SECONDS _NS _US _ATTEMPTS RETRIES_ FAILURES_",
-    "a share of memory": "SHARE REPLY_MEMORY_ PROCESS_BYTES CORE_BUFFER_ BUFFER_POOL_ INDEX_BYTES_MIN STACK_BYTES SCOPE_FREE_ HISTORY_BYTES_ DEFINITION_",
+    "a time": "_MS _SECONDS _NS _US _ATTEMPTS RETRIES_ FAILURES_ SCHEMA_STEP_",
+    "the server's log": "LOG_LINES_ LOG_FIELD_ LOG_UNKNOWN_FIELD_ LOG_AUTHORS_",
+    "starts of the node, and changes of its clock": "HISTORIES_ CLOCK_PERIODS_ RETAINED_CHAINS_",
+    "a share of memory": "SHARE REPLY_MEMORY_ PROCESS_BYTES CORE_BUFFER_ BUFFER_POOL_ INDEX_BYTES_MIN STACK_BYTES SCOPE_FREE_ HISTORY_BYTES_ DEFINITION_ "
+    "CACHED_BYTES_",
     "a setting of the node": "SHARDS_ BACKUP_LOG_ STREAM_RETENTION_ WAL_SEGMENT_",
     "concurrent clients or work": "CONNECTIONS HTTP_TRANSACTIONS_ _QUERIES_MAX OFFLOAD_ READERS_ SCHEDULE_RUNS_ STREAMS_PER_ _RING "
     "SCANS_PER_ PAUSED_QUERY_ OPENING DESCRIPTOR_ PASSWORD_CHECKS_ WAITING_JOBS_ SET_ASIDE_ REPLY_CREDITS REPLICA_ NOTIFY_QUEUE_ LIVE_INBOX_ "
@@ -262,6 +265,7 @@ def repeated(statement, n):
 
 SERIES = lambda n: [T, "CREATE INDEX ON t (v)", f"INSERT INTO t SELECT g, g % 7 FROM generate_series(1, {n}) g"]
 TEXT_INDEX = [T, ROW, "CREATE INDEX ON t USING fulltext (v)"]
+TRIGRAMS = "CREATE INDEX ON t USING gin (v gin_trgm_ops)"
 WEBHOOK = f"CREATE WEBHOOK w# ON TOPIC p URL 'http://127.0.0.1:9/' SECRET 'whsec_{'QUFB' * 8}'"
 COUNTS = {
     "NAME_BYTES_MAX": lambda n: [f"CREATE TABLE {'é' * (n // 2)}{'t' * (n % 2)} ({'c' * n} serial PRIMARY KEY, {'d' * n} int UNIQUE CHECK ({'d' * n} > 0)) "
@@ -281,6 +285,11 @@ COUNTS = {
     "IDS_PER_RANGE": lambda n: ["CREATE TABLE t (id int) WITH (engine = 'columnar')", f"INSERT INTO t SELECT generate_series(1, {n})"],
     "INDEX_COLUMNS_MAX": lambda n: [f"CREATE TABLE t ({listed('c# int DEFAULT 1', n)}, PRIMARY KEY ({listed('c#', n)}))",
                                     f"CREATE INDEX ON t ({listed('(c# + 1)', n)})", "INSERT INTO t DEFAULT VALUES"],
+    "TABLE_INDEXES_MAX": lambda n: [T, f"BEGIN; {listed('CREATE INDEX ON t (v)', n - 1, ';')}; COMMIT", ROW],
+    "COSTLY_INDEXES_MAX": lambda n: [T, f"BEGIN; {listed(TRIGRAMS, n, ';')}; COMMIT", ROW],
+    "INDEX_COPIES_MAX": lambda n: [T, listed(TRIGRAMS, LIMITS["COSTLY_INDEXES_MAX"], ";"), ROW,
+                                   f"BEGIN; {listed('REINDEX TABLE t', n - 1, ';')}; COMMIT"],
+    "CONSTRAINTS_MAX": lambda n: [f"CREATE TABLE t (id int, {listed('CHECK (id > -#)', n)})", "INSERT INTO t VALUES (1)"],
     "ROW_DEPTH_MAX": nested_types,
     "NESTED_FIELDS_MAX": lambda n: [f"CREATE TYPE r AS ({listed('c# int', 99)})",
         f"CREATE TYPE s AS ({listed('r# r', n // 100)}, {listed('c# int', n % 100)})", "ALTER TYPE r ADD ATTRIBUTE z int"],
