@@ -390,11 +390,15 @@ pub trait Backups: Send + Sync {
     /// with 57014 once `cancelled` is set. A failure leaves the earlier backups at the target intact.
     ///
     /// Fails with 22023 if the path is relative or lies in the data directory. Fails with 55000 if the target holds
-    /// anything but an earlier backup of this node. Fails with 55006 while another backup to it is running.
+    /// anything but an earlier backup of this node's history. Fails with 55006 while another backup to it is running.
     fn make(&self, target: &str, cancelled: Arc<AtomicBool>) -> Result<BackupReport>;
 
     /// Returns the figures for the metrics. It does not block.
     fn status(&self) -> BackupStatus;
+
+    /// Returns the gaps that this start has found in the retained log. Each is the names of its files, and the Unix time in
+    /// milliseconds at which it was found.
+    fn log_gaps(&self) -> Vec<(String, u64)>;
 }
 
 /// How far the backups and the archive of this node have come.
@@ -425,8 +429,10 @@ pub struct ArchiveCounts {
 pub struct BackupReport {
     /// The last commit in the backup.
     pub until: CommitTs,
-    /// The earliest point that the backup can be restored to.
-    pub since: CommitTs,
+    /// The wall time of that commit, in milliseconds since 1970.
+    pub until_ms: u64,
+    /// The wall time of the earliest point that the backup can be restored to.
+    pub since_ms: u64,
     /// The bytes that this backup has copied.
     pub copied_bytes: u64,
     /// The total size of the backup directory in bytes, including what it keeps from earlier backups.

@@ -39,7 +39,7 @@ use nodedb_server::schedule;
 use nodedb_types::name::similar;
 use nodedb_types::yield_point;
 
-use embedded::Embedded;
+use embedded::{Embedded, Listening};
 use exit::Exit;
 use load::source;
 use load::watch::{Interrupted, Progress};
@@ -100,6 +100,8 @@ enum Command {
     Dump(dump::Dump),
     /// Dump what can be read of a damaged data directory, and list what is lost
     Salvage(salvage::Salvage),
+    /// Let a data directory that has lost the end of its log start without the newest commits
+    AcceptLoss(salvage::AcceptLoss),
     /// Run a file of SQL with rows in it, as ndb dump writes it
     Load(script::Load),
     /// Write types and typed calls for the tables, in TypeScript, Python or Rust
@@ -238,6 +240,7 @@ struct Demo {
 
 fn main() -> ExitCode {
     allocator::limit_free_memory();
+    nodedb_server::allow_mappings();
     let first = std::env::args().nth(1);
     if let Some(Err(wrong)) = first.as_deref().map(check_is_command) {
         return misused(&wrong);
@@ -332,6 +335,7 @@ fn run_client(mut cli: Cli) -> Result<Exit> {
             Some(Command::Check(wanted)) => backup::check(&wanted),
             Some(Command::Import(import)) => import_file(import).await,
             Some(Command::Salvage(wanted)) => salvage::run(&wanted).await,
+            Some(Command::AcceptLoss(wanted)) => salvage::accept(&wanted),
             Some(Command::Demo(demo)) => run_demo(demo).await,
             Some(_) => unreachable!("it needs no runtime"),
             None => {
@@ -503,9 +507,9 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         demo::failover::run(dir.as_ref(), demo.full.as_deref(), demo.check).await?;
         return Ok(Exit::Good);
     }
-    let node = Embedded::open(&demo.data_dir).await?;
-    demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
     if !(std::io::stdin().is_terminal() && std::io::stdout().is_terminal()) {
+        let node = Embedded::open(&demo.data_dir).await?;
+        demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
         let dir = demo.data_dir.display();
         writeln!(
             std::io::stdout(),
@@ -514,11 +518,14 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         node.close()?;
         return Ok(Exit::Good);
     }
+    let node = Listening::open_to_local_users(&demo.data_dir).await?;
+    demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
     let addresses = node.addresses();
     writeln!(
         std::io::stdout(),
         "While this runs, open the console at http://{}/ or connect with:\n  psql -h {} -p {} -d nodedb\n  \
-         curl -H 'Content-Type: application/sql' -d 'SELECT count(*) FROM packages' http://{}/v1/query\n",
+         curl -H 'Content-Type: application/sql' -d 'SELECT count(*) FROM packages' http://{}/v1/query\n\
+         Every user of this machine can do that, as with ndb serve.\n",
         addresses.http,
         addresses.pg.ip(),
         addresses.pg.port(),

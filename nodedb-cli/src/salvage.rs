@@ -1,6 +1,8 @@
 //! `ndb salvage`: dumps what can be read of a damaged data directory, and lists what cannot.
 //!
 //! The readable rows are copied into a new data directory. A node in this process opens that, and each database is dumped.
+//!
+//! `ndb accept-loss` changes the damaged directory itself, so that a server starts on it.
 
 use std::fs::{self, File};
 use std::io::{BufWriter, Write};
@@ -9,10 +11,10 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 use clap::Args;
-use nodedb_server::salvage::{Losses, LostRows, copy_readable};
+use nodedb_server::salvage::{Losses, LostRows, accept_loss, copy_readable};
 
 use crate::dump::{self, Dump};
-use crate::embedded::Embedded;
+use crate::embedded::Listening;
 use crate::exit::Exit;
 
 #[derive(Args)]
@@ -21,6 +23,47 @@ pub struct Salvage {
     data_dir: PathBuf,
     /// A new folder for the dumps and the report
     output: PathBuf,
+}
+
+#[derive(Args)]
+pub struct AcceptLoss {
+    /// The data directory of a server that does not start
+    data_dir: PathBuf,
+    /// Change the data directory. Without this, the command only shows what it would give up
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs `ndb accept-loss`. The exit code is 1 if the server still cannot start.
+pub fn accept(wanted: &AcceptLoss) -> Result<Exit> {
+    let loss = accept_loss(&wanted.data_dir, wanted.yes)?;
+    let mut out = std::io::stdout().lock();
+    if loss.problems.is_empty() {
+        writeln!(out, "nothing is missing that a start needs")?;
+        return Ok(Exit::Good);
+    }
+    for problem in &loss.problems {
+        writeln!(out, "{problem}")?;
+    }
+    match loss.until {
+        Some(last) => writeln!(
+            out,
+            "lost: all commits after commit {last} at {}",
+            // The catalog, which has the wall times, is not readable before a start.
+            nodedb_types::wall_time::shown(last.unix_ms() as i64 * 1000)
+        )?,
+        None => writeln!(out, "no commit is known to be lost")?,
+    }
+    if wanted.yes {
+        writeln!(out, "the loss is accepted, and the server can start")?;
+        Ok(Exit::Good)
+    } else {
+        writeln!(
+            out,
+            "nothing was changed; copy the directory, and then repeat the command with --yes"
+        )?;
+        Ok(Exit::CommandFailed)
+    }
 }
 
 /// The exit code is 1 if something is lost.
@@ -37,7 +80,7 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
     report(&losses, true, BufWriter::new(File::create(&path)?))?;
     report(&losses, false, std::io::stdout())?;
     // Its warnings would be about the indexes and the log that the copy lacks. It may lack the superuser's password too.
-    let node = Embedded::open_private(&copy).await;
+    let node = Listening::open(&copy, nodedb_server::log::LevelFilter::OFF).await;
     let node = node.context("the catalog cannot be used, so only a backup can help")?;
     let dumped = dump_all(&node, output).await;
     node.close()?;
@@ -52,7 +95,7 @@ pub async fn run(salvage: &Salvage) -> Result<Exit> {
 }
 
 /// Returns whether all databases were dumped.
-async fn dump_all(node: &Embedded, output: &Path) -> Result<bool> {
+async fn dump_all(node: &Listening, output: &Path) -> Result<bool> {
     // The copy has the stored settings of the databases and the roles.
     for setting in [
         "SET statement_timeout = 0",

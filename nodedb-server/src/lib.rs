@@ -11,6 +11,7 @@ pub mod jobs;
 #[cfg(feature = "local-embeddings")]
 mod local_models;
 pub mod log;
+mod log_report;
 pub mod memory;
 pub mod node;
 mod planes;
@@ -25,11 +26,14 @@ mod temporary;
 pub mod time;
 mod traces;
 mod unix_socket;
+mod verify;
 
 pub use config::Config;
 pub use node::Node;
 pub use nodedb_bridge::budget::account::unpark_after_peaks;
+pub use nodedb_bridge::budget::{heap_limit, process as process_memory};
 pub use nodedb_bridge::schedule;
+pub use nodedb_data::io::allow_mappings;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_protocol::client_schema;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use nodedb_cluster::admin::{self, is_member};
+use nodedb_control::worker::pool::Pool;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::node::monitor::Host;
 use nodedb_types::{Failure, Result, SqlState};
@@ -109,6 +110,14 @@ impl Node {
         self.addresses
     }
 
+    /// Returns the workers of a node that is not in a cluster. Tests use them to block a thread.
+    pub fn workers(&self) -> Option<&Pool> {
+        match &self.running {
+            Some(Running::Alone(planes, _)) => Some(&planes.pool),
+            _ => None,
+        }
+    }
+
     /// Returns the node's id and the address at which the other nodes reach it. Returns `None` if the node is not in a
     /// cluster.
     pub fn membership(&self) -> Option<(u64, &str)> {
@@ -179,6 +188,7 @@ pub fn init_cluster(data_dir: &Path, shards: Option<u16>) -> Result<String> {
             pg_port: 0,
             http_port: 0,
             native_port: 0,
+            requires_passwords: true,
             ..Config::default()
         };
         Node::open(&config)?.stop()?;

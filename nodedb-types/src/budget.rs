@@ -159,9 +159,10 @@ pub fn optional<T>(work: impl FnOnce() -> T) -> Option<T> {
 ///
 /// A scope inside `work` still has its own limits and returns its own error. The caller must not be in a scope.
 pub fn supervise<T>(check: fn(usize) -> Result<()>, work: impl FnOnce() -> T) -> Result<T> {
-    STATE.with(|state| state.check.set(check));
-    run(Mode::Supervised, || Ok(work()))
-        .unwrap_or_else(|| Err(Failure::internal("supervised work was given up")))
+    let outer = STATE.with(|state| state.check.replace(check));
+    let outcome = run(Mode::Supervised, || Ok(work()));
+    STATE.with(|state| state.check.set(outer));
+    outcome.unwrap_or_else(|| Err(Failure::internal("supervised work was given up")))
 }
 
 fn run<T>(mode: Mode, work: impl FnOnce() -> Result<T>) -> Option<Result<T>> {
@@ -269,6 +270,18 @@ pub fn held() -> usize {
         }
         Mode::Outside | Mode::Supervised | Mode::Unwinding => 0,
     })
+}
+
+/// Runs `work`, and also returns the bytes that it has allocated and not freed. They are 0 in a program whose global
+/// allocator does not report to [`crate::heap`].
+pub fn measure<T>(work: impl FnOnce() -> T) -> (T, usize) {
+    let allocated = || STATE.with(|state| state.allocated.get());
+    let before = allocated();
+    let result = work();
+    (
+        result,
+        allocated().wrapping_sub(before).max(0).unsigned_abs(),
+    )
 }
 
 /// Aborts the running computation by unwinding the stack, so that the outermost [`scope`] call returns `failure`. It is

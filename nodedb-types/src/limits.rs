@@ -7,8 +7,20 @@ pub const ENDED_TRANSACTIONS_MAX: usize = 1 << 16;
 /// Most snapshots that one transaction exports. Each is kept by a task until the transaction ends.
 pub const EXPORTED_SNAPSHOTS_MAX: usize = 100;
 
-/// The longest JSON Web Token, in bytes. It is parsed before its client has logged in.
-pub const JWT_BYTES_MAX: usize = 8 << 10;
+/// The lines per minute that the sessions of a role may write to the log by default: a few hundred megabytes a day at most.
+/// It is also the total of many addresses or end users, and the rate of each place in the code that logs for the node.
+pub const LOG_LINES_OF_ROLE: u64 = 600;
+/// The lines of one kind per minute that an address may cause before a login, or a role through background jobs.
+pub const LOG_LINES_OF_ADDRESS: u64 = 60;
+/// The bytes to which a field of a line of the log is cut, as it is written. It holds a statement with its escapes.
+pub const LOG_FIELD_BYTES_MAX: usize = 10 << 10;
+/// The bytes to which a field is cut for a client that has not logged in. It holds any valid name.
+pub const LOG_UNKNOWN_FIELD_BYTES_MAX: usize = 256;
+/// The most addresses and end users whose lines of the log are counted at a time. Lines of further ones are suppressed.
+pub const LOG_AUTHORS_MAX: usize = 1 << 16;
+
+/// The longest JSON Web Token, in bytes. It holds 200 groups with a UUID each, and fits into a message before a login.
+pub const JWT_BYTES_MAX: usize = 14 << 10;
 /// The longest subject of a JSON Web Token, in bytes, as in OpenID Connect. It fits into [`VERSION_END_BYTES`].
 pub const SUBJECT_BYTES_MAX: usize = 255;
 /// The largest key set of an auth provider, in bytes.
@@ -143,8 +155,18 @@ pub const INVERTED_BYTES_MAX: usize = 8 << 10;
 /// The maximum number of keys, such as array elements or lexemes, that one condition looks up in a `gin` index. Any
 /// further keys of the condition are checked on the rows that the index finds.
 pub const INVERTED_LOOKUPS_MAX: usize = 128;
+/// The maximum number of indexes of a table. A core applies a row to all of them in one turn.
+pub const TABLE_INDEXES_MAX: usize = 128;
+/// The maximum number of a table's indexes that are not B-trees. One of them can take a millisecond for a large value.
+pub const COSTLY_INDEXES_MAX: usize = 32;
+/// How many times these limits a table may have on a core. Until a transaction ends, the indexes that it has dropped or
+/// rebuilt are still there, and so are the new ones that other transactions cannot see.
+pub const INDEX_COPIES_MAX: usize = 3;
 /// The maximum number of columns in a collection, as in PostgreSQL.
 pub const COLUMNS_MAX: usize = 1600;
+/// The maximum number of check constraints of a table or a domain. The same limit applies to the foreign keys and to the row
+/// policies of a table. Each has an OID that is computed from its position.
+pub const CONSTRAINTS_MAX: usize = 1024;
 /// The maximum number of entries in a select list, as in PostgreSQL. Without a limit, nested subqueries that use `*` could
 /// double the number at each level.
 pub const SELECT_LIST_MAX: usize = 1664;
@@ -358,6 +380,14 @@ pub const ATTEMPT_UNITS_MAX: usize = 1 << 16;
 /// The CPU time limit, in nanoseconds, for a computation that runs directly on a worker or a core and cannot move to a
 /// separate thread. It blocks other sessions while it runs, so beyond the limit its statement fails with 54001.
 pub const INLINE_NS_MAX: u64 = 500_000_000;
+/// How many times [`INLINE_NS_MAX`] a schema change may compute before it lets its worker's other sessions run. It binds
+/// many definitions one after another. Beyond the limit it fails with 54001, unless a superuser runs it.
+pub const SCHEMA_STEP_FACTOR: u64 = 10;
+/// A worker has stalled if one poll takes this long, or if a job waits this long for it, in nanoseconds. A login may lose
+/// this time twice, and must end well within two seconds.
+pub const WORKER_STALL_NS: u64 = 100_000_000;
+/// How long new sessions avoid a worker that has stalled, in nanoseconds. The statement that caused it may be repeated.
+pub const WORKER_AVOIDED_NS: u64 = 5_000_000_000;
 /// The bytes that one computation, such as evaluating an expression on a batch, may allocate without counting against a
 /// memory limit. So expressions still work when a statement's joins and sorts have taken all its memory.
 pub const SCOPE_FREE_BYTES: usize = 4 << 20;
@@ -574,6 +604,14 @@ pub const LIVE_TERMS_MAX: usize = 1024;
 /// The default limit on the WAL that is retained for the next backup, in bytes. Beyond it, the next backup is a full
 /// backup.
 pub const BACKUP_LOG_BYTES: u64 = 4 << 30;
+/// The number of starts and tenures that a database remembers, in its catalog and in the list of each backup. A backup that
+/// is older than all of them is continued only by the data directory that has written it.
+pub const HISTORIES_MAX: u64 = 512;
+/// The periods of the commit clock that are remembered for one start or tenure, and for all forgotten ones together. Beyond
+/// it, the shortest period is forgotten.
+pub const CLOCK_PERIODS_MAX: usize = 256;
+/// The most WAL chains of earlier starts that are retained for streams and backups. Each start must log all their ends.
+pub const RETAINED_CHAINS_MAX: usize = 4096;
 /// The minimum number of values that a sequence reserves with one disk write, so that `nextval` need not write each
 /// time. After a crash, reserved values that were not used may be skipped.
 pub const SEQUENCE_RESERVED_MIN: u64 = 32;
@@ -587,6 +625,17 @@ pub const PLAN_CACHE_ENTRIES: usize = 1024;
 pub const PLAN_CACHE_SEEN_MAX: usize = 8 * PLAN_CACHE_ENTRIES;
 /// The approximate memory limit for all statements in a plan cache, in bytes.
 pub const PLAN_CACHE_BYTES: usize = 64 << 20;
+/// A plan cache, the cache of Lua scripts and the texts of `pg_stat_statements` each take at most the memory limit of the
+/// process divided by this number.
+pub const CACHE_SHARE_OF_PROCESS: usize = 32;
+/// Parsed bodies of routines and the rows of `pg_catalog` together take at most the memory limit of the process divided by this
+/// number.
+pub const CACHED_SHARE_OF_PROCESS: usize = 16;
+/// The bytes that they may take in any case. The built-in rows of `pg_catalog` must fit.
+pub const CACHED_BYTES_MIN: usize = 8 << 20;
+/// Unread notifications, and unsent messages of Redis channels, each take at most the memory limit of the process divided by
+/// this number.
+pub const BACKLOG_SHARE_OF_PROCESS: usize = 8;
 /// The maximum size of one statement in the plan cache, in bytes. The limit keeps a large one-off `INSERT … VALUES` from
 /// evicting other plans.
 pub const PLAN_CACHE_ENTRY_BYTES_MAX: usize = 4 << 20;

@@ -15,6 +15,7 @@ use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use openraft::{EntryPayload, RaftSnapshotBuilder};
 
+use crate::greeting::save_ancestry;
 use crate::link::Command;
 use crate::shared::Shared;
 use crate::snapshot;
@@ -52,7 +53,11 @@ impl RaftStateMachine<Types> for Machine {
                 leader_ms = Some(CommitTs(*ceiling).unix_ms());
             }
             lock(&progress.backlog).note(entry.log_id.index, leader_ms, Instant::now());
+            self.0.ancestry.note_committed(&entry);
             self.0.committed.send_modify(|at| at.advance(&entry));
+            if matches!(entry.payload, EntryPayload::Membership(_)) {
+                progress.members_changed.notify_one();
+            }
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -83,6 +88,9 @@ impl RaftSnapshotBuilder<Types> for Machine {
 
     async fn build_snapshot(&mut self) -> io::Result<Snapshot> {
         let position = lock(&self.0.resumable).clone();
+        // Before the position, so that a start notices data files that lack the entries up to it.
+        self.0.note_lsns();
+        save_ancestry(&self.0).await;
         self.0.log.save(position.clone()).wait().await?;
         Ok(snapshot_at(position))
     }

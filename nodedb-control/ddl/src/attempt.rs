@@ -17,13 +17,14 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::offload;
 use nodedb_expr::catalog::Files;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::object::Kind;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{Command, Cursor, StatementContext};
-use nodedb_types::limits::SCHEMA_CHANGE_ATTEMPTS_MAX;
+use nodedb_types::limits::{SCHEMA_CHANGE_ATTEMPTS_MAX, SCHEMA_STEP_FACTOR};
 use nodedb_types::{CollectionId, DatabaseId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::change::DdlContext;
@@ -82,7 +83,7 @@ impl Definition {
     }
 
     /// The id of its lock. `None` if the catalog does not have it.
-    fn lock_id(&self, catalog: &Snapshot) -> Option<CollectionId> {
+    pub(super) fn lock_id(&self, catalog: &Snapshot) -> Option<CollectionId> {
         Some(match self {
             Definition::Table(id) => locks::relation(catalog.collection_by_id(*id)?.id),
             Definition::Object(kind, name) => {
@@ -131,6 +132,12 @@ pub(super) struct Attempt {
     files: Option<Arc<RemoteFiles>>,
 }
 
+impl Attempt {
+    pub(super) fn start(&self) -> &Snapshot {
+        &self.start
+    }
+}
+
 /// The newest published catalog. That of a database which is being created does not follow the changes of roles itself.
 fn published(context: &StatementContext) -> Snapshot {
     let (own, shared) = (
@@ -174,10 +181,19 @@ pub async fn run<T>(
             finish(&ddl, &before, stop).await?;
             Ok(output)
         };
-        let outcome: Result<T> = Box::pin(whole).await;
+        let deadline = ddl.context.deadline.clone();
+        let factor = (!ddl.who().is_superuser).then_some(SCHEMA_STEP_FACTOR);
+        let check = Box::new(move || deadline.check());
+        let outcome: Result<T> = offload::interruptible(check, factor, Box::pin(whole)).await;
         // Types are locked last. Until then, the binder can meet a column whose type is gone.
         let has_lost_type =
             matches!(&outcome, Err(f) if f.code() == SqlState::Internal) && ddl.has_lost_type();
+        if (ddl.command.transaction.schema)
+            .check_borrowed(&ddl.context.worker.catalog)
+            .is_err()
+        {
+            ddl.attempt.is_outdated.set(true);
+        }
         let has_opened_files = match &files {
             Some(files) => files.open_wanted(&ddl.context).await?,
             None => false,
@@ -208,11 +224,16 @@ impl DdlContext {
 
     /// Locks a definition until the transaction has ended and its catalog changes are published. If the definition has
     /// changed since this attempt of the statement began, the statement starts over. A definition that does not exist is
-    /// not locked.
+    /// not locked. The lock of a role is only borrowed unless the current role administers it.
     pub(super) async fn lock(&self, definition: Definition) -> Result<()> {
         self.attempt.undo_point.check()?;
         if self.attempt.current.borrow().contains(&definition) {
             return Ok(());
+        }
+        if let Definition::Role(id) = definition
+            && !self.may_hold_role(id)
+        {
+            return Box::pin(self.borrow_role(id)).await;
         }
         let find = || {
             let own = definition.lock_id(&self.command.transaction.catalog());

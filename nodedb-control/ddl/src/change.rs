@@ -7,7 +7,6 @@
 //! A change runs as a task of its own, so a client that disconnects does not leave half of it. A cancel request or the
 //! end of its session stops it while it waits for a lock or builds an index ([`Stop`]). It holds no lock of the whole node.
 
-use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 
@@ -21,12 +20,14 @@ use nodedb_transaction::catalog::dependency::{Address, Part, edges_to};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, database, key_value, system, type_use};
 use nodedb_transaction::node::Worker;
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::node::job::Job;
 use nodedb_transaction::persist::cores::everywhere;
-use nodedb_transaction::persist::{boot, parts, store};
+use nodedb_transaction::persist::{ids, parts, store};
 use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{Command, StatementContext};
 use nodedb_transaction::write::write_system;
+use nodedb_types::index_limit;
 use nodedb_types::schema::{IndexState, Reference};
 use nodedb_types::{
     Collection, CollectionId, CommitTs, DatabaseId, Failure, Index, IndexId, RelationName, Result,
@@ -121,6 +122,15 @@ pub struct DdlContext {
 impl DdlContext {
     pub fn worker(&self) -> &Rc<Worker> {
         &self.context.worker
+    }
+
+    /// Allocates `count` consecutive ids for new objects, and returns the first.
+    pub(super) async fn draw(&self, counter: Counter, count: u32) -> Result<u32> {
+        let drawn = ids::draw(self.worker(), counter, count).await?;
+        let (first, command) = (drawn.first, self.command.transaction_ref.command);
+        let reserved = &self.command.transaction.deferred.ids;
+        reserved.borrow_mut().push((command, drawn));
+        Ok(first)
     }
 
     pub fn database(&self) -> DatabaseId {
@@ -289,6 +299,18 @@ impl DdlContext {
         may(&table).map(|()| table)
     }
 
+    /// Locks the table that a new foreign key references, with its partitions. Fails with 42501 before it waits, unless the
+    /// role has the `REFERENCES` privilege.
+    pub(super) async fn lock_referenced(&self, key: &Reference, stop: &mut Stop) -> Result<()> {
+        let found = self.catalog().collection_by_id(key.to).cloned();
+        let name = found.ok_or_else(|| self.outdated())?.name.clone();
+        let to = self
+            .table(&name, |to| self.may_refer(to, &key.to_columns), stop)
+            .await?;
+        key_value::check_referred(&to)?;
+        super::table::partition::referenced::lock_leaves(self, &to, key, stop).await
+    }
+
     pub(super) async fn unname(&self, names: Vec<RelationName>) -> Result<()> {
         for name in names {
             self.delete(system::NAMES, self.name_key(&name.spelling()))
@@ -330,14 +352,12 @@ pub fn create_collection<'a>(
             ddl.name(vec![index.name.clone()], stop).await?;
         }
         // A referenced table must not be dropped meanwhile, and later deletes there must see the new foreign keys.
-        let referred: BTreeSet<_> = collection.references.iter().map(|r| r.to).collect();
-        for id in referred.into_iter().filter(|id| *id != collection.id) {
-            let to = ddl.lock_exclusive(id, stop).await?;
-            key_value::check_referred(&to)?;
-            for reference in collection.references.iter().filter(|r| r.to == id) {
-                ddl.may_refer(&to, &reference.to_columns)?;
-                super::table::partition::referenced::lock_leaves(ddl, &to, reference, stop).await?;
-            }
+        for reference in collection
+            .references
+            .iter()
+            .filter(|r| r.to != collection.id)
+        {
+            ddl.lock_referenced(reference, stop).await?;
         }
         super::table::sync::invalidate_references(&mut collection, &ddl.catalog());
         let worker = ddl.worker();
@@ -369,7 +389,10 @@ pub(super) async fn lock_to_drop(
     name: &RelationName,
     stop: &mut Stop,
 ) -> Result<bool> {
-    let table = match ddl.table(name, |_| ddl.may_drop(name), stop).await {
+    // Temporary tables go with the session, whatever its role is by then.
+    let is_own = ddl.context.info.inputs.path.is_own_temporary(name.schema());
+    let may = |_: &Collection| if is_own { Ok(()) } else { ddl.may_drop(name) };
+    let table = match ddl.table(name, may, stop).await {
         Err(failure) if failure.code() == SqlState::UndefinedTable => return Ok(false),
         Err(failure) if failure.code() == SqlState::WrongObjectType => return Ok(false),
         table => table?,
@@ -486,10 +509,13 @@ async fn draw_and_build(
     job: &Arc<Job>,
     stop: &mut Stop,
 ) -> Result<Index> {
-    let worker = ddl.worker();
+    let (worker, catalog) = (ddl.worker(), ddl.catalog());
+    let others = catalog.indexes_of(collection.id).map(|own| &**own);
+    // An index that is rebuilt does not count twice.
+    index_limit::check_room(&index, others.filter(|own| own.name != index.name), 1)?;
     index.condition = index
         .condition
-        .map(|text| type_use::qualified(&ddl.catalog(), &text));
+        .map(|text| type_use::qualified(&catalog, &text));
     if let Some(unique) = &mut index.unique {
         unique.entries = object::new_id(ddl, stop).await?;
         ddl.note(Change::MakeHidden(unique.entries));
@@ -498,7 +524,7 @@ async fn draw_and_build(
         everywhere(worker, &SchemaStep::CreateCollection(Arc::new(entries))).await?;
     }
     index.properties.history = history_index_id(ddl, collection).await?;
-    index.id = IndexId(boot::next_id(worker, "index", 1).await?);
+    index.id = IndexId(ddl.draw(Counter::Index, 1).await?);
     let mut public = index.clone();
     public.state = IndexState::Public;
     ddl.note(Change::MakeIndex(Arc::new(public)));
@@ -515,7 +541,7 @@ pub(super) async fn history_index_id(
     if table.properties.versioning.is_none() {
         return Ok(None);
     }
-    let id = IndexId(boot::next_id(ddl.worker(), "index", 1).await?);
+    let id = IndexId(ddl.draw(Counter::Index, 1).await?);
     ddl.note(Change::MakeHiddenIndex(id));
     Ok(Some(id))
 }
@@ -549,9 +575,11 @@ async fn build(
     let filled = backfill(worker, index.id, snapshot.snapshot(), job);
     stop.unless(filled).await??;
     let statement = worker.system_statement(snapshot.snapshot());
-    let charged = worker
-        .dispatcher
-        .charge_index(&statement, ddl.command.transaction.id, &index);
+    let charged = worker.dispatcher.charge_index(
+        &statement,
+        (ddl.context.deadline.claimant(), ddl.command.transaction.id),
+        &index,
+    );
     stop.unless(Box::pin(charged)).await??;
     drop(snapshot);
     // The cores write a large index into a checkpoint first. One that is stopped here may log this

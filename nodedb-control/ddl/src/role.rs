@@ -3,14 +3,20 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use futures::FutureExt;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_sql::statement::database::StoredSetting;
 use nodedb_sql::statement::role::Options;
+use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::role::row;
 use nodedb_transaction::catalog::system;
 use nodedb_transaction::execute::compute::offload;
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::persist::store;
 use nodedb_transaction::random::random;
+use nodedb_transaction::transaction::{Command, StatementContext};
+use nodedb_transaction::write::write_system;
 use nodedb_types::datetime::parse_timestamptz_in;
 use nodedb_types::limits::{ROW_BYTES_MAX, SETTINGS_BYTES_MAX};
 use nodedb_types::role::{OWNER, Right, Role};
@@ -199,13 +205,35 @@ pub(super) async fn write(ddl: &DdlContext, role: Role) -> Result<()> {
     ddl.lock(Definition::Role(role.id)).await?;
     let values = row(&role)?;
     check_size(ddl, &role, &values)?;
-    let replaced = store::row_replace(system::ROLES, &values)?;
-    // The superuser has no row before something of it is changed.
-    if ddl.write(system::ROLES, vec![replaced]).await? == 0 {
-        let new = store::row_write(system::ROLES, &values)?;
-        ddl.write(system::ROLES, vec![new]).await?;
+    let (id, command) = (role.id, &ddl.command);
+    super::quota::charge_pending(ddl)?;
+    if ddl.may_hold_role(id) {
+        write_row(&ddl.context, command, &values).await?;
+    } else {
+        // A later statement may change the role again, so the commit writes its newest version.
+        let write = move |context: StatementContext, command: Command| {
+            let written = async move {
+                match command.transaction.catalog().role_by_id(id) {
+                    Some(role) => write_row(&context, &command, &row(&role)?).await,
+                    None => Ok(()),
+                }
+            };
+            written.boxed_local()
+        };
+        let postponed = &command.transaction.deferred.borrowed_writes;
+        postponed.add(command.transaction_ref.command, Box::new(write));
     }
     ddl.note(Change::MakeRole(Arc::new(role)));
+    Ok(())
+}
+
+async fn write_row(context: &StatementContext, command: &Command, values: &[Value]) -> Result<()> {
+    let replaced = store::row_replace(system::ROLES, values)?;
+    // The superuser has no row before something of it is changed.
+    if write_system(context, command, system::ROLES, vec![replaced]).await? == 0 {
+        let new = store::row_write(system::ROLES, values)?;
+        write_system(context, command, system::ROLES, vec![new]).await?;
+    }
     Ok(())
 }
 
@@ -230,7 +258,17 @@ pub(super) async fn held(
 pub(super) async fn keep_memberships(ddl: &DdlContext, of: RoleId, stop: &mut Stop) -> Result<()> {
     let above = ddl.catalog().roles_of(of, false);
     for id in &above {
-        ddl.share(locks::role(*id), stop).await?;
+        let id = *id;
+        let memberships =
+            move |catalog: &Snapshot| catalog.role_by_id(id).map(|own| own.member_of.clone());
+        let old = memberships(ddl.attempt.start());
+        ddl.keep(
+            locks::role(id),
+            ddl.may_hold_role(id),
+            move |now| memberships(now) == old,
+            stop,
+        )
+        .await?;
     }
     if ddl.catalog().roles_of(of, false) == above {
         Ok(())
@@ -269,12 +307,15 @@ pub async fn create(
         Some(&options),
         "permission denied to create role",
     )?;
+    if let Claimant::Role(payer) = ddl.catalog().claimant(ddl.who().role) {
+        role.budget.payer = Some(payer);
+    }
     role.member_of = grant::entered(ddl, &options.in_roles)?;
     let notices = apply(ddl, &mut role, options).await?;
     for membership in &role.member_of {
         ddl.keep_role(membership.of, stop).await?;
     }
-    role.id = RoleId(boot::next_id(ddl.worker(), "role", RoleId::MADE_MIN).await?);
+    role.id = RoleId(ddl.draw(Counter::Role, 1).await?);
     insert(ddl, role, stop).await?;
     Ok(Outcome::noted(notices))
 }
@@ -326,7 +367,7 @@ pub async fn set(
         .transpose()?;
     super::database::store_setting(ddl, role.settings.entry(database).or_default(), setting)?;
     role.settings.retain(|_, own| !own.is_empty());
-    // Roles have no owner, so the quota of the catalog does not count them (B2).
+    // The quota of the catalog does not count a role that a superuser has created (B2).
     let all = role.settings.values().flatten();
     let bytes: usize = all.map(|(name, value)| name.len() + value.len()).sum();
     let is_limited = matches!(setting, StoredSetting::Set { .. }) && !ddl.who().is_superuser;
@@ -380,6 +421,21 @@ async fn remove(ddl: &DdlContext, name: &str) -> Result<()> {
     Ok(())
 }
 
+/// Fails with 42501 if dropping `role` would lift the budget of the roles that it has created.
+fn check_pays_for_none(ddl: &DdlContext, role: &Role) -> Result<()> {
+    let is_paid = |other: &Arc<Role>| other.budget.payer == Some(role.id);
+    if role.budget.is_empty()
+        || ddl.who().is_superuser
+        || !ddl.catalog().all_roles().iter().any(is_paid)
+    {
+        return Ok(());
+    }
+    Err(
+        refused("must be superuser to drop a role whose budget other roles use")
+            .with_hint("Drop the roles that it has created first."),
+    )
+}
+
 pub async fn drop_roles(
     ddl: &DdlContext,
     names: &[String],
@@ -414,6 +470,7 @@ pub async fn drop_roles(
         if role.id == RoleId::OWNER {
             return Err(required(name));
         }
+        check_pays_for_none(ddl, &role)?;
         ddl.end_role(role.id, stop).await?;
         let dependents = owner::dependents(ddl, role.id);
         if !dependents.is_empty() {

@@ -252,6 +252,7 @@ pub enum StateView {
     Checkpoints,
     Cursors,
     Locks,
+    LogGaps,
     PreparedStatements,
     Replication,
     /// The rows of `pg_settings` for the settings of the server.
@@ -315,6 +316,11 @@ pub trait Sessions: Send + Sync {
     /// Returns the low 32 bits of the id of the transaction that has committed at this timestamp, if the node knows one.
     fn writer_of(&self, _commit_ts: u64) -> Option<u32> {
         None
+    }
+
+    /// What converts between commit timestamps and wall times.
+    fn wall_times(&self) -> Arc<nodedb_types::wall_time::WallTimes> {
+        Arc::default()
     }
 
     /// When the node began to serve, in microseconds since 1970.
@@ -512,6 +518,12 @@ pub trait VirtualTable: Send + Sync {
     /// If this table holds the result of a sub-statement that runs before the main statement, such as a write in `WITH`,
     /// returns that sub-statement's position in `Environment::written`. Otherwise returns `None`.
     fn written_by(&self) -> Option<usize> {
+        None
+    }
+
+    /// If the rows are computed only as far as they are read, returns their slot in the lazy executor, which alone can
+    /// read them.
+    fn lazy_slot(&self) -> Option<usize> {
         None
     }
 }

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::budget::meter::Allowance;
 use nodedb_ddl::{locks, statement};
 use nodedb_expr::catalog::{PlanInputs, SessionInfo};
@@ -19,9 +20,11 @@ use nodedb_transaction::catalog::object::Kind;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::{Activity, Origin, Recipients};
 use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::ids::Counter;
 use nodedb_transaction::node::principal::{Basis, Principal};
-use nodedb_transaction::persist::boot;
+use nodedb_transaction::persist::ids;
 use nodedb_transaction::transaction::locks::advisory::SessionLocks;
+use nodedb_transaction::transaction::sequence_calls::SessionEffects;
 use nodedb_types::notice::Level;
 use nodedb_types::role::{Right, Role};
 use nodedb_types::{Collection, DatabaseId, Failure, Result, SqlState};
@@ -117,14 +120,22 @@ impl Session {
     }
 
     /// Creates a session without checking the role's `CONNECT` privilege. Used for a table's background work, such as
-    /// async triggers.
+    /// async triggers. Work that `is_derived` only follows the rows of a table, so the limits on writes do not stop it.
     pub fn without_connect_check<'a>(
         worker: &Rc<Worker>,
         role: &Role,
         parameters: impl IntoIterator<Item = (&'a str, &'a str)>,
+        is_derived: bool,
     ) -> Result<Session> {
         let principal = Principal::unrestricted(Arc::new(role.clone()));
         let allowance = principal.allowance(&worker.node);
+        let allowance = allowance.map(|own| {
+            if is_derived {
+                own.writing_freely()
+            } else {
+                own
+            }
+        });
         let origin = Origin::default();
         Session::start(
             worker,
@@ -146,16 +157,14 @@ impl Session {
         secret: Vec<u8>,
     ) -> Result<Session> {
         let role = &*principal.role;
-        let of_client = allowance.clone().filter(|_| origin.client.is_some());
-        let spending = allowance
-            .map(|own| Spending::new(own, origin))
-            .transpose()?;
+        let spending = allowance.clone().map(|own| Spending::new(own, origin));
+        let spending = spending.transpose()?;
         let mut settings = Settings::new(&role.name, parameters)?;
         if let Some(server) = origin.server {
             settings.show_connection(server.port(), origin.encryption.is_some());
         }
         let node = &worker.node;
-        let claimant = principal.claimant();
+        let (claimant, payer) = (principal.claimant(), principal.payer(node));
         worker.runtime.work_for(claimant);
         settings.server = Some(node.config.settings.clone());
         let recipients = Recipients::of(worker, origin);
@@ -163,7 +172,8 @@ impl Session {
             let (clock, database) = (node.clock.clone(), worker.catalog.load().database());
             let mut activity = Activity::new(id, (role, &database), origin, clock, recipients);
             activity.needs_login = principal.needs_login();
-            activity.allowance = of_client;
+            activity.allowance = allowance;
+            activity.author = Author::of_login(&payer, claimant, principal.is_restricted());
             activity.restricted = principal.is_restricted().then(|| principal.id());
             activity
         })?;
@@ -197,7 +207,7 @@ impl Session {
             settings,
             settings_version: 0,
             info: Arc::new(info),
-            taken_role: None,
+            roles: Default::default(),
             definer: None,
             login: authority::Login {
                 id: role.id,
@@ -212,16 +222,16 @@ impl Session {
                 is_confined: false,
                 event_depth: 0,
             },
-            kept: kept::Kept::new(node, claimant, counted, spending, registered.cancel.clone()),
+            kept: kept::Kept::new(node, claimant, counted, spending, &registered),
             registered,
             timeout_ns: None,
             block: transaction::Block::default(),
             commits: Default::default(),
-            sequences: Arc::default(),
-            locks,
+            effects: SessionEffects::new(locks),
             named: cursor::Named::default(),
             at_commit: false,
             preparing: Preparing {
+                is_suspended: false.into(),
                 ns: Cell::new(0),
                 policies: Cell::new(node.policy_changes.epoch()),
                 is_export: false,
@@ -447,6 +457,7 @@ impl Session {
             &self.worker.node,
             self.statement_context([].into(), deadline),
         );
+        let mut drawn = None;
         context.worker = match of.action {
             Action::Drop { if_exists, .. } => match self.worker.in_database(&fold(&of.name)?) {
                 Ok(worker) if worker.database() == self.worker.database() => {
@@ -465,7 +476,9 @@ impl Session {
                 found => found?,
             },
             _ => {
-                let id = boot::next_id(&self.worker, "database", DatabaseId::CREATED_MIN).await?;
+                let id = drawn
+                    .insert(ids::draw(&self.worker, Counter::Database, 1).await?)
+                    .first;
                 self.worker
                     .with_catalog(node.catalogs.unlisted(DatabaseId(id)))
             }

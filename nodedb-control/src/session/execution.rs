@@ -16,7 +16,7 @@ use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::size::encoded::{self, Expanding};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_transaction::node::activity::Running;
-use nodedb_transaction::node::cancel::{Deadline, timed_out};
+use nodedb_transaction::node::cancel::{Cancel, Deadline, timed_out};
 use nodedb_transaction::transaction::Cursor;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::datatype::Pin;
@@ -25,6 +25,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::budget::StatementSlot;
+use super::routine::calling::Suspension;
 use super::statistics::Measurement;
 
 /// The command tag that reports a completed statement to the client, such as `SELECT 5`.
@@ -62,8 +63,12 @@ pub struct Execution {
     pub tag: Tag,
     /// Notices for the client, for example that an object already exists.
     pub notices: Vec<Failure>,
+    /// Whether the rows come from a `BINARY` cursor. That matters only where the client cannot choose a format.
+    pub is_binary: bool,
     rows: Rows,
     deadline: Option<Deadline>,
+    /// Stops the encoding of rows. It is set only if that can take long.
+    cancel: Option<Arc<Cancel>>,
     /// The statement runs until this is dropped.
     running: Option<Running>,
     /// For rows that are there already.
@@ -83,6 +88,8 @@ pub struct Execution {
     /// The row types of the statement, whose plan may be evicted before its last row.
     types: Vec<Pin>,
     measured: Measured,
+    /// Set until the end of a query that computes its rows only for [`super::Session::demand`].
+    pub(super) suspension: Option<Box<Suspension>>,
 }
 
 /// Records a statement when it ends.
@@ -124,8 +131,10 @@ impl Execution {
             columns: None,
             tag,
             notices: Vec::new(),
+            is_binary: false,
             rows: Rows::None,
             deadline: None,
+            cancel: None,
             running: None,
             memory: None,
             cursor: None,
@@ -136,6 +145,7 @@ impl Execution {
             is_committed: false,
             types: Vec::new(),
             measured: Measured::default(),
+            suspension: None,
         }
     }
 
@@ -169,6 +179,30 @@ impl Execution {
             deadline: Some(deadline),
             ..Execution::done(tag)
         }
+    }
+
+    /// Creates the result of a suspended query. It ends when it is read beyond the rows that were demanded.
+    pub(super) fn suspended(columns: Arc<[ResultColumn]>, query: Suspension) -> Execution {
+        let ready = query.ready.clone();
+        let rows =
+            futures::stream::poll_fn(move |_| Poll::Ready(ready.borrow_mut().pop_front().map(Ok)));
+        Execution {
+            columns: Some(columns),
+            rows: Rows::Stream(rows.boxed_local()),
+            suspension: Some(Box::new(query)),
+            ..Execution::done(Tag::Rows("SELECT"))
+        }
+    }
+
+    /// Whether further rows exist only after [`super::Session::demand`].
+    pub fn is_suspended(&self) -> bool {
+        self.suspension.is_some()
+    }
+
+    /// Whether rows that were demanded have not been read yet.
+    pub(super) fn has_demanded_rows(&self) -> bool {
+        let mut query = self.suspension.iter();
+        self.rest.is_some() || query.any(|own| !own.ready.borrow().is_empty())
     }
 
     #[must_use]
@@ -221,6 +255,27 @@ impl Execution {
         );
         Failure::new(SqlState::StatementCompletionUnknown, message)
             .with_hint("Do not repeat it. Read the rows with a query.")
+    }
+
+    /// Lets `cancel` stop [`Execution::encode`].
+    pub(super) fn watch(&mut self, cancel: &Arc<Cancel>) {
+        let columns = self.columns.as_deref().unwrap_or_default();
+        if columns
+            .iter()
+            .any(|own| encoded::may_be_slow(own.data_type))
+        {
+            self.cancel = Some(cancel.clone());
+        }
+    }
+
+    /// Runs `work`, which encodes rows for the client (P5). A cancel request unwinds it, so its output may be incomplete after
+    /// an error. The error is that of [`Execution::undelivered`].
+    pub fn encode<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
+        let done = match &self.cancel {
+            Some(cancel) => cancel.interruptible(work).flatten(),
+            None => work(),
+        };
+        done.map_err(|cause| self.undelivered(cause))
     }
 
     /// Fails if the budget would refuse a row that is computed already. Call it before the statement commits.
@@ -445,7 +500,8 @@ impl Execution {
             .unwrap_or_default();
         let fitting = PADDED_BATCH_BYTES_MAX.checked_div(padded_row_bytes(columns));
         let paced = batch.slice(0, self.paced_rows(&batch)?);
-        let rows = Expanding::new(columns.iter().map(|own| own.data_type)).leading_rows(&paced)?;
+        let expanding = Expanding::new(columns.iter().map(|own| own.data_type));
+        let rows = self.encode(|| expanding.leading_rows(&paced))?;
         let rows = fitting.map_or(rows, |most| most.min(rows)).max(1);
         if batch.num_rows() > rows {
             self.rest = Some(batch.slice(rows, batch.num_rows() - rows));

@@ -92,15 +92,14 @@ use nodedb_transaction::node::cancel::{self, Deadline};
 use nodedb_transaction::node::registry::Registered;
 use nodedb_transaction::node::{Counters, Worker, monitor};
 use nodedb_transaction::persist::{audit, follower};
-use nodedb_transaction::transaction::locks::advisory::SessionLocks;
-use nodedb_transaction::transaction::sequence_calls::{Calls, Remembered};
+use nodedb_transaction::transaction::sequence_calls::{Calls, SessionEffects};
 use nodedb_transaction::transaction::{
     Command, CommitCounter, Nesting, SchemaVersions, ShownSettings, StatementContext,
 };
 use nodedb_transaction::write::{self, word};
 use nodedb_types::limits::STATEMENT_RETRIES_MAX;
 use nodedb_types::text::Style;
-use nodedb_types::{DataType, Failure, Result, RoleId, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use authority::redacted;
@@ -118,9 +117,8 @@ pub struct Session {
     /// A copy of them for internal statements.
     shared_settings: ShownSettings,
     pub(crate) info: Arc<SessionInfo>,
-    /// The role that `SET ROLE` has checked, and the name under which it did so.
-    taken_role: Option<(RoleId, Arc<str>)>,
-    /// Overrides that role and that of the login while a `SECURITY DEFINER` routine runs.
+    roles: authority::TakenRoles,
+    /// Overrides the role of `SET ROLE` and that of the login while a `SECURITY DEFINER` routine runs.
     definer: routine::Definer,
     login: authority::Login,
     registered: Registered,
@@ -128,8 +126,8 @@ pub struct Session {
     timeout_ns: Option<u64>,
     block: transaction::Block,
     commits: CommitCounter,
-    sequences: Arc<Remembered>,
-    locks: Arc<SessionLocks>,
+    /// Its advisory locks, and its values of `currval`.
+    effects: Arc<SessionEffects>,
     named: cursor::Named,
     /// There may be a temporary table for which commits do something.
     at_commit: bool,
@@ -149,6 +147,8 @@ struct Preparing {
     policies: Cell<Epoch>,
     /// It is the query of a `COPY … TO STDOUT`.
     is_export: bool,
+    /// It is a query with effects, whose caller asks for its rows with [`Session::demand`].
+    is_suspended: Cell<bool>,
 }
 
 impl Session {
@@ -270,6 +270,7 @@ impl Session {
             Some(done) => (done.snapshot, Some(done.bound), done.memory),
             None => (self.catalog(), None, None),
         };
+        self.check_borrowed(&parsed.statement)?;
         end_user::check_statement(self, &parsed)?;
         self.check_tables(&parsed, &snapshot)?;
         let catalog_version = snapshot.version();
@@ -326,6 +327,16 @@ impl Session {
                 let parameters = bound(query)?.parameters().to_vec();
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
             }
+            Statement::ReadStream(read)
+                if read.since.is_none()
+                    && self
+                        .catalog()
+                        .has_relation(&self.catalog().find(None, "stream")) =>
+            {
+                let bound = bound(&read.as_query()?)?;
+                let (parameters, columns) = (bound.parameters().to_vec(), bound.columns().into());
+                prepared(Kind::Bound(bound), parameters, Some(columns))
+            }
             Statement::ReadStream(_) => {
                 let parameters = services::registered()?.parameters(&parsed.statement, hints)?;
                 prepared(Kind::Utility, parameters, self.utility_columns(&parsed)?)
@@ -360,6 +371,7 @@ impl Session {
         let commits = self.commits.count();
         let answer = |session: &Session, mut execution: Execution| {
             execution.is_committed = session.commits.count() > commits;
+            execution.watch(session.cancel());
             execution
         };
         if temporary::watches_commits(self) && prepared.writes_rows()
@@ -471,6 +483,7 @@ impl Session {
         deadline: Deadline,
     ) -> LocalBoxFuture<'a, Result<Execution>> {
         Box::pin(async move {
+            let is_suspended = self.preparing.is_suspended.take();
             end_user::check_statement(self, &prepared.parsed)?;
             let mut prepared = prepared.clone();
             for attempt in 0.. {
@@ -515,6 +528,9 @@ impl Session {
                     Kind::Explain { bound, options } => {
                         let run = explain::explain(self, bound, *options, parameters, &deadline);
                         Box::pin(run).await
+                    }
+                    Kind::Bound(bound) if is_suspended && bound.is_query_with_effects() => {
+                        Box::pin(calling::suspend(self, bound, parameters, &deadline)).await
                     }
                     Kind::Bound(bound)
                         if bound.calls_routines() || bound.takes_locks_in_parts() =>
@@ -597,10 +613,10 @@ impl Session {
     }
 
     /// Fails with 40001 if a schema change has rewritten or populated one of the statement's tables since the transaction
-    /// took its snapshot. The snapshot cannot see those rows.
+    /// took its snapshot. The snapshot cannot see those rows. A refreshed view is read at a later snapshot instead.
     pub fn check_filled(&self, bound: &Bound) -> Result<()> {
         match self.transaction() {
-            Some(transaction) => transaction.check_filled(bound.schema_versions()),
+            Some(transaction) => transaction.admit_reads(bound.schema_versions()),
             None => Ok(()),
         }
     }
@@ -743,10 +759,9 @@ impl Session {
     fn sequence_calls(&self, bound: &Bound, is_trial: bool) -> Option<Arc<Calls>> {
         bound.calls_sequences().then(|| {
             let mode = self.mode();
-            let session = self.sequences.clone();
-            let locks = self.locks.clone();
+            let session = self.effects.clone();
             let who = self.sequence_rights();
-            Calls::new(self.catalog(), session, locks, who, mode, is_trial)
+            Calls::new(self.catalog(), session, who, mode, is_trial)
         })
     }
 
@@ -802,7 +817,7 @@ impl Session {
             shared: None,
             sequences: None,
             routines: None,
-            locks: self.locks.clone(),
+            effects: self.effects.clone(),
             commits: self.commits.clone(),
             nesting: Nesting {
                 statements: 0,

@@ -144,6 +144,7 @@ impl Session {
                 Maintenance::Backup(_) => Some(backup::backup_columns()),
                 Maintenance::Check(_) => Some(check::columns()),
                 Maintenance::CheckCluster => Some(check::cluster_columns()),
+                Maintenance::RotateKeys => Some(check::rotation_columns()),
                 Maintenance::RemoveAudit(_) => None,
                 Maintenance::CheckAudit => Some(check::audit_columns()),
                 Maintenance::Describe(_) => Some(describe_columns()),
@@ -303,6 +304,7 @@ impl Session {
             }
             Maintenance::Check(table) => check::check(self, table, deadline).await,
             Maintenance::CheckCluster => check::check_cluster(self, deadline).await,
+            Maintenance::RotateKeys => check::rotate_keys(self, deadline).await,
             Maintenance::RemoveAudit(first) => {
                 vacuum::remove_audit_rows(self, *first, deadline).await
             }
@@ -436,12 +438,12 @@ impl Session {
             self.named.forget_all();
             self.settings.reset_all();
             self.settings_changed();
-            self.locks.unlock_all();
+            self.effects.locks.unlock_all();
             let queue = &self.worker.node.sessions.notifications;
             queue.unlisten_all(self.listener());
         }
         if matches!(what, Discard::All | Discard::Sequences) {
-            self.sequences.forget();
+            self.effects.sequences.forget();
         }
         Ok(what.tag())
     }
@@ -506,10 +508,10 @@ impl Session {
 
     fn show_collections(&self) -> Result<Execution> {
         let catalog = self.catalog();
-        let own = self.info.inputs.path.temporary.as_deref();
+
         let values = catalog
             .all_collections()
-            .filter(|c| !c.name.is_temporary() || Some(c.name.schema()) == own)
+            .filter(|c| !catalog.path().is_foreign(c.name.schema()))
             .map(|c| {
                 vec![
                     text(shown(&c.name)),

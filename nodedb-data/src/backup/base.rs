@@ -8,7 +8,6 @@ use std::rc::Rc;
 
 use nodedb_types::{CommitTs, CoreId, Failure, Result, ShardId, SqlState};
 
-use super::check::check_shard;
 use super::contents::{Base, Contents, Listed, LogEnd, LogFile};
 use super::file::Reader;
 use super::log::{LogCopy, LogFiles};
@@ -19,6 +18,7 @@ use super::restore::stream_retention;
 use super::{Wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
+use crate::verify::CopyCheck;
 use crate::wal::watermarks::Hold;
 
 /// How often a follower asks for its closed timestamp while that is older than its checkpoints.
@@ -42,6 +42,27 @@ pub async fn take(
     contents: &Contents,
     wanted: Wanted<'_>,
 ) -> Result<NewBase> {
+    if let Some(new) = try_take(io, task, contents, wanted, false).await? {
+        return Ok(new);
+    }
+    // The cores have applied all that the log has lost. In new segments, their checkpoints need none of it (W5).
+    task.source.watermarks.retained().request_switch();
+    let new = try_take(io, task, contents, wanted, true).await?;
+    new.ok_or_else(|| {
+        let what = "the log is damaged, or lacks records, since the checkpoints of the backup";
+        damaged(&task.source.data_dir.join("wal"), what)
+            .with_hint("An open transaction may need that log. Try again when it has ended.")
+    })
+}
+
+/// Returns `None` if the log is damaged. With `avoids_damage`, retained log up to the last damage is left out.
+async fn try_take(
+    io: &Rc<IoHandle>,
+    task: &Task,
+    contents: &Contents,
+    wanted: Wanted<'_>,
+    avoids_damage: bool,
+) -> Result<Option<NewBase>> {
     let source = &task.source;
     assert_eq!(
         contents.database, source.database,
@@ -58,7 +79,8 @@ pub async fn take(
         source.watermarks.hold_extents(),
     );
     task.cores.checkpoint(&task.cancelled)?;
-    let roots = source.read_roots(io).await?;
+    let mut verifier = source.verifier(io);
+    let roots = source.open_store(&mut verifier).await?;
     let held = hold_roots(io, source, &roots).await?;
     drop(extent_hold);
     let since = roots
@@ -75,28 +97,25 @@ pub async fn take(
     };
     let mut log = LogFiles::new(&mut upload, &name, wanted);
     let mut copy = LogCopy::from_base(io, source, &roots);
-    if stream_retention(io, &source.shard_path(ShardId::CATALOG), &roots[0]).await? > 0 {
-        copy.copy_retained(&mut log).await?;
-    }
-    if !copy.extend(&mut log, &roots).await? {
-        return Err(damaged(
-            &source.data_dir.join("wal"),
-            "records are missing in the log",
-        ));
+    let has_streams =
+        stream_retention(io, &source.shard_path(ShardId::CATALOG), &roots[0]).await? > 0;
+    if has_streams && !copy.copy_retained(&mut log, avoids_damage).await?
+        || !copy.extend(&mut log, &roots).await?
+    {
+        return Ok(None);
     }
     files.log = log.finish(0, CommitTs(0))?;
     // The next backup needs the log from here on, unless an earlier one has marked an earlier position.
-    if task.retains_log && source.watermarks.backed_up(CoreId(0)).is_none() {
-        source.watermarks.note_backed_up(&copy.end.chains);
+    let retained = source.watermarks.retained();
+    if task.retains_log && retained.backed_up(CoreId(0)).is_none() {
+        retained.note_backed_up(&copy.end.chains);
     }
     drop(log_hold);
 
     for (root, (size, hold)) in roots.iter().zip(held) {
         let path = source.shard_path(root.shard);
-        let problems = check_shard(io, &path, root.shard, root, wanted).await?;
-        if let Some(problem) = problems.first() {
-            return Err(damaged(&path, problem));
-        }
+        let pages = verifier.check_pages(root.shard, wanted).await?;
+        verifier.findings.require_none()?;
         let shard = root.shard;
         let put = |piece, bytes| {
             wanted()?;
@@ -111,13 +130,13 @@ pub async fn take(
         };
         files
             .files
-            .extend(copy_shard(io, &path, root, size, put).await?);
+            .extend(copy_shard(io, &path, root, size, pages, put).await?);
         drop(hold);
     }
     let list = upload.put(Name::BaseList { base: number }, files.encode().into_bytes())?;
     upload.keep();
     let shard_bytes = files.files.iter().map(|file| file.sum.bytes);
-    Ok(NewBase {
+    Ok(Some(NewBase {
         base: Base {
             number,
             run: contents.runs.last().map_or(0, |run| run.number),
@@ -131,7 +150,7 @@ pub async fn take(
         plain_bytes: shard_bytes
             .chain(files.log.iter().map(LogFile::frame_bytes))
             .sum(),
-    })
+    }))
 }
 
 /// Holds the extents of each root. Returns each guard with the present size of the shard's file: what is written behind
@@ -179,6 +198,7 @@ async fn copy_shard(
     path: &Path,
     root: &Root,
     size: u64,
+    mut pages: CopyCheck,
     mut put: impl FnMut(u32, Vec<u8>) -> Result<Listed>,
 ) -> Result<Vec<Listed>> {
     let (mut reader, mut left) = (open_shard(io, path).await?, size);
@@ -189,6 +209,7 @@ async fn copy_shard(
             return Err(damaged(path, "the file has become shorter"));
         }
         let len = left.min(bytes.len() as u64);
+        pages.add(&bytes[..len as usize])?;
         piece.extend_from_slice(&bytes[..len as usize]);
         left -= len;
         if left == 0 || piece.len() >= piece_bytes() {
@@ -200,5 +221,5 @@ async fn copy_shard(
     }
     assert!(piece.is_empty(), "all bytes are stored");
     reader.close().await?;
-    Ok(files)
+    pages.finish().map(|()| files)
 }

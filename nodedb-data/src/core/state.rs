@@ -42,6 +42,7 @@ use crate::shard::intent::IntentOwner;
 use crate::shard::table::Table;
 use crate::store::buffer_pool::BufferPool;
 use crate::wal::Wal;
+use crate::wal::synced::SyncedFile;
 use crate::wal::watermarks::LogWatermarks;
 
 pub struct State {
@@ -97,10 +98,7 @@ pub struct State {
     /// The number of committed bulk loads that this core is still applying. They hold memory until they finish, so a new
     /// load that is short of memory waits for them instead of failing.
     pub loads_applied: Cell<u32>,
-    /// The number of `CHECK COLLECTION` requests that currently block commits from being applied, so that rows and indexes
-    /// do not change under them.
-    pub apply_held: Cell<u32>,
-    pub apply_released: Signal,
+    pub overtaking: super::overtaking::Overtaking,
     pub cpu_clock: Box<dyn Fn() -> u64>,
     /// The failure that has stopped the core, if any.
     pub broken: RefCell<Option<Failure>>,
@@ -115,6 +113,10 @@ impl State {
         self.wal
             .get()
             .expect("the log is open once the recovery is over")
+    }
+
+    pub fn synced(&self) -> &SyncedFile {
+        self.wal().synced.get().expect("it is opened with the log")
     }
 
     /// Returns a shard of this core. Fails with an internal error if the core does not own it, which means that the request
@@ -273,7 +275,9 @@ impl State {
         let low = active.iter().filter_map(|o| o.lower_bound()).min();
         let low = low.unwrap_or(CommitTs(u64::MAX));
         let end = self.wal().durable_end();
-        self.retention.note(end, self.wal().stats().bytes);
+        let wal = self.wal();
+        let length = |segment| wal.bytes_before(segment + 1) - wal.bytes_before(segment);
+        self.retention.note(end, length);
         self.emitter.publish(low, end);
     }
 
@@ -282,11 +286,11 @@ impl State {
         ticket.wait().await
     }
 
-    /// Waits until this core may apply commits. `CHECK COLLECTION` holds them back, so that rows and indexes do not change
-    /// while it compares them.
-    pub async fn apply_allowed(&self) {
-        while self.apply_held.get() > 0 {
-            self.apply_released.wait().await;
+    /// Waits until this core may apply commits to a table. `CHECK COLLECTION` holds them back, so that rows and indexes do
+    /// not change while it compares them.
+    pub async fn apply_allowed(&self, table: &Table) {
+        while self.overtaking.paused.borrow().contains(&table.id) {
+            self.overtaking.resumed.wait().await;
         }
     }
 

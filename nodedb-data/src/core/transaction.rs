@@ -57,7 +57,7 @@ use crate::wal::reserve::Allowance;
 use crate::wal::{ChainId, Position, RecordKind};
 use load::LoadState;
 use recheck::IndexChecks;
-use record::{fits_a_frame, put_participants};
+use record::{decision_bytes, fits_a_frame, put_participants};
 
 /// Units for checking a staged row.
 const CHECK_UNITS: u32 = 10;
@@ -640,6 +640,9 @@ impl State {
             transaction.owner.set_phase(Phase::Aborted);
             return Ok(self.clock.now());
         }
+        if self.delays_checkpoint(&parts) {
+            Box::pin(self.let_checkpoint_pass(&parts)).await;
+        }
         let mut drafts = self.drafts(&parts, statement).await;
         if !is_alone {
             drafts.push(self.decision(
@@ -762,8 +765,11 @@ impl State {
         let lowest = participants.iter().min().copied();
         let shard = lowest.ok_or_else(|| Failure::internal("a decision without participants"))?;
         self.shard(shard)?;
-        let mut payload = Vec::new();
+        let mut payload = Vec::with_capacity(decision_bytes(participants.len()));
         put_participants(&mut payload, participants);
+        // The other cores have voted, so a start that finds this record must find their Prepare records too.
+        let synced = self.watermarks.synced();
+        payload.extend((participants.iter()).flat_map(|own| synced.lsn(*own).0.to_le_bytes()));
         Ok(Draft {
             txn,
             actor,

@@ -21,6 +21,7 @@
 //!   again.
 //! * **Sealing.** Each frame names the durable end at the time of its write, so no frame names the
 //!   newest ones. An idle core therefore writes one more small frame ([`Wal::seal`]).
+//! * **The durable end** ([`synced`]). A chain cannot show that it has lost its own end, so a file beside the log names it.
 //!
 //! The core assigns LSNs and defines the payloads. It also provides the clock and the disk.
 
@@ -31,14 +32,17 @@ mod error;
 mod group;
 mod reader;
 pub mod reserve;
+pub mod retained;
 mod segment;
 mod signal;
 mod space;
+pub mod synced;
 pub mod watermarks;
 mod writer;
 
 pub use chain::{
-    Chain, all_logged_ends, epoch_after, list_segments, next_epoch, open_dir, scan_chains,
+    Chain, all_logged_ends, epoch_after, file_bytes, list_segments, next_epoch, open_dir,
+    scan_chains,
 };
 pub use codec::{ChainEnd, ChainId, Position, Record, RecordHeader, RecordKind};
 pub use durable::Durable;

@@ -4,7 +4,7 @@
 //! closed and opened again from disk, so nothing that was pending needs undoing. Raft and the sockets outlive them.
 
 use std::fs::File;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,11 +13,13 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use nodedb_bridge::budget::descriptors::Opening;
+use nodedb_bridge::replica::Replica;
 use nodedb_cluster::{
     ClientAddresses, Cluster, ClusterConfig, Event, Host, Install, SnapshotFiles,
 };
-use nodedb_control::worker::pool::Pool;
+use nodedb_control::worker::pool::{Pool, Purpose};
 use nodedb_data::backup::make::Source;
+use nodedb_data::wal::codec::records_of;
 use nodedb_protocol::shared::Listening;
 use nodedb_transaction::execute::vacuum;
 use nodedb_transaction::node::cluster::{self, Role};
@@ -70,20 +72,23 @@ impl Host for Server {
         let open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(open) = &*open else { return };
         // A refusal closes the connection, and the follower tries again.
-        let _ = open.pool.submit(Box::new(move |worker| {
-            Box::pin(async move {
-                if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
-                    nodedb_protocol::relayed::serve(
-                        socket,
-                        worker,
-                        opening,
-                        evicted,
-                        nodedb_redis::serve,
-                    )
-                    .await;
-                }
-            })
-        }));
+        let _ = open.pool.submit_as(
+            Purpose::Login,
+            Box::new(move |worker| {
+                Box::pin(async move {
+                    if let Ok(socket) = tokio::net::TcpStream::from_std(socket) {
+                        nodedb_protocol::relayed::serve(
+                            socket,
+                            worker,
+                            opening,
+                            evicted,
+                            nodedb_redis::serve,
+                        )
+                        .await;
+                    }
+                })
+            }),
+        );
     }
 
     fn files(&self) -> Option<Box<dyn SnapshotFiles>> {
@@ -92,11 +97,20 @@ impl Host for Server {
         Some(Box::new(Files::of(&open.source, open.is_open.clone())))
     }
 
+    fn verify_snapshot(&self, folder: &Path) -> Result<()> {
+        crate::verify::snapshot(folder)
+    }
+
     fn free_bytes(&self) -> u64 {
         match rustix::fs::statvfs(&self.data_dir) {
             Ok(disk) if !planted::has_no_room() => disk.f_bavail.saturating_mul(disk.f_frsize),
             _ => 0,
         }
+    }
+
+    fn has_any(&self, replica: &Replica, records: &[u8]) -> bool {
+        let mut headers = records_of(records).map(|record| record.header);
+        headers.any(|header| (1..=replica.durable_lsn(header.shard).0).contains(&header.lsn.0))
     }
 }
 
@@ -164,6 +178,7 @@ impl Member {
             }
         }
         let planes = supervisor.open()?;
+        supervisor.cluster.introduce();
         planes::log_start(&supervisor.setup.config, &planes.layout, addresses);
         let (running, alive) = watch::channel(());
         let thread = std::thread::Builder::new().name("ndb-member".to_owned());
@@ -265,6 +280,9 @@ impl Supervisor {
         let config = &self.setup.config;
         let data_dir = DataDir::under_lock(&config.data_dir, config.shards, &self.lock)?;
         let mut planes = Planes::open(&self.setup, data_dir)?;
+        if let Err(failure) = super::require_identity(&config.data_dir) {
+            return planes.stop().and(Err(failure));
+        }
         let ends = planes.raft_ends.take().expect("the planes are a replica");
         let (node, port) = (&planes.node, Port(self.cluster.handle().clone()));
         let known = cluster::Cluster::new(Box::new(port.clone()), ends.replica.clone());
@@ -274,7 +292,9 @@ impl Supervisor {
         // A follower cannot know yet whether the superuser has a password, so it asks every client for one.
         let is_on_network = !config.listen.is_loopback();
         node.is_on_network.store(is_on_network, Ordering::Relaxed);
-        self.cluster.attach(ends, node.clock.clone());
+        if let Err(failure) = self.cluster.attach(ends, node.clock.clone()) {
+            return planes.stop().and(Err(failure));
+        }
         *self.open.lock().unwrap_or_else(PoisonError::into_inner) = Some(OpenPlanes {
             pool: planes.pool.clone(),
             source: planes.source.clone(),

@@ -209,6 +209,7 @@ impl Machine {
             over,
             broken: None,
             log_config: EventLogConfig {
+                retained: Arc::new(nodedb_data::wal::retained::RetainedLog::new(0)),
                 memory: nodedb_bridge::budget::account::MemoryPool::new(64 << 20),
                 data_dir: PathBuf::from("/"),
                 database: 0,
@@ -321,6 +322,11 @@ impl Server {
                 next => query.from = next,
             }
         }
+    }
+
+    /// How many WAL appends the cores have applied before an earlier one.
+    pub fn overtakers(&self) -> u64 {
+        self.cores.iter().map(Core::overtakers).sum()
     }
 
     /// Asks all cores for checkpoints.

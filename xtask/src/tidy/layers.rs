@@ -31,8 +31,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cluster",
-        "lag version link watch types catch_up identity raft_log wire pool staging raft check driver transport \
-         monitor serve node admin",
+        "lag version link watch types catch_up stall tenures identity keyring raft_log ancestry wire pool staging \
+         tunnels raft check driver transport rotation monitor serve node admin",
     ),
     ("nodedb-control", "session worker"),
     (
@@ -47,7 +47,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-data",
         "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
-         shard backup salvage emit set core",
+         shard verify backup salvage emit set core",
     ),
     ("nodedb-control/dispatch", "collect route disk_quota"),
     (
@@ -57,7 +57,7 @@ const ORDERS: &[(&str, &str)] = &[
     ("nodedb-control/executor", "ledger run explain"),
     (
         "nodedb-control/expr",
-        "size volatility name oid coercion type_name sketch collation spatial text_search \
+        "size volatility name oid coercion type_name sketch collation case spatial text_search \
          algorithm array routine property_graph extension user_type statistics catalog batch function \
          aggregate expr",
     ),
@@ -84,7 +84,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-server",
-        "data_dir local_models planted time bucket backup log processors config certificate jobs memory \
+        "data_dir verify local_models planted time bucket backup log_report log processors config certificate jobs memory \
          unix_socket reserve sockets temporary traces reload process planes cluster salvage embedded node",
     ),
     (
@@ -100,9 +100,9 @@ const ORDERS: &[(&str, &str)] = &[
     ("nodedb-client/sync", "digest ledger merge message replica"),
     (
         "nodedb-types",
-        "comment id limits name quote simd sqlstate threshold untrusted_json yield_point access failure acl \
-         budget heap database datetime delimited notice scram access_token geo numeric role_budget role value \
-         arrow_map audit schema sequence wire",
+        "comment id limits quote name simd sqlstate threshold untrusted_json yield_point access failure acl \
+         budget heap database datetime wall_time lineage delimited notice scram access_token geo numeric \
+         role_budget role value arrow_map audit schema index_limit sequence wire",
     ),
     ("xtask", "child copies dist header soak speed tidy"),
 ];

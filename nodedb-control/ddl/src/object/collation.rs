@@ -16,13 +16,13 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::mentions::Mentions;
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
+use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{Expr, ObjectName};
 
 use super::user_type::definitions::{Edit, edit_all, edit_body, edited};
 use super::{named, owned};
+use crate::attempt::Definition;
 use crate::change::{DdlContext, Outcome, duplicate, exists};
-use crate::locks;
 use crate::stop::Stop;
 
 const KIND: Kind = Kind::Collation;
@@ -206,7 +206,7 @@ impl Renamed<'_> {
 }
 
 impl Edit for Renamed<'_> {
-    fn text(&self, place: Place<'_>, text: &str) -> Result<String> {
+    fn text(&self, _: RoleId, place: Place<'_>, text: &str) -> Result<String> {
         if self.is_in(text) {
             edited(place, text, &|part, edits| self.edit(part, edits))
         } else {
@@ -256,7 +256,8 @@ pub(crate) async fn describe(
 
 /// Locks a collation that a new definition uses. The statement starts over if it was dropped or renamed meanwhile.
 pub(super) async fn hold(ddl: &DdlContext, own: &UserCollation, stop: &mut Stop) -> Result<()> {
-    ddl.share(locks::relation(own.id), stop).await?;
+    ddl.rely_on(Definition::Object(KIND, own.name.clone()), stop)
+        .await?;
     let catalog = ddl.catalog();
     let is_kept = catalog
         .collations()

@@ -13,6 +13,7 @@ pub mod model;
 pub(super) mod named;
 pub(super) mod owned;
 pub mod property_graph;
+mod recorded;
 pub mod routine;
 pub mod schedule;
 pub mod user_type;
@@ -25,7 +26,8 @@ use nodedb_transaction::catalog::dependency::Address;
 use nodedb_transaction::catalog::object::{Kind, Namespace, Object, OnDrop};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::{Snapshot, system};
-use nodedb_transaction::persist::{boot, store};
+use nodedb_transaction::node::ids::Counter;
+use nodedb_transaction::persist::store;
 use nodedb_types::{CollectionId, Failure, RelationName, Result, RoleId, SqlState};
 
 use super::attempt::Definition;
@@ -82,9 +84,10 @@ pub(super) fn undefined(ddl: &DdlContext, kind: Kind, name: &RelationName) -> Fa
     }
 }
 
-/// Locks the types, routines and extensions that a statement's new definitions use. `before` is the catalog at the start of
-/// the statement. If one of the objects has changed since then, the attempt ends and the statement runs again.
+/// Records and locks the types, routines and extensions that a statement's new definitions use. `before` is the catalog at the
+/// start of the statement. If one of the objects has changed since then, the attempt ends and the statement runs again.
 pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> Result<()> {
+    Box::pin(recorded::store(ddl, before, stop)).await?;
     called::refuse_temporary(ddl)?;
     inlined::refuse_broken(ddl, before)?;
     literals::hold(ddl, before, stop).await?;
@@ -99,9 +102,9 @@ async fn reserve(ddl: &DdlContext, name: &RelationName, stop: &mut Stop) -> Resu
     new_id(ddl, stop).await
 }
 
-/// Allocates an id that no collection, object or trigger has had before.
+/// Allocates an id that no collection, object or trigger has.
 pub(super) async fn new_id(ddl: &DdlContext, stop: &mut Stop) -> Result<CollectionId> {
-    let drawn = boot::next_id(ddl.worker(), "collection", CollectionId::FIRST_USER.0);
+    let drawn = ddl.draw(Counter::Collection, 1);
     stop.unless(drawn).await?.map(CollectionId)
 }
 

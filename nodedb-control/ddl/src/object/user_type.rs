@@ -20,6 +20,7 @@ use nodedb_sql::statement::user_type::{
 use nodedb_transaction::catalog::dependency::{Address, Part};
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
+use nodedb_transaction::catalog::uses::implied_types;
 use nodedb_transaction::catalog::{Snapshot, type_use};
 use nodedb_types::access::{Access, Privilege};
 use nodedb_types::datatype::{Enum, Field, Label, oid};
@@ -28,10 +29,12 @@ use nodedb_types::schema::check_width;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::ObjectName;
 
+use super::recorded;
+use crate::attempt;
 use crate::change::{DdlContext, Outcome, duplicate, exists, missing};
 use crate::stop::Stop;
 use crate::table::{derived, revalidate, typed};
-use crate::{grant, locks, owner};
+use crate::{grant, owner};
 
 pub async fn run(ddl: &DdlContext, statement: TypeStatement, stop: &mut Stop) -> Result<Outcome> {
     if let Action::Create(definition) = &statement.action {
@@ -210,19 +213,25 @@ pub async fn hold_used(ddl: &DdlContext, before: &Snapshot, stop: &mut Stop) -> 
         }
     }
 
-    let ids: BTreeSet<_> = uses
-        .into_iter()
-        .map(|(_, id)| id)
-        .filter(|id| !own.contains(id))
-        .collect();
+    let named = BTreeSet::from_iter(uses.into_iter().map(|(_, id)| id));
+    let holders = recorded::holders(&recorded::changes(ddl), &now);
+    let mut ids = &named | &implied_types(&known, &holders);
+    ids.retain(|id| !own.contains(id));
     for id in ids {
-        ddl.share(locks::relation(id), stop).await?;
+        if let Some(old) = before.type_by_id(id) {
+            ddl.rely_on(
+                attempt::Definition::Object(Kind::Type, old.name.clone()),
+                stop,
+            )
+            .await?;
+        }
         let (old, catalog) = (before.type_by_id(id), ddl.catalog());
         let is_same = match (old, catalog.type_by_id(id)) {
             (Some(old), Some(new)) => old.name == new.name && keeps_meaning(&old.body, &new.body),
             _ => false,
         };
-        if !is_same {
+        // An implied type may contain one that the statement itself has changed.
+        if !is_same && (named.contains(&id) || ddl.has_catalog_changed()) {
             return Err(ddl.outdated());
         }
     }
@@ -263,6 +272,11 @@ async fn create(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     check_free(&ddl.catalog(), &name)?;
+    if ddl.catalog().has_relation(&name) && !matches!(definition, Definition::Composite(_)) {
+        return Err(Failure::unsupported(
+            "a type with the name of an index or a sequence",
+        ));
+    }
     let id = super::reserve(ddl, &name, stop).await?;
     let body = match definition {
         Definition::Enum(texts) => {

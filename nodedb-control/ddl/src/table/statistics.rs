@@ -9,6 +9,7 @@ use nodedb_sql::statement::statistics::{CreateStatistics, StatisticsChange, Stat
 use nodedb_sql::stored::stored_expression;
 use nodedb_sql::{parse, query};
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_types::name::Sought;
 use nodedb_types::properties::ExtendedStatistics;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::{Expr, ObjectName};
@@ -102,9 +103,11 @@ async fn edit(
 ) -> Result<Outcome> {
     let (catalog, (schema, name)) = (ddl.catalog(), relation(written)?);
     catalog.check_uses(schema.as_deref())?;
-    let name = catalog.path().find(schema.as_deref(), &name, |name| {
-        find(&catalog, name).is_some()
-    });
+    let name = catalog
+        .names()
+        .find(Sought::Other, schema.as_deref(), &name, |name| {
+            find(&catalog, name).is_some()
+        });
     let Some((table, at)) = find(&catalog, &name) else {
         return missing(SqlState::UndefinedObject, WHAT, &name, if_exists);
     };
@@ -223,7 +226,8 @@ async fn create(ddl: &DdlContext, new: &CreateStatistics, stop: &mut Stop) -> Re
 /// The stored text of an expression. It may need nothing but the table's columns, because it has no dependencies.
 fn expression(ddl: &DdlContext, table: &Arc<Collection>, written: &Expr) -> Result<String> {
     let catalog = ddl.catalog();
-    let text = stored_expression(&catalog.with_routine_schemas(written)?)?;
+    let row = nodedb_query::Operands::Row(table);
+    let text = stored_expression(&catalog.with_routine_schemas(written, row)?)?;
     ddl.bind_as(ddl.who(), |context| {
         nodedb_query::type_over(table, &text, context)
     })?;

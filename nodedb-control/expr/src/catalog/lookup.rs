@@ -118,7 +118,7 @@ pub trait NameLookup {
     /// `column` is 0 for the object itself.
     fn comment(&self, oid: i64, class: Option<&str>, column: i32) -> Option<&str>;
 
-    /// Returns the OID of a table, followed by the OIDs of its partition ancestors. The list is empty unless the table is
+    /// Returns the OID of a table or an index, followed by the OIDs of its partition ancestors. The list is empty unless it is
     /// partitioned or a partition.
     fn ancestors(&self, oid: i64) -> Vec<i64>;
 
@@ -212,6 +212,9 @@ pub trait RowLookup {
 
     /// Whether names without a schema are looked up in the schema with this OID.
     fn searches(&self, schema: i64) -> bool;
+
+    /// Returns the one among these schemas, by their OIDs, in which a name that is no relation or type is found first.
+    fn first_searched(&self, schemas: &[i64]) -> Option<i64>;
 
     /// For each column of a view, whether a write of this kind can set it. `None` if the view cannot pass such a write to the
     /// relation below it. `with_triggers` says whether the `INSTEAD OF` triggers of the views below it count.

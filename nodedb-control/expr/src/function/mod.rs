@@ -31,7 +31,7 @@ mod fuzzy;
 mod hash;
 pub mod highlight;
 pub mod history;
-mod interval;
+pub mod interval;
 pub mod introspection;
 mod json;
 mod json_edit;
@@ -250,6 +250,11 @@ impl Function {
 
     pub fn takes_locks(&self) -> bool {
         matches!(self.kernel, Kernel::Lock(_))
+    }
+
+    /// Whether it takes an advisory lock, and waits if another session has that.
+    pub fn may_wait(&self) -> bool {
+        self.takes_locks() && !self.name.starts_with("pg_try_") && !self.name.contains("unlock")
     }
 
     pub fn notifies(&self) -> bool {

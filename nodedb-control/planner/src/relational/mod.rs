@@ -29,6 +29,7 @@ mod graph;
 mod guards;
 mod join_order;
 mod late;
+pub mod lazy;
 mod limits;
 pub mod membership;
 mod operands;
@@ -51,6 +52,7 @@ use nodedb_types::{Failure, Result, SqlState};
 pub use demand::{Wanted, of_inputs, of_parts, with_effects};
 pub use graph::{Columns, Graph, for_subqueries, visible};
 pub(crate) use limits::rows_read;
+pub use raising::may_fail_unneeded;
 pub use size::counted_rows;
 pub use unnest::row_number;
 

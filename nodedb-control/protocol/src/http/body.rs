@@ -214,8 +214,9 @@ impl Body {
                 if rows > 0 && self.shape == Shape::Json {
                     self.text.push(',');
                 }
-                let written =
-                    cells_json(&batch, row, &columns, self.int8_as_string, &mut self.text);
+                let written = execution.encode(|| {
+                    cells_json(&batch, row, &columns, self.int8_as_string, &mut self.text)
+                });
                 if let Err(failure) = written.and_then(|()| self.counted.resize(self.text.len())) {
                     self.text.truncate(at);
                     return Err(failure);
@@ -316,8 +317,13 @@ impl Body {
             }
             self.line(&json!({"error": refusal.json()}));
         }
-        self.begin();
+        // A reply that has not begun is completed first. Then the listener wakes once, and sends it in one write.
+        let begun = self.begun.take();
         self.flush().await;
+        drop(self);
+        if let Some(begun) = begun {
+            let _ = begun.send(Ok(()));
+        }
     }
 }
 

@@ -1,12 +1,15 @@
 //! HTTP: queries, transactions, events, uploads, the console and more. [`routes`] has the table.
 //!
-//! A request runs one or more statements in a new session, unless it names a transaction ([`transactions`]). Sessions
-//! cannot move between threads, so the request is passed to a worker. The worker sends the reply back in chunks over a
+//! All connections are served by the listener thread, which runs no statement and decodes no large body (B2).
+//!
+//! A request runs one or more statements in a new session, unless it names a transaction ([`transactions`]). So the
+//! request is passed to a worker. The worker sends the reply back in chunks over a
 //! bounded channel. If the client disconnects, the channel closes and the statement stops.
 //!
 //! The `Host` and `Origin` headers must name this server. That prevents DNS rebinding and cross-site requests. Other
-//! sites can be allowed ([`origins`]).
+//! sites can be allowed ([`origins`]), but never get the credentials that a browser sends by itself ([`ambient`]).
 
+mod ambient;
 mod answer;
 mod authenticate;
 mod body;
@@ -50,7 +53,7 @@ use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::cluster::Cluster;
-use nodedb_transaction::node::principal::Principal;
+use nodedb_transaction::node::principal::{Principal, PrincipalId};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::limits::MESSAGE_BYTES_MAX;
@@ -66,7 +69,7 @@ pub use body::failure_json;
 use body::{Begun, Body as Reply, Refusal, Shape};
 use listener::{Listener, NODE_PATHS, Scope};
 use nodedb_control::session::Session;
-use nodedb_control::worker::pool::Pool;
+use nodedb_control::worker::pool::{Pool, Purpose};
 pub use nodedb_services::json_value::write as value_json;
 pub use origins::Origins;
 use received::Received;
@@ -178,8 +181,8 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Lets a request pass that names this server by address, as localhost or by one of its host names, that no page of another
-/// site has sent, and that comes before the node stops.
+/// Lets a request pass that names this server by address, as localhost or by one of its host names, that no page of a site
+/// that is not allowed has sent, and that comes before the node stops.
 async fn check_host(
     State(server): State<Server>,
     ConnectInfo(client): ConnectInfo<Origin>,
@@ -214,42 +217,34 @@ async fn check_host(
             .node
             .is_on_network
             .load(std::sync::atomic::Ordering::Relaxed);
-    let origin = request.headers().get(header::ORIGIN);
-    let origin = origin.filter(|origin| !server.origins.allow(origin));
-    let foreign = origin.is_some_and(|origin| {
-        let origin = origin.to_str().ok().and_then(|o| o.split_once("://"));
-        !origin.is_some_and(|(scheme, from)| {
-            if is_local {
-                is_ours(scheme, from, address) || Some(from) == host && proxies.has_host(from)
-            } else {
-                Some(from) == host
-            }
-        })
-    });
-    if foreign {
-        return cross_origin();
-    }
+    let site = ambient::OwnSite {
+        host,
+        local: is_local.then_some(address),
+        proxies: &proxies,
+    };
+    let is_foreign = site.is_foreign(request.headers());
     let scheme = match client.encryption {
         Some(_) => "https",
         None => "http",
     };
-    match host {
-        Some(host) if !is_local || is_ours(scheme, host, address) => next.run(request).await,
-        Some(host) if proxies.has_host(host) => {
-            request.extensions_mut().insert(authenticate::PublicHost);
-            next.run(request).await
-        }
-        _ => {
-            let failure = Failure::new(
-                SqlState::InvalidAuthorization,
-                "the Host header does not name this server",
-            )
-            .with_hint(format!(
-                "Use {scheme}://{address}, or add the name to --host-names."
-            ));
-            problem(StatusCode::MISDIRECTED_REQUEST, &failure)
-        }
+    let is_direct = host.is_some_and(|host| !is_local || is_ours(scheme, host, address));
+    let is_public = !is_direct && host.is_some_and(|host| proxies.has_host(host));
+    if is_foreign && !ambient::screen(&mut request, client, &server.origins) {
+        return cross_origin();
     }
+    if is_public {
+        request.extensions_mut().insert(authenticate::PublicHost);
+    } else if !is_direct {
+        let failure = Failure::new(
+            SqlState::InvalidAuthorization,
+            "the Host header does not name this server",
+        )
+        .with_hint(format!(
+            "Use {scheme}://{address}, or add the name to --host-names."
+        ));
+        return problem(StatusCode::MISDIRECTED_REQUEST, &failure);
+    }
+    next.run(request).await
 }
 
 fn cross_origin() -> Response {
@@ -306,10 +301,15 @@ fn readiness(cluster: &Cluster) -> Result<String, String> {
         "leader" => node.lag_entries.is_some(),
         _ => false,
     });
+    let is_stalled = |node: &nodedb_bridge::replica::NodeInfo| {
+        node.role == "leader"
+            && node.problem.as_deref() == Some(nodedb_bridge::replica::NOT_COMMITTING)
+    };
     let problem = own.and_then(|own| own.problem.as_deref());
     match problem.filter(|problem| *problem != nodedb_bridge::replica::NO_MAJORITY) {
         Some(problem) => Err(format!("{role}: {problem}")),
         None if !has_leader => Err("the cluster has no leader".to_owned()),
+        None if nodes.iter().any(is_stalled) => Err("the leader's writes do not commit".to_owned()),
         None if role == "learner" => Err("learner: it is catching up".to_owned()),
         None => Ok(format!("ready: {role}")),
     }
@@ -330,12 +330,15 @@ async fn metrics(State(server): State<Server>, Extension(role): Extension<Arc<Ro
         return problem(StatusCode::FORBIDDEN, &failure);
     }
     let (tx, rx) = oneshot::channel();
-    let submitted = server.pool.submit(Box::new(|worker: Rc<Worker>| {
-        Box::pin(async move {
-            // The client may be gone.
-            let _ = tx.send(metrics::text(&worker).await);
-        })
-    }));
+    let submitted = server.pool.submit_as(
+        Purpose::Login,
+        Box::new(|worker: Rc<Worker>| {
+            Box::pin(async move {
+                // The client may be gone.
+                let _ = tx.send(metrics::text(&worker).await);
+            })
+        }),
+    );
     if let Err(failure) = submitted {
         return failed(&failure);
     }
@@ -362,23 +365,21 @@ async fn query(
         Err(failure) => return failed(&failure),
     };
     let buffers = server.node.shared().buffers.of(principal.claimant());
-    let mut query = match Query::read(&headers, address.as_deref(), &body, &buffers) {
-        Ok(query) => query,
+    let (bytes, counted, kept) = (body.len(), buffers.clone(), server.replies_kept);
+    let owner = (principal.id(), origin);
+    let decoded = received::decode(&server, Some(&principal), bytes, move || {
+        let query = Query::read(&headers, address.as_deref(), &body, &counted)?;
+        let key = key(&headers, owner, &body, kept);
+        Ok((query, key, headers))
+    });
+    let (mut query, key, headers) = match decoded.await {
+        Ok(decoded) => decoded,
         Err((status, failure)) => return problem(status, &failure),
     };
-    let Some(shape) = Shape::of(&headers) else {
-        let failure = Failure::new(
-            SqlState::FeatureNotSupported,
-            "the Accept header lists no supported media type",
-        )
-        .with_hint("Accept application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream.");
-        return problem(StatusCode::NOT_ACCEPTABLE, &failure);
+    let shape = match acceptable(&headers, &query) {
+        Ok(shape) => shape,
+        Err(failure) => return problem(StatusCode::NOT_ACCEPTABLE, &failure),
     };
-    if shape.is_table() && query.is_list {
-        let failure = Failure::unsupported("a list of statements with a reply in CSV or Arrow")
-            .with_hint("Send one statement, or accept application/x-ndjson.");
-        return problem(StatusCode::NOT_ACCEPTABLE, &failure);
-    }
     let is_read_only = query.is_read_only;
     if is_read_only
         && [transactions::HEADER, replies::HEADER]
@@ -394,7 +395,7 @@ async fn query(
         Ok(named) => named,
         Err(failure) => return failed(&failure),
     };
-    let key = match key(&server, &headers, (&principal, origin), shape, &body) {
+    let key = match key {
         Ok(key) => key,
         Err((status, failure)) => return problem(status, &failure),
     };
@@ -405,17 +406,20 @@ async fn query(
         Some(token) => server
             .transactions
             .query(token.as_bytes(), principal.id(), query, reply),
-        None => server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-            Box::pin(async move {
-                match Session::open(&worker, origin, &principal, [], Vec::new()) {
-                    Ok(mut session) => match key {
-                        Some(key) => replies::answer(&mut session, &query, &key, reply).await,
-                        None => answer(&mut session, &query, reply).await,
-                    },
-                    Err(failure) => reply.end(Err(failure.into())).await,
-                }
-            })
-        })),
+        None => server.pool.submit_as(
+            Purpose::of(principal.claimant()),
+            Box::new(move |worker: Rc<Worker>| {
+                Box::pin(async move {
+                    match Session::open(&worker, origin, &principal, [], Vec::new()) {
+                        Ok(mut session) => match key {
+                            Some(key) => replies::answer(&mut session, &query, &key, reply).await,
+                            None => answer(&mut session, &query, reply).await,
+                        },
+                        Err(failure) => reply.end(Err(failure.into())).await,
+                    }
+                })
+            }),
+        ),
     };
     if let Err(failure) = submitted {
         return failed(&failure);
@@ -442,13 +446,27 @@ async fn query(
     }
 }
 
+/// The form of the reply that a request asks for. Fails if the query cannot be answered in it.
+fn acceptable(headers: &HeaderMap, query: &Query) -> Result<Shape, Failure> {
+    let Some(shape) = Shape::of(headers) else {
+        let message = "the Accept header lists no supported media type";
+        return Err(Failure::new(SqlState::FeatureNotSupported, message)
+            .with_hint("Accept application/json, application/x-ndjson, text/csv or application/vnd.apache.arrow.stream."));
+    };
+    if shape.is_table() && query.is_list {
+        let failure = Failure::unsupported("a list of statements with a reply in CSV or Arrow")
+            .with_hint("Send one statement, or accept application/x-ndjson.");
+        return Err(failure);
+    }
+    Ok(shape)
+}
+
 /// The `Idempotency-Key` of a request, if it has one.
 fn key(
-    server: &Server,
     headers: &HeaderMap,
-    (principal, origin): (&Principal, Origin),
-    shape: Shape,
+    (owner, origin): (PrincipalId, Origin),
     body: &[u8],
+    kept: Duration,
 ) -> Result<Option<Key>, (StatusCode, Failure)> {
     let Some(header) = headers.get(replies::HEADER) else {
         return Ok(None);
@@ -458,7 +476,7 @@ fn key(
             .with_hint("Send the statements as a list, in one request.");
         return Err((StatusCode::NOT_IMPLEMENTED, failure));
     }
-    if shape != Shape::Json {
+    if Shape::of(headers) != Some(Shape::Json) {
         let failure = Failure::unsupported("Idempotency-Key with a streamed reply")
             .with_hint("accept application/json");
         return Err((StatusCode::NOT_ACCEPTABLE, failure));
@@ -466,7 +484,7 @@ fn key(
     // The same body in another database is another request.
     let database = origin.database.map(|id| id.0.to_be_bytes());
     let body = &[database.as_ref().map_or(&[][..], |id| id), body].concat();
-    let key = Key::read(header.as_bytes(), principal.id(), body, server.replies_kept);
+    let key = Key::read(header.as_bytes(), owner, body, kept);
     key.map(Some)
         .map_err(|failure| (StatusCode::BAD_REQUEST, failure))
 }

@@ -11,12 +11,15 @@
 use std::io::{self, IoSlice};
 use std::mem;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd, OwnedFd};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
+use nodedb_bridge::budget::descriptors;
+use nodedb_bridge::budget::log::Author;
 use nodedb_bridge::replica::Replica;
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::{Encryption, Origin, Protocol, Via};
@@ -125,6 +128,30 @@ impl Stream {
 
     pub(crate) fn relayed(tunnel: Tunnel, introduction: Introduction) -> Stream {
         Stream::over(Transport::Relayed(Box::new((tunnel, introduction))))
+    }
+
+    /// Makes the calling thread watch the socket, so that the connection no longer depends on the thread that it came from.
+    /// If that fails, the other thread goes on watching it.
+    pub(crate) fn adopt(&mut self) {
+        fn duplicate(socket: &impl AsFd) -> io::Result<OwnedFd> {
+            descriptors::check(socket.as_fd().try_clone_to_owned()?)
+        }
+        let socket = match &mut self.transport {
+            Transport::Plain(socket) => socket,
+            Transport::Tls(tls) => tls.stream.get_mut().0,
+            Transport::Relayed(relayed) => relayed.0.socket_mut(),
+            Transport::Unix(socket, _) => {
+                let own = duplicate(&*socket).and_then(|fd| UnixStream::from_std(fd.into()));
+                if let Ok(own) = own {
+                    *socket = own;
+                }
+                return;
+            }
+            Transport::InProcess(_) | Transport::Closed => return,
+        };
+        if let Ok(own) = duplicate(&*socket).and_then(|fd| TcpStream::from_std(fd.into())) {
+            *socket = own;
+        }
     }
 
     pub(crate) fn is_relayed(&self) -> bool {
@@ -300,7 +327,8 @@ impl Stream {
             }
             Err(error) => {
                 let protocol = protocol.name();
-                tracing::info!(client, protocol, "the TLS handshake failed: {error}");
+                Author::of_client(self.peer)
+                    .logs(|| tracing::info!(client, protocol, "the TLS handshake failed: {error}"));
                 Err(error)
             }
         }

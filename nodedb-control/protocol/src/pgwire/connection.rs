@@ -10,10 +10,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures::future::{Either, select};
+use futures::future::{Either, LocalBoxFuture, select};
+use nodedb_bridge::budget::log::Author;
 use nodedb_control::session::Session;
 use nodedb_control::session::budget::{is_message_paid, pace};
 use nodedb_control::session::transaction::idle_in_transaction;
+use nodedb_control::worker::pool::{self, Pool, Purpose};
 use nodedb_query::settings::FollowerReads;
 use nodedb_transaction::node::activity::{Origin, Protocol};
 use nodedb_transaction::node::principal::Principal;
@@ -30,6 +32,7 @@ use super::reply::{self, Authentication, Severity};
 use super::results::{Stop, show, watched};
 use super::socket::{End, Socket};
 use super::{encryption, notifications, value};
+use crate::listener::handover::hand_over;
 use crate::login::{self, Demand};
 use crate::relay::{self, Upstream};
 use crate::shared::Listening;
@@ -43,25 +46,53 @@ enum Started {
     Session(Box<Session>),
     /// The leader serves the client.
     Relayed(Box<Upstream>),
+    /// The client has logged in on the listener, so another worker must open its session.
+    Moves(Pool, Box<LoggedIn>),
     /// The connection only carried a cancel request.
     Done,
 }
 
+/// A client that has logged in, and has no session yet.
+struct LoggedIn {
+    origin: Origin,
+    principal: Principal,
+    parameters: Vec<(String, String)>,
+    /// The minor version of the protocol that the client has asked for.
+    minor: u16,
+    is_on_follower: bool,
+}
+
 /// Serves one pgwire client until it disconnects, the stream breaks, or the node stops.
 pub async fn serve(stream: Stream, worker: Rc<Worker>) {
-    // For its cancel key.
-    let Ok(secret) = nodedb_transaction::random::random::<32>() else {
-        return;
-    };
+    converse(stream, worker, None).await;
+}
+
+/// Moves a client that has logged in on the listener to another worker.
+fn move_on(pool: Pool, stream: Stream, client: Box<LoggedIn>) -> LocalBoxFuture<'static, ()> {
+    let purpose = Purpose::of(client.principal.claimant());
+    Box::pin(hand_over(pool, purpose, stream, move |stream, worker| {
+        Box::pin(converse(stream, worker, Some(client)))
+    }))
+}
+
+/// Serves a client from its first message on, or from the end of its login.
+async fn converse(stream: Stream, worker: Rc<Worker>, logged_in: Option<Box<LoggedIn>>) {
     let origin = stream.origin(&worker.node, Protocol::Postgres);
     let mut socket = Socket::new(stream, worker.node.shared().buffers.clone());
     let shutdown = &worker.node.shutdown;
-    let started = in_time(start(&mut socket, &worker, origin, &secret));
+    let started = async {
+        match logged_in {
+            Some(client) => begin(&mut socket, &worker, &client),
+            None => in_time(start(&mut socket, &worker, origin)).await,
+        }
+    };
     let started = shutdown.unless_begun(started, || true);
+    let mut author = Author::of_client(origin.client);
     let end = match started.await {
         Some(Ok(Started::Session(session))) => {
             Counters::add(&worker.node.counters.connections, 1);
             let _connected = session.activity().connected();
+            author = session.activity().author;
             let idle = Cell::new(false);
             socket.buffers = socket.buffers.of(session.claimant());
             socket.notices = session.notices().clone();
@@ -94,6 +125,9 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
         Some(Ok(Started::Relayed(upstream))) => {
             return upstream.carry(&worker.node, &mut socket.stream).await;
         }
+        Some(Ok(Started::Moves(pool, client))) => {
+            return move_on(pool, socket.into_stream(), client).await;
+        }
         Some(Ok(Started::Done)) => Ok(()),
         Some(Err(end)) => Err(end),
         None => Err(End::Broken(Failure::new(
@@ -103,12 +137,14 @@ pub async fn serve(stream: Stream, worker: Rc<Worker>) {
     };
     if let Err(End::Broken(failure)) = end {
         let client = origin.client.map(|address| address.to_string());
-        tracing::info!(
-            client,
-            code = failure.code().code(),
-            why = failure.message(),
-            "connection ended"
-        );
+        author.logs(|| {
+            tracing::info!(
+                client,
+                code = failure.code().code(),
+                why = failure.message(),
+                "connection ended"
+            );
+        });
         reply::failure(
             &mut socket.out,
             Severity::Fatal,
@@ -134,12 +170,7 @@ async fn in_time<T>(start: impl Future<Output = Result<T, End>>) -> Result<T, En
 }
 
 /// The start-up.
-async fn start(
-    socket: &mut Socket,
-    worker: &Rc<Worker>,
-    origin: Origin,
-    secret: &[u8; 32],
-) -> Result<Started, End> {
+async fn start(socket: &mut Socket, worker: &Rc<Worker>, origin: Origin) -> Result<Started, End> {
     let tls = worker.node.shared().tls.get();
     encryption::direct(socket, tls).await?;
     let (major, minor, parameters, is_on_follower) = loop {
@@ -179,19 +210,45 @@ async fn start(
             "frontend protocol {major}.{minor}: server supports 3.0 to 3.2; it"
         ))));
     }
-    // The longer key came with 3.2; older clients take four bytes.
-    let secret = if minor >= 2 {
-        &secret[..]
-    } else {
-        &secret[..4]
-    };
     let principal = authenticate(socket, worker, origin, &parameters).await?;
     let admitted = socket
         .stream
         .admission
         .count_for(&worker.node, principal.claimant());
     admitted.map_err(End::Broken)?;
-    let session = open(worker, origin, &principal, &parameters, secret.to_vec());
+    let client = LoggedIn {
+        origin,
+        principal,
+        parameters,
+        minor,
+        is_on_follower,
+    };
+    match pool::of_listener() {
+        Some(pool) => {
+            socket.flush().await?;
+            Ok(Started::Moves(pool, Box::new(client)))
+        }
+        None => begin(socket, worker, &client),
+    }
+}
+
+/// Opens the session of a client that has logged in, and ends the start-up.
+fn begin(socket: &mut Socket, worker: &Rc<Worker>, client: &LoggedIn) -> Result<Started, End> {
+    let LoggedIn {
+        origin,
+        ref principal,
+        ref parameters,
+        minor,
+        is_on_follower,
+    } = *client;
+    let secret = nodedb_transaction::random::random::<32>().map_err(End::Broken)?;
+    // The longer cancel key came with 3.2; older clients take four bytes.
+    let secret = if minor >= 2 {
+        &secret[..]
+    } else {
+        &secret[..4]
+    };
+    let session = open(worker, origin, principal, parameters, secret.to_vec());
     let session = session.map_err(End::Broken)?;
     // A follower that was promoted during the login has ended only the sessions that were open by then.
     let is_promoted = |known: &Arc<cluster::Cluster>| known.role() != cluster::Role::Following;
@@ -273,7 +330,11 @@ async fn authenticate(
         reply::authentication(&mut socket.out, &Authentication::Cleartext);
         let token = frame::said(&socket.proof().await?).map_err(End::Broken)?;
         let origin = login::in_database(&worker.node, origin, parameter(parameters, "database"));
-        let principal = login::with_token(&worker.node, token.trim_end_matches('\0'), origin);
+        let token = token.trim_end_matches('\0');
+        if let Ok(role) = login::with_pass(&worker.node, token) {
+            return Ok(Principal::unrestricted(role));
+        }
+        let principal = login::with_token(&worker.node, token, origin);
         return principal.await.map_err(End::Broken);
     }
     let certified = socket.stream.certified();

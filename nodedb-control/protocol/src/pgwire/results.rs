@@ -5,12 +5,14 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
+use bytes::BytesMut;
 use futures::future::{Either, select};
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_transaction::node::Counters;
 use nodedb_types::{Failure, Result};
 
+use super::frame::Format;
 use super::reply;
 use super::socket::{End, OUT_BYTES, Socket};
 use super::value::{self, Form};
@@ -61,7 +63,25 @@ pub(super) async fn watched<T>(
     }
 }
 
-/// Sends the rows of a statement in text format, followed by its command tag.
+/// Runs `write`, which adds messages with rows of `execution` to `out`. If it is cancelled, none of them stays.
+pub(super) fn put_rows<T>(
+    execution: &Execution,
+    out: &mut BytesMut,
+    write: impl FnOnce(&mut BytesMut) -> Result<T>,
+) -> Result<T> {
+    let (start, mut has_returned) = (out.len(), false);
+    let written = execution.encode(|| {
+        let written = write(out);
+        has_returned = true;
+        written
+    });
+    if !has_returned {
+        out.truncate(start);
+    }
+    written
+}
+
+/// Sends the rows of a statement, followed by its command tag. They are text, unless they come from a `BINARY` cursor.
 pub(super) async fn show(
     socket: &mut Socket,
     session: &Session,
@@ -70,12 +90,14 @@ pub(super) async fn show(
     let columns = execution.columns.clone();
     let mut sent = 0;
     if let Some(columns) = &columns {
-        let form = Form::of(session, &[]);
-        reply::row_description(&mut socket.out, columns, &[], form.encoding);
+        let formats = &[Format::Binary][..usize::from(execution.is_binary)];
+        let form = Form::of(session, formats);
+        reply::row_description(&mut socket.out, columns, formats, form.encoding);
         let mut scratch = String::new();
         if let Some(row) = execution.take_row() {
-            value::data_row(&mut socket.out, &row, columns, form, &mut scratch)
-                .map_err(|cause| execution.undelivered(cause))?;
+            put_rows(execution, &mut socket.out, |out| {
+                value::data_row(out, &row, columns, form, &mut scratch)
+            })?;
             socket.flush_if_full().await?;
             sent = 1;
         }
@@ -86,16 +108,9 @@ pub(super) async fn show(
             let mut from = 0;
             while from < batch.num_rows() {
                 let rows = from..batch.num_rows();
-                from += value::data_rows(
-                    &mut socket.out,
-                    &batch,
-                    columns,
-                    form,
-                    rows,
-                    OUT_BYTES,
-                    &mut scratch,
-                )
-                .map_err(|cause| execution.undelivered(cause))?;
+                from += put_rows(execution, &mut socket.out, |out| {
+                    value::data_rows(out, &batch, columns, form, rows, OUT_BYTES, &mut scratch)
+                })?;
                 socket.flush_if_full().await?;
             }
             sent += batch.num_rows() as u64;

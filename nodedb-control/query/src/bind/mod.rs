@@ -158,7 +158,7 @@ pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use routine::body::{check_body, result_of};
-pub use routine::callers::CallSite;
+pub use routine::callers::{CallSite, Operands, schema_of_call};
 pub use routine::define::{declared_type, routine_of};
 pub use routine::plpgsql;
 pub use routine::reach::{may_grant_access, read_by_rules};
@@ -257,7 +257,7 @@ pub fn bind_with(
     let (ast::Statement::Query(query), Some(rows)) = (statement, variables.rows_max) else {
         return Ok(bound);
     };
-    let has_effects = bound.calls.routines || bound.calls.sequences || !query.locks.is_empty();
+    let has_effects = bound.calls.routines || bound.calls.sequences || bound.calls.row_locks;
     match select::with_limit(query, rows).filter(|_| has_effects) {
         Some(limited) => bind(&ast::Statement::Query(limited)),
         None => Ok(bound),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use nodedb_expr::catalog::similar;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{ColumnId, Scan};
-use nodedb_types::name::OWN_TEMPORARY;
+
 use nodedb_types::schema::POINT_ID;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::Ident;
@@ -43,6 +43,8 @@ pub(super) struct NamedRelation {
     /// document.
     pub document: Option<ColumnId>,
     pub renamed: Renamed,
+    /// The table or view that it reads. It is set only while the names of a definition are resolved.
+    pub source: Option<nodedb_types::RelationName>,
     /// The system columns, such as `tableoid`, if this `FROM` item is not a direct table scan. A query can name them, but
     /// `*` does not include them.
     pub system: Vec<NamedColumn>,
@@ -151,6 +153,7 @@ impl Scope {
             scalar: false,
             document: None,
             renamed: Renamed::default(),
+            source: None,
             system: Vec::new(),
         });
         Ok(())
@@ -198,10 +201,7 @@ impl Binder<'_> {
             [column] => (None, None, column),
             [relation, column] => (None, Some(fold_case(relation)), column),
             [schema, relation, column] => {
-                let schema = match (fold_case(schema), &self.source.path.temporary) {
-                    (own, Some(schema)) if own == OWN_TEMPORARY => schema.to_string(),
-                    (schema, _) => schema,
-                };
+                let schema = self.source.path.qualifier(&fold_case(schema)).to_owned();
                 (Some(schema), Some(fold_case(relation)), column)
             }
             _ => return self.long_name(parts),

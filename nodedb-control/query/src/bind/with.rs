@@ -1,7 +1,8 @@
 //! WITH in front of a statement, and the parts of a statement that run before the rest.
 //!
 //! These parts are the writes of its WITH clause and its subqueries that lock rows, in the order in which they were
-//! bound. They run once, one after the other at one snapshot, so none sees what another writes but by its RETURNING.
+//! bound. They run once, one after the other at one snapshot, so none sees what another writes but by its RETURNING. A
+//! write that the rest of the statement does not read runs last.
 //! The rows of a part are a relation ([`PartRows`]) that is there when the next part is planned.
 
 use std::collections::HashMap;
@@ -13,6 +14,7 @@ use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::rel::lazy::Laziness;
 use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind, VirtualRef};
 use nodedb_planner::access::PlannedQuery;
@@ -83,6 +85,10 @@ pub(super) struct Part {
     pub command: Command,
     pub template: Template,
     pub kind: PartKind,
+    /// Whether it is a query with effects that the lazy executor can run as far as it is read.
+    pub may_be_lazy: bool,
+    /// Whether a reader may stop before its last row. It then runs only as far as it is read.
+    pub is_lazy: bool,
     /// Stands for its rows in the later parts.
     placeholder: Arc<PartRows>,
 }
@@ -94,6 +100,10 @@ pub enum PartKind {
     Plain,
     /// A subquery that locks rows. It runs once, and has a single reader.
     Locking,
+    /// A `WITH` query that locks rows or has several readers. It runs once.
+    Shared,
+    /// A write in `WITH` that the main statement does not read. It runs after that, in the turn with this number.
+    Trailing(usize),
     /// The statement's own write, or a step of it. The rows that it changes count for the command tag.
     Counted,
     /// A correlated subquery that locks rows. A later part calls it for each outer row.
@@ -117,7 +127,23 @@ impl Part {
             position: OnceLock::new(),
             columns: self.placeholder.columns.clone(),
             rows: Some(rows),
+            lazy: None,
         })
+    }
+
+    /// Returns the table through which the rest of the statement reads this part, which is lazy and has the position `at`.
+    pub fn lazy_rows(&self, at: usize) -> Arc<dyn VirtualTable> {
+        Arc::new(PartRows {
+            position: OnceLock::new(),
+            columns: self.placeholder.columns.clone(),
+            rows: None,
+            lazy: Some(at),
+        })
+    }
+
+    /// Whether exactly one operator reads its rows.
+    pub fn has_one_reader(&self) -> bool {
+        Arc::strong_count(&self.placeholder) == 2
     }
 }
 
@@ -128,6 +154,8 @@ struct PartRows {
     columns: Vec<ResultColumn>,
     /// `None` in a placeholder.
     rows: Option<Vec<RecordBatch>>,
+    /// Of a lazy part: its position.
+    lazy: Option<usize>,
 }
 
 impl VirtualTable for PartRows {
@@ -155,6 +183,10 @@ impl VirtualTable for PartRows {
     fn written_by(&self) -> Option<usize> {
         self.position.get().copied()
     }
+
+    fn lazy_slot(&self) -> Option<usize> {
+        self.lazy
+    }
 }
 
 type BoundStatement = (Command, Template, Vec<ResultColumn>);
@@ -180,6 +212,45 @@ pub(super) fn value_of_part(e: &Expr, environment: &Environment) -> Result<Expr>
         _ => value_at(rows.column(0), 0, &e.data_type())?,
     };
     Ok(Expr::Constant(value, e.data_type()))
+}
+
+/// Gives PostgreSQL's order to the writes in `WITH` that the main statement does not read: they run after it, from the last
+/// to the first, and each after those that it reads. That decides which of two writes changes a row.
+fn order_trailing(parts: &mut [Part]) {
+    // For each trailing part, the parts that it reads.
+    let mut reads: Vec<Option<Vec<usize>>> = vec![None; parts.len()];
+    let mut readers = vec![0; parts.len()];
+    for (at, part) in parts.iter().enumerate().rev() {
+        let is_write = part.kind == PartKind::Plain && part.command != Command::Select;
+        if !is_write || Arc::strong_count(&part.placeholder) > 1 + readers[at] {
+            continue;
+        }
+        let (rel, values) = match &part.template {
+            Template::Write(write) => write.reads(),
+            Template::Query(planned) => (Some(&planned.query().rel), Vec::new()),
+            _ => continue,
+        };
+        let mut own = Vec::new();
+        let mut note = |read: &VirtualRef| own.extend(read.table.written_by());
+        rel.into_iter()
+            .for_each(|rel| rel.partial_reads(true, &mut note));
+        values.iter().for_each(|e| e.partial_reads(true, &mut note));
+        own.iter().for_each(|read| readers[*read] += 1);
+        reads[at] = Some(own);
+    }
+    let (mut pending, mut turn) = (Vec::from_iter(0..parts.len()), 0);
+    while let Some(at) = pending.pop() {
+        let Some(own) = &mut reads[at] else {
+            continue;
+        };
+        if own.is_empty() {
+            (parts[at].kind, reads[at]) = (PartKind::Trailing(turn), None);
+            turn += 1;
+        } else {
+            pending.push(at);
+            pending.extend(own.drain(..).rev());
+        }
+    }
 }
 
 /// Whether a query reads neither columns of an outer query nor the working table of an enclosing recursion.
@@ -261,6 +332,12 @@ impl Binder<'_> {
             || cte.is_not_materialized && !query.rel.is_volatile()
             || query.rel.is_repeatable()
         {
+            if self.statement.effects.is_statement
+                && query.rel.laziness() != Laziness::Never
+                && stands_alone(&mut query.rel)
+            {
+                query.rel = query.rel.fenced();
+            }
             return Ok(query);
         }
         let id = match cte.evaluation {
@@ -297,11 +374,14 @@ impl Binder<'_> {
             position: OnceLock::new(),
             columns,
             rows: None,
+            lazy: None,
         });
         self.statement.effects.parts.push(Part {
             command,
             template,
             kind: PartKind::Plain,
+            may_be_lazy: false,
+            is_lazy: false,
             placeholder,
         });
         self.statement.effects.parts.len() - 1
@@ -350,6 +430,11 @@ impl Binder<'_> {
         if parts.is_empty() {
             main
         } else {
+            lock::note_demand(&mut parts, &main);
+            // A restricted session checks a new reference at once, so the row that it refers to must come first.
+            if !self.context.session.inputs.is_restricted {
+                order_trailing(&mut parts);
+            }
             Template::Parts(parts, Box::new(main))
         }
     }
@@ -558,7 +643,7 @@ impl Binder<'_> {
             }
         };
         let index = self.statement.effects.parts.len() - 1;
-        self.statement.effects.parts[index].kind = PartKind::Plain;
+        self.statement.effects.parts[index].kind = PartKind::Shared;
         self.levels.ctes[at].body = CteBody::Part(index);
         Ok(rows)
     }

@@ -1,6 +1,6 @@
 //! The dependency graph of the catalog: what cannot stay when an object is dropped.
 //!
-//! Edges are derived from the definitions in a snapshot. They are not stored, so they cannot disagree with them.
+//! Edges are derived from the definitions in a snapshot, and from their records of what they use ([`super::uses`]).
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -142,6 +142,7 @@ pub struct Edge {
 /// For a part of a table, this finds only references in literals, such as `'name'::regclass`. The binder finds a
 /// column's dependents separately, and passes them to `ddl::cascade`.
 pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
+    nodedb_types::budget::spend(catalog.all_collections().size_hint().0);
     let mut indirect = Vec::new();
     let mut dependents = match required {
         Address::Schema(name) => contents(catalog, name),

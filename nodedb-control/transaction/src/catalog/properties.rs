@@ -16,6 +16,7 @@ use super::database::pairs;
 const MEMBER: &str = "properties";
 
 pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProperties) {
+    super::uses::put(definition, &own.uses);
     if *own == TableProperties::default() {
         return;
     }
@@ -59,6 +60,7 @@ pub(super) fn put_of_table(definition: &mut Map<String, Json>, own: &TableProper
 pub(super) fn of_table(definition: &Json) -> Option<TableProperties> {
     let own = &definition[MEMBER];
     Some(TableProperties {
+        uses: super::uses::member(definition)?,
         first_id: own["first_id"].as_u64().map(|id| CollectionId(id as u32)),
         is_unlogged: own["unlogged"] == true,
         replica_identity: match &own["replica_identity"] {
@@ -222,6 +224,7 @@ pub(super) fn put_of_index(definition: &mut Map<String, Json>, own: &IndexProper
         "method": own.method,
         "classes": own.classes,
         "condition_columns": own.condition_columns,
+        "takes_long_values": own.takes_long_values,
         "storage": own.storage,
         "exclusion": exclusion,
         "history": own.history.map(|id| id.0),
@@ -251,6 +254,7 @@ pub(super) fn of_index(definition: &Json) -> Option<IndexProperties> {
         method: own["method"].as_str().map(str::to_owned),
         classes: classes.unwrap_or_default(),
         condition_columns: own["condition_columns"].as_u64().unwrap_or(0) as usize,
+        takes_long_values: own["takes_long_values"] == true,
         history: own["history"].as_u64().map(|id| IndexId(id as u32)),
         storage: pairs(&own["storage"])?,
         exclusion,

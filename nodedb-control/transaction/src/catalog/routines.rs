@@ -5,23 +5,23 @@ use std::sync::Arc;
 use nodedb_expr::catalog::{SessionInfo, VirtualTable};
 use nodedb_expr::extension::Package;
 use nodedb_expr::function::registry::written_schema;
-use nodedb_expr::routine::{Form, Language, Routine};
+use nodedb_expr::routine::{Form, Routine};
 use nodedb_expr::user_type::UserType;
-use nodedb_query::BindContext;
-use nodedb_query::CallSite;
+use nodedb_query::{BindContext, CallSite, Operands, schema_of_call};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};
 use nodedb_types::access::Authority;
 use nodedb_types::datetime::TimeZone;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
-use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId};
-use sqlparser::ast::{Expr, ObjectNamePart};
+use nodedb_types::name::{PG_CATALOG, PUBLIC, Sought};
+use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId, SqlState};
+use sqlparser::ast::{Expr, Ident, ObjectNamePart};
 
 use super::Snapshot;
 use super::dependency::{Address, Part};
-use super::object::{Kind, Object};
+use super::object::{KeyedRoutine, Kind, Object};
 use super::snapshot::{SessionCatalog, SessionTables};
+use super::uses::{Callees, Holder};
 
 impl Snapshot {
     /// Iterates over all functions and procedures (overloads) with this name.
@@ -53,28 +53,35 @@ impl Snapshot {
     }
 
     pub fn all_routines(&self) -> impl Iterator<Item = &Arc<Routine>> {
-        self.all_objects().filter_map(Object::as_routine)
+        self.keyed_routines().map(|own| &own.routine)
+    }
+
+    /// Iterates over all routines, each with the index of the names in its body.
+    pub fn keyed_routines(&self) -> impl Iterator<Item = &KeyedRoutine> {
+        self.objects_of(Kind::Routine)
+            .filter_map(|object| match object {
+                Object::Routine(own) => Some(&**own),
+                _ => None,
+            })
     }
 
     /// Returns the routines that a call of this name could refer to, in search path order.
     pub fn routines_called(&self, schema: Option<&str>, name: &str) -> Result<Vec<Arc<Routine>>> {
         self.check_uses(schema)?;
-        let names = match schema {
-            Some(_) => vec![self.path().find(schema, name, |_| true)],
-            None => {
-                let schemas = self.path().schemas.iter().map(|schema| &**schema);
-                let usable =
-                    schemas.filter(|s| *s != OWN_TEMPORARY && self.check_uses(Some(s)).is_ok());
-                usable
-                    .map(|schema| RelationName::new(schema, name))
-                    .collect()
-            }
+        let within = |schema: &str| {
+            Vec::from_iter(
+                self.routines_named(&RelationName::new(schema, name))
+                    .cloned(),
+            )
         };
-        Ok(names
-            .iter()
-            .flat_map(|name| self.routines_named(name))
-            .cloned()
-            .collect())
+        if let Some(schema) = schema {
+            return Ok(within(self.path().qualifier(schema)));
+        }
+        let (names, look) = (self.names(), |schema: &str| {
+            Some(within(schema)).filter(|all| !all.is_empty())
+        });
+        let found = names.search(Sought::Other, look);
+        Ok(found.flat_map(|(_, all)| all).collect())
     }
 
     /// Fails with 42501 if an expression names a routine, a type, a collation or the object of a literal such as
@@ -112,56 +119,111 @@ impl Snapshot {
     /// Adds the schema to each call of a user-defined function in an expression, before it is stored in a table or domain
     /// definition (Q2). Fails with 42501 if the role lacks `USAGE` on a schema that the expression names. That privilege is
     /// checked only now, and not when the stored expression runs.
-    pub fn with_routine_schemas(&self, expression: &Expr) -> Result<Expr> {
+    pub fn with_routine_schemas(&self, expression: &Expr, operands: Operands<'_>) -> Result<Expr> {
         self.check_schemas_in(expression)?;
-        let (mut is_changed, mut checked) = (false, Ok(()));
-        let text = Edits::default().text_with(expression, &mut |part| {
-            let Expr::Function(call) = part else {
-                return None;
-            };
-            let [ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
-                return None;
-            };
-            let schema = self.stored_schema(&lowered(name));
-            let schema = schema.map_err(|failure| checked = Err(failure)).ok()??;
-            let mut call = call.clone();
-            call.name
-                .0
-                .insert(0, ObjectNamePart::Identifier(ident(&schema)));
-            is_changed = true;
-            Some(Expr::Function(call))
-        });
-        checked?;
-        let expression = if is_changed {
-            parse::expression(&text)?
-        } else {
-            expression.clone()
-        };
+        let expression = with_call_schemas(expression, |call| self.stored_schema(call, operands))?;
         self.with_stored_literals(self.with_collation_schemas(expression)?)
     }
 
-    /// The schema that a call of this name needs in a stored expression, where a name alone means a built-in function or a
-    /// routine of `public`.
-    fn stored_schema(&self, name: &str) -> Result<Option<String>> {
+    /// The schema that a call needs in a stored expression, where a name alone means a built-in function or a routine of
+    /// `public`. Fails with 42883 if only `public` has the name, and the search path lacks that schema.
+    fn stored_schema(&self, call: BareCall<'_>, operands: Operands<'_>) -> Result<Option<String>> {
+        let name = &*lowered(call.1);
         let (found, public) = (self.routines_called(None, name)?, RelationName::from(name));
-        let is_in_sight = found.iter().any(|routine| routine.name == public);
-        let mut unseen = self.routines_named(&public).filter(|_| !is_in_sight);
-        let is_built_in = nodedb_query::is_built_in(name)
-            || found.is_empty() && nodedb_query::has_built_in_meaning(name);
-        if is_built_in && Package::of_function(name).is_none() {
-            // An overload that the author cannot see must not take the call (S3). A dump, which is loaded with an empty
-            // path, may mean one that it has just created.
-            let is_foreign = |routine: &Arc<Routine>| {
-                let owner = routine.access.owner;
-                Some(owner) != self.role && !self.authority(owner).is_superuser
-            };
-            return Ok(unseen.any(is_foreign).then(|| "pg_catalog".to_owned()));
+        let is_taken = nodedb_query::has_built_in_meaning(name);
+        let is_plain = match &found[..] {
+            [] => self.routines_named(&public).next().is_none(),
+            all => !is_taken && all.iter().all(|own| own.name == public),
+        };
+        if is_plain {
+            return Ok(None);
         }
-        if found.is_empty() && unseen.next().is_some() {
+        let bound = self.bind_as_role(|context| schema_of_call(call, operands, context));
+        let is_built_in = match bound {
+            Ok(Some(schema)) if schema != PG_CATALOG => {
+                return Ok((is_taken || schema != PUBLIC).then_some(schema));
+            }
+            Ok(_) if !is_taken || Package::of_function(name).is_some() => return Ok(None),
+            Ok(_) => true,
+            Err(failure) if found.is_empty() && !is_taken => {
+                return match failure.code() {
+                    SqlState::UndefinedFunction => Err(failure),
+                    _ => self.check_uses(Some(PUBLIC)).map(|()| None),
+                };
+            }
+            // The caller reports the error when it binds the whole expression.
+            Err(_) => nodedb_query::is_built_in(name) || found.is_empty(),
+        };
+        if is_built_in && Package::of_function(name).is_none() {
+            let is_in_sight = found.iter().any(|routine| routine.name == public);
+            let is_contested = !is_in_sight && self.may_be_captured(call, operands);
+            return Ok(is_contested.then(|| PG_CATALOG.to_owned()));
+        }
+        if found.is_empty() {
             self.check_uses(Some(PUBLIC))?;
         }
         let schema = found.first().map(|routine| routine.name.schema());
         Ok(schema.filter(|own| *own != PUBLIC).map(str::to_owned))
+    }
+
+    /// Whether an overload in `public` would take a stored call of a built-in function, or belongs to another role (S3).
+    fn may_be_captured(&self, call: BareCall<'_>, operands: Operands<'_>) -> bool {
+        let public = RelationName::from(&*lowered(call.1));
+        let owners = Vec::from_iter(self.routines_named(&public).map(|own| own.access.owner));
+        let is_foreign =
+            |owner: &RoleId| Some(*owner) != self.role && !self.authority(*owner).is_superuser;
+        let is_chosen = || {
+            let bound = self.bind_as_node(|context| schema_of_call(call, operands, context));
+            bound.is_ok_and(|schema| schema.as_deref() == Some(PUBLIC))
+        };
+        owners.iter().any(is_foreign) || !owners.is_empty() && is_chosen()
+    }
+
+    /// Adds schemas to the calls of a stored expression, so that they mean the same functions along this search path (S3).
+    pub(super) fn with_kept_calls(&self, stored: &Expr, operands: Operands<'_>) -> Result<Expr> {
+        with_call_schemas(stored, |call| {
+            if matches!(self.stored_schema(call, operands), Ok(None)) {
+                return Ok(None);
+            }
+            let name = &*lowered(call.1);
+            let is_core = nodedb_query::is_built_in(name) && Package::of_function(name).is_none();
+            let bound = self.bind_as_node(|context| schema_of_call(call, operands, context));
+            let schema = bound.ok().flatten();
+            Ok(schema.or_else(|| is_core.then(|| PG_CATALOG.to_owned())))
+        })
+    }
+}
+
+/// A call without a schema, and the name in it.
+type BareCall<'e> = (&'e Expr, &'e Ident);
+
+/// Gives each call without a schema the one that `schema_of` returns for it.
+fn with_call_schemas(
+    expression: &Expr,
+    schema_of: impl Fn(BareCall<'_>) -> Result<Option<String>>,
+) -> Result<Expr> {
+    let (mut is_changed, mut checked) = (false, Ok(()));
+    let text = Edits::default().text_with(expression, &mut |part| {
+        let Expr::Function(call) = part else {
+            return None;
+        };
+        let [ObjectNamePart::Identifier(name)] = &call.name.0[..] else {
+            return None;
+        };
+        let schema = schema_of((part, name));
+        let schema = schema.map_err(|failure| checked = Err(failure)).ok()??;
+        let mut call = call.clone();
+        call.name
+            .0
+            .insert(0, ObjectNamePart::Identifier(ident(&schema)));
+        is_changed = true;
+        Some(Expr::Function(call))
+    });
+    checked?;
+    if is_changed {
+        parse::expression(&text)
+    } else {
+        Ok(expression.clone())
     }
 }
 
@@ -183,13 +245,17 @@ fn session_of_node(catalog: &Snapshot) -> SessionInfo {
 
 /// A context with the node's own authority. It only resolves names and binds; nothing that is bound in it runs (S2).
 fn context_of_node<'a>(catalog: &Snapshot, session: &'a SessionInfo) -> BindContext<'a> {
+    context_of(catalog, session, Authority::of_node())
+}
+
+fn context_of<'a>(catalog: &Snapshot, session: &'a SessionInfo, who: Authority) -> BindContext<'a> {
     BindContext {
         catalog: Arc::new(SessionCatalog {
             snapshot: Arc::new(catalog.clone()),
             settings: Vec::new(),
             sessions: Arc::new(NoSessions),
             files: None,
-            who: Arc::new(Authority::of_node()),
+            who: Arc::new(who),
         }),
         session,
         text: "",
@@ -201,14 +267,22 @@ impl Snapshot {
     pub(super) fn bind_as_node<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> T) -> T {
         bind(&context_of_node(self, &session_of_node(self)))
     }
+
+    /// Calls `bind` with a context that has no session, but the role and the search path of this snapshot.
+    pub(super) fn bind_as_role<T>(&self, bind: impl FnOnce(&BindContext<'_>) -> T) -> T {
+        let mut session = session_of_node(self);
+        session.inputs.path = Arc::new(self.path().clone());
+        let who = self
+            .role
+            .map_or_else(Authority::of_node, |role| self.authority(role));
+        bind(&context_of(self, &session, who))
+    }
 }
 
 /// Tells whether definitions call one routine.
 struct Search<'a> {
     catalog: &'a Snapshot,
     id: CollectionId,
-    /// A text that has none of these words cannot call it, and is not bound.
-    words: Vec<String>,
     context: BindContext<'a>,
     /// The catalog without the routine. If it is given, the definitions that the routine has made invalid count too.
     before: Option<BindContext<'a>>,
@@ -250,42 +324,56 @@ fn search(
     let search = Search {
         catalog,
         id,
-        words: inlining_names(catalog, names),
         context: context(catalog),
         before: before.map(context),
     };
-    let views = catalog
+    // Only the definitions that have recorded one of these names are bound, to tell the part and the overload.
+    let callees = Callees::named(catalog, id, names);
+    let may_call = |holder: Holder<'_>| callees.may_be_called_by(holder);
+    let mut all = Vec::new();
+    for view in catalog
         .stored_queries()
-        .filter(|view| search.finds(CallSite::View(view)));
-    let mut all: Vec<Address> = views.map(|view| catalog.address_of_query(view)).collect();
-    let routines = catalog
-        .all_routines()
-        .filter(|other| other.id != id && search.is_called_by(other));
-    all.extend(routines.map(|other| Address::Object(Kind::Routine, other.key())));
-    all.extend(
-        catalog
-            .all_collections()
-            .flat_map(|table| search.parts_of(table)),
-    );
-    all.extend(
-        catalog
-            .all_types()
-            .flat_map(|own| search.parts_of_domain(own)),
-    );
-    for view in catalog.all_views() {
+        .filter(|view| may_call(Holder::View(view)))
+    {
         let mut defaults = view.defaults.values();
-        if defaults.any(|text| search.finds(CallSite::Default(text))) {
+        if search.finds(CallSite::View(view))
+            || defaults.any(|text| search.finds(CallSite::Default(text)))
+        {
             all.push(catalog.address_of_query(view));
         }
     }
-    let views = catalog.all_views().filter(|view| !view.triggers.is_empty());
+    for other in catalog
+        .keyed_routines()
+        .filter(|other| other.routine.id != id)
+    {
+        if other.routine.requires.routines.contains(&id)
+            || may_call(Holder::Routine(other)) && search.is_called_by(&other.routine)
+        {
+            all.push(Address::Object(Kind::Routine, other.routine.key()));
+        }
+    }
     for table in catalog
         .all_collections()
-        .cloned()
-        .chain(views.map(|view| Arc::new(view.as_table())))
+        .filter(|table| may_call(Holder::Table(table)))
     {
+        all.extend(search.parts_of(table));
+    }
+    for own in catalog
+        .all_types()
+        .filter(|own| may_call(Holder::Type(own)))
+    {
+        all.extend(search.parts_of_domain(own));
+    }
+    let views = catalog.all_views().filter(|view| !view.triggers.is_empty());
+    let views = views.map(|view| (Arc::new(view.as_table()), may_call(Holder::View(view))));
+    let tables = catalog
+        .all_collections()
+        .filter(|table| !table.triggers.is_empty());
+    let tables = tables.map(|table| (table.clone(), may_call(Holder::Table(table))));
+    for (table, is_candidate) in tables.chain(views) {
         let calls_it = |trigger: &&Arc<nodedb_types::trigger::Trigger>| {
-            let in_condition = |text: &String| search.finds(CallSite::When(&table, text));
+            let in_condition =
+                |text: &String| is_candidate && search.finds(CallSite::When(&table, text));
             trigger.routine == id || trigger.condition.as_ref().is_some_and(in_condition)
         };
         let triggers = table.triggers.iter().filter(calls_it);
@@ -296,40 +384,18 @@ fn search(
     all
 }
 
-/// The names of functions, and those of the functions into which they may be inlined.
-fn inlining_names(catalog: &Snapshot, names: &[&str]) -> Vec<String> {
-    let word = |name: &str| name.to_lowercase().replace('"', "\"\"");
-    let (mut words, mut at) = (names.iter().map(|name| word(name)).collect::<Vec<_>>(), 0);
-    while let Some(callee) = words.get(at).cloned() {
-        at += 1;
-        for other in catalog
-            .all_routines()
-            .filter(|other| other.language == Language::Sql)
-        {
-            if other.source.to_lowercase().contains(&callee) && !words.contains(&word(&other.name))
-            {
-                words.push(word(&other.name));
-            }
-        }
-    }
-    words
-}
-
 impl Search<'_> {
     fn finds(&self, caller: CallSite<'_>) -> bool {
-        let text = caller.text().to_lowercase();
         let is_broken =
             |before: &BindContext<'_>| !caller.is_valid(&self.context) && caller.is_valid(before);
-        self.words.iter().any(|word| text.contains(word))
-            && (caller.routines(&self.context).contains(&self.id)
-                || self.before.as_ref().is_some_and(is_broken))
+        caller.routines(&self.context).contains(&self.id)
+            || self.before.as_ref().is_some_and(is_broken)
     }
 
-    /// Whether a routine has called it since it was created, or would from now on.
+    /// Whether the defaults or the unquoted body of a routine would call it now.
     fn is_called_by(&self, routine: &Arc<Routine>) -> bool {
         let mut defaults = routine.parameters.iter().flat_map(|own| &own.default);
-        routine.requires.routines.contains(&self.id)
-            || routine.form != Form::Quoted && self.finds(CallSite::Body(routine))
+        routine.form != Form::Quoted && self.finds(CallSite::Body(routine))
             || defaults.any(|text| self.finds(CallSite::Default(text)))
     }
 

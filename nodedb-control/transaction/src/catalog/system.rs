@@ -5,7 +5,7 @@
 //! | 1 | sys.collections | id | name, engine, version, key column, columns and more as jsonb |
 //! | 2 | sys.indexes | id | name, collection, method, columns as jsonb, operator class, options as jsonb |
 //! | 3 | sys.streams | id | name, collection, created, retention in bytes |
-//! | 4 | sys.counters | name | value: the last id given |
+//! | 4 | sys.counters | name | value: how many ids were given or skipped (`persist::ids`) |
 //! | 5 | sys.names | name of a relation | id of the collection, index or sequence |
 //! | 6 | sys.sequences | id | name, definition as jsonb ([`super::sequence`]) |
 //! | 7 | sys.sequence_values | as the definition names it | position that no value given so far is behind |
@@ -16,11 +16,12 @@
 //! | 12 | sys.stream_history | stream and number | event, and the table's row of sys.collections before it ([`super::stream_history`]) |
 //! | 13 | sys.consumers | id | position, whether it is paused, counts of dead letters (`persist::consumer`) |
 //! | 14 | sys.dead_letters | consumer and number | the failure and the event |
-//! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply |
+//! | 16 | sys.replies | what a client names its request by | when, hash of the request, reply, and the database and role that it counts for |
 //! | 17 | sys.partitions | topic and partition | first and next offset, bytes ([`super::topic`]) |
 //! | 18 | sys.group_positions | consumer group and partition | position, and when it moved ([`super::group`]) |
 //! | 19 | sys.schedule_runs | schedule and due time | start, duration, result ([`super::schedule`]) |
 //! | 20 | sys.stream_options | id of a stream | its column list, filter and format ([`super::stream`]) |
+//! | 21 | sys.histories | number | a start or a tenure: its id, branch point and wall times (`persist::lineage`) |
 //! | 24 | sys.sync | kind, object and more | stamps, conflicts and replicas ([`super::sync`]) |
 //!
 //! Types are stored in the stable spelling of `DataType::spelling`. Rows are on shard 0, whatever their keys hash
@@ -67,6 +68,7 @@ pub const PARTITIONS: CollectionId = CollectionId(17);
 pub const GROUP_POSITIONS: CollectionId = CollectionId(18);
 pub const SCHEDULE_RUNS: CollectionId = CollectionId(19);
 pub const STREAM_OPTIONS: CollectionId = CollectionId(20);
+pub const HISTORIES: CollectionId = CollectionId(21);
 pub const SYNC: CollectionId = CollectionId(24);
 
 /// Builds the primary key for a system table that has several numbered rows per object: `of * 2^32 + number`. For
@@ -233,6 +235,8 @@ fn of_activity() -> Vec<Arc<Collection>> {
                 ("created_ms", Int8, true),
                 ("request", Uuid, true),
                 ("reply", text, false),
+                ("database", Int8, true),
+                ("role", Int8, true),
             ],
         ),
         table(
@@ -254,6 +258,14 @@ fn of_activity() -> Vec<Arc<Collection>> {
             STREAM_OPTIONS,
             "sys.stream_options",
             &super::stream::OPTION_COLUMNS,
+        ),
+        table(
+            HISTORIES,
+            "sys.histories",
+            &[
+                ("number", DataType::Int8, true),
+                ("history", DataType::Text(None), true),
+            ],
         ),
         table(SYNC, "sys.sync", &super::sync::COLUMNS),
     ]
@@ -719,14 +731,6 @@ pub fn read_stream(row: &[Value]) -> Result<Stream> {
         retention_bytes: integer(retention)? as u64,
         options: Default::default(),
     })
-}
-
-/// Decodes a row of `sys.counters` into the counter's name and value.
-pub fn read_counter(row: &[Value]) -> Result<(&str, u32)> {
-    match row {
-        [name, value] => Ok((text(name)?, integer(value)? as u32)),
-        _ => Err(corrupt("sys.counters")),
-    }
 }
 
 /// Positions of columns; `None` where something else is among them.

@@ -17,10 +17,9 @@ use nodedb_query::settings::lock_timeouts::LockTimeouts;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Collection, CollectionId, Failure, Result, SchemaVersion, ShardId, SqlState};
 
-use super::locks::advisory::SessionLocks;
 use super::read_set::Reads;
 use super::routine_calls::RoutineCalls;
-use super::sequence_calls::Calls;
+use super::sequence_calls::{Calls, SessionEffects};
 use super::{Command, CommitCounter};
 use crate::catalog::policy_changes::Epoch;
 use crate::node::Worker;
@@ -44,6 +43,10 @@ pub struct ReadOptions {
     pub small_executor: Mode,
     /// The plan that `EXPLAIN ANALYZE` shows, which records the executor that has run the statement.
     pub explained: Option<Reports>,
+    /// The snapshot of all reads, if a query outside of a transaction runs in several pieces.
+    pub(crate) snapshot: Option<nodedb_bridge::clock::SnapshotGuard>,
+    /// The lazy executor's state of those parts of the statement that run as far as they are read.
+    pub(crate) lazy_slots: Option<Rc<dyn Any>>,
 }
 
 impl ReadOptions {
@@ -52,6 +55,8 @@ impl ReadOptions {
             accuracy: settings.accuracy(),
             small_executor: settings.small_executor(),
             explained: None,
+            snapshot: None,
+            lazy_slots: None,
         }
     }
 }
@@ -88,8 +93,8 @@ pub struct StatementContext {
     /// The channel through which the running statement asks its session to execute user-defined functions and triggers.
     /// `None` if the statement cannot call any.
     pub routines: Option<RoutineCalls>,
-    /// The session's advisory locks.
-    pub locks: Arc<SessionLocks>,
+    /// The session's advisory locks, and its values of `currval`.
+    pub effects: Arc<SessionEffects>,
     /// Where a commit of the statement is recorded.
     pub commits: CommitCounter,
     pub nesting: Nesting,
@@ -181,9 +186,10 @@ impl StatementContext {
         nodedb_bridge::clock::SnapshotGuard,
     ) {
         let command = self.command.as_ref();
-        let guard = match command {
-            Some(command) => command.snapshot(),
-            None => self.worker.slot.acquire(),
+        let guard = match (command, &self.reading.snapshot) {
+            (Some(command), _) => command.snapshot(),
+            (None, Some(snapshot)) => snapshot.clone(),
+            (None, None) => self.worker.slot.acquire(),
         };
         let schema_versions = if self.has_old_policies() {
             // The cores refuse it like any plan for an old schema.

@@ -89,6 +89,7 @@ pub struct Deferred {
     /// The numbers of written rows, which the commit adds to the planner's statistics.
     pub(super) changes: RefCell<nodedb_expr::statistics::UncommittedChanges>,
     pub replay: super::replay::Replay,
+    pub borrowed_writes: super::locks::borrowed::Writes,
     entries: RefCell<Vec<Entry>>,
     /// At least so many entries at the start of the queue have passed.
     passed: Cell<usize>,
@@ -105,6 +106,8 @@ pub struct Deferred {
     pub(super) payments: RefCell<Vec<(CommandNumber, Payment)>>,
     /// Set once the commit is admitted.
     pub(super) admission: RefCell<Option<super::admission::Admission>>,
+    /// The ids that each statement has drawn for new objects. They stay reserved until it is undone or the transaction ends.
+    pub ids: RefCell<Vec<(CommandNumber, crate::node::ids::Drawn)>>,
 }
 
 impl Deferred {
@@ -190,6 +193,7 @@ impl Deferred {
     /// Undoes the effects of the statements numbered `from` and later on the deferred checks. Checks that they queued are
     /// removed. Checks that passed during those statements become pending again.
     pub(super) fn undo(&self, from: CommandNumber) {
+        self.borrowed_writes.undo(from);
         let mut entries = self.entries.borrow_mut();
         let first = entries.partition_point(|entry| entry.command_max < from);
         entries
@@ -207,6 +211,7 @@ impl Deferred {
             .retain(|(command, _)| *command < from);
         let mut payments = self.payments.borrow_mut();
         while payments.pop_if(|(command, _)| *command >= from).is_some() {}
+        self.ids.borrow_mut().retain(|(command, _)| *command < from);
         self.messages.undo(from);
         self.replay.undo(from);
     }

@@ -23,6 +23,7 @@ pub mod payments;
 pub(crate) mod pinned;
 mod preemption;
 pub mod read_set;
+mod refreshed;
 mod replay;
 pub mod routine_calls;
 pub mod sequence_calls;
@@ -80,6 +81,14 @@ struct Savepoint {
     command: CommandNumber,
 }
 
+/// The snapshots that a transaction keeps for all its statements. READ COMMITTED has none.
+#[derive(Default)]
+struct Snapshots {
+    /// It is taken by the first statement.
+    main: RefCell<Option<SnapshotGuard>>,
+    views: refreshed::ReadViews,
+}
+
 /// A transaction that has begun and not ended.
 pub struct Transaction {
     pub id: TxnId,
@@ -87,8 +96,7 @@ pub struct Transaction {
     isolation: Cell<Isolation>,
     /// If true, rows are locked in the order of their cores and keys. Set for a statement that is retried after a deadlock.
     pub(crate) sorts_locks: Cell<bool>,
-    /// The snapshot of all statements, from the first one on. READ COMMITTED has none.
-    snapshot: RefCell<Option<SnapshotGuard>>,
+    snapshots: Snapshots,
     /// The last statement's number.
     last: Cell<CommandNumber>,
     /// Statements whose rows are still being read, by number.
@@ -157,7 +165,7 @@ impl Transaction {
             worker: worker.clone(),
             isolation: Cell::new(isolation.effective()),
             sorts_locks: Cell::new(false),
-            snapshot: RefCell::default(),
+            snapshots: Snapshots::default(),
             last: Cell::new(0),
             reading: Rc::default(),
             savepoints: RefCell::default(),
@@ -255,8 +263,12 @@ impl Transaction {
     /// Stores the advisory locks that the last statement took with functions such as `pg_advisory_xact_lock`, so that the
     /// transaction keeps holding them after that statement.
     pub fn keep_advisory(&self, locks: Vec<advisory::Held>) {
-        let last = self.last.get();
-        let locks = locks.into_iter().map(|held| (last, held));
+        self.keep_advisory_of(self.last.get(), locks);
+    }
+
+    /// Like [`Transaction::keep_advisory`], for the statement with this number, such as the query of a cursor.
+    pub fn keep_advisory_of(&self, number: CommandNumber, locks: Vec<advisory::Held>) {
+        let locks = locks.into_iter().map(|held| (number, held));
         self.held.advisory.borrow_mut().extend(locks);
     }
 
@@ -336,6 +348,7 @@ impl Transaction {
             lock_timeouts,
             is_newest: false,
             snapshot: None,
+            changed: None,
         }
     }
 
@@ -356,7 +369,7 @@ impl Transaction {
         if self.isolation() == Isolation::ReadCommitted {
             return self.worker.slot.acquire();
         }
-        let mut snapshot = self.snapshot.borrow_mut();
+        let mut snapshot = self.snapshots.main.borrow_mut();
         let guard = snapshot.get_or_insert_with(|| self.worker.slot.acquire());
         guard.clone()
     }
@@ -367,7 +380,13 @@ impl Transaction {
         if self.isolation() == Isolation::ReadCommitted {
             return Ok(());
         }
-        let Some(snapshot) = self.snapshot.borrow().as_ref().map(SnapshotGuard::snapshot) else {
+        let Some(snapshot) = self
+            .snapshots
+            .main
+            .borrow()
+            .as_ref()
+            .map(SnapshotGuard::snapshot)
+        else {
             return Ok(());
         };
         let catalog = self.catalog();
@@ -495,12 +514,7 @@ impl Transaction {
             self.deferred.undo(from);
             self.outbox.undo(from);
             self.moved_rows.undo(from);
-            let kept = self
-                .held
-                .advisory
-                .borrow()
-                .partition_point(|(at, _)| *at < from);
-            self.held.advisory.borrow_mut().truncate(kept);
+            self.held.advisory.borrow_mut().retain(|(at, _)| *at < from);
             let leftovers = self.schema.undo(from);
             for leftover in &leftovers {
                 match leftover {
@@ -523,6 +537,17 @@ impl Transaction {
         })
     }
 
+    /// Completes what statements have left to the commit, as far as that can add rows.
+    async fn settle(self: &Rc<Self>, context: &StatementContext) -> Result<()> {
+        if !self.deferred.messages.is_empty() {
+            Err(Failure::internal("a commit without its messages"))
+        } else if self.schema.has_borrowed() {
+            Box::pin(locks::borrowed::settle(context, self)).await
+        } else {
+            Ok(())
+        }
+    }
+
     /// Commits the transaction: all its writes become durable and visible, or none does. `context` is that of the statement
     /// that commits.
     pub fn commit<'a>(
@@ -531,15 +556,16 @@ impl Transaction {
     ) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.end_cursors();
-            if !self.deferred.messages.is_empty() {
+            if let Err(failure) = self.settle(context).await {
                 self.roll_back().await;
-                return Err(Failure::internal("a commit without its messages"));
+                return Err(failure);
             }
             if let Some(calls) = &context.sequences {
                 let notifications = calls.notifications.take();
                 self.outbox
                     .notify(self.last.get(), notifications, || context.account())?;
             }
+
             if self.shards.borrow().writes == 0 {
                 self.commit_without_rows(context).await;
                 return Ok(());
@@ -674,7 +700,7 @@ impl Transaction {
 
     /// The read set to validate at the commit.
     fn validate(&self) -> Option<Validate> {
-        let snapshot = self.snapshot.borrow();
+        let snapshot = self.snapshots.main.borrow();
         let since = snapshot.as_ref()?.snapshot();
         let reads = match self.isolation() {
             Isolation::Serializable => self.reads.take(self.worker.node.config.shards),

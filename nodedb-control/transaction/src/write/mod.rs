@@ -6,7 +6,7 @@
 //! 3. In a transaction, the write passes the stages of `pipeline` and waits for locks. A statement gets a transaction
 //!    of its own (`autocommit`) for one of the reasons in `path`, or after repeated conflicts.
 //!
-//! [`key_operation`] and [`batch`] serve protocols without SQL, and [`load`] serves a large COPY.
+//! [`key_operation`] and [`batch`] serve protocols without SQL, and [`load`] serves a large COPY or INSERT.
 
 pub mod audit;
 mod autocommit;
@@ -16,6 +16,7 @@ mod embedding;
 pub mod exclusion;
 mod foreign_key;
 mod history;
+mod insert_query;
 pub mod key_operation;
 pub mod load;
 mod new_rows;
@@ -43,8 +44,8 @@ use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{Get, RowAction, RowWrite, StagedRow, WriteBatch};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{
-    Arbiters, Change, Command, Folded, Plan, Returning, Staged, Staging, Taken, WritePlan,
-    WriteSource, existing_output,
+    Arbiters, Change, Command, Folded, Plan, Returning, SinkKind, Staged, Staging, Taken,
+    WritePlan, WriteSource, existing_output,
 };
 use nodedb_types::limits::{SCOPE_FREE_BYTES, STATEMENT_RETRIES_MAX, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{CoreId, Failure, Result, ShardId, SqlState, threshold};
@@ -184,8 +185,16 @@ async fn pause(context: &StatementContext, tries: u32) -> Result<()> {
     context.deadline.guard(sleep).await
 }
 
-async fn attempt(context: &StatementContext, plan: WritePlan) -> Result<Done> {
+async fn attempt(context: &StatementContext, mut plan: WritePlan) -> Result<Done> {
     context.wait_for_sequences().await?;
+    if insert_query::can_load(context, &plan)
+        && let Some(affected) = Box::pin(insert_query::run(context, &mut plan)).await?
+    {
+        return Ok(Done {
+            affected,
+            ..Done::default()
+        });
+    }
     match plan.source {
         WriteSource::Keyed(rows) => {
             keyed(
@@ -269,7 +278,10 @@ async fn fold_all(
     let (mut held, mut memory) = (Charge::new(account.clone()), Charge::new(account));
     let mut bytes = 0;
     while let Some(batch) = deadline.guard(batches.next()).await? {
-        let more = match context.fold(sink, batch?).await? {
+        let more = match context
+            .fold(sink, unchanged(context, sink, batch?)?)
+            .await?
+        {
             Folded::Writes(rows) => {
                 let more = rows.iter().map(write_bytes).sum();
                 writes.extend(rows);
@@ -305,6 +317,21 @@ async fn fold_all(
         },
         changes: staged.changes,
     })
+}
+
+/// Returns the input rows of a write without those that an earlier part of its statement has changed. As in PostgreSQL,
+/// `UPDATE` and `DELETE` skip them, and `MERGE` and `ON CONFLICT` fail.
+fn unchanged(
+    context: &StatementContext,
+    sink: &nodedb_planner::plan::Sink,
+    rows: RecordBatch,
+) -> Result<RecordBatch> {
+    match (&context.command, &sink.kind) {
+        (Some(command), SinkKind::Update | SinkKind::Delete) => {
+            command.without_changed(sink.collection.id, rows)
+        }
+        _ => Ok(rows),
+    }
 }
 
 /// What the client is told of rows that were staged at once.

@@ -20,13 +20,13 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, Failure, Index, Result, Value};
 
 use super::optimistic::{self, Completed};
-use super::row_locks::lock_rows;
 use super::trigger::row_by_row;
 use super::{
     Done, Drained, Target, check_queries, check_size, done_of, drain, existing, write_bytes,
 };
 use crate::execute::read;
 use crate::node::activity::now_us;
+use crate::transaction::locks::row::lock_rows;
 use crate::transaction::{self, Command, StatementContext};
 
 /// The changes that one write has made to one table. They are the input of the later stages of the write pipeline.
@@ -133,7 +133,14 @@ pub(super) async fn write(
     };
     let (watched, checks) = (plan.watched, plan.check_queries.as_deref());
     let drained = match plan.source {
-        WriteSource::Keyed(writes) => Drained::Writes(writes),
+        WriteSource::Keyed(mut writes) => {
+            let table = target.collection.id;
+            writes.retain(|own| {
+                !matches!(own.action, RowAction::Rewrite(_))
+                    || !command.has_changed(table, &own.key)
+            });
+            Drained::Writes(writes)
+        }
         WriteSource::RowByRow(rows) => {
             let triggers = plan.triggers.unwrap_or_default();
             let write = row_by_row::Write {
@@ -253,7 +260,7 @@ pub(super) async fn decided(
     let has_on_conflict = writes.first().is_some_and(|write| matches!(&write.action, RowAction::Insert { on_conflict, .. } if !matches!(on_conflict, OnConflict::Fail)));
     let (statement, _guard) = if has_on_conflict || arbiters.is_some() {
         // A row that an earlier part or a routine of this statement has deleted is no conflict.
-        let command = context.command.as_ref().map(Command::with_own_writes);
+        let command = context.command.as_ref().map(Command::for_conflicts);
         StatementContext {
             command,
             ..context.clone()

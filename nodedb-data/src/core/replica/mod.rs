@@ -21,7 +21,7 @@ use bytes::Bytes;
 use nodedb_bridge::replica::{CoreProgress, Delivery, FromCore, Replica, ReplicaEnds};
 use nodedb_bridge::wake::Wake;
 use nodedb_types::limits::REPLICA_UNAPPLIED_BYTES_MAX;
-use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState, TxnId};
+use nodedb_types::{CommitTs, CoreId, Failure, Lsn, Result, ShardId, SqlState, TxnId};
 
 use super::commit::{Work, WorkKind};
 use super::full_disk::allowance_of_followed;
@@ -101,6 +101,15 @@ impl Replication {
         &self.shared.cores[usize::from(self.core.0)]
     }
 
+    /// Tells the Raft thread that a shard's records up to `lsn` are durable (R9).
+    pub fn note_durable(&self, shard: ShardId, lsn: Lsn) {
+        debug_assert!(
+            lsn >= self.shared.durable_lsn(shard),
+            "a durable LSN only rises"
+        );
+        self.shared.note_durable(shard, lsn);
+    }
+
     pub fn newest(&self) -> CommitTs {
         self.newest.get()
     }
@@ -140,6 +149,12 @@ impl Replication {
     fn has_room(&self, bytes: usize) -> bool {
         self.unapplied_bytes.get() + bytes <= REPLICA_UNAPPLIED_BYTES_MAX
             && !self.proposals.borrow().is_full()
+    }
+
+    /// Makes room for further records, after `bytes` of them were applied.
+    pub fn release(&self, bytes: usize) {
+        self.unapplied_bytes.update(|all| all - bytes);
+        self.advanced.notify();
     }
 
     /// Waits until there is room to propose `bytes` of records to the Raft log. The caller must propose them in the same
@@ -213,6 +228,7 @@ fn not_leading() -> Failure {
 impl State {
     /// Checks for messages from the Raft thread, and for the end of the node's leadership. Called in each turn of the core.
     pub fn poll_replication(&self, replication: &Replication) {
+        replication.progress().answer_probe();
         if !replication.has_news() {
             return;
         }
@@ -223,7 +239,7 @@ impl State {
         let proposed = replication.proposed.borrow();
         // Transactions that fail from now on are forgotten without a record, so no checkpoint may follow.
         if !proposed.is_empty() || !self.transactions.borrow().is_empty() {
-            self.read_only.set(not_leading());
+            self.read_only.close(not_leading());
         }
         // Their write intents stay, so that nobody reads past them.
         for work in proposed.iter() {
@@ -337,14 +353,13 @@ impl State {
         }
     }
 
-    /// Updates the replication progress after one WAL append was applied. `bytes` is the size of its records.
-    pub fn note_work_applied(&self, replication: &Replication, bytes: usize) {
+    /// Updates the replication progress after the next `count` WAL appends were applied.
+    pub fn note_works_applied(&self, replication: &Replication, count: u64) {
+        replication.works_applied.update(|works| works + count);
         assert!(
-            replication.works_applied.get() < replication.works_committed.get(),
+            replication.works_applied.get() <= replication.works_committed.get(),
             "only committed records are applied"
         );
-        replication.unapplied_bytes.update(|all| all - bytes);
-        replication.works_applied.update(|works| works + 1);
         self.publish_applied(replication);
         replication.advanced.notify();
     }

@@ -4,11 +4,13 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::log::Author;
 use nodedb_control::session::Session;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::background::{BackgroundJob, JobContext};
 use nodedb_transaction::node::activity::Origin;
+use nodedb_types::wall_time::Downtime;
 use nodedb_types::{Collection, CollectionId, Result, Value};
 
 use super::{LEAST_US, ROWS_AT_A_TIME, ask, is_of_size, run_deletion};
@@ -33,7 +35,8 @@ impl BackgroundJob for HistoryRetention {
                 Some(table.properties.versioning.as_ref()?.retention.as_ref()?.1)
             };
             self.due.retain(|id, (kept, due)| {
-                now < *due
+                // The wall clock may have been set back.
+                (*due - MOST_US..*due).contains(&now)
                     && catalog
                         .collection_by_id(*id)
                         .and_then(|table| retention(table))
@@ -51,8 +54,15 @@ impl BackgroundJob for HistoryRetention {
                     table.id,
                     (kept, now + (kept / 100).clamp(LEAST_US, MOST_US)),
                 );
-                if let Err(failure) = erase(context, table, now - kept).await {
-                    tracing::warn!(table = %table.name, "could not erase old versions: {failure}");
+                let times = context.worker.node.clock.wall_times();
+                let horizon = times.aged(kept, now, Downtime::Confirmed);
+                if let Err(failure) = erase(context, table, horizon.unix_us()).await {
+                    Author::of_owner(table.access.owner).logs(|| {
+                        tracing::warn!(
+                            table = %table.name,
+                            "could not erase old versions: {failure}"
+                        );
+                    });
                 }
             }
             Ok(())
@@ -60,7 +70,7 @@ impl BackgroundJob for HistoryRetention {
     }
 }
 
-/// Erases the versions that have ended before `horizon_us`, a bounded number with each statement.
+/// Erases the versions that have ended before the time `horizon_us` of the commit clock, a bounded number with each statement.
 async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -> Result<()> {
     let mut session = Session::of_owner(&context.worker, Origin::default(), table)?;
     let (name, horizon) = (Sql::relation(&table.name), [Value::TimestampTz(horizon_us)]);
@@ -77,7 +87,7 @@ async fn erase(context: &JobContext, table: &Arc<Collection>, horizon_us: i64) -
             .is_empty()
     {
         let deletion = sql!(
-            "DELETE HISTORY FROM {} BEFORE SYSTEM_TIME $1 WHERE {} IN ({} {})",
+            "DELETE HISTORY FROM {} WHERE row_end < $1 AND {} IN ({} {})",
             name,
             ctid,
             old,

@@ -13,7 +13,7 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::{Portal, Run};
 use crate::pgwire::reply;
-use crate::pgwire::results::{Stop, check_alive, complete, count_rows, watched};
+use crate::pgwire::results::{Stop, check_alive, complete, count_rows, put_rows, watched};
 use crate::pgwire::socket::{OUT_BYTES, Socket};
 use crate::pgwire::value::{self, Form};
 
@@ -42,12 +42,16 @@ pub(in crate::pgwire) async fn execute(
             if statement.parsed.changes_session() && !is_cursor {
                 session.begin_implicit();
             }
+            if rows_max > 0 && session.suspend_next(statement, true) {
+                session.begin_implicit();
+            }
             session.is_pausing = rows_max > 0 && session.is_in_transaction() && !statement.writes();
             let run = {
                 let run = pin!(session.run(statement, &portal.parameters));
                 watched(socket, run).await
             };
             session.is_pausing = false;
+            session.end_suspending();
             let mut execution = run??;
             // Suspended portals would all compute at once, in one slot of the budget.
             if rows_max > 0 && session.principal().is_restricted() {
@@ -77,6 +81,11 @@ pub(in crate::pgwire) async fn execute(
         0 => u64::MAX,
         n => u64::from(n),
     };
+    if execution.is_suspended() {
+        let deadline = session.deadline();
+        let demand = pin!(session.demand(&mut execution, limit, &deadline));
+        watched(socket, demand).await??;
+    }
     let form = Form::of(session, &portal.formats);
     let (sent, rest) = if rest.is_none() && !execution.has_batches() {
         (row(form, &mut execution, socket)?, None)
@@ -133,8 +142,9 @@ fn row(form: Form<'_>, execution: &mut Execution, socket: &mut Socket) -> Result
         return Ok(0);
     };
     let mut scratch = String::new();
-    value::data_row(&mut socket.out, &row, &columns, form, &mut scratch)
-        .map_err(|cause| execution.undelivered(cause))?;
+    put_rows(execution, &mut socket.out, |out| {
+        value::data_row(out, &row, &columns, form, &mut scratch)
+    })?;
     Ok(1)
 }
 
@@ -162,16 +172,10 @@ async fn rows(
         let wanted = (limit - sent).min(batch.num_rows() as u64) as usize;
         let mut from = 0;
         while from < wanted {
-            from += value::data_rows(
-                &mut socket.out,
-                &batch,
-                &columns,
-                form,
-                from..wanted,
-                OUT_BYTES,
-                &mut scratch,
-            )
-            .map_err(|cause| execution.undelivered(cause))?;
+            let rows = from..wanted;
+            from += put_rows(execution, &mut socket.out, |out| {
+                value::data_rows(out, &batch, &columns, form, rows, OUT_BYTES, &mut scratch)
+            })?;
             socket.flush_if_full().await?;
         }
         sent += wanted as u64;

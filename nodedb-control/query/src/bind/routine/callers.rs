@@ -9,11 +9,13 @@ use nodedb_sql::parse;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, DataType, IndexId, RelationName, Result, budget};
+use sqlparser::ast;
 
 use super::RoutineState;
+use crate::bind::name::{NamedColumn, Scope, fold_case};
 use crate::bind::resolve::Resolver;
 use crate::bind::write::trigger;
-use crate::bind::{Binder, define, domain, policy};
+use crate::bind::{Binder, define, domain, from, policy};
 use crate::context::BindContext;
 
 /// A stored definition that can call routines, such as a view, a row policy or a default.
@@ -39,6 +41,11 @@ impl RoutineState {
         self.is_of_row && self.inlining.is_empty()
     }
 
+    /// Whether the binder is in a function that it inlines into a rule of a table which will not be evaluated.
+    pub(in crate::bind) fn is_unchecked_body(&self) -> bool {
+        self.is_unchecked && self.is_of_row && self.is_inlining()
+    }
+
     /// Returns the routines that the definition being resolved calls directly.
     pub(super) fn named(&self) -> impl Iterator<Item = CollectionId> {
         let named = self.called.iter().filter(|(_, is_named)| *is_named);
@@ -59,6 +66,68 @@ pub(in crate::bind) fn need_index(binder: &Binder<'_>, table: &Collection, index
     }
 }
 
+/// The values that an expression of a table or a domain can name.
+#[derive(Clone, Copy)]
+pub enum Operands<'a> {
+    /// A default names none.
+    None,
+    /// The columns of a table.
+    Row(&'a Collection),
+    /// `OLD` and `NEW` in the condition of a trigger.
+    Versions(&'a Collection),
+    /// `VALUE` in the check of a domain with this base type.
+    Value(DataType),
+}
+
+impl Operands<'_> {
+    fn scope(self, binder: &mut Binder<'_>) -> Result<Scope> {
+        let relation = match self {
+            Operands::None => return Ok(Scope::default()),
+            Operands::Versions(table) => return Ok(trigger::versions(binder, table)?.1),
+            Operands::Row(table) => {
+                let all = binder.columns_of(table);
+                let shown = table.shown().map(|(at, _)| all[at].clone());
+                let mut row = from::named(table.name.to_string(), shown.collect(), None)?;
+                row.document = table.document().map(|at| all[at].id);
+                row
+            }
+            Operands::Value(data_type) => {
+                let value = NamedColumn {
+                    name: "value".to_owned(),
+                    id: binder.column_id(),
+                    data_type,
+                };
+                from::named(String::new(), vec![value], None)?
+            }
+        };
+        Ok(Scope {
+            relations: vec![relation],
+            merged: Vec::new(),
+        })
+    }
+}
+
+/// Binds a call whose `name` has no schema, along the search path of `context`. Returns the schema of the function that it
+/// means. `None` stands for a built-in function without a namesake in `public`, or for syntax such as `coalesce`.
+pub fn schema_of_call(
+    (call, name): (&ast::Expr, &ast::Ident),
+    operands: Operands<'_>,
+    context: &BindContext<'_>,
+) -> Result<Option<String>> {
+    let mut binder = Binder::new(context, &[]);
+    binder.definition.begin().is_view = true;
+    binder.definition.begin().resolver = Some(Resolver::with_every_schema());
+    let scope = operands.scope(&mut binder)?;
+    binder.levels.scopes.push(scope);
+    budget::scope(|| binder.expr(call))?;
+    let mut edits = binder.definition.take_edits();
+    let parts = edits.names.remove(&name.span.start).unwrap_or_default();
+    Ok(match &parts[..] {
+        [schema, _] => Some(fold_case(schema)),
+        _ => None,
+    })
+}
+
 impl CallSite<'_> {
     pub fn text(&self) -> &str {
         match self {
@@ -75,18 +144,20 @@ impl CallSite<'_> {
     /// Returns the ids of the user-defined routines that this stored definition calls, or none if it does not bind.
     /// Indirect calls are included only for `OfRow`, `OfValue` and `When`, the expressions that are evaluated for each row.
     pub fn routines(self, context: &BindContext<'_>) -> Vec<CollectionId> {
+        self.bound_routines(context).unwrap_or_default()
+    }
+
+    /// Works like [`CallSite::routines`], but returns `None` if the definition does not bind.
+    pub fn bound_routines(self, context: &BindContext<'_>) -> Option<Vec<CollectionId>> {
         let mut binder = self.binder(context);
-        match (budget::scope(|| self.bind(&mut binder)), self) {
-            (Err(_), _) => Vec::new(),
-            (Ok(()), CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..)) => binder
-                .statement
-                .routines
-                .called
-                .iter()
-                .map(|(id, _)| *id)
-                .collect(),
-            (Ok(()), _) => binder.statement.routines.named().collect(),
-        }
+        budget::scope(|| self.bind(&mut binder)).ok()?;
+        let state = &binder.statement.routines;
+        Some(match self {
+            CallSite::OfRow(..) | CallSite::OfValue(..) | CallSite::When(..) => {
+                state.called_ids().collect()
+            }
+            _ => state.named().collect(),
+        })
     }
 
     /// Whether this stored definition, such as a view or a default, still binds against the catalog in `context`.

@@ -40,7 +40,7 @@ use nodedb_sql::print::Edits;
 use nodedb_sql::{extension, name, parse};
 use nodedb_types::access::{ObjectKind, Privilege};
 use nodedb_types::datatype::RowType;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::name::{PUBLIC, SearchPath, Sought};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{self, FunctionArg, FunctionArgExpr, FunctionArgOperator};
 use sqlparser::tokenizer::{Location, Span};
@@ -179,13 +179,20 @@ impl Binder<'_> {
             return Ok(Some(call));
         }
         let written = self.written_arguments(&list.args, Self::expr)?;
+        let domains = written.given.domains.clone();
         let chosen = match self.choose(&call.name, &routines, written, RoutineKind::Function)? {
             Choice::Routine(chosen) => chosen,
             Choice::BuiltIn(arguments) => return self.call(&name, arguments, span).map(Some),
             Choice::Other => return Ok(None),
         };
         if !chosen.callee.routine.returns_set {
-            return self.scalar_call(chosen).map(Some);
+            let returned = overload::domain_of_result(&chosen.callee, &chosen.positions, &domains);
+            let call = self.scalar_call(chosen)?;
+            return match returned {
+                // An outer join gives NULL in any domain, and the routine may pass it on.
+                Some(id) => domain::in_constraints(self, call, id, false).map(Some),
+                None => Ok(Some(call)),
+            };
         }
         let routine = chosen.callee.routine.clone();
         let (id, call) = (self.column_id(), self.routine_rows(chosen));
@@ -210,7 +217,23 @@ impl Binder<'_> {
         }
         super::read_scope::note_call(self);
         let callee = Arc::new(callee);
-        self.as_result(Expr::Routine { callee, arguments }, &routine)
+        let call = Expr::Routine { callee, arguments };
+        match self.domain_of(&routine.returns) {
+            // A body without a row gives NULL. [`body::result_of`] checks that a row has none.
+            Some(
+                own @ user_type::Declared {
+                    domain: Some(id),
+                    is_domain_array: false,
+                    ..
+                },
+            ) if routine.language == nodedb_expr::routine::Language::Sql
+                && !own.data_type.needs_definition() =>
+            {
+                let checked = domain::in_constraints(self, call, id, false)?;
+                Ok(domain::collated(self, checked, own))
+            }
+            _ => self.as_result(call, &routine),
+        }
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
@@ -237,19 +260,17 @@ impl Binder<'_> {
         let is_stored =
             || self.statement.routines.is_of_row || self.source.path.is_of_definitions();
         if let Some(schema) = schema {
-            let mut found = named(
-                self.source
-                    .path
-                    .find(Some(&schema), &name, |_| true)
-                    .schema(),
-            );
+            let mut found = named(self.source.path.qualifier(&schema));
             if found.is_empty() && super::extension::is_in_schema(self.context, &schema, &name) {
                 found = nodedb_expr::routine::postgis::named(&name);
             }
             // A quoted body is only text, so nobody has checked its names.
             let state = &self.statement.routines;
             let is_quoted = !state.inlining.is_empty() && !state.is_resolved;
-            if !found.is_empty() && (!is_stored() || is_quoted && !state.is_unchecked) {
+            // Some built-in functions are written with a schema that need not be usable.
+            let is_routine =
+                || !found.is_empty() || schema != "auth" && !has_built_in_meaning(&name);
+            if (!is_stored() || is_quoted && !state.is_unchecked) && is_routine() {
                 self.may_use(&schema)?;
             }
             return Ok(found.into_iter().map(|routine| (1, routine)).collect());
@@ -257,29 +278,30 @@ impl Binder<'_> {
         if KEYWORDS.contains(&&*name) && name_parts(written)?[0].quote_style.is_none() {
             return Ok(Vec::new());
         }
-        let path = self.source.path.schemas.iter().map(|schema| &**schema);
         // The server's own statements have no positions, and must not call a user's overload of `count` (S2).
         let written = name_parts(written)?[0];
         let is_internal = written.span == Span::empty() && written.quote_style.is_none();
-        let is_resolved = is_internal || self.is_in_resolved_body();
-        let schemas: Vec<&str> = if is_resolved {
-            Vec::new()
-        } else if self.statement.routines.is_of_row
-            && self.statement.routines.inlining.is_empty()
-            && !self.statement.routines.is_of_statement
-        {
-            vec![PUBLIC]
-        } else {
-            path.filter(|schema| *schema != OWN_TEMPORARY).collect()
-        };
+        if is_internal || self.is_in_resolved_body() {
+            return Ok(named(PG_CATALOG).into_iter().map(|own| (0, own)).collect());
+        }
+        let path = self.path_of_calls();
+        let names = path.resolver(|schema| is_stored() || self.may_use(schema).is_ok());
+        let look = |schema: &str| Some(named(schema)).filter(|found| !found.is_empty());
         let mut all = Vec::new();
-        for (rank, schema) in [PG_CATALOG].into_iter().chain(schemas).enumerate() {
-            let found = named(schema);
-            if !found.is_empty() && (is_stored() || self.may_use(schema).is_ok()) {
-                all.extend(found.into_iter().map(|routine| (rank, routine)));
-            }
+        for (rank, found) in names.search(Sought::Other, look) {
+            all.extend(found.into_iter().map(|routine| (rank, routine)));
         }
         Ok(all)
+    }
+
+    /// The path along which the names of routines are looked up. A rule of a table has that of stored definitions.
+    fn path_of_calls(&self) -> Arc<SearchPath> {
+        let state = &self.statement.routines;
+        if state.is_in_row_expression() && !state.is_of_statement {
+            Arc::default()
+        } else {
+            self.source.path.clone()
+        }
     }
 
     fn written_arguments(
@@ -289,6 +311,7 @@ impl Binder<'_> {
     ) -> Result<Written> {
         let invalid = |message: String| Err(Failure::new(SqlState::SyntaxError, message));
         let (mut values, mut types, mut names) = (Vec::new(), Vec::new(), Vec::new());
+        let mut domains = Vec::new();
         let mut is_variadic = false;
         for argument in list {
             if is_variadic {
@@ -319,8 +342,16 @@ impl Binder<'_> {
                 }
                 _ => names.push(name),
             }
+            let mut domain = None;
             let value = match value {
-                FunctionArgExpr::Expr(e) => bind(self, unmarked(e))?,
+                FunctionArgExpr::Expr(e) => {
+                    let written = unmarked(e);
+                    let value = bind(self, written)?;
+                    if !value.is_unknown() {
+                        domain = super::declared::declared_of(self, written, &value).domain;
+                    }
+                    value
+                }
                 FunctionArgExpr::QualifiedWildcard(relation) => {
                     let parts = name_parts(relation)?.into_iter().cloned();
                     bind(self, &ast::Expr::CompoundIdentifier(parts.collect()))?
@@ -330,8 +361,10 @@ impl Binder<'_> {
             // A field of a document takes the type that is wanted.
             types.push(type_of(&value).filter(|_| !document::is_field(&self.statement, &value)));
             values.push(value);
+            domains.push(domain);
         }
         let given = Given {
+            domains,
             types,
             names,
             is_variadic,
@@ -357,6 +390,16 @@ impl Binder<'_> {
             candidates.extend(built_in(&name, given).map(|own| Candidate { rank, ..own }));
         }
         let mut best = overload::best(candidates, &given.types);
+        let is_variable = |at: usize| {
+            let is_in_routine = self.statement.variables.in_scope.is_some();
+            is_in_routine && matches!(written.values[at], Expr::Parameter(..))
+        };
+        overload::by_domains(
+            &mut best,
+            given,
+            |own| self.domain_of(own)?.domain,
+            is_variable,
+        )?;
         let shown = || shown_call(schema.as_deref(), &name, given);
         let what = kind.name();
         let failure = match (best.pop(), best.is_empty()) {
@@ -397,8 +440,10 @@ impl Binder<'_> {
     /// The place of a built-in function among the routines of its name, as [`Binder::routines_called`] counts. `None` if
     /// the name cannot mean it.
     fn rank_of_built_in(&self, schema: Option<&str>, name: &str) -> Option<usize> {
+        let path = self.path_of_calls();
+        let rank = |schema: &str| path.resolver(|_| true).rank(Sought::Other, schema);
         let Some(package) = Package::of_function(name) else {
-            return schema.is_none().then_some(0);
+            return rank(PG_CATALOG).filter(|_| schema.is_none());
         };
         let mut installed = self.context.catalog.extensions().into_iter();
         let extension = installed.find(|extension| extension.package == package)?;
@@ -406,24 +451,8 @@ impl Binder<'_> {
         match schema {
             Some(schema) => (schema == home).then_some(0),
             // A stored definition names the schema of a routine that has the name of such a function.
-            None if self.statement.routines.is_of_row
-                || self.source.path.is_of_definitions()
-                || home == PG_CATALOG =>
-            {
-                Some(0)
-            }
-            None => {
-                let mut path = self
-                    .source
-                    .path
-                    .schemas
-                    .iter()
-                    .filter(|schema| &***schema != OWN_TEMPORARY);
-                Some(
-                    path.position(|schema| &**schema == home)
-                        .map_or(usize::MAX, |at| at + 1),
-                )
-            }
+            None if self.statement.routines.is_of_row || path.is_of_definitions() => Some(0),
+            None => Some(rank(home).unwrap_or(usize::MAX)),
         }
     }
 
@@ -597,13 +626,19 @@ impl Binder<'_> {
         }
     }
 
-    /// A restricted session can make up a table's row. A `SECURITY DEFINER` routine may rely on the domains of its columns.
-    fn as_trusted_argument(&mut self, value: Expr, routine: &Routine) -> Result<Expr> {
+    /// Checks the domains of a table's row that the call has made of something else. A restricted session can also make one
+    /// up in other ways, and a `SECURITY DEFINER` routine may rely on them.
+    fn as_row_argument(
+        &mut self,
+        value: Expr,
+        routine: &Routine,
+        is_converted: bool,
+    ) -> Result<Expr> {
         let of = value.data_type();
-        let is_of_table =
-            matches!(of.element_or_self(), DataType::Record(row) if !row.is_composite());
         let is_trusted = routine.attributes.is_security_definer;
-        if is_of_table && is_trusted && super::end_user::is_restricted(self) {
+        if domain::is_of_relation(of)
+            && (is_converted || is_trusted && super::end_user::is_restricted(self))
+        {
             domain::in_declared(self, value, of.into())
         } else {
             Ok(value)
@@ -686,6 +721,9 @@ impl Binder<'_> {
         let mut arguments = Vec::new();
         for (at, mut given) in values.into_iter().enumerate() {
             let to = callee.parameters[at];
+            let is_converted = given
+                .iter()
+                .any(|e| type_of(e).map(|of| of.element_or_self()) != Some(to.element_or_self()));
             let value = match to {
                 DataType::Array(element) if list == Some(&at) => self.packed(given, element)?,
                 _ => match given.pop() {
@@ -696,7 +734,7 @@ impl Binder<'_> {
             let parameter = &callee.routine.parameters[at];
             if parameter.mode.is_input() {
                 let value = self.as_declared(value, &parameter.declared)?;
-                arguments.push(self.as_trusted_argument(value, &callee.routine)?);
+                arguments.push(self.as_row_argument(value, &callee.routine, is_converted)?);
             }
         }
         callee.collation = collation::common_name(&self.statement, &arguments);

@@ -175,6 +175,13 @@ pub(super) fn as_assignments(
             .pins
             .append(&mut inner.statement.rows.pins);
     }
+    // The statement's own value must satisfy the domain of its column, too.
+    let is_unchecked = |(at, value): &(usize, Expr)| {
+        table.columns[*at].declared().has_domain() && row.new[*at].as_ref() != Some(value)
+    };
+    if assignments.iter().any(is_unchecked) {
+        return None;
+    }
     let changed = row.new.into_iter().enumerate();
     Some(
         changed
@@ -262,5 +269,7 @@ fn step_expression(binder: &mut Binder<'_>, body: &Body, id: SqlId) -> Option<Ex
     let counts_triggers =
         |e: &Expr| matches!(e, Expr::Call { function, .. } if function.name == "pg_trigger_depth");
     let is_plain = !bound.has_subquery() && !bound.calls_routine() && !bound.has_effects();
+    // `currval` and `lastval` depend on what the statement has computed for earlier rows.
+    let is_plain = is_plain && bound.sequence_calls() == 0;
     (is_plain && !bound.any(counts_triggers)).then_some(bound)
 }

@@ -141,7 +141,7 @@ impl Analyzer<'_> {
         if is_time
             && MOMENTS
                 .iter()
-                .any(|word| text.to_lowercase().contains(word))
+                .any(|word| text.to_ascii_lowercase().contains(word))
         {
             return None;
         }
@@ -165,7 +165,12 @@ impl Analyzer<'_> {
     /// Finds the relation that a stored definition names.
     pub fn stored_relation(&self, schema: Option<&str>, name: &str) -> Option<RelationName> {
         let exists = |name: &RelationName| self.snapshot.catalog.has_relation(name);
-        let found = find_relation(&SearchPath::default(), schema, name, exists);
+        let found = find_relation(
+            &SearchPath::default().resolver(|_| true),
+            schema,
+            name,
+            exists,
+        );
         (exists(&found) || is_system_relation(found.schema(), &found)).then_some(found)
     }
 
@@ -287,7 +292,7 @@ impl Analyzer<'_> {
         if let ast::DataType::Interval { fields, precision } = to
             && (fields.is_some() || precision.is_some())
         {
-            let name = print::text(to).to_lowercase().replace(" (", "(");
+            let name = print::text(to).to_ascii_lowercase().replace(" (", "(");
             return self.qualified_interval(whole, operand, name);
         }
         let to = self.snapshot.written_type(to)?;

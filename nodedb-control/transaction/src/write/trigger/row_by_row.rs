@@ -4,7 +4,8 @@
 //! statement before a row trigger has run. Each row then passes its triggers, and is written with its unique entries before
 //! the next one starts: a trigger sees what the statement has done so far.
 //!
-//! If the input itself calls such a routine, it is *paced* instead: it computes a row only when the one before is written.
+//! If the input itself calls such a routine, or has effects that a trigger can see, it is *paced* instead: it computes a row
+//! only when the one before is written.
 
 use std::collections::HashSet;
 
@@ -31,9 +32,9 @@ use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
 use super::{are_fired, call, invocation};
 use crate::execute::read;
-use crate::transaction::routine_calls::Paced;
+use crate::transaction::locks::row::lock_rows;
+use crate::transaction::routine_calls::{self, Paced};
 use crate::transaction::{Command, StatementContext};
-use crate::write::row_locks::lock_rows;
 use crate::write::tracked::{Queries, decided, lock_read};
 use crate::write::{
     Done, Target, check_queries, check_size, exclusion, foreign_key, staged, sync, unique,
@@ -78,6 +79,7 @@ impl<'a> Write<'a> {
         let mut writer = self.writer(context, command, rows.sink);
         let mut input = Reader::new(context, rows.input, rows.is_paced)?;
         while let Some((batches, _memory)) = input.next(context).await? {
+            let batches = writer.unchanged(batches)?;
             writer.write(&batches).await?;
         }
         writer.done.memory = Some(writer.memory);
@@ -131,6 +133,7 @@ pub(in crate::write) async fn fire_before(
     };
     let writer = write.writer(context, command, sink);
     let ((batches, _memory), mut all) = (read_all(context, input).await?, Vec::new());
+    let batches = writer.unchanged(batches)?;
     writer.lock(&batches).await?;
     for batch in &batches {
         let mut kept = Vec::new();
@@ -163,7 +166,10 @@ impl Reader {
             Input::Read(plan) if is_paced => plan,
             input => return Ok(Reader::Whole(Some(input))),
         };
-        let rows = context.require_routines()?.paced(|calls| {
+        // An input that calls only functions such as `nextval` has no channel.
+        let session = context.routines.clone();
+        let session = session.unwrap_or_else(|| routine_calls::channel().0);
+        let rows = session.paced(|calls| {
             let context = StatementContext {
                 routines: Some(calls),
                 ..context.clone()
@@ -228,6 +234,11 @@ pub(in crate::write) async fn read_all(
 }
 
 impl Writer<'_> {
+    fn unchanged(&self, batches: Vec<RecordBatch>) -> Result<Vec<RecordBatch>> {
+        let unchanged = |rows| crate::write::unchanged(self.context, &self.sink.sink, rows);
+        batches.into_iter().map(unchanged).collect()
+    }
+
     async fn write(&mut self, batches: &[RecordBatch]) -> Result<()> {
         let is_instead = self.plan.triggers.are_instead();
         if !is_instead && self.plan.triggers.is_row_by_row() {
