@@ -7,7 +7,7 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 
 pub const NAME: &str = "synced";
@@ -15,7 +15,7 @@ pub const NAME: &str = "synced";
 pub fn open(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     options.create(true).truncate(false).write(true);
-    options.open(path)
+    options.mode(0o600).open(path)
 }
 
 /// Records in `file` how far the Raft log is durable. `end` has the segment number in its high 32 bits, and the byte
