@@ -234,7 +234,7 @@ impl LogIndex {
         let goes_on = reader.skip_damage().await?;
         let listed = expected_segments(&self.io, &self.dir).await?;
         if !(listed.get(&id)).is_some_and(|segments| segments.contains(&from.segment())) {
-            // Retention has removed it meanwhile. The caller begins again with what is left.
+            // Retention has removed it meanwhile. The caller retries with the remaining log.
             return Err(damage.into());
         }
         let known = self.chains.get_mut(&id).expect("it is being read");

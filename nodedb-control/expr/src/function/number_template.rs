@@ -33,8 +33,9 @@ enum Part<'t> {
     Bare,
     Blank,
     Exponent,
-    /// These two say whether they are in upper case.
+    /// An ordinal suffix. The flag is set for upper case.
     Ordinal(bool),
+    /// A Roman numeral. The flag is set for upper case.
     Roman(bool),
     /// A word that has no effect.
     Ignored,

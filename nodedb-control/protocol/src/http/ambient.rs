@@ -9,7 +9,7 @@
 //! A server without a password has no credential to drop, so the pages of an allowed origin are local clients like any other.
 //! But a request that has lost a password or a certificate meant another role, and must not run as the superuser.
 //!
-//! [`screen`] runs before every route, so no handler needs to know who has sent its request.
+//! [`screen`] runs before every route, so handlers need not check a request's origin.
 
 use std::net::SocketAddr;
 
