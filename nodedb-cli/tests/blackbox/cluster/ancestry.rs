@@ -2,13 +2,15 @@
 
 use std::fs;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use nodedb_testing::is_full;
 
 use super::limits::{HEALTHY, refusal, until_readiness};
 use super::{Cluster, grow, leader_of, ndb, printed, until};
+use crate::http::request;
 use crate::load::rows;
-use crate::server::Server;
+use crate::server::{HANG_MAX, Server};
 
 /// Makes `to` equal to `from`. Files are overwritten in place, so they look like those of a volume that was rolled back.
 pub(super) fn put_back(from: &Path, to: &Path) {
@@ -40,6 +42,21 @@ async fn numbered() -> (Cluster, Vec<Option<Server>>, [usize; 3]) {
 
 fn running(nodes: &[Option<Server>], node: usize) -> &Server {
     nodes[node].as_ref().expect("it runs")
+}
+
+/// The Raft term of a node. It has no metrics while it loads its data.
+async fn term(server: &Server) -> u64 {
+    let began = Instant::now();
+    loop {
+        let metrics = request(server, "GET /metrics", "", b"").await.body;
+        let mut lines = metrics.lines();
+        if let Some(term) = lines.find_map(|line| line.strip_prefix("ndb_raft_term ")) {
+            return term.parse().expect("a number");
+        }
+        assert!(began.elapsed() < HANG_MAX, "{metrics}");
+        // reason: nothing tells a client that the data is loaded.
+        tokio::time::sleep(Duration::from_millis(100)).await;
+    }
 }
 
 #[tokio::test]
@@ -104,13 +121,22 @@ async fn a_node_stops_if_the_cluster_has_lost_its_commits() {
     nodes[first] = Some(cluster.start(first, None));
     let update = "UPDATE t SET n = 1; SELECT sum(n) FROM t";
     until(running(&nodes, leader), update, "100").await;
-    (nodes[leader], nodes[first]) = (None, None);
+    nodes[leader] = None;
+    let lost_term = term(running(&nodes, first)).await;
+    nodes[first] = None;
     put_back(&copy(first), &cluster.data(first));
-    for node in [first, second] {
-        let started = Server::launch(cluster.command(node).args(["--raft-log", "1MB"]));
-        nodes[node] = Some(started.expect("it starts"));
+    // The history with the higher term wins. The cluster holds elections until that is its own.
+    loop {
+        (nodes[first], nodes[second]) = (None, None);
+        for node in [first, second] {
+            let started = Server::launch(cluster.command(node).args(["--raft-log", "1MB"]));
+            nodes[node] = Some(started.expect("it starts"));
+        }
+        until(running(&nodes, first), "SELECT sum(n) FROM t", "0").await;
+        if term(running(&nodes, first)).await > lost_term {
+            break;
+        }
     }
-    until(running(&nodes, first), "SELECT sum(n) FROM t", "0").await;
     let stops = || {
         let said = refusal(&mut cluster.command(leader));
         assert!(said.contains("another history than this node"), "{said}");
