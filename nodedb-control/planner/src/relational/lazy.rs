@@ -6,6 +6,9 @@
 //! * The side of a join that has the effects drives the join.
 //!
 //! [`prepared`] rewrites only the top of a tree. The executor calls it for each operator that it opens.
+//!
+//! The functions that move conditions recurse only into the inputs of the tree that they were given, and never into a
+//! tree that they have built. So they visit each operator once (B1).
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
@@ -132,18 +135,26 @@ pub fn normalized(rel: Rel) -> Rel {
             offset: limit.offset.cloned(),
         };
     }
+    let Rel::Filter { input, predicate } = rel else {
+        return with_effects_driving(rel);
+    };
+    let terms = predicate.conjuncts();
+    if terms.is_empty() && has_effects(&input) {
+        return normalized(*input);
+    }
+    let (pure, others): (Vec<_>, Vec<_>) = terms.into_iter().partition(is_pure);
+    let (input, left) = pushed(*input, vec![pure]);
+    let left = Vec::from_iter(left.into_iter().flatten().chain(others));
+    if left.is_empty() && has_effects(&input) {
+        with_effects_driving(input)
+    } else {
+        filter(input, left)
+    }
+}
+
+/// Chooses the left side of a join, and puts the conditions of an inner join in their place.
+fn with_effects_driving(rel: Rel) -> Rel {
     match rel {
-        Rel::Filter { input, predicate } => {
-            let (pure, others): (Vec<_>, Vec<_>) =
-                predicate.conjuncts().into_iter().partition(is_pure);
-            let (input, mut left) = pushed(*input, pure);
-            left.extend(others);
-            if left.is_empty() && has_effects(&input) {
-                normalized(input)
-            } else {
-                filter(input, left)
-            }
-        }
         Rel::Join {
             kind: JoinKind::Right,
             left,
@@ -171,28 +182,51 @@ pub fn normalized(rel: Rel) -> Rel {
                 right,
                 on: Expr::bool(true),
             };
-            filter(filtered(join, pure), others)
+            filter(filtered(join, vec![pure]), others)
         }
         other => other,
     }
 }
 
-fn filtered(rel: Rel, terms: Vec<Expr>) -> Rel {
-    let (rel, left) = pushed(rel, terms);
-    filter(rel, left)
+/// The conditions of filters that stand above each other, the lowest filter first. A filter may hide rows from the later
+/// ones (S1).
+type Steps = Vec<Vec<Expr>>;
+
+fn stacked(rel: Rel, steps: Steps) -> Rel {
+    steps.into_iter().fold(rel, filter)
+}
+
+fn filtered(rel: Rel, steps: Steps) -> Rel {
+    let (rel, left) = pushed(rel, steps);
+    stacked(rel, left)
+}
+
+/// Returns the conditions that move below an operator, and those that stay above it. Only a leakproof condition passes one
+/// of an earlier step.
+fn split(steps: Steps, can_move: impl Fn(&Expr) -> bool) -> (Steps, Steps) {
+    let (mut moved, mut left, mut is_behind) = (Steps::new(), Steps::new(), false);
+    for step in steps {
+        let moves = |e: &Expr| can_move(e) && (!is_behind || e.is_leakproof());
+        let (below, above): (Vec<_>, Vec<_>) = step.into_iter().partition(moves);
+        is_behind |= !above.is_empty();
+        moved.push(below);
+        left.push(above);
+    }
+    (moved, left)
 }
 
 /// Moves conditions without effects into `rel`. Also returns those that must be tested above it.
-fn pushed(rel: Rel, terms: Vec<Expr>) -> (Rel, Vec<Expr>) {
-    if terms.is_empty() {
-        return (rel, terms);
+fn pushed(rel: Rel, mut steps: Steps) -> (Rel, Steps) {
+    steps.retain(|step| !step.is_empty());
+    if steps.is_empty() {
+        return (rel, steps);
     }
     match rel {
-        Rel::Sort { input, keys } => (sorted(filtered(*input, terms), keys), Vec::new()),
-        rel if !has_effects(&rel) => (filter(rel, terms), Vec::new()),
-        rel if rel.computed_limit().is_some() => (rel, terms),
+        Rel::Sort { input, keys } => (sorted(filtered(*input, steps), keys), Vec::new()),
+        rel if !has_effects(&rel) => (stacked(rel, steps), Vec::new()),
+        rel if rel.computed_limit().is_some() => (rel, steps),
         mut rel if rel.is_barrier() => {
-            let (moved, left): (Vec<_>, Vec<_>) = terms.into_iter().partition(Expr::is_leakproof);
+            let (moved, left) = split(steps, Expr::is_leakproof);
             let input = rel.inputs_mut().swap_remove(0);
             *input = filtered(std::mem::replace(input, one_row()), moved);
             (rel, left)
@@ -200,10 +234,8 @@ fn pushed(rel: Rel, terms: Vec<Expr>) -> (Rel, Vec<Expr>) {
         Rel::Filter { input, predicate } => {
             let (pure, others): (Vec<_>, Vec<_>) =
                 predicate.conjuncts().into_iter().partition(is_pure);
-            // The filter's own conditions may hide rows, so they stay a step of their own below the new ones.
-            let input = filtered(*input, pure);
-            let (input, left) = pushed(input, terms);
-            (filter(filter(input, left), others), Vec::new())
+            steps.insert(0, pure);
+            (filter(filtered(*input, steps), others), Vec::new())
         }
         Rel::Project { input, expressions } => {
             let is_plain = |id: &ColumnId| {
@@ -211,9 +243,11 @@ fn pushed(rel: Rel, terms: Vec<Expr>) -> (Rel, Vec<Expr>) {
                 meaning.is_some_and(|(_, e)| !e.is_volatile() && !e.has_subquery())
             };
             let moves = |term: &Expr| !term.has_subquery() && used_by([term]).iter().all(is_plain);
-            let (moved, left): (Vec<_>, Vec<_>) = terms.into_iter().partition(moves);
-            let moved = moved.into_iter().map(|e| substituted(e, &expressions));
-            let input = Box::new(filtered(*input, moved.collect()));
+            let (moved, left) = split(steps, moves);
+            let below = |step: Vec<Expr>| {
+                Vec::from_iter(step.into_iter().map(|e| substituted(e, &expressions)))
+            };
+            let input = Box::new(filtered(*input, moved.into_iter().map(below).collect()));
             (Rel::Project { input, expressions }, left)
         }
         Rel::Join {
@@ -222,17 +256,20 @@ fn pushed(rel: Rel, terms: Vec<Expr>) -> (Rel, Vec<Expr>) {
             right,
             on,
         } => {
-            let (of_left, others): (Vec<_>, Vec<_>) =
-                terms.into_iter().partition(|e| is_within(e, &left));
-            let (mut on, mut above) = (on.conjuncts(), Vec::new());
-            if kind == JoinKind::Inner {
-                on.extend(others);
-            } else {
-                above = others;
+            let (mut of_left, mut of_right) = (Steps::new(), Steps::new());
+            let (mut on, mut above) = (on.conjuncts(), Steps::new());
+            for step in steps {
+                let (own, others): (Vec<_>, Vec<_>) =
+                    step.into_iter().partition(|e| is_within(e, &left));
+                of_left.push(own);
+                if kind == JoinKind::Inner {
+                    on.extend(others);
+                } else {
+                    above.push(others);
+                }
+                let own = on.extract_if(.., |e| is_pure(e) && is_within(e, &right));
+                of_right.push(own.collect());
             }
-            let (of_right, on): (Vec<_>, Vec<_>) = on
-                .into_iter()
-                .partition(|e| is_pure(e) && is_within(e, &right));
             let join = Rel::Join {
                 kind,
                 left: Box::new(filtered(*left, of_left)),
@@ -241,7 +278,7 @@ fn pushed(rel: Rel, terms: Vec<Expr>) -> (Rel, Vec<Expr>) {
             };
             (join, above)
         }
-        other => (other, terms),
+        other => (other, steps),
     }
 }
 
