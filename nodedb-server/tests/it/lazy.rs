@@ -22,7 +22,10 @@ fn with_jobs(test: impl AsyncFnOnce(Client, Client)) {
 
 /// Returns the first column of all rows that the statements return.
 async fn run(client: &Client, sql: &str) -> Vec<String> {
-    let messages = client.simple_query(sql).await.expect(sql);
+    first_column(client.simple_query(sql).await.expect(sql))
+}
+
+fn first_column(messages: Vec<SimpleQueryMessage>) -> Vec<String> {
     let first = |message| match message {
         SimpleQueryMessage::Row(row) => row.try_get(0).ok().flatten().map(str::to_owned),
         _ => None,
@@ -97,6 +100,145 @@ fn a_cursor_returns_the_newest_version_of_a_row_that_still_qualifies() {
             .await;
             run(&other, "UPDATE job SET n = 1100 - 100 * id WHERE id < 3").await;
             assert_eq!(run(&worker, "FETCH 2 c; ROLLBACK").await, ["902", "3"]);
+        }
+    });
+}
+
+/// Opens a cursor for `query`, lets the other session run `change`, and returns the first column of the cursor's next two
+/// rows, or the SQLSTATE.
+async fn fetched_after(worker: &Client, query: &str, other: &Client, change: &str) -> String {
+    run(worker, &format!("BEGIN; DECLARE c CURSOR FOR {query}")).await;
+    run(other, change).await;
+    let fetched = worker.simple_query("FETCH 2 c").await;
+    run(worker, "ROLLBACK").await;
+    match fetched {
+        Ok(messages) => first_column(messages).join(" "),
+        failed => code(failed),
+    }
+}
+
+#[test]
+fn a_cursor_skips_a_deleted_row_and_fails_for_one_with_a_new_key() {
+    with_jobs(async |worker, other| {
+        for (id, waiting, change, expected) in [
+            (10, "", "UPDATE job SET id = 1010 WHERE id = 10", "40001"),
+            (
+                20,
+                "",
+                "BEGIN; UPDATE job SET id = 1020 WHERE id = 20; COMMIT",
+                "40001",
+            ),
+            (
+                30,
+                "",
+                "INSERT INTO job VALUES (30) ON CONFLICT (id) DO UPDATE SET id = 1030",
+                "40001",
+            ),
+            (
+                40,
+                "",
+                "DELETE FROM job WHERE id = 40; INSERT INTO job VALUES (1040)",
+                "41 42",
+            ),
+            (
+                50,
+                "",
+                "DELETE FROM job WHERE id = 50; UPDATE job SET id = 1050 WHERE id = 1",
+                "51 52",
+            ),
+            (
+                60,
+                "",
+                "BEGIN; UPDATE job SET id = 1060 WHERE id = 60; ROLLBACK; DELETE FROM job WHERE id = 60",
+                "61 62",
+            ),
+            (
+                70,
+                "",
+                "BEGIN; DELETE FROM job WHERE id = 70; COMMIT; INSERT INTO job VALUES (70)",
+                "71 72",
+            ),
+            (
+                80,
+                "SKIP LOCKED",
+                "UPDATE job SET id = 1080 WHERE id = 80",
+                "81 82",
+            ),
+        ] {
+            let query =
+                format!("SELECT id FROM job WHERE id >= {id} ORDER BY id FOR UPDATE {waiting}");
+            let fetched = fetched_after(&worker, &query, &other, change).await;
+            assert_eq!(fetched, expected, "{change}");
+        }
+    });
+}
+
+#[test]
+fn a_cursor_tells_the_rows_of_partitions_apart() {
+    with_jobs(async |worker, other| {
+        let tables = "CREATE TABLE p (id INT, g INT, n INT) PARTITION BY LIST (g);
+            CREATE TABLE p1 PARTITION OF p (PRIMARY KEY (id)) FOR VALUES IN (1);
+            CREATE TABLE p2 PARTITION OF p (PRIMARY KEY (id)) FOR VALUES IN (2);
+            CREATE TABLE p3 PARTITION OF p (PRIMARY KEY (id)) FOR VALUES IN (3);
+            INSERT INTO p VALUES (1, 1, 10), (1, 2, 20)";
+        run(&other, tables).await;
+        for (change, expected) in [
+            ("UPDATE p SET n = n + 1 WHERE g = 1", "11 20"),
+            ("UPDATE p SET n = n + 1 WHERE g = 2", "11 21"),
+            ("UPDATE p SET n = n + 1", "12 22"),
+            ("UPDATE p SET g = 3 WHERE g = 2", "40001"),
+            ("DELETE FROM p WHERE g = 1", "22"),
+        ] {
+            let query = "SELECT n FROM p ORDER BY g FOR UPDATE";
+            let fetched = fetched_after(&worker, query, &other, change).await;
+            assert_eq!(fetched, expected, "{change}");
+        }
+    });
+}
+
+#[test]
+fn a_changed_row_is_evaluated_with_the_other_rows_of_the_snapshot() {
+    with_jobs(async |worker, other| {
+        run(&other, "CREATE TABLE rate AS SELECT 0 w").await;
+        for query in [
+            "SELECT n || '/' || w FROM job, rate WHERE id = 1 FOR UPDATE OF job",
+            "SELECT n || '/' || (SELECT w FROM rate) FROM job WHERE id = 1 FOR UPDATE",
+            "SELECT n || '/' || (SELECT max(n) FROM job) FROM job WHERE id = 1 FOR UPDATE",
+        ] {
+            run(
+                &other,
+                "UPDATE job SET n = 0 WHERE id = 1; UPDATE rate SET w = 0",
+            )
+            .await;
+            let change = "UPDATE job SET n = 1 WHERE id = 1; UPDATE rate SET w = 1";
+            let fetched = fetched_after(&worker, query, &other, change).await;
+            assert_eq!(fetched, "1/0", "{query}");
+        }
+    });
+}
+
+#[test]
+fn a_statement_runs_again_for_a_row_with_a_new_key() {
+    with_jobs(async |worker, other| {
+        run(&other, BUMP).await;
+        run(&other, "UPDATE job SET n = 7 WHERE id = 1").await;
+        for (sql, expected) in [
+            (
+                "SELECT * FROM (SELECT id FROM job WHERE n = 7 FOR UPDATE) s LIMIT 1",
+                "1001",
+            ),
+            (
+                "SELECT (SELECT id FROM job WHERE n = v FOR UPDATE) FROM (VALUES (7)) w (v)",
+                "2001",
+            ),
+            (
+                "SELECT bump(id) FROM job WHERE n = 7 FOR UPDATE; TABLE bumped",
+                "3001 3001",
+            ),
+        ] {
+            run(&other, "BEGIN; UPDATE job SET id = id + 1000 WHERE n = 7").await;
+            let rows = after_wait(&worker, sql, &other, "COMMIT").await;
+            assert_eq!(rows.join(" "), expected, "{sql}");
         }
     });
 }

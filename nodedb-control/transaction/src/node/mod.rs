@@ -17,6 +17,7 @@ pub mod live;
 pub mod locks;
 pub mod model;
 pub mod monitor;
+pub mod moves;
 pub mod notifications;
 pub mod polls;
 pub mod principal;
@@ -116,6 +117,7 @@ pub struct Node {
     pub transactions: transactions::Transactions,
     /// When the node began to serve, in microseconds since 1970.
     started_us: i64,
+    pub moves: moves::Moves,
     pub victims: Victims,
     pub advisory: Advisory,
     pub ranges: RangeLocks,
@@ -216,6 +218,7 @@ impl Node {
             listeners: OnceLock::new(),
             transactions: transactions::Transactions::default(),
             started_us: clock.time().unix_us(),
+            moves: moves::Moves::default(),
             victims: Victims::default(),
             advisory: Advisory::default(),
             ranges: RangeLocks::default(),

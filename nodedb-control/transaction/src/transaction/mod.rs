@@ -616,6 +616,7 @@ impl Transaction {
                     transaction.ticket(),
                     (by.session, transaction.worker.database()),
                 );
+                let moves = transaction.moved_rows.announce(node);
                 let committed =
                     two_phase::end(by, transaction.id, shards, check, is_small, permit).await;
                 if let Ok(commit_ts) = &committed {
@@ -626,7 +627,7 @@ impl Transaction {
                     Ok(commit_ts) => transaction.publish(*commit_ts),
                     Err(_) => transaction.schema.undo(0),
                 };
-                drop((announced, policies));
+                drop((announced, policies, moves));
                 // After the decision, so that the next holder of these locks sees the transaction's rows.
                 let released = discard(&transaction.worker, transaction.id, only_locking).await;
                 transaction.deferred.synced.take();

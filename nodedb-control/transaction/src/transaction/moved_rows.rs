@@ -3,6 +3,8 @@
 //! A row id belongs to a key until the transaction ends. So a row that gets another key also gets another id, and a row that
 //! takes over a key takes over its id. While a cursor on a table is open, the transaction therefore records which keys
 //! of that table lose their rows, and where these rows go.
+//!
+//! Other transactions must learn of every move, with or without a cursor. The commit tells them ([`crate::node::moves`]).
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -14,6 +16,9 @@ use nodedb_expr::catalog::environment::{CursorRow, RowState};
 use nodedb_expr::oid::table_oid;
 use nodedb_planner::plan::Command;
 use nodedb_types::{Collection, Value};
+
+use crate::node::Node;
+use crate::node::moves::{Marks, MovesGuard};
 
 /// What has become of the row that had a key.
 enum Destination {
@@ -45,6 +50,8 @@ struct Log {
 pub struct MovedRows {
     cursors: RefCell<Vec<Weak<Followed>>>,
     log: RefCell<Log>,
+    /// All rows that the transaction has moved, also in statements that were undone.
+    pub(crate) marks: RefCell<Marks>,
 }
 
 /// The tables of one cursor. Their rows are followed until this is dropped.
@@ -77,6 +84,11 @@ impl MovedRows {
         open.any(|own| own.tables.contains(&table_oid(table)) || table.bound().is_some())
     }
 
+    /// Tells other transactions which rows have moved. Call it before the commit, and keep the guard until that has ended.
+    pub(super) fn announce<'a>(&self, node: &'a Node) -> MovesGuard<'a> {
+        node.moves.announce(self.marks.take(), &node.clock)
+    }
+
     /// The number of recorded departures.
     pub fn count(&self) -> usize {
         self.log.borrow().departures.len()
@@ -90,6 +102,7 @@ impl MovedRows {
         kind: Command,
         rows: &[StagedRow],
     ) {
+        self.marks.borrow_mut().add_staged(table.id, rows);
         if !self.follows(table) {
             return;
         }

@@ -25,6 +25,7 @@ use nodedb_types::{
 };
 
 use super::{StatementContext, admission, changed_meanwhile};
+use crate::node::moves::Marks;
 use nodedb_dispatch::Dispatcher;
 use nodedb_dispatch::collect::Vote;
 use nodedb_dispatch::route::into_requests;
@@ -91,7 +92,10 @@ pub fn commit(
         let mut shards: Vec<ShardId> = rows.iter().map(|row| row.shard).collect();
         shards.sort_unstable();
         shards.dedup();
-        let txn = TxnId(context.worker.node.clock.next().0);
+        let (node, mut marks) = (&context.worker.node, Marks::default());
+        marks.add_staged(collection, &rows);
+        let _moves = node.moves.announce(marks, &node.clock);
+        let txn = TxnId(node.clock.next().0);
         let mut transaction = TwoPhaseCommit::new(&context, txn, shards);
         let mut statement = transaction.statement.clone();
         if are_few(&rows) {

@@ -7,8 +7,9 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch};
 use arrow::compute::interleave_record_batch;
+use arrow::datatypes::Int64Type;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::batch::arrow_failure;
 use nodedb_expr::expr::call;
@@ -16,7 +17,7 @@ use nodedb_planner::plan::partition::{PartitionedWrite, Router, Separated};
 use nodedb_planner::plan::trigger::Input;
 use nodedb_planner::plan::{self, Cost, WritePlan, WriteSource};
 use nodedb_types::schema::ReferenceAction;
-use nodedb_types::{Collection, Failure, Result, key};
+use nodedb_types::{Collection, Failure, Result, Surrogate, key};
 
 use super::Done;
 use super::pipeline::{Form, Pipeline};
@@ -74,6 +75,9 @@ pub(super) async fn write(
         for plan in plans {
             let moved_rows = &command.transaction.moved_rows;
             let (leaves, first) = (plan.command == plan::Command::Delete, moved_rows.count());
+            if leaves {
+                mark_leaving(command, &plan)?;
+            }
             let before = writer.done.affected;
             let returned = writer.leaf(plan).await?;
             if leaves && writer.done.affected - before != count as u64 {
@@ -103,6 +107,23 @@ pub(super) async fn write(
         memory: Some(writer.memory),
         ..writer.done
     })
+}
+
+/// Notes that the rows which `plan` deletes go to other partitions, so that a locking query does not take them for deleted.
+fn mark_leaving(command: &Command, plan: &WritePlan) -> Result<()> {
+    let batches = match &plan.source {
+        WriteSource::Ready { batches, .. } => batches,
+        WriteSource::RowByRow(rows) if let Input::Ready(batches) = &rows.input => batches,
+        _ => return Err(Failure::internal("rows that move have not been read")),
+    };
+    let mut marks = command.transaction.moved_rows.marks.borrow_mut();
+    for batch in batches {
+        let ids = batch.column(0).as_primitive::<Int64Type>().values();
+        for row in ids.iter().filter_map(|id| Surrogate::new(*id as u32)) {
+            marks.add(plan.collection.id, row);
+        }
+    }
+    Ok(())
 }
 
 impl Writer<'_> {

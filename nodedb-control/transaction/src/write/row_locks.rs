@@ -21,6 +21,7 @@ use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{Failure, Result};
 
 use super::Done;
+use super::staged::try_again;
 use crate::execute::{lazy, read};
 use crate::node::Counters;
 use crate::transaction::locks::row::{ROWS_PER_REQUEST, lock_rows};
@@ -49,7 +50,7 @@ pub fn select<'a>(
 
 async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> Result<Done> {
     if let Some(query) = plan.lazy.take() {
-        return Box::pin(lazily(context, *query)).await;
+        return Box::pin(lazily_with_retries(context, command, *query)).await;
     }
     let mut most = begin(context, plan).await?;
     if let Some(done) = by_key(context, &command, plan).await? {
@@ -130,6 +131,28 @@ pub(super) async fn part(
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
+        }
+    }
+}
+
+/// Runs a lazy query that is a whole statement. After a conflict, the writes of its routines are undone and it runs again.
+async fn lazily_with_retries(
+    context: &StatementContext,
+    mut command: Command,
+    query: LazyQuery,
+) -> Result<Done> {
+    let (mut context, mut tries) = (context.clone(), 0);
+    loop {
+        context.deadline.check()?;
+        let undo_point = command.cursor();
+        let failure = match lazily(&context, query.clone()).await {
+            Err(failure) if failure.retry() => failure,
+            other => return other,
+        };
+        tries += 1;
+        try_again(&mut context, &mut command, undo_point, tries, failure).await?;
+        if let Some(calls) = &context.sequences {
+            calls.begin_again();
         }
     }
 }

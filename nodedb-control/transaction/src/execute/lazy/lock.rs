@@ -1,31 +1,39 @@
 //! Locks the rows of a lazy query as they are asked for.
 //!
-//! Earlier rows may have reached the client, so the statement cannot run again when it meets a row that has changed since
-//! its snapshot. As in PostgreSQL, the newest version is locked instead, and the query is evaluated again for that row.
+//! Earlier rows may have reached the client, so the statement may be unable to run again when it meets a row that has
+//! changed since its snapshot. As in PostgreSQL, the newest version is locked instead, and the query is evaluated again for
+//! that row. All other rows are still read at the statement's snapshot. A row that was deleted is skipped.
+//!
+//! A row that has moved to another key or partition cannot be followed. The query then fails with a retryable 40001, so its
+//! statement runs again unless it is suspended. `SKIP LOCKED` skips such a row, because it was locked during the statement.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::Int64Type;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
-use nodedb_bridge::plan::{LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{Lock, LockRows, LockWaiting, Locked};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::lazy::Laziness;
-use nodedb_expr::rel::{Rel, Scan};
+use nodedb_expr::rel::{Extra, Rel, Scan};
 use nodedb_planner::plan::LockTarget;
 use nodedb_planner::relational::Columns;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::value::Record;
-use nodedb_types::{DataType, Failure, Result, Value, key};
+use nodedb_types::{CollectionId, DataType, Failure, Result, Value, key};
 
 use super::node::{Node, Operator};
-use super::{ALL, Run, bytes_of, concatenated, one_row};
-use crate::transaction::StatementContext;
+use super::{ALL, Run, bytes_of, concatenated, table_of};
 use crate::transaction::locks::row::{ROWS_PER_REQUEST, lock_rows};
+use crate::transaction::{StatementContext, changed_meanwhile};
 
 /// The position of the encoded key among the columns that identify a row.
 const KEY: usize = 3;
+
+/// The table or partition of a row, and its encoded key.
+type Place = (CollectionId, Vec<u8>);
 
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
@@ -43,9 +51,9 @@ pub(super) struct Locker {
     has_effects: bool,
     /// The rows of such an input if all are wanted, and their memory.
     unlocked: Option<(VecDeque<RecordBatch>, Charge)>,
-    /// The rows that the query has for the newest versions of changed rows, by their keys, and their memory. A join can
-    /// have several.
-    rechecked: HashMap<Vec<Vec<u8>>, (VecDeque<RecordBatch>, Charge)>,
+    /// The rows that the query has for the newest versions of changed rows, by their places, and their memory. A join
+    /// can have several.
+    rechecked: HashMap<Vec<Place>, (VecDeque<RecordBatch>, Charge)>,
 }
 
 impl Locker {
@@ -95,6 +103,12 @@ impl Locker {
                 }
                 let rows = request(target.rows(batch, &positions)?);
                 let locked = lock_rows(context, command, rows).await?;
+                let has_moved = |at: usize| -> Result<bool> {
+                    let (moves, since) =
+                        (&context.worker.node.moves, command.snapshot().snapshot());
+                    let read = target.rows(batch, &[at])?[0].read;
+                    Ok(read.is_some_and(|(row, _)| moves.may_have_moved(collection, row, since)))
+                };
                 for (at, locked) in positions.into_iter().zip(locked) {
                     let outcome = match locked {
                         // A cursor does not return a row that a later statement of its transaction has written.
@@ -110,6 +124,11 @@ impl Locker {
                                 _ => Outcome::Changed,
                             }
                         }
+                        Locked::Changed if has_moved(at)? => {
+                            return Err(conflict(
+                                "A row to be locked has moved to another key or partition.",
+                            ));
+                        }
                         Locked::Changed => Outcome::Changed,
                     };
                     outcomes[at] = outcomes[at].max(outcome);
@@ -121,37 +140,66 @@ impl Locker {
 
     /// Returns what has become of a row of the input, or `None` if the query no longer has it.
     async fn recheck(&mut self, run: &Run, row: &RecordBatch) -> Result<Option<RecordBatch>> {
-        let key = |target: &LockTarget| {
-            let keys = row.column(target.first + KEY).as_binary::<i32>();
-            keys.value(0).to_vec()
-        };
-        let keys: Vec<_> = self.targets.iter().map(key).collect();
-        if let Some((rows, _)) = self.rechecked.get_mut(&keys) {
+        let mut places = Vec::new();
+        for target in &self.targets {
+            let key = row.column(target.first + KEY).as_binary::<i32>().value(0);
+            let collections = target.by_collection(row, 0..1).into_keys();
+            places.extend(collections.map(|collection| (collection, key.to_vec())));
+        }
+        assert_eq!(places.len(), self.targets.len(), "a row has one place");
+        if let Some((rows, _)) = self.rechecked.get_mut(&places) {
             return Ok(rows.pop_front());
         }
         let (mut query, columns) = (self.query.clone(), &self.input.columns);
-        for (target, key) in self.targets.iter().zip(&keys) {
+        let mut used = BTreeSet::from_iter(columns.iter().map(|(id, _)| *id));
+        query.map_expressions::<Failure>(&mut |e| {
+            if let Expr::Column { id, .. } = &e {
+                used.insert(*id);
+            }
+            Ok(e)
+        })?;
+        for target in &self.targets {
             let id = columns[target.first + KEY].0;
+            let (is_locked, mut found) = (|scan: &Scan| scan.identity[KEY] == id, None);
+            query.scans_mut(&mut |scan| {
+                if is_locked(scan) {
+                    found = Some(scan.clone());
+                }
+            });
+            let scan = found.ok_or_else(|| Failure::internal("a locked row without a scan"))?;
+            let newest = Box::pin(run.newest_version(scan, &used, row, target.first));
+            let Some(newest) = newest.await? else {
+                return Ok(None);
+            };
             query.leaves_mut(&mut |leaf| {
-                if let Rel::Scan(scan) = &*leaf
-                    && scan.identity[KEY] == id
-                {
-                    let predicate = has_key(scan, key);
-                    let input = Box::new(std::mem::replace(leaf, one_row()));
-                    *leaf = Rel::Filter { input, predicate };
+                if matches!(&*leaf, Rel::Scan(scan) if is_locked(scan)) {
+                    *leaf = newest.clone();
                 }
             });
         }
-        let newest = run.at_newest()?;
         let mut memory = Charge::new(run.context.account());
-        let all = newest.drain(query, columns, &mut memory).await?;
-        if let Some(routines) = &run.context.routines {
-            routines.read_as(run.context.require_command()?.clone());
+        let all = run.drain(query, columns, &mut memory).await?;
+        // This lock admits updates, so some of these rows may have been returned before the change.
+        if all.num_rows() > 1 && self.targets.iter().any(|own| own.lock == Lock::KeyShare) {
+            return Err(conflict(
+                "A row that is joined with several others has changed.",
+            ));
         }
         let rows = (0..all.num_rows()).map(|at| all.slice(at, 1)).collect();
-        let (rows, _) = self.rechecked.entry(keys).or_insert((rows, memory));
+        let (rows, _) = self.rechecked.entry(places).or_insert((rows, memory));
         Ok(rows.pop_front())
     }
+}
+
+/// Returns the error for a changed row that the query cannot evaluate again.
+fn conflict(detail: &str) -> Failure {
+    changed_meanwhile().with_detail(detail).retryable()
+}
+
+/// Whether `scan` can compute the result of a search without the rest of its query.
+fn is_independent(scan: &Scan, extra: &Extra) -> bool {
+    let counts_hidden = extra.is_score() && (scan.is_fenced || extra.counted.is_some());
+    extra.query.constant().is_some() && !counts_hidden
 }
 
 /// Returns the condition that a row of `scan` has the key `encoded`.
@@ -215,6 +263,49 @@ impl Operator for Locker {
 }
 
 impl Run {
+    /// Returns a table with the `used` columns of the newest version of a row of `scan`. Returns `None` if the row is
+    /// deleted or hidden by now. The columns of `row` from position `first` on identify it.
+    async fn newest_version(
+        &self,
+        scan: Scan,
+        used: &BTreeSet<ColumnId>,
+        row: &RecordBatch,
+        first: usize,
+    ) -> Result<Option<Rel>> {
+        if !scan.extras.iter().all(|extra| is_independent(&scan, extra)) {
+            return Err(conflict("A row that a search has found has changed."));
+        }
+        let (mut columns, identity) = (scan.visible(), Vec::from_iter(scan.row_identity()));
+        columns.retain(|(id, _)| used.contains(id));
+        let key = row.column(first + KEY).as_binary::<i32>().value(0);
+        // Only in a scan is a plain row policy sure to come before the statement's conditions (S1).
+        let mut terms = has_key(&scan, key).conjuncts();
+        terms.extend(scan.allowed.clone().into_iter().flat_map(Expr::conjuncts));
+        let read = Rel::Filter {
+            input: Box::new(Rel::Scan(scan)),
+            predicate: Expr::all(terms),
+        };
+        let (newest, mut memory) = (self.at_newest()?, Charge::new(self.context.account()));
+        let found = newest.drain(read, &columns, &mut memory).await?;
+        if let Some(routines) = &self.context.routines {
+            routines.read_as(self.context.require_command()?.clone());
+        }
+        // The key may belong to a new row by now, and other partitions may have it too. The row id and the OID tell.
+        let start = columns.iter().position(|own| *own == identity[0]);
+        let start = start.ok_or_else(|| Failure::internal("a scan without row ids"))?;
+        let is_same = |at: &usize| {
+            let mut parts = std::iter::once(0).chain(KEY + 1..identity.len());
+            parts.all(|part| {
+                let new = found.column(start + part).as_primitive::<Int64Type>();
+                let old = row.column(first + part).as_primitive::<Int64Type>();
+                new.value(*at) == old.value(0)
+            })
+        };
+        let at = (0..found.num_rows()).find(is_same);
+        at.map(|at| table_of(&columns, found.slice(at, 1)))
+            .transpose()
+    }
+
     /// Returns a run that reads what has been committed by now.
     fn at_newest(&self) -> Result<Run> {
         let snapshot = self.context.worker.slot.acquire();
