@@ -94,6 +94,27 @@ def check_definitions(node):
         expect("expiring" in losses(database.schema("plan", schema(0))), True, "a foreign key has kept expired rows")
 
 
+def check_partitions(node):
+    """Retention cascades into a partition by its own foreign key, or by that of its partitioned table."""
+    cascade = "REFERENCES expiring ON DELETE CASCADE"
+    tables = f"""CREATE TABLE expiring {SERIES.format("'time', retention = '1 day'")};
+        CREATE TABLE mixed (at timestamptz PRIMARY KEY) PARTITION BY RANGE (at);
+        CREATE TABLE brief PARTITION OF mixed FOR VALUES FROM (MINVALUE) TO ('2020-01-01');
+        CREATE TABLE lasting PARTITION OF mixed FOR VALUES FROM ('2020-01-01') TO (MAXVALUE);
+        ALTER TABLE brief ADD FOREIGN KEY (at) {cascade};
+        CREATE TABLE whole (at timestamptz PRIMARY KEY {cascade}) PARTITION BY RANGE (at);
+        CREATE TABLE part PARTITION OF whole FOR VALUES FROM (MINVALUE) TO ('2020-01-01');"""
+
+    def notes(action):
+        note = "CREATE TABLE to_{0} (at timestamptz REFERENCES {0} {1});"
+        return "".join(note.format(to, action) for to in ("mixed", "lasting", "part"))
+
+    with Database(node) as database:
+        database.must(tables + notes(""))
+        found = set(losses(database.schema("plan", tables + notes("ON DELETE CASCADE"))))
+        expect(found & {"to_mixed", "to_lasting", "to_part"}, {"to_mixed", "to_part"}, "keys that pass retention on")
+
+
 def check_conversions(node):
     domain, columns = "CREATE DOMAIN padded AS bpchar;", [f"c{at}" for at in range(len(VALUES))]
     with Database(node) as database:
@@ -111,4 +132,5 @@ def check_conversions(node):
 def check(node, _):
     check_retention(node)
     check_definitions(node)
+    check_partitions(node)
     check_conversions(node)

@@ -374,7 +374,8 @@ fn has_action(constraint: &Item, actions: &[&str]) -> bool {
     !words.is_over()
 }
 
-/// Whether retention deletes rows of a table, directly or through cascading foreign keys.
+/// Whether retention deletes rows of a table, directly or through cascading foreign keys. These include the keys of its
+/// partitions. A schema lists an inherited key for each partition too.
 fn expires(table: &str, schema: &Catalog) -> bool {
     let (mut tables, mut at) = (vec![table.to_owned()], 0);
     while let Some(table) = tables.get(at).cloned() {
@@ -382,8 +383,9 @@ fn expires(table: &str, schema: &Catalog) -> bool {
             return true;
         }
         let keys = schema.of_kind(Kind::Constraint);
+        let is_part = |of: &str| of == table || schema.tables_above(of).contains(&table.as_str());
         let keys =
-            keys.filter(|own| own.table() == table && has_action(own, &["ON DELETE CASCADE"]));
+            keys.filter(|own| is_part(own.table()) && has_action(own, &["ON DELETE CASCADE"]));
         for to in keys.filter_map(referenced) {
             if !tables.contains(&to) {
                 tables.push(to);
