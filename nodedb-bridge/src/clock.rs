@@ -246,6 +246,24 @@ impl Clock {
         self.periods().all.clone()
     }
 
+    /// The present for deleting or freezing things that are `age_us` old, in microseconds since 1970. Unlike the wall
+    /// clock, it follows a large jump ahead only when there was time to correct it (decision 0082). Cores must not call it.
+    pub fn settled_us(&self, age_us: i128) -> i64 {
+        self.settled_after_us(age_us, 0)
+    }
+
+    /// What [`Clock::settled_us`] will return in `wait_us` microseconds, unless the wall clock makes a step.
+    pub fn settled_after_us(&self, age_us: i128, wait_us: i64) -> i64 {
+        let periods = self.periods();
+        // Another reading of the wall clock could be after a step that the periods lack.
+        let now_us = if periods.own.0.is_empty() {
+            self.time.unix_us()
+        } else {
+            periods.seen.0
+        };
+        (periods.all).settled_us(age_us, CommitTs(u64::MAX), now_us + wait_us)
+    }
+
     /// Returns the periods since [`Clock::begin`].
     pub fn own_times(&self) -> WallTimes {
         self.periods().own.clone()
@@ -456,6 +474,20 @@ mod tests {
             time.0.store(20_000_000, Ordering::Relaxed);
             assert_eq!(clock.next().unix_ms(), 20_000_000);
         }
+    }
+
+    #[test]
+    fn deletions_follow_a_jump_ahead_after_an_hour() {
+        const HOUR_US: i64 = 3_600_000_000;
+        let time = Arc::new(Stepping(AtomicU64::new(100_000), AtomicU64::new(0)));
+        let (clock, day_us) = (Clock::new(time.clone()), i128::from(24 * HOUR_US));
+        clock.begin(CommitTs(0));
+        time.0.store(900_000_000, Ordering::Relaxed);
+        assert_eq!(clock.settled_us(day_us), 100_000_000);
+        let later_us = clock.settled_after_us(day_us, HOUR_US);
+        assert_eq!(later_us, 900_000_000_000 + HOUR_US);
+        time.0.store(200_000, Ordering::Relaxed);
+        assert_eq!(clock.settled_us(day_us), 200_000_000);
     }
 
     #[test]

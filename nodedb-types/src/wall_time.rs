@@ -91,6 +91,11 @@ impl Period {
         self.caught_up_us() > self.start_us.saturating_add(SHORT_LEAD_US_MAX)
     }
 
+    /// The wall time of one of its timestamps.
+    fn unix_us(&self, timestamp: CommitTs) -> i64 {
+        self.pace().unix_us(timestamp).max(self.start_us)
+    }
+
     /// The last timestamp that is due up to and including this microsecond.
     fn last_at(&self, unix_us: i64) -> CommitTs {
         let next = self.pace().timestamp(unix_us.saturating_add(1));
@@ -135,6 +140,8 @@ pub enum Downtime {
     Ignored,
     /// Downtime counts if the wall clock has never contradicted it. More than an hour of it counts only an hour later.
     Confirmed,
+    /// Downtime counts if it is or was [`Downtime::Confirmed`]. So only downtime counts by which retention may have erased.
+    ConfirmedSoFar,
     /// Downtime counts unless it was contradicted before it was [`Downtime::Confirmed`]. Retention may have gone by it.
     EverConfirmed,
 }
@@ -167,7 +174,7 @@ impl WallTimes {
     pub fn unix_us(&self, timestamp: CommitTs) -> i64 {
         let begun = self.0.partition_point(|period| period.first <= timestamp);
         match self.0[..begun].last() {
-            Some(period) => period.pace().unix_us(timestamp).max(period.start_us),
+            Some(period) => period.unix_us(timestamp),
             None => timestamp.unix_us(),
         }
     }
@@ -283,11 +290,14 @@ impl WallTimes {
             }
             let gap = (start - spans[at - 1].1).max(0);
             let is_settled = |until_us: i64| gap <= JUMP_US || until_us - start >= JUMP_US;
+            let was_settled = |by: usize| (at..by).any(|before| is_settled(spans[before].1));
             let counts = match downtime {
                 Downtime::Ignored => false,
                 Downtime::Confirmed => is_settled(now_us) && contradiction(&spans, at).is_none(),
-                Downtime::EverConfirmed => contradiction(&spans, at)
-                    .is_none_or(|by| (at..by).any(|before| is_settled(spans[before].1))),
+                Downtime::ConfirmedSoFar => {
+                    contradiction(&spans, at).map_or(is_settled(now_us), was_settled)
+                }
+                Downtime::EverConfirmed => contradiction(&spans, at).is_none_or(was_settled),
             };
             if counts && period.beginning == Beginning::Start {
                 if left <= gap {
@@ -299,13 +309,15 @@ impl WallTimes {
         plain(now_us.saturating_sub(age_us))
     }
 
-    /// The present for a retention of `age_us` that compares wall times. It is `now_us` without the jumps ahead of the last
-    /// hour, because a wrong clock may still be corrected. A shorter retention waits only for its own length.
-    pub fn settled_us(&self, age_us: i64, now_us: i64) -> i64 {
-        let mut settled_us = now_us;
-        for pair in self.spans(now_us).windows(2).rev() {
-            let (end, start) = (pair[0].1, pair[1].0);
-            if !(0..age_us.min(JUMP_US)).contains(&(settled_us - start)) {
+    /// The present for deleting things that are `age_us` old, as it was at the timestamp `at` and the wall time `now_us`.
+    /// It is `now_us` without the jumps ahead of the last hour, because a wrong clock may still be corrected. A shorter age
+    /// waits only for its own length. For the actual present, use `Clock::settled_us`.
+    pub fn settled_us(&self, age_us: i128, at: CommitTs, now_us: i64) -> i64 {
+        let begun = self.0.partition_point(|period| period.first <= at);
+        let (wait_us, mut settled_us) = (age_us.clamp(0, JUMP_US.into()) as i64, now_us);
+        for pair in self.0[..begun].windows(2).rev() {
+            let (end, start) = (pair[0].unix_us(pair[1].previous), pair[1].start_us);
+            if !(0..wait_us).contains(&(settled_us - start)) {
                 break;
             }
             if start - end > JUMP_US {
@@ -435,8 +447,16 @@ mod tests {
         let (times, age) = (runs(&[(100, 200), (90_000, 90_010)]), 5000 * SECOND);
         let aged = |now: i64| times.aged(age, now * SECOND, Downtime::Confirmed);
         assert!(aged(93_599) < times.0[0].first && aged(93_600) >= times.0[1].previous);
-        let settled = |age: i64, now: i64| times.settled_us(age, now * SECOND) / SECOND;
+        let so_far = |now: i64| times.aged(age, now * SECOND, Downtime::ConfirmedSoFar);
+        assert!(so_far(93_599) == aged(93_599) && so_far(93_600) == aged(93_600));
+        let last = CommitTs(u64::MAX);
+        let settled =
+            |age: i64, now: i64| times.settled_us(age.into(), last, now * SECOND) / SECOND;
         assert_eq!([settled(age, 90_010), settled(age, 93_600)], [210, 93_600]);
         assert_eq!(settled(5 * SECOND, 90_010), 90_010);
+        // A commit under the wrong clock keeps its present after the correction.
+        let times = runs(&[(100, 200), (90_000, 90_010), (220, 300)]);
+        let then = times.settled_us(age.into(), times.0[2].previous, 90_010 * SECOND);
+        assert_eq!(then / SECOND, 210);
     }
 }

@@ -11,16 +11,17 @@ from concurrent.futures import ProcessPoolExecutor
 import second_events
 from testbed.server import NotReady
 
-from . import replicated, single
+from . import clocks, replicated, single
 from .trial import FAKETIME, Finding, Refused, Trial
 
-# Each scenario with its share of 50 trials.
+# Each scenario with its share of the trials.
 SCENARIOS = {
     "kill": (single.after_a_kill, 14),
     "backup": (single.before_a_backup, 10),
     "restore": (single.before_a_restore, 7),
     "copy": (single.older_directory, 2),
     "clock": (single.after_a_wrong_clock, 2),
+    "clock-ahead": (clocks.nothing_ages, 1),
     "cluster-kill": (replicated.after_a_kill, 7),
     "snapshot": (replicated.before_a_snapshot, 3),
     "cluster-copy": (replicated.older_directory, 1),

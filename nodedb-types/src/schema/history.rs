@@ -69,8 +69,9 @@ impl Versioning {
     /// since 1970. This is `since_us`, or the end of what retention may have erased until the wall time `now_us`.
     pub fn horizon_us(&self, times: &WallTimes, now_us: i64) -> i64 {
         let kept = self.retention.as_ref();
-        let kept = kept.map(|(_, span)| kept_since_us(times, *span, now_us));
-        self.since_us.max(kept.unwrap_or(i64::MIN))
+        // The result is stored, so a jump of the clock that may still be corrected must not count.
+        let aged = kept.map(|(_, span)| times.aged(*span, now_us, Downtime::ConfirmedSoFar));
+        self.since_us.max(aged.map_or(i64::MIN, CommitTs::unix_us))
     }
 }
 

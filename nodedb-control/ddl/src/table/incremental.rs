@@ -323,7 +323,7 @@ fn expired_before_us(worker: &Worker, table: &Collection) -> Result<i64> {
     let Some(retention) = timeseries::retention(table)? else {
         return Ok(i64::MIN);
     };
-    let now = worker.node.clock.time().unix_us() + FREEZE_MARGIN_US;
+    let now = (worker.node.clock).settled_after_us(retention.span(), FREEZE_MARGIN_US);
     // It fails for a retention that reaches beyond the oldest time, which deletes nothing.
     let oldest = nodedb_expr::function::add_in(&TimeZone::of_offset(0), now, retention, -1);
     Ok(oldest.unwrap_or(i64::MIN))

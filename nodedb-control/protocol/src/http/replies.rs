@@ -114,7 +114,8 @@ fn now_ms(worker: &Worker) -> i64 {
 
 /// The replies from before this moment are not kept any longer.
 fn oldest_ms(worker: &Worker, kept: Duration) -> i64 {
-    now_ms(worker).saturating_sub(kept.as_millis() as i64)
+    let settled_us = worker.node.clock.settled_us(kept.as_micros() as i128);
+    (settled_us / 1000).saturating_sub(kept.as_millis() as i64)
 }
 
 /// Answers a request that has an `Idempotency-Key`. Sends the stored reply if there is one, and otherwise runs the query

@@ -150,8 +150,7 @@ impl Pass {
         if self.spans.is_empty() {
             let pause = (retention.span() / 100).clamp(i128::from(LEAST_US), i128::from(MOST_US));
             (self.due, self.kept, self.failure) = (now + pause as i64, 0, None);
-            let age_us = i64::try_from(retention.span()).unwrap_or(i64::MAX);
-            let settled = worker.node.clock.wall_times().settled_us(age_us, now);
+            let settled = worker.node.clock.settled_us(retention.span());
             let end = self.oldest(&mut session, settled).await?;
             self.spans.push(Span::before(self.table.clone(), time, end));
         }

@@ -69,11 +69,24 @@ fn lifetime_seconds(owners: &Owners, entry: &Entry) -> Option<u64> {
     }
 }
 
+/// Leaves only the entries whose lifetime is over.
+fn retain_expired(node: &Node, owners: &Owners, entries: &mut Vec<Entry>) {
+    // Most entries of a page have the same lifetime, and the clock takes a lock.
+    let mut oldest_by_lifetime = BTreeMap::new();
+    entries.retain(|entry| {
+        lifetime_seconds(owners, entry).is_some_and(|seconds| {
+            let age_us = i128::from(seconds) * 1_000_000;
+            let oldest_us = || i128::from(node.clock.settled_us(age_us)) - age_us;
+            i128::from(entry.time_us) < *oldest_by_lifetime.entry(seconds).or_insert_with(oldest_us)
+        })
+    });
+}
+
 impl BackgroundJob for SyncCleanup {
     fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
         Box::pin(async move {
-            let (worker, now_us) = (&context.worker, now_us(&context.worker));
-            worker.node.sync.positions.forget_unused(now_us);
+            let worker = &context.worker;
+            worker.node.sync.positions.forget_unused(now_us(worker));
             for _ in (0..PAGES_MAX).take_while(|_| !context.must_stop()) {
                 let snapshot = worker.slot.acquire();
                 let statement = worker.system_statement(snapshot.snapshot());
@@ -89,10 +102,7 @@ impl BackgroundJob for SyncCleanup {
                 } else {
                     owners(&worker.node)
                 };
-                entries.retain(|entry| {
-                    lifetime_seconds(&owners, entry)
-                        .is_some_and(|seconds| entry.time_us + seconds * 1_000_000 < now_us)
-                });
+                retain_expired(&worker.node, &owners, &mut entries);
                 if !entries.is_empty() {
                     store::write_to(
                         worker,

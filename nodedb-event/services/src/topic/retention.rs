@@ -77,7 +77,7 @@ impl BackgroundJob for TopicRetention {
                     .retention
                     .map_or(PAUSE_US_MAX, |time| time.span() / 100);
                 known.due_us = now_us + pause_us.clamp(PAUSE_US_MIN, PAUSE_US_MAX) as i64;
-                if let Err(failure) = trim_all(context, table, topic, now_us).await {
+                if let Err(failure) = trim_all(context, table, topic).await {
                     Author::of_owner(table.access.owner).logs(|| {
                         tracing::warn!(
                             topic = %table.name,
@@ -91,16 +91,10 @@ impl BackgroundJob for TopicRetention {
     }
 }
 
-async fn trim_all(
-    context: &JobContext,
-    table: &Arc<Collection>,
-    topic: Topic,
-    now_us: i64,
-) -> Result<()> {
+async fn trim_all(context: &JobContext, table: &Arc<Collection>, topic: Topic) -> Result<()> {
     let worker = &context.worker;
     let age_us = topic.retention.map_or(0, |time| time.span_max());
-    let age_us = i64::try_from(age_us).unwrap_or(i64::MAX);
-    let now_us = worker.node.clock.wall_times().settled_us(age_us, now_us);
+    let now_us = worker.node.clock.settled_us(age_us);
     let is_old = |message: &Message| {
         topic.retention.is_some_and(|time| {
             i128::from(now_us) - i128::from(message.published_us) > time.span_max()

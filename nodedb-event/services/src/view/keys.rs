@@ -275,8 +275,9 @@ impl<'a> Collector<'a> {
         };
         let times = self.session.worker().node.clock.wall_times();
         let commit_us = (times.unix_ms(change.commit_ts) as i64 + 1) * 1000;
+        let settled_us = times.settled_us(retention.span(), change.commit_ts, commit_us);
         let utc = nodedb_types::datetime::TimeZone::of_offset(0);
-        let is_old = nodedb_expr::function::add_in(&utc, commit_us, retention, -1)
+        let is_old = nodedb_expr::function::add_in(&utc, settled_us, retention, -1)
             .is_ok_and(|oldest| time < oldest);
         if is_old {
             self.state.deleted_before_us = self.state.deleted_before_us.max(time + 1);

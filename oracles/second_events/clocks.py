@@ -1,0 +1,53 @@
+"""What a wall clock that is far ahead for a moment must not destroy."""
+
+import contextlib
+import http.client
+import json
+
+from .rows import ask
+from .trial import Finding, wrong_clock
+
+AHEAD_S = 60 * 86400
+AGING = [
+    "CREATE TABLE points (time timestamptz NOT NULL, v int) "
+    "WITH (engine = 'timeseries', time_column = 'time', retention = '30 days')",
+    "CREATE MATERIALIZED VIEW days WITH (incremental) AS "
+    "SELECT time_bucket('1 day', time) AS day, sum(v) AS total FROM points GROUP BY day",
+    "CREATE TABLE payments (v int)",
+    "CREATE TABLE versions (id int PRIMARY KEY) WITH SYSTEM VERSIONING WITH (history_retention = '30 days')",
+    "INSERT INTO versions VALUES (1)",
+]
+
+
+def expect(server, sql, wanted):
+    if (found := ask(server, sql)) != [(wanted,)]:
+        raise Finding(f"{sql} returns {found}, and not {wanted}")
+
+
+def pay(server):
+    """Sends a request that always has the same idempotency key."""
+    headers = {"Content-Type": "application/json", "Idempotency-Key": "once"}
+    with contextlib.closing(http.client.HTTPConnection(*server.address("http"))) as connection:
+        connection.request("POST", "/v1/query", json.dumps({"sql": "INSERT INTO payments VALUES (1)"}), headers)
+        if (status := connection.getresponse().status) != 200:
+            raise Finding(f"a request with an idempotency key gets the status {status}")
+
+
+def nothing_ages(trial):
+    server, trial.event = trial.server("node", cores=1), "a start with a clock that is 60 days ahead"
+    server.start()
+    [(today,)] = ask(server, *AGING, "SELECT now()::text")
+    pay(server)
+    longer = [
+        "ALTER TABLE points SET (retention = '31 days')",
+        "ALTER TABLE versions SET (history_retention = '31 days')",
+    ]
+    for environment, changes in (wrong_clock(AHEAD_S), longer), (None, []):
+        server.stop()
+        server.environment = environment
+        server.start()
+        ask(server, f"INSERT INTO points VALUES ('{today}', 1)", "WAIT FOR CONSUMER days", *changes)
+        pay(server)
+    expect(server, "SELECT sum(total)::int FROM days", 2)
+    expect(server, "SELECT count(*) FROM payments", 1)
+    expect(server, f"SELECT count(*) FROM versions FOR SYSTEM_TIME AS OF '{today}'", 1)
