@@ -66,7 +66,9 @@ struct Periods {
 
 impl Periods {
     fn join(&mut self) {
-        self.all = Arc::new(WallTimes([&self.inherited.0[..], &self.own.0].concat()));
+        self.all = Arc::new(WallTimes::joined(
+            &[&self.inherited.0[..], &self.own.0].concat(),
+        ));
     }
 }
 
@@ -172,6 +174,9 @@ impl Clock {
             let previous = last.max(pace.timestamp(seen_us));
             self.begin_period(periods, previous, previous, now_us);
         }
+        if periods.own.0.last_mut().is_some_and(|own| own.check(last)) {
+            periods.join();
+        }
     }
 
     /// Begins a period at the wall time `start_us`, with timestamps above `passed`. The one before has ended at `previous`.
@@ -182,8 +187,13 @@ impl Clock {
         passed: CommitTs,
         start_us: i64,
     ) {
+        if let Some(ended) = periods.own.0.last_mut() {
+            ended.checked = ended.checked.max(previous);
+        }
+        let first = self.due_at(start_us).max(CommitTs(passed.0 + 1));
         let period = Period {
-            first: self.due_at(start_us).max(CommitTs(passed.0 + 1)),
+            first,
+            checked: first,
             start_us,
             previous,
             beginning: if periods.own.0.is_empty() {
@@ -488,6 +498,18 @@ mod tests {
         assert_eq!(later_us, 900_000_000_000 + HOUR_US);
         time.0.store(200_000, Ordering::Relaxed);
         assert_eq!(clock.settled_us(day_us), 200_000_000);
+    }
+
+    #[test]
+    fn a_period_is_checked_every_few_minutes() {
+        let time = Arc::new(Fixed(AtomicU64::new(100_000)));
+        let clock = Clock::new(time.clone());
+        clock.begin(CommitTs(0));
+        for (wall_ms, checked_ms) in [(200_000, 100_000), (500_000, 500_000), (600_000, 500_000)] {
+            time.0.store(wall_ms, Ordering::Relaxed);
+            clock.next();
+            assert_eq!(clock.own_times().0[0].checked.unix_ms(), checked_ms);
+        }
     }
 
     #[test]

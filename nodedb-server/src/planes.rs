@@ -52,6 +52,9 @@ const SPIN_NS: u64 = 5_000;
 /// Pause between two looks at the tenure while the server waits for a worker.
 const TENURE_POLL: Duration = Duration::from_millis(20);
 
+/// How long a stop waits for the last step of the wall clock to be stored. A leader may have lost its majority.
+const LAST_SAVE_WAIT: Duration = Duration::from_secs(2);
+
 /// The configuration and shared services used to open a node's planes. A cluster node reuses them each time it reopens its
 /// planes.
 pub(crate) struct Setup {
@@ -314,7 +317,26 @@ impl Planes {
     pub fn stop_sessions(&mut self) {
         self.events.iter().for_each(|(_, jobs)| jobs.stop());
         if let Some(workers) = self.workers.take() {
+            self.save_clock();
             workers.stop();
+        }
+    }
+
+    /// Stores a step of the wall clock that the background job has not seen yet (T1). If that fails, the next start finds
+    /// the periods as after a crash.
+    fn save_clock(&self) {
+        if self.is_tenure_over() || !self.node.lineage.is_outdated(&self.node.clock) {
+            return;
+        }
+        let (sender, saved) = mpsc::channel();
+        let submitted = self
+            .pool
+            .submit_to_first(Box::new(move |worker: Rc<Worker>| {
+                // The receiver may have stopped waiting.
+                Box::pin(async move { drop(sender.send(lineage::save(&worker).await)) })
+            }));
+        if submitted.is_ok() {
+            let _ = saved.recv_timeout(LAST_SAVE_WAIT);
         }
     }
 

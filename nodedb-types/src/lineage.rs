@@ -104,7 +104,7 @@ impl Lineage {
     /// The periods of all histories.
     pub fn times(&self) -> WallTimes {
         let all = self.histories.iter().flat_map(|history| &history.times.0);
-        WallTimes(all.copied().collect())
+        WallTimes::joined(&Vec::from_iter(all.copied()))
     }
 
     /// Compares a copy with this lineage. The copy has the lineage `other`, and the records of each shard up to `lsns`.

@@ -6,6 +6,9 @@
 //!
 //! A period begins with each start or tenure, and with each step of the wall clock. The periods are in the order of their
 //! timestamps. Their wall times may overlap, and there are gaps between them.
+//!
+//! A crash can come before a step ahead is stored. The period then seems to last until the far timestamps after the step.
+//! So each period records how far it was checked, and [`WallTimes::joined`] finds such a step from that.
 
 use std::fmt;
 
@@ -20,6 +23,10 @@ const SLOWDOWN: u64 = 4;
 pub const SHORT_LEAD_US_MAX: i64 = 5_000_000;
 /// If the wall clock jumps ahead by more than so many microseconds, retention counts that only after as many have passed.
 const JUMP_US: i64 = 3_600_000_000;
+/// [`Period::checked`] is renewed when the commit clock has passed it by so many microseconds. Each renewal is a write.
+const CHECK_US: i64 = 300_000_000;
+/// A period may have lasted so many microseconds beyond its stored check. That leaves a minute for storing the next one.
+const UNCHECKED_US_MAX: i64 = CHECK_US + 60_000_000;
 
 /// The relation of the commit clock to the wall clock within one period. The default is a clock that is never ahead.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -73,6 +80,8 @@ pub struct Period {
     /// The last timestamp of the period before. Only commits of forgotten periods are between it and `first`.
     pub previous: CommitTs,
     pub beginning: Beginning,
+    /// Up to this timestamp, the wall clock is known to have made no step. It is at least `first`.
+    pub checked: CommitTs,
 }
 
 impl Period {
@@ -96,6 +105,38 @@ impl Period {
         self.pace().unix_us(timestamp).max(self.start_us)
     }
 
+    /// Notes that the wall clock has made no step up to the timestamp `last`. Returns whether that has changed the period.
+    pub fn check(&mut self, last: CommitTs) -> bool {
+        let is_due = self.unix_us(last) - self.unix_us(self.checked) > CHECK_US;
+        if is_due {
+            self.checked = last;
+        }
+        is_due
+    }
+
+    /// Limits the wall time at which the period seems to end. More of it may be a step that was not stored.
+    fn trusted_end_us(&self, end_us: i64) -> i64 {
+        end_us.min(self.unix_us(self.checked).saturating_add(UNCHECKED_US_MAX))
+    }
+
+    /// The period after a step ahead that was not stored, if the `later` periods show that there was one. It is taken to be
+    /// as long as a period can go unchecked.
+    fn lost_step(&self, later: &[Period]) -> Option<Period> {
+        let last = later.first()?.previous;
+        let (checked_us, start_us) = (
+            self.unix_us(self.checked),
+            self.unix_us(last) - UNCHECKED_US_MAX,
+        );
+        let is_inside = |own: &Period| checked_us < own.start_us && own.start_us < start_us;
+        (checked_us < start_us && later.iter().any(is_inside)).then(|| Period {
+            first: self.pace().timestamp(start_us),
+            start_us,
+            previous: self.checked,
+            beginning: Beginning::Step,
+            checked: last,
+        })
+    }
+
     /// The last timestamp that is due up to and including this microsecond.
     fn last_at(&self, unix_us: i64) -> CommitTs {
         let next = self.pace().timestamp(unix_us.saturating_add(1));
@@ -110,14 +151,20 @@ impl Period {
 
     /// Parses what [`fmt::Display`] has written.
     pub fn parse(text: &str) -> Option<Period> {
-        let [kind, first, start_us, previous] = text.split(':').collect::<Vec<_>>()[..] else {
-            return None;
+        let (kind, first, start_us, previous, checked) = match text.split(':').collect::<Vec<_>>()[..]
+        {
+            [kind, first, start_us, previous] => (kind, first, start_us, previous, first),
+            [kind, first, start_us, previous, checked] => {
+                (kind, first, start_us, previous, checked)
+            }
+            _ => return None,
         };
         Some(Period {
             first: CommitTs(first.parse().ok()?),
             start_us: start_us.parse().ok()?,
             previous: CommitTs(previous.parse().ok()?),
             beginning: Beginning::ALL.into_iter().find(|own| own.name() == kind)?,
+            checked: CommitTs(checked.parse().ok()?),
         })
     }
 }
@@ -129,7 +176,11 @@ impl fmt::Display for Period {
             f,
             "{kind}:{}:{}:{}",
             self.first, self.start_us, self.previous
-        )
+        )?;
+        if self.checked != self.first {
+            write!(f, ":{}", self.checked)?;
+        }
+        Ok(())
     }
 }
 
@@ -170,6 +221,16 @@ fn contradiction(spans: &[(i64, i64)], at: usize) -> Option<usize> {
 }
 
 impl WallTimes {
+    /// Joins the stored periods of several starts or tenures, and adds the steps ahead that a crash kept from being stored.
+    pub fn joined(stored: &[Period]) -> WallTimes {
+        let mut all = Vec::with_capacity(stored.len());
+        for (at, period) in stored.iter().enumerate() {
+            all.push(*period);
+            all.extend(period.lost_step(&stored[at + 1..]));
+        }
+        WallTimes(all)
+    }
+
     /// The wall time at which a timestamp was taken, in microseconds since 1970.
     pub fn unix_us(&self, timestamp: CommitTs) -> i64 {
         let begun = self.0.partition_point(|period| period.first <= timestamp);
@@ -206,6 +267,8 @@ impl WallTimes {
             if was_wrong || old.beginning == Beginning::Forgotten {
                 self.0[at].previous = old.previous;
                 self.0[at].beginning = Beginning::Forgotten;
+            } else {
+                self.0[at - 1].checked = old.checked;
             }
         }
     }
@@ -218,6 +281,18 @@ impl WallTimes {
             (period.start_us, end_us.max(period.start_us))
         };
         self.0.iter().enumerate().map(span).collect()
+    }
+
+    /// For a time that only the period `at` has: a later period that began before it, if the clock of `at` may have been
+    /// ahead. The time may then mean a moment after that later period, whose commits `at` lacks.
+    fn rival(&self, spans: &[(i64, i64)], at: usize, unix_us: i64) -> Option<&Period> {
+        let own = &self.0[at];
+        let checked_us = own.unix_us(own.checked);
+        let is_in_later_gap = at > 0 && spans.last().is_some_and(|(_, end)| unix_us < *end);
+        let is_in_jump = |us: i64| is_in_later_gap && spans[at - 1].1 < us && us < own.start_us;
+        let is_unchecked = |us: i64| checked_us < us && us <= unix_us;
+        let mut later = self.0[at + 1..].iter();
+        later.find(|next| is_unchecked(next.start_us) || is_in_jump(next.start_us))
     }
 
     /// The timestamp that separates the commits up to a wall time from the later ones. The time counts as one of the last
@@ -240,7 +315,17 @@ impl WallTimes {
         let has = |at: &usize| (spans[*at].0..=spans[*at].1).contains(&unix_us);
         match (0..spans.len()).filter(has).collect::<Vec<_>>()[..] {
             [] => {}
-            [at] => return Ok(within(at)),
+            [at] => {
+                let Some(rival) = self.rival(&spans, at, unix_us) else {
+                    return Ok(within(at));
+                };
+                let (own, start) = (within(at), shown(rival.start_us));
+                return Err(unclear(unix_us, "is ambiguous, because the clock was set back")
+                    .with_detail(format!(
+                        "The clock showed this time at commit {own}, and was set back to {start} at commit {}.",
+                        rival.first
+                    )));
+            }
             [first, .., last] => {
                 let (first, last) = (within(first), within(last));
                 return Err(unclear(unix_us, "is ambiguous, because the clock was set back")
@@ -280,7 +365,10 @@ impl WallTimes {
     pub fn aged(&self, age_us: i64, now_us: i64, downtime: Downtime) -> CommitTs {
         let (spans, mut left) = (self.spans(now_us), age_us);
         for (at, period) in self.0.iter().enumerate().rev() {
-            let (start, end) = spans[at];
+            let (start, mut end) = spans[at];
+            if at + 1 < spans.len() && matches!(downtime, Downtime::Ignored | Downtime::Confirmed) {
+                end = period.trusted_end_us(end);
+            }
             if left <= end - start {
                 return period.last_at(end - left);
             }
@@ -320,8 +408,9 @@ impl WallTimes {
             if !(0..wait_us).contains(&(settled_us - start)) {
                 break;
             }
-            if start - end > JUMP_US {
-                settled_us -= start - end;
+            let jump_us = start - pair[0].trusted_end_us(end);
+            if jump_us > JUMP_US {
+                settled_us -= jump_us;
             }
         }
         settled_us
@@ -357,13 +446,16 @@ mod tests {
     fn runs(all: &[(i64, i64)]) -> WallTimes {
         let (mut times, mut previous) = (WallTimes::default(), CommitTs(0));
         for (start, end) in all {
-            let period = Period {
-                first: CommitTs::at_unix_us(start * SECOND).max(CommitTs(previous.0 + 1)),
+            let first = CommitTs::at_unix_us(start * SECOND).max(CommitTs(previous.0 + 1));
+            let mut period = Period {
+                first,
+                checked: first,
                 start_us: start * SECOND,
                 previous,
                 beginning: Beginning::Start,
             };
             previous = period.pace().timestamp(end * SECOND);
+            period.checked = previous;
             times.0.push(period);
         }
         times
@@ -406,6 +498,42 @@ mod tests {
         assert_eq!(back(&times, 155, 300), Err(true));
         assert_eq!(back(&times, 170, 300), Ok(170));
         assert_eq!(back(&times, 210, 300), Err(false));
+    }
+
+    /// Like [`runs`], but the first period is checked only up to the second 150. Its end is after a step ahead.
+    fn after_a_lost_step(all: &[(i64, i64)]) -> WallTimes {
+        let mut times = runs(all);
+        times.0[0].checked = CommitTs::at_unix_us(150 * SECOND);
+        WallTimes::joined(&times.0)
+    }
+
+    #[test]
+    fn a_step_ahead_that_was_not_stored_spoils_no_later_time() {
+        let corrected = [(100, 90_000), (220, 300), (320, 400)];
+        let corrected_later = [(100, 90_000), (90_010, 90_020), (220, 300), (320, 400)];
+        for all in [&corrected[..], &corrected_later[..]] {
+            let times = after_a_lost_step(all);
+            for second in [120, 250, 350, 500] {
+                assert_eq!(back(&times, second, 400), Ok(second));
+            }
+            assert_eq!(back(&times, 310, 400), Ok(300), "no server ran");
+            assert_eq!(back(&times, 200, 400), Err(false));
+        }
+        // Without a later clock that contradicts it, the period may have been idle. But it makes nothing older.
+        let (times, age) = (after_a_lost_step(&corrected_later[..2]), 5000 * SECOND);
+        assert_eq!(back(&times, 5000, 90_020), Ok(5000));
+        assert!(times.aged(age, 90_020 * SECOND, Downtime::Confirmed) < times.0[0].first);
+        let settled_us = times.settled_us(age.into(), CommitTs(u64::MAX), 90_020 * SECOND);
+        assert!(settled_us < 600 * SECOND);
+    }
+
+    #[test]
+    fn a_clock_that_was_ahead_hides_no_later_commits() {
+        let times = after_a_lost_step(&[(100, 340), (220, 300), (320, 400)]);
+        assert_eq!(back(&times, 310, 400), Err(true));
+        assert_eq!(back(&times, 350, 400), Ok(350));
+        let times = runs(&[(100, 200), (7400, 7410), (220, 7000), (8000, 9000)]);
+        assert_eq!(back(&times, 7405, 9000), Err(true));
     }
 
     #[test]

@@ -22,6 +22,7 @@ SCENARIOS = {
     "copy": (single.older_directory, 2),
     "clock": (single.after_a_wrong_clock, 2),
     "clock-ahead": (clocks.nothing_ages, 1),
+    "clock-step": (clocks.step_before_the_end, 1),
     "cluster-kill": (replicated.after_a_kill, 7),
     "snapshot": (replicated.before_a_snapshot, 3),
     "cluster-copy": (replicated.older_directory, 1),

@@ -3,8 +3,11 @@
 import contextlib
 import http.client
 import json
+import os
+from pathlib import Path
 
 from .rows import ask
+from .single import Node, restore
 from .trial import Finding, wrong_clock
 
 AHEAD_S = 60 * 86400
@@ -51,3 +54,36 @@ def nothing_ages(trial):
     expect(server, "SELECT sum(total)::int FROM days", 2)
     expect(server, "SELECT count(*) FROM payments", 1)
     expect(server, f"SELECT count(*) FROM versions FOR SYSTEM_TIME AS OF '{today}'", 1)
+
+
+def step_before_the_end(trial):
+    """The clock steps ahead, and the server ends after one more commit. Later times must be restorable."""
+    node, trial.event = Node(trial), "a step ahead just before a stop and a kill"
+    offset, new = Path(trial.folder, "offset"), Path(trial.folder, "offset.new")
+    stepping = {**wrong_clock(0), "FAKETIME_TIMESTAMP_FILE": str(offset), "FAKETIME_NO_CACHE": "1"}
+    del stepping["FAKETIME"]
+    node.back_up()
+    node.server.stop()
+    moments = []
+    for end in node.server.stop, node.server.kill:
+        offset.write_text("+0\n")
+        node.server.environment = stepping
+        node.server.start()
+        node.rows.write(node.server, 2)
+        moments.append((node.rows.copy(), node.moment()))
+        node.rows.write(node.server, 1)
+        new.write_text(f"+{AHEAD_S}\n")
+        os.rename(new, offset)
+        node.rows.write(node.server, 1)
+        end()
+    node.server.environment = None
+    node.server.start()
+    node.rows.write(node.server, 2)
+    later = node.rows.copy(), node.moment()
+    node.rows.write(node.server, 2)
+    node.back_up()
+    for rows, moment in moments[0], later:
+        if not restore(trial, node.backups, rows, "--to", moment):
+            raise Finding("a time that a correct clock has shown once is refused")
+    # The kill may have lost the step, and with it the times just before.
+    restore(trial, node.backups, moments[1][0], "--to", moments[1][1])

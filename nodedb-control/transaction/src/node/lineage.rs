@@ -22,6 +22,13 @@ impl KnownLineage {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Whether the node's own history has periods that its row lacks.
+    pub fn is_outdated(&self, clock: &Clock) -> bool {
+        let known = self.histories();
+        let both = known.own.as_ref().zip(known.stored.last());
+        both.is_some_and(|(own, last)| own.id == last.id && last.times != clock.own_times())
+    }
+
     /// Returns the lineage, with the latest steps of the wall clock. On a follower, the caller must set `present` to the
     /// tenure that it follows.
     pub fn get(&self, clock: &Clock) -> Lineage {

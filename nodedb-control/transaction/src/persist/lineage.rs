@@ -1,7 +1,8 @@
 //! Stores the histories of the database as rows of `sys.histories` (H1, T1).
 //!
 //! As rows, they reach followers, snapshots, backups and copies together with the commits that they describe. The key is
-//! the number of a history. Its row is written at the start or the promotion, and again after a step of the wall clock.
+//! the number of a history. Its row is written at the start or the promotion, and again when the periods of its
+//! clock change.
 
 use futures::future::LocalBoxFuture;
 use nodedb_types::lineage::{History, HistoryId, forget_oldest};
