@@ -8,6 +8,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::name::schema_and_name;
 use nodedb_expr::rel::{ColumnId, JoinKind, Query, Rel, Scan, SetKind, SortKey};
+use nodedb_planner::relational::lazy::stands_alone;
 use nodedb_sql::extension;
 use nodedb_sql::extension::clauses::{RowsFrom, Sample, TableCall};
 use nodedb_sql::temporal::Temporal;
@@ -468,7 +469,7 @@ impl Binder<'_> {
             CteBody::Part(index) => self.rows_of_part(&cte.name, *index)?,
             CteBody::Working(working) => working.rows(self),
         };
-        if self.statement.effects.parts.len() > parts && super::with::stands_alone(&mut query.rel) {
+        if self.statement.effects.parts.len() > parts && stands_alone(&mut query.rel) {
             query = self.computed_once(at, query)?;
         } else {
             query = self.reference(at, query, was_named)?;

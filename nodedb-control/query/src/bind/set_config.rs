@@ -9,10 +9,10 @@ use std::sync::Arc;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Rel, SetCallKind};
 use nodedb_expr::routine::{Internal, Language, Routine};
+use nodedb_planner::relational::lazy::stands_alone;
 use nodedb_types::Result;
 
 use super::Binder;
-use super::with::stands_alone;
 
 /// Whether a setting may change while the statement runs. In its own text, the call of `set_config` can come later.
 pub(super) fn may_change_settings(binder: &mut Binder<'_>) -> bool {

@@ -15,10 +15,10 @@ use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::lazy::Laziness;
-use nodedb_expr::rel::recursion::is_in_recursion;
 use nodedb_expr::rel::{Query, Rel, Subquery, SubqueryKind, VirtualRef};
 use nodedb_planner::access::PlannedQuery;
 use nodedb_planner::plan::Command;
+use nodedb_planner::relational::lazy::stands_alone;
 use nodedb_sql::query::written_in;
 use nodedb_types::arrow_map::{BatchBuilder, value_at};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
@@ -251,11 +251,6 @@ fn order_trailing(parts: &mut [Part]) {
             pending.extend(own.drain(..).rev());
         }
     }
-}
-
-/// Whether a query reads neither columns of an outer query nor the working table of an enclosing recursion.
-pub(super) fn stands_alone(rel: &mut Rel) -> bool {
-    rel.outer_columns().is_empty() && !is_in_recursion(rel, &mut Vec::new())
 }
 
 impl Binder<'_> {
