@@ -169,7 +169,8 @@ async fn open_synced(state: &State, verifier: &Verifier) -> Result<SyncedFile> {
         state.config.database,
         state.config.shards,
     );
-    // Several cores may get here. They write the same bytes.
+    // Several cores may get here, and one may write after another has begun its chain. That overwrites no note: a first
+    // chain has no frame and its shards have LSN 0 until the first request, which waits for the recovery of all cores.
     if verifier.is_unused() && !shared.is_in_use() {
         Synced::new(shards).write(io, path, database).await?;
     }
