@@ -260,6 +260,39 @@ async fn a_log_that_has_lost_its_end_starts_only_when_the_loss_is_accepted() {
 }
 
 #[tokio::test]
+async fn a_missing_segment_counts_as_a_loss_without_the_file_synced() {
+    // A core loses its whole chain, or all but the first segment.
+    for segments_kept in [0, 1] {
+        let folder = Folder::new("lost-segment");
+        let data = folder.path().join("data");
+        let server = start(&data, "2", "").expect("a start");
+        let create = "CREATE TABLE t (id INT PRIMARY KEY, body TEXT)";
+        rows(&server.connect().await, create).await;
+        assert!(server.terminate().success());
+        let server = start(&data, "2", "").expect("a start");
+        let client = server.connect().await;
+        for id in 1..=80 {
+            let insert = format!("INSERT INTO t VALUES ({id}, repeat('x', 100000))");
+            rows(&client, &insert).await;
+        }
+        server.kill();
+        let chain = files(&data.join("wal"), "wal-00000002-00001");
+        for path in chain[segments_kept..].iter().chain([&data.join("synced")]) {
+            fs::remove_file(path).expect("it exists");
+        }
+
+        let (is_good, said) = ndb(&["accept-loss", "--yes"], &data);
+        assert!(
+            is_good && said.contains("lost: all commits after"),
+            "{said}"
+        );
+        let server = start(&data, "2", "").expect("a start");
+        let is_prefix = "SELECT count(*) = coalesce(max(id), 0) AND count(*) < 80 FROM t";
+        assert_eq!(value(&server.connect().await, is_prefix).await, "t");
+    }
+}
+
+#[tokio::test]
 async fn a_table_that_cannot_apply_a_record_is_set_aside_until_it_is_dropped() {
     // The first is one record. The second has Prepare records, and one of its rows is large.
     for (update, is_replayed) in [

@@ -25,6 +25,7 @@ use crate::shard::payload::read_decision;
 use crate::store::file::{ExtentReader, StoreFile, damaged};
 use crate::verify::{self, Depth, Directory, Usage, Verifier};
 use crate::wal::codec::FRAME_ALIGNMENT;
+use crate::wal::retained::LogGap;
 use crate::wal::{Chain, ChainId, ChainReader, Position, RecordKind, WalError, open_dir, synced};
 
 /// What must change so that a data directory starts.
@@ -39,6 +40,8 @@ pub struct Plan {
     /// For each segment that a start replays: the bytes that it reads, and the newest timestamp in them.
     segments: BTreeMap<(ChainId, u32), (Range<u32>, CommitTs)>,
 }
+
+const GOES_ON: &str = "the log goes on behind missing records";
 
 fn impossible(why: &str) -> Failure {
     let message = format!("the server cannot start with this loss: {why}");
@@ -103,7 +106,45 @@ impl Plan {
         let synced = verifier.expected.iter().flat_map(|all| all.ends());
         let listed = verifier.chains.iter().map(|chain| chain.id);
         let all = listed.chain(synced.map(|own| own.chain));
+        let all = all.chain(self.missing_segments().map(|gap| gap.chain));
         all.chain(self.roots().map(|root| root.chain)).collect()
+    }
+
+    fn missing_segments(&self) -> impl Iterator<Item = LogGap> {
+        let missing = self.verifier.missing.iter();
+        missing.filter_map(|path| LogGap::of_file(path))
+    }
+
+    fn is_listed(&self, id: ChainId) -> bool {
+        self.verifier.chains.iter().any(|chain| chain.id == id)
+    }
+
+    /// Whether a shard may have had records in a missing segment that its checkpoint lacks.
+    fn may_need(&self, shard: ShardId, gap: LogGap) -> bool {
+        let is_passed = |root: &Root| {
+            root.chain.epoch > gap.chain.epoch
+                || root.chain.epoch == gap.chain.epoch
+                    && (root.chain != gap.chain || root.from.segment() > gap.last)
+        };
+        let root = self.verifier.roots[usize::from(shard.0)].as_ref();
+        // Without the file `synced`, nothing shows that the shard has all its records.
+        (self.verifier.expected.is_none() || self.lacks_records(shard))
+            && !root.is_some_and(is_passed)
+    }
+
+    /// Whether a start before the last one has lost records, on which the last one may have built.
+    fn has_earlier_loss(&self) -> bool {
+        let last = self.known_chains().last().map_or(0, |id| id.epoch);
+        let shards = || (0..self.verifier.directory.shards).map(ShardId);
+        let mut short = self.verifier.short_chains.iter();
+        // The verifier has compared the chains that exist with their ends.
+        let is_lost = |gap: LogGap| {
+            gap.chain.epoch < last
+                && !self.is_listed(gap.chain)
+                && shards().any(|shard| self.may_need(shard, gap))
+        };
+        short.any(|own| own.is_closed || own.id.epoch < last)
+            || self.missing_segments().any(is_lost)
     }
 
     fn lacks_records(&self, shard: ShardId) -> bool {
@@ -131,8 +172,8 @@ impl Plan {
                 return Err(impossible(&why));
             }
         }
-        if verifier.has_gap || verifier.short_chains.iter().any(|own| own.is_closed) {
-            return Err(impossible("the log goes on behind missing records"));
+        if verifier.has_gap || self.has_earlier_loss() {
+            return Err(impossible(GOES_ON));
         }
         if self.segments.is_empty() && self.roots().next().is_none() {
             return Err(impossible("nothing of the database can be read"));
@@ -149,19 +190,26 @@ impl Plan {
         chains.retain(|id| id.epoch == epoch);
         for id in chains {
             let shards = (0..self.verifier.directory.shards).map(ShardId);
-            let mut own = shards.filter(|shard| shard.core(core.0 + 1) == id.core);
-            let lacks_records = own.any(|shard| self.lacks_records(shard));
+            let own = Vec::from_iter(shards.filter(|shard| shard.core(core.0 + 1) == id.core));
+            let lacks_records = own.iter().any(|shard| self.lacks_records(*shard));
             let short = self.verifier.short_chains.iter().find(|own| own.id == id);
             let (is_short, is_corrupt) = (short.is_some(), short.is_some_and(|own| own.is_corrupt));
             let end = self.readable_end(io, id).await?;
+            let missing = self.missing_segments().filter(|gap| gap.chain == id);
+            let (before, behind): (Vec<LogGap>, Vec<LogGap>) =
+                missing.partition(|gap| gap.last < end.segment());
+            let is_needed = |gap: LogGap| own.iter().any(|shard| self.may_need(*shard, gap));
+            if before.into_iter().any(is_needed) {
+                return Err(impossible(GOES_ON));
+            }
             let synced = self.verifier.expected.as_ref().map(|all| all.end_of(id));
             let from = self
                 .roots()
                 .filter(|root| root.chain == id)
                 .map(|r| r.from)
                 .max();
-            let is_listed = self.verifier.chains.iter().any(|chain| chain.id == id);
-            if !(is_short || lacks_records || !is_listed || Some(end) < synced.max(from)) {
+            let lacks_files = !behind.is_empty() || !self.is_listed(id);
+            if !(is_short || lacks_records || lacks_files || Some(end) < synced.max(from)) {
                 continue;
             }
             self.ends.insert(id, end);
