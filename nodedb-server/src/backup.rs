@@ -6,6 +6,7 @@ mod archive;
 mod cores;
 mod encryption;
 mod histories;
+pub(crate) mod losses;
 mod node;
 pub(crate) mod retained;
 pub mod settings;

@@ -291,18 +291,24 @@ impl Planes {
         }
         let jobs = events.schedule(scheduler(config, node, self.pool.clone()));
         self.events = Some((events, jobs));
-        self.run(async move |worker| {
+        let losses = self.backups.losses.clone();
+        let is_stored = self.run(async move |worker| {
             boot::boot(&worker).await?;
-            lineage::begin(&worker, id, from).await?;
+            lineage::begin(&worker, id, from, losses).await?;
             // Nothing keeps a node from starting (N1). A background job tries again.
             if let Err(failure) = lineage::save(&worker).await {
                 tracing::warn!(
                     detail = failure.message(),
                     "the history of this start is not stored yet"
                 );
+                return Ok(false);
             }
-            Ok(())
-        })
+            Ok(true)
+        })?;
+        if is_stored {
+            backup::losses::remove(&self.data_dir.path);
+        }
+        Ok(())
     }
 
     pub fn set_superuser_password(&self, password: String) -> Result<()> {

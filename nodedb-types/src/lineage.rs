@@ -147,6 +147,25 @@ pub fn forget_oldest(histories: &mut Vec<History>) -> Vec<History> {
     forgotten
 }
 
+/// Returns the point at which a new history leaves `parent`, if the log has reached the LSNs `reached`.
+///
+/// Each of `losses` has the last LSNs that an accepted loss has kept. The void records behind them are not shared with the
+/// parent. A loss no longer counts if the parent itself has begun after it.
+pub fn branch_point(
+    parent: Option<&History>,
+    mut reached: Vec<Lsn>,
+    losses: &[Vec<Lsn>],
+) -> Vec<Lsn> {
+    for kept in losses {
+        if parent.is_none_or(|parent| !is_within(kept, &parent.from)) {
+            for (lsn, limit) in reached.iter_mut().zip(kept) {
+                *lsn = (*lsn).min(*limit);
+            }
+        }
+    }
+    reached
+}
+
 /// Whether no shard's LSN is beyond its limit.
 pub fn is_within(lsns: &[Lsn], limits: &[Lsn]) -> bool {
     lsns.iter().zip(limits).all(|(lsn, limit)| lsn <= limit)
@@ -185,6 +204,16 @@ mod tests {
             History::parse(&own.histories[1].to_string()).as_ref(),
             branch
         );
+    }
+
+    #[test]
+    fn only_the_first_history_after_a_loss_begins_before_its_void_records() {
+        let (own, losses) = (lineage(&[(1, 0), (2, 10)]), [vec![Lsn(10); 2]]);
+        let after = |parent: usize| {
+            branch_point(own.histories.get(parent), vec![Lsn(12), Lsn(10)], &losses)
+        };
+        assert_eq!(after(0), [Lsn(10), Lsn(10)]);
+        assert_eq!(after(1), [Lsn(12), Lsn(10)]);
     }
 
     #[test]

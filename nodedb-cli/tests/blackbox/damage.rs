@@ -293,6 +293,57 @@ async fn a_missing_segment_counts_as_a_loss_without_the_file_synced() {
 }
 
 #[tokio::test]
+async fn a_backup_with_commits_that_were_given_up_is_not_continued() {
+    let folder = Folder::new("given-up");
+    let data = folder.path().join("data");
+    let server = start(&data, "2", "").expect("a start");
+    let client = server.connect().await;
+    rows(&client, "CREATE TABLE t (id INT PRIMARY KEY, body TEXT)").await;
+    let fill = "INSERT INTO t SELECT n, 'row ' || n || ';' FROM generate_series(1, 64) n";
+    rows(&client, fill).await;
+    let segment = |core: usize| data.join(format!("wal/wal-00000001-{core:05}-00000000.log"));
+    let ids = [0, 1].map(|core| {
+        let bytes = fs::read(segment(core)).expect("a segment");
+        let id = (1..=64).find(|id| position(&bytes, &format!("row {id};")).is_some());
+        id.expect("each core has rows")
+    });
+    let update =
+        |core: usize, body: &str| format!("UPDATE t SET body = '{body}' WHERE id = {}", ids[core]);
+    let back_up = |name: &str| format!("BACKUP TO '{}'", folder.path().join(name).display());
+    // The newer backup has a commit that is given up, and no record that is lost.
+    for sql in [
+        back_up("older"),
+        back_up("newer"),
+        update(1, "kept"),
+        update(0, "given up"),
+        back_up("newer"),
+        update(1, "the lost body"),
+    ] {
+        rows(&client, &sql).await;
+    }
+    server.kill();
+    let mut bytes = fs::read(segment(1)).expect("a segment");
+    let at = position(&bytes, "the lost body").expect("its row");
+    bytes[at..].fill(0);
+    fs::write(segment(1), bytes).expect("a segment");
+    let (is_good, said) = ndb(&["accept-loss", "--yes"], &data);
+    assert!(is_good, "{said}");
+
+    for _ in 0..2 {
+        let server = start(&data, "2", "").expect("a start");
+        let client = server.connect().await;
+        let changed = "SELECT string_agg(body, ',') FROM t WHERE body NOT LIKE 'row%'";
+        assert_eq!(value(&client, changed).await, "kept");
+        let refused = client.simple_query(&back_up("newer")).await;
+        let error = refused.expect_err("no backup");
+        let said = error.as_db_error().expect("an answer").message();
+        assert!(said.contains("has another history"), "{said}");
+        rows(&client, &back_up("older")).await;
+        server.kill();
+    }
+}
+
+#[tokio::test]
 async fn a_table_that_cannot_apply_a_record_is_set_aside_until_it_is_dropped() {
     // The first is one record. The second has Prepare records, and one of its rows is large.
     for (update, is_replayed) in [

@@ -294,6 +294,27 @@ impl Plan {
         newest.unwrap_or_default()
     }
 
+    /// Returns the last LSN of each shard before the records that are lost or given up. Void records keep their LSNs, so the
+    /// next history must begin here (H1). Call it before [`Plan::apply`].
+    pub async fn kept_lsns(&self, io: &Rc<IoHandle>) -> Result<Vec<Lsn>> {
+        let until = self.until.unwrap_or(CommitTs(u64::MAX));
+        let mut kept = self.verifier.reached.clone();
+        let mut verifier = Verifier::new(io, self.verifier.directory.clone(), Usage::Stopped);
+        verifier.open().await?;
+        let mut log = verifier.log(Depth::Start);
+        while let Some((_, frame)) = log.next().await? {
+            for header in frame.records().map(|record| record.header) {
+                if header.kind.is_numbered()
+                    && header.commit_ts > until
+                    && let Some(last) = kept.get_mut(usize::from(header.shard.0))
+                {
+                    *last = Lsn(header.lsn.0.saturating_sub(1).min(last.0));
+                }
+            }
+        }
+        Ok(kept)
+    }
+
     /// Changes the files. Afterwards a server starts on them.
     pub async fn apply(&self, io: &Rc<IoHandle>) -> Result<()> {
         let directory = &self.verifier.directory;

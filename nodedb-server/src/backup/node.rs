@@ -20,14 +20,14 @@ use nodedb_data::core::run::IoChoice;
 use nodedb_data::wal::reserve::Reserve;
 use nodedb_files::location::Location;
 use nodedb_types::limits::HISTORIES_MAX;
-use nodedb_types::lineage::{Relation, is_within};
-use nodedb_types::{CommitTs, Failure, Result, SqlState};
+use nodedb_types::lineage::{Relation, branch_point, is_within};
+use nodedb_types::{CommitTs, Failure, Lsn, Result, SqlState};
 
 use super::archive::Archive;
 use super::cores::NodeCores;
 use super::settings::BackupConfig;
 use super::storage::{Storage, replace_file, warn_of_skipped};
-use super::{Keys, TimedCommit};
+use super::{Keys, TimedCommit, losses};
 use crate::data_dir::{random_word, with_io};
 
 pub(super) const HISTORY: &str = "backups";
@@ -54,6 +54,8 @@ pub(crate) struct NodeBackups {
     /// The id of this start.
     start: u64,
     earlier_starts: Vec<Start>,
+    /// The last LSNs that each loss has kept, if any was accepted before this start.
+    pub losses: Vec<Vec<Lsn>>,
     io: IoChoice,
     archive: OnceLock<Archive>,
     saving: Mutex<()>,
@@ -106,6 +108,7 @@ impl NodeBackups {
             until: AtomicU64::new(0),
             whole: Mutex::default(),
             gaps: AtomicU64::new(0),
+            losses: losses::read(&source.data_dir)?,
             source,
             start: random_word()?.max(1),
             earlier_starts: earlier_starts(&text),
@@ -252,6 +255,7 @@ impl NodeBackups {
             Relation::Ancestor => true,
             Relation::Same => {
                 let (at_start, _) = self.source.watermarks.branch_point(self.source.shards);
+                let at_start = branch_point(own.histories.last(), at_start, &self.losses);
                 is_within(&lsns, &at_start) || is_current && own.present == stored.lineage.present
             }
             Relation::Forgotten => {

@@ -5,7 +5,7 @@
 //! clock change.
 
 use futures::future::LocalBoxFuture;
-use nodedb_types::lineage::{History, HistoryId, forget_oldest};
+use nodedb_types::lineage::{History, HistoryId, branch_point, forget_oldest};
 use nodedb_types::wall_time::WallTimes;
 use nodedb_types::{Lsn, Result, Value};
 
@@ -32,12 +32,19 @@ pub fn load(worker: &Worker) -> LocalBoxFuture<'_, Result<()>> {
     })
 }
 
-/// Begins the history `id`, which leaves the newest stored one at the LSNs `from`. [`save`] writes its row.
-pub fn begin(worker: &Worker, id: HistoryId, from: Vec<Lsn>) -> LocalBoxFuture<'_, Result<()>> {
+/// Begins the history `id`, which leaves the newest stored one at the LSNs `reached`, or before the void records of
+/// `losses`. [`save`] writes its row.
+pub fn begin(
+    worker: &Worker,
+    id: HistoryId,
+    reached: Vec<Lsn>,
+    losses: Vec<Vec<Lsn>>,
+) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         load(worker).await?;
         let mut known = worker.node.lineage.histories();
         let number = known.stored.last().map_or(1, |parent| parent.number + 1);
+        let from = branch_point(known.stored.last(), reached, &losses);
         known.own = Some(History {
             id,
             number,
