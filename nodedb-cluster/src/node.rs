@@ -42,6 +42,8 @@ pub struct ClusterConfig {
     /// The socket on which this node listens for the other nodes.
     pub listener: std::net::TcpListener,
     pub address: String,
+    /// The address of a member, through which a node without data finds the others.
+    pub contact: Option<String>,
     pub clients: ClientAddresses,
     /// Bytes of the Raft log that are kept for nodes that are behind.
     pub log_bytes_max: u64,
@@ -211,6 +213,7 @@ async fn start_tasks(shared: &Arc<Shared>, config: ClusterConfig) -> io::Result<
     tokio::spawn(monitor::run(shared.clone(), config.log_bytes_max));
     tokio::spawn(monitor::watch_tunnels(shared.clone()));
     tokio::spawn(greeting::keep_ancestry(shared.clone()));
+    tokio::spawn(greeting::announce(shared.clone(), config.contact));
     tokio::spawn(rotation::follow(shared.clone()));
     Ok(())
 }
@@ -258,7 +261,7 @@ impl Cluster {
 
     /// Whether the node has data. It is false on a node that has joined and waits for its first snapshot.
     pub fn has_data(&self) -> bool {
-        lock(&self.handle.shared.resumable).log_id.is_some()
+        self.handle.shared.has_data()
     }
 
     /// Waits up to two seconds until the other nodes have seen this start. They then recognize any earlier copy of this
@@ -273,6 +276,7 @@ impl Cluster {
     /// [`Cluster::begin_tenure`] is called. Fails with XX001 if the data files are older than the Raft log (R9).
     pub fn attach(&mut self, ends: RaftEnds, clock: Arc<Clock>) -> Result<()> {
         assert!(self.driver.is_none(), "the last cores were detached");
+        assert!(self.has_data(), "the cores start after the first snapshot");
         let shared = self.handle.shared.clone();
         if let Some((shard, has, had)) = shared.ancestry.older_shard(&ends.replica.durable_lsns()) {
             let message = format!(

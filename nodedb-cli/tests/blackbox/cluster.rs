@@ -196,6 +196,33 @@ async fn every_protocol_goes_on_after_the_leader_is_killed() {
     until(&single, "SELECT sum(n) FROM t", "2001").await;
 }
 
+#[tokio::test]
+async fn an_interrupted_join_goes_on_at_another_address() {
+    let (cluster, nodes) = grow().await;
+    // The leader must learn the new address, although the node knows only a follower.
+    let follower = &nodes[leader_of(&nodes).await % 3];
+    let peer = address(&follower.ready, "peer=").to_string();
+    // Nothing answers there, so no snapshot arrives.
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let wrong = silent.local_addr().expect("its address").to_string();
+    let mut command = cluster.command(4);
+    command.args(["--join", &peer, "--join-token", &cluster.token]);
+    command.args(["--advertise", &wrong]);
+    let mut first = command.spawn().expect("the binary starts");
+    let (began, identity) = (Instant::now(), cluster.data(4).join("raft/identity"));
+    while !identity.exists() && began.elapsed() < HANG_MAX {
+        // reason: the node prints nothing before it is ready.
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+    first.kill().expect("the process can be killed");
+    first.wait().expect("the process ends");
+    assert!(identity.exists(), "the node has not joined");
+
+    let joined = cluster.start(4, Some(follower));
+    let voters = "SELECT count(*) FROM ndb_nodes WHERE role <> 'learner' AND problem IS NULL";
+    until(&joined, voters, "4").await;
+}
+
 async fn leader_of(nodes: &[Server]) -> usize {
     let sql = "SELECT id FROM ndb_nodes WHERE role = 'leader'";
     let found = rows(&nodes[0].connect().await, sql).await;

@@ -19,7 +19,7 @@ use crate::keyring::{Credential, Tls};
 use crate::pool::Connection;
 use crate::shared::{Event, LEASE, Shared};
 use crate::types::{NodeId, invalid, lock};
-use crate::version::ANCESTRY;
+use crate::version::{ANCESTRY, OLDEST};
 use crate::wire::{self, CONNECT_MAX, Greeting, Hello, Purpose, Request, Response, Stream, within};
 
 /// The time in which the known process of a node must answer, or else a new process takes its place.
@@ -30,6 +30,9 @@ const SAVE_POLL: Duration = Duration::from_millis(2);
 const _: () = assert!(PROBE_MAX.as_millis() + SAVE_WAIT_MAX.as_millis() < CONNECT_MAX.as_millis());
 /// The polling interval of an outdated node.
 const RECOVERY_POLL: Duration = Duration::from_millis(100);
+/// How often a node without data greets the members, and how often it logs that it waits.
+const ANNOUNCE_EVERY: Duration = Duration::from_secs(2);
+const WAITING_LOG_EVERY: Duration = Duration::from_secs(10);
 
 impl Shared {
     /// Opens a connection to a node. With [`Purpose::Requests`], the two have exchanged greetings when this returns.
@@ -39,13 +42,24 @@ impl Shared {
 
     /// As [`Shared::connect`], but also returns what the node has proved.
     pub async fn open(&self, node: NodeId, purpose: Purpose) -> io::Result<Connection> {
-        let (trust, version) = (self.trust(), self.logged_version());
+        let address = self.address_of(node).ok_or(ErrorKind::NotFound)?;
+        let preamble = purpose.at(self.logged_version());
+        self.open_at(node, &address, preamble).await
+    }
+
+    async fn open_at(
+        &self,
+        node: NodeId,
+        address: &str,
+        preamble: wire::Preamble,
+    ) -> io::Result<Connection> {
+        let trust = self.trust();
         let mut failure = ErrorKind::NotFound.into();
         for tls in trust.tls_for(node) {
             let attempt = async {
                 let own = Some(self.profile.address.clone());
-                let mut opened = self.dial(node, purpose.at(version), tls, own).await?;
-                if purpose == Purpose::Requests && version >= ANCESTRY {
+                let mut opened = self.dial(node, address, preamble, tls, own).await?;
+                if preamble.purpose == Purpose::Requests && preamble.version >= ANCESTRY {
                     let request = self.greeting_request(node);
                     let answer = within(CONNECT_MAX, wire::ask(&mut opened.stream, &request));
                     self.finish_greeting(node, answer.await?)?;
@@ -63,17 +77,17 @@ impl Shared {
     async fn dial(
         &self,
         node: NodeId,
+        address: &str,
         preamble: wire::Preamble,
         tls: &Tls,
         own_address: Option<String>,
     ) -> io::Result<Connection> {
-        let address = self.address_of(node).ok_or(ErrorKind::NotFound)?;
         let hello = Hello::Member {
             node: self.id(),
             address: own_address,
         };
         let name = server_name(self.profile.cluster, node);
-        let stream = wire::connect(&tls.connector, &address, name, preamble, &hello).await?;
+        let stream = wire::connect(&tls.connector, address, name, preamble, &hello).await?;
         let shown = stream.get_ref().1.peer_certificates();
         let shown = shown.and_then(<[_]>::first).ok_or(ErrorKind::NotFound)?;
         let credential = Credential {
@@ -192,11 +206,12 @@ impl Shared {
 
     /// Asks which process runs at the known address of a node. It sends no greeting, which would call this again.
     async fn probe(&self, node: NodeId) -> io::Result<u64> {
+        let address = self.address_of(node).ok_or(ErrorKind::NotFound)?;
         let trust = self.trust();
         for tls in trust.tls_for(node) {
             let attempt = async {
                 let preamble = Purpose::Requests.at(ANCESTRY);
-                let mut opened = self.dial(node, preamble, tls, None).await?;
+                let mut opened = self.dial(node, &address, preamble, tls, None).await?;
                 wire::ask(&mut opened.stream, &Request::Process).await
             };
             if let Ok(Response::Process(process)) = attempt.await {
@@ -204,6 +219,41 @@ impl Shared {
             }
         }
         Err(ErrorKind::NotFound.into())
+    }
+
+    /// Asks the node at `contact` for the members, and greets each of them. Fails if `contact` cannot reach this node.
+    async fn greet_through(&self, contact: &str) -> io::Result<()> {
+        let (trust, node) = (self.trust(), self.id());
+        let tls = &trust.tls[0];
+        assert_eq!(
+            tls.generation, trust.keyring.generation,
+            "the newest keys come first"
+        );
+        // Only a greeting may change the address, so that a clone is noticed.
+        let hello = Hello::Member {
+            node,
+            address: None,
+        };
+        // Every certificate also has the name of node 0.
+        let name = server_name(self.profile.cluster, 0);
+        let preamble = Purpose::Requests.at(OLDEST);
+        let mut stream = wire::connect(&tls.connector, contact, name, preamble, &hello).await?;
+        let members = match within(CONNECT_MAX, wire::ask(&mut stream, &Request::Nodes)).await? {
+            Response::Nodes(members) => members,
+            other => return Err(self.refused_with(other)),
+        };
+        let mut greetings = Vec::new();
+        for other in members.iter().filter(|member| member.id != node) {
+            let preamble = Purpose::Requests.at(other.record.version);
+            greetings.push(self.open_at(other.id, &other.record.address, preamble));
+        }
+        // The next round greets a member that is down now.
+        futures::future::join_all(greetings).await;
+        if members.iter().any(|own| own.id == node && own.is_reachable) {
+            Ok(())
+        } else {
+            Err(io::Error::other("it cannot reach this node"))
+        }
     }
 
     /// Remembers how far the shards of the running cores are durable.
@@ -233,6 +283,39 @@ pub async fn introduce(shared: Arc<Shared>) {
     let greetings: Vec<_> = greetings.collect();
     // The monitor greets the others later.
     futures::future::join_all(greetings).await;
+}
+
+/// Runs until a new node has its first snapshot, and logs what it waits for. Such a node knows no member, and may have
+/// restarted at another address. So it greets the members through `contact`, the address that it was told to join.
+pub async fn announce(shared: Arc<Shared>, contact: Option<String>) {
+    let (address, mut logged) = (shared.profile.address.as_str(), Instant::now());
+    loop {
+        // reason: it is periodic work.
+        tokio::time::sleep(ANNOUNCE_EVERY).await;
+        if shared.has_data() {
+            return;
+        }
+        let problem = if let Some(contact) = &contact {
+            let failed = shared.greet_through(contact).await.err();
+            failed.map(|error| format!("the node at {contact}: {error}"))
+        } else {
+            let is_alone = lock(&shared.peers).is_empty();
+            is_alone.then(|| "no other node has connected".to_owned())
+        };
+        if logged.elapsed() < WAITING_LOG_EVERY {
+            continue;
+        }
+        logged = Instant::now();
+        match problem {
+            Some(detail) => tracing::warn!(
+                address,
+                detail,
+                hint = "Check that --join names a running member, and that the members can reach this address.",
+                "this node cannot get its first snapshot"
+            ),
+            None => tracing::info!(address, "this node waits for its first snapshot"),
+        }
+    }
 }
 
 /// Saves what the node knows of the past. A failure only loses knowledge, and the next call tries again.

@@ -203,6 +203,11 @@ impl Shared {
         self.metrics(|metrics| metrics.state == ServerState::Leader)
     }
 
+    /// Whether the node has data. It is false on a node that has joined and waits for its first snapshot.
+    pub fn has_data(&self) -> bool {
+        lock(&self.resumable).log_id.is_some()
+    }
+
     pub fn cores(&self) -> Option<Arc<Cores>> {
         lock(&self.cores).clone()
     }

@@ -134,6 +134,7 @@ impl Member {
             data_dir: config.data_dir.clone(),
             listener: peers.listener,
             address: peers.address.clone(),
+            contact: config.cluster.join.clone(),
             clients: ClientAddresses {
                 pg: advertised(config, addresses.pg)?,
                 http: advertised(config, addresses.http)?,
