@@ -10,7 +10,7 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use futures::future::LocalBoxFuture;
+use futures::future::{Either, LocalBoxFuture, select};
 use nodedb_bridge::plan::{RowWrite, SchemaStep};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
@@ -572,14 +572,20 @@ async fn build(
     everywhere(worker, &SchemaStep::AddIndex(Arc::new(index.clone()))).await?;
     // Every row committed up to here is added by the build, every later one by its write.
     let snapshot = worker.slot.acquire();
-    let filled = backfill(worker, index.id, snapshot.snapshot(), job);
-    stop.unless(filled).await??;
-    let statement = worker.system_statement(snapshot.snapshot());
-    let charged = worker.dispatcher.charge_index(
-        &statement,
-        (ddl.context.deadline.claimant(), ddl.command.transaction.id),
-        &index,
+    let (statement, by) = (
+        worker.system_statement(snapshot.snapshot()),
+        ddl.context.deadline.claimant(),
     );
+    let filled = Box::pin(backfill(worker, index.id, snapshot.snapshot(), job));
+    let watched = Box::pin(worker.dispatcher.watch_index(&statement, by, &index));
+    match stop.unless(select(filled, watched)).await? {
+        Either::Left((done, _)) => done?,
+        Either::Right((refused, _)) => match refused? {},
+    };
+    let txn = ddl.command.transaction.id;
+    let charged = worker
+        .dispatcher
+        .charge_index(&statement, (by, txn), &index);
     stop.unless(Box::pin(charged)).await??;
     drop(snapshot);
     // The cores write a large index into a checkpoint first. One that is stopped here may log this

@@ -189,6 +189,83 @@ async fn an_owner_stores_no_more_than_its_limit() {
 }
 
 #[tokio::test]
+async fn index_entries_count_against_every_limit() {
+    let node = Node::start("defaults-indexes").await;
+    // The rows take 100 kB, and so do their entries in each index.
+    let rows = "INSERT INTO t SELECT g, repeat('x', 2000) FROM generate_series(1, 50) g";
+    let (one, many) = (
+        "CREATE INDEX ON t (v, id);",
+        "CREATE INDEX ON t (v, id);".repeat(20),
+    );
+    let update = "UPDATE t SET v = repeat('x', 2000)";
+    for (object, limit, refusal) in [
+        ("ROLE eve", "stored_bytes", DISK_FULL),
+        ("DATABASE nodedb", "size", DISK_FULL),
+        ("ROLE eve", "transaction_bytes", "53N01"),
+    ] {
+        run(
+            &node.root,
+            &format!("ALTER {object} BUDGET ({limit} = '1MB')"),
+        )
+        .await;
+        let eve = node.connect("eve").await;
+        run(&eve, "CREATE TABLE t (id int PRIMARY KEY, v text)").await;
+        let mut cases = vec![
+            (format!("{one} {rows}"), DONE),
+            (format!("{many} {rows}"), refusal),
+        ];
+        if refusal == DISK_FULL {
+            cases.push((format!("{rows}; {many}"), refusal));
+        }
+        for (statements, outcome) in cases {
+            run(&eve, "BEGIN").await;
+            assert_eq!(
+                code(&eve, &statements).await,
+                outcome,
+                "{limit}: {statements}"
+            );
+            run(&eve, "ROLLBACK").await;
+        }
+        run(&node.root, &format!("ALTER {object} BUDGET DEFAULT")).await;
+        run(&eve, &many).await;
+        run(&eve, "INSERT INTO t SELECT generate_series(101, 150)").await;
+        run(
+            &node.root,
+            &format!("ALTER {object} BUDGET ({limit} = '1MB')"),
+        )
+        .await;
+        let eve = node.connect("eve").await;
+        assert_eq!(code(&eve, rows).await, refusal, "{limit}");
+        assert_eq!(code(&eve, update).await, refusal, "{limit}");
+        run(
+            &node.root,
+            &format!("DROP TABLE eve.t; ALTER {object} BUDGET DEFAULT"),
+        )
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn a_dropped_table_counts_while_it_can_be_read() {
+    let node = Node::start("defaults-dropped").await;
+    run(&node.root, "ALTER ROLE eve BUDGET (stored_bytes = '1MB')").await;
+    let (mut readers, mut outcome) = (Vec::new(), DONE.to_owned());
+    while outcome == DONE && readers.len() < 8 {
+        run(&node.eve, "CREATE TABLE t (v text)").await;
+        outcome = code(&node.eve, "INSERT INTO t VALUES (repeat('x', 300000))").await;
+        let reader = node.connect("eve").await;
+        run(
+            &reader,
+            "BEGIN ISOLATION LEVEL REPEATABLE READ; DECLARE c CURSOR FOR TABLE t; FETCH c",
+        )
+        .await;
+        readers.push(reader);
+        run(&node.eve, "DROP TABLE t").await;
+    }
+    assert_eq!(outcome, DISK_FULL);
+}
+
+#[tokio::test]
 async fn a_quota_covers_replies_definitions_and_the_audit_log() {
     let node = Node::start("defaults-quota").await;
     run(&node.root, "ALTER DATABASE nodedb BUDGET (size = '1MB')").await;

@@ -24,7 +24,7 @@ use super::metered::Payer;
 pub(super) struct Paid {
     meter: Arc<WriteMeter>,
     bytes: AtomicU64,
-    /// The size of the rows that were paid for, without the factor for indexes.
+    /// The size of the rows that were paid for, without their index entries.
     row_bytes: AtomicU64,
     /// What the whole transaction has paid.
     total: Arc<AtomicU64>,
@@ -39,24 +39,28 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    fn counted(&self, bytes: u64) -> u64 {
-        bytes
-            * if self.is_inverted {
-                INVERTED_WRITE_FACTOR
-            } else {
-                1
-            }
+    fn counted(&self, bytes: u64, entry_bytes: u64) -> u64 {
+        let factor = if self.is_inverted {
+            INVERTED_WRITE_FACTOR
+        } else {
+            1
+        };
+        (bytes * factor).max(bytes + entry_bytes)
     }
 
-    pub(super) fn refund(&self, bytes: u64) {
-        let released = self.paid.release(self.counted(bytes));
+    pub(super) fn refund(&self, bytes: u64, entry_bytes: u64) {
+        let released = self.paid.release(self.counted(bytes, entry_bytes));
         self.paid.meter.refund(released);
     }
 }
 
 impl Payer for Writer {
     fn take(&self, bytes: u64) -> Result<()> {
-        let taken = self.paid.take(self.counted(bytes));
+        self.take_indexed(bytes, 0)
+    }
+
+    fn take_indexed(&self, bytes: u64, entry_bytes: u64) -> Result<()> {
+        let taken = self.paid.take(self.counted(bytes, entry_bytes));
         if taken.is_ok() {
             self.paid.row_bytes.fetch_add(bytes, Relaxed);
         }

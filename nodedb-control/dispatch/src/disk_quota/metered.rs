@@ -12,6 +12,7 @@ use nodedb_bridge::plan::{OnConflict, RowAction};
 use nodedb_bridge::request::Op;
 use nodedb_types::Result;
 
+use super::indexes::Costs;
 use super::{Limit, Quota, row_bytes};
 
 /// The bytes that a key operation may add for free if it deletes a row. Deleting a large Redis key adds a small row.
@@ -21,6 +22,14 @@ const DELETION_BYTES_MAX: u64 = 256;
 pub(super) trait Payer: std::fmt::Debug + Send + Sync {
     /// Charges `bytes`. Fails if they do not fit.
     fn take(&self, bytes: u64) -> Result<()>;
+
+    /// Charges `bytes` of rows and `entry_bytes` of their index entries. Fails if they do not fit.
+    fn take_indexed(&self, bytes: u64, entry_bytes: u64) -> Result<()> {
+        self.take(bytes + entry_bytes)
+    }
+
+    /// Receives each row that an update has computed on a core.
+    fn note_row(&self, _: &[u8]) {}
 }
 
 /// The part of a quota that one request may use.
@@ -49,7 +58,7 @@ impl Payer for Allowance {
 }
 
 /// Makes the callbacks of a request charge `payer` for the rows that they write.
-pub(super) fn wrap(op: &mut Op, payer: &Arc<dyn Payer>) {
+pub(super) fn wrap(op: &mut Op, payer: &Arc<dyn Payer>, costs: &Costs) {
     match op {
         Op::Write(batch) => {
             for row in &mut batch.rows {
@@ -59,13 +68,13 @@ pub(super) fn wrap(op: &mut Op, payer: &Arc<dyn Payer>) {
                     ..
                 } = &mut row.action
                 {
-                    *inner = Arc::new(Metered::new(inner.clone(), payer));
+                    *inner = Arc::new(Metered::new(inner.clone(), payer, costs));
                 }
             }
         }
         Op::Run(run) => {
             for placed in &mut run.operations {
-                placed.operation = Arc::new(Metered::new(placed.operation.clone(), payer));
+                placed.operation = Arc::new(Metered::new(placed.operation.clone(), payer, costs));
             }
         }
         _ => {}
@@ -76,24 +85,31 @@ pub(super) fn wrap(op: &mut Op, payer: &Arc<dyn Payer>) {
 struct Metered<T> {
     inner: T,
     payer: Arc<dyn Payer>,
-    /// The bytes that were charged. A core may run a callback several times for one write.
+    costs: Costs,
+    /// The bytes of rows that were charged. A core may run a callback several times for one write.
     charged: AtomicU64,
+    charged_entries: AtomicU64,
 }
 
 impl<T> Metered<T> {
-    fn new(inner: T, payer: &Arc<dyn Payer>) -> Metered<T> {
+    fn new(inner: T, payer: &Arc<dyn Payer>, costs: &Costs) -> Metered<T> {
         Metered {
             inner,
             payer: payer.clone(),
+            costs: costs.clone(),
             charged: AtomicU64::new(0),
+            charged_entries: AtomicU64::new(0),
         }
     }
 
-    /// Charges the part of `bytes` that earlier runs have not paid for.
-    fn charge(&self, bytes: u64) -> Result<()> {
-        self.payer
-            .take(bytes.saturating_sub(self.charged.load(Relaxed)))?;
+    /// Charges the part of `bytes` and `entry_bytes` that earlier runs have not paid for.
+    fn charge(&self, bytes: u64, entry_bytes: u64) -> Result<()> {
+        self.payer.take_indexed(
+            bytes.saturating_sub(self.charged.load(Relaxed)),
+            entry_bytes.saturating_sub(self.charged_entries.load(Relaxed)),
+        )?;
         self.charged.fetch_max(bytes, Relaxed);
+        self.charged_entries.fetch_max(entry_bytes, Relaxed);
         Ok(())
     }
 }
@@ -103,7 +119,10 @@ impl RowRewrite for Metered<Arc<dyn RowRewrite>> {
         let rewrite = self.inner.rewrite(current, proposed)?;
         if let Rewrite::Replace(row) = &rewrite {
             // The request was charged for the proposed row.
-            self.charge(row.len().saturating_sub(proposed.map_or(0, <[u8]>::len)) as u64)?;
+            let bytes = row.len().saturating_sub(proposed.map_or(0, <[u8]>::len)) as u64;
+            let paid = proposed.map_or(0, |own| self.costs.entry_bytes(0, own));
+            self.charge(bytes, self.costs.entry_bytes(0, row).saturating_sub(paid))?;
+            self.payer.note_row(row);
         }
         Ok(rewrite)
     }
@@ -114,6 +133,7 @@ impl KeyOperation for Metered<Arc<dyn KeyOperation>> {
     fn run(&self, rows: &mut dyn KeyRows) -> Result<Box<[u8]>, Stop> {
         let mut rows = CountingRows {
             rows,
+            costs: &self.costs,
             sizes: BTreeMap::new(),
             added: 0,
             removed: 0,
@@ -126,7 +146,7 @@ impl KeyOperation for Metered<Arc<dyn KeyOperation>> {
             } else {
                 0
             };
-        self.charge(rows.added.saturating_sub(free))
+        self.charge(rows.added.saturating_sub(free), 0)
             .map_err(Stop::Failed)?;
         Ok(answer)
     }
@@ -140,9 +160,10 @@ impl KeyOperation for Metered<Arc<dyn KeyOperation>> {
     }
 }
 
-/// Counts the bytes that a key operation adds and removes.
+/// Counts the bytes that a key operation adds and removes, with their index entries.
 struct CountingRows<'a> {
     rows: &'a mut dyn KeyRows,
+    costs: &'a Costs,
     /// The sizes of the rows that the operation has read or written, by table and key.
     sizes: BTreeMap<(usize, Vec<u8>), u64>,
     added: u64,
@@ -162,8 +183,8 @@ impl KeyRows for CountingRows<'_> {
     fn get(&mut self, table: usize, key: &[u8]) -> Result<Option<KeyRow>, Stop> {
         let found = self.rows.get(table, key)?;
         if let Some(own) = &found {
-            self.sizes
-                .insert((table, key.to_vec()), row_bytes(key, &own.row));
+            let bytes = row_bytes(key, &own.row) + self.costs.entry_bytes(table, &own.row);
+            self.sizes.insert((table, key.to_vec()), bytes);
         }
         Ok(found)
     }
@@ -173,7 +194,9 @@ impl KeyRows for CountingRows<'_> {
     }
 
     fn put(&mut self, table: usize, key: &[u8], row: Option<Vec<u8>>) -> Result<(), Stop> {
-        let bytes = row.as_ref().map_or(0, |row| row_bytes(key, row));
+        let bytes = row.as_ref().map_or(0, |row| {
+            row_bytes(key, row) + self.costs.entry_bytes(table, row)
+        });
         self.added += bytes;
         self.removed += self.sizes.insert((table, key.to_vec()), bytes).unwrap_or(0);
         self.has_deleted |= row.is_none();

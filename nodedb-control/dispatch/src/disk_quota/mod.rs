@@ -3,19 +3,22 @@
 //! Every request to a core passes through the dispatcher of its database, so no kind of write avoids the quota. The use is
 //! an estimate: the last measured size, the bytes written since, and those of open transactions.
 //!
-//! 1. A request is charged for the rows in it. Rows that a core computes are charged there ([`metered`]).
+//! 1. A request is charged for the rows in it, and for their entries in [`indexes`]. Rows that a core computes are charged
+//!    there ([`metered`]).
 //! 2. The size is measured again before a request is refused, and when a part of the free room has been written. So
-//!    deleted rows count no longer, and indexes count soon.
+//!    deleted rows count no longer, and the estimates are replaced.
 //!
 //! A database without a quota pays one atomic load for each request. The same rows count against the [`budget`] of a login,
 //! and against the disk space of their table's owner ([`roles`]). The rows that a client leaves in system tables, and its
 //! definitions, count too ([`Dispatcher::admit_system`]).
 
 mod budget;
+mod indexes;
 mod metered;
 mod roles;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::convert::Infallible;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -24,9 +27,10 @@ use nodedb_bridge::plan::{CommandNumber, RowAction, RowWrite};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::space::SpaceReport;
-use nodedb_types::{CollectionId, Failure, Index, IndexId, Result, SqlState, TxnId};
+use nodedb_types::{Collection, CollectionId, Failure, Index, IndexId, Result, SqlState, TxnId};
 
 pub(super) use self::budget::Payments;
+use self::indexes::{Costs, Indexes};
 use self::metered::{Allowance, Payer};
 use self::roles::Target;
 pub use self::roles::{Disk, DiskSize, DiskSource, Owners};
@@ -42,10 +46,11 @@ const UNMEASURED_BYTES_MIN: u64 = 16 << 10;
 /// How long a measurement of a full database holds for requests that may only delete, and for all if nothing has changed.
 const FULL_RECHECK_NS: u64 = 100_000_000;
 
-/// A write of a transaction with fewer bytes stays in memory until the commit, so the limits on memory bound it.
+/// A write of a transaction with fewer bytes stays in memory until the commit, so the limits on memory bound it. They do not
+/// bound index entries that exceed their rows.
 const LARGE_WRITE_BYTES: u64 = 16 << 10;
-/// The indexes of an owner that holds fewer bytes are not measured when they are built.
-const SMALL_OWNER_BYTES: u64 = 1 << 20;
+/// The time between two measurements of an index that is being built, in nanoseconds.
+const BUILD_RECHECK_NS: u64 = 1_000_000_000;
 
 /// The small rows that a role has added to system tables beyond a limit. It needs some in order to free space or to lock
 /// another role out.
@@ -113,6 +118,8 @@ pub struct Quota {
     system_bytes: AtomicU64,
     /// The size of the definitions that roles own in it.
     definition_bytes: AtomicU64,
+    /// Budgets and owners need them too, so they are known without a quota.
+    indexes: Indexes,
     state: Mutex<State>,
 }
 
@@ -124,8 +131,6 @@ struct State {
     open: HashMap<TxnId, Uncommitted>,
     /// The written collections that the catalog lacks. `CREATE TABLE AS` and rewrites commit their rows before their table.
     unlisted: BTreeSet<CollectionId>,
-    /// The tables with a `fulltext` or `gin` index. Budgets need them, so they are known without a quota too.
-    inverted: BTreeSet<CollectionId>,
     /// Counts the events that can change the size.
     changes: u64,
     overdrafts: BTreeMap<Claimant, Overdraft>,
@@ -159,18 +164,23 @@ impl Quota {
 
     /// Whether a table has a `fulltext` or `gin` index.
     pub fn is_inverted(&self, table: CollectionId) -> bool {
-        self.lock().inverted.contains(&table)
+        let costs = self.indexes.costs(&[table]);
+        costs.of(0).is_some_and(|own| own.is_inverted)
     }
 
-    /// Follows a new catalog of the database. `limit` is `None` if it has no quota. `inverted` has its tables with a
-    /// `fulltext` or `gin` index.
-    pub fn set(&self, limit: Option<Limit>, inverted: BTreeSet<CollectionId>) {
+    /// Follows a new catalog of the database. `limit` is `None` if it has no quota.
+    pub fn set<'c>(
+        &self,
+        limit: Option<Limit>,
+        tables: impl Iterator<Item = &'c Arc<Collection>>,
+        indexes: impl Iterator<Item = &'c Arc<Index>>,
+    ) {
+        self.indexes.set(tables, indexes);
         let mut state = self.lock();
         self.is_set.store(limit.is_some(), Relaxed);
         if limit.is_none() {
             *state = State::default();
         }
-        state.inverted = inverted;
         match limit {
             None => {}
             Some(limit) if limit == *state.limit => return,
@@ -302,6 +312,15 @@ impl Quota {
         Ok(allowance)
     }
 
+    /// Fails with 53100 if `bytes` more do not fit. Charges nothing.
+    fn check(&self, bytes: u64) -> Result<()> {
+        let state = self.lock();
+        if self.is_set() && bytes > self.room(&state) {
+            return Err(state.limit.exceeded());
+        }
+        Ok(())
+    }
+
     /// Includes a written collection in the measurements, if the catalog lacks it.
     fn note_unlisted(&self, collection: CollectionId) {
         let mut state = self.lock();
@@ -324,27 +343,82 @@ pub fn write_bytes(write: &RowWrite) -> u64 {
     }
 }
 
-/// If a request writes rows, returns their collection and the bytes of the new rows that it carries.
-fn written_by(op: &Op) -> Option<(CollectionId, u64)> {
-    Some(match op {
-        Op::Write(batch) => (batch.collection, batch.rows.iter().map(write_bytes).sum()),
-        Op::Stage(staged) => {
-            let sizes = staged
-                .rows
-                .iter()
-                .filter_map(|own| Some(row_bytes(&own.key, own.row.as_ref()?)));
-            (staged.collection, sizes.sum())
-        }
-        Op::Load(load) => {
-            let rows = load.shards.iter().flat_map(|(_, rows)| rows.iter());
-            (
-                load.collection,
-                rows.map(|own| row_bytes(own.key, own.row)).sum(),
-            )
-        }
-        Op::Run(run) => (*run.collections.first()?, 0),
+/// If a request writes the rows of a user, returns their collections. The first one is charged.
+fn collections_of(op: &Op) -> Option<&[CollectionId]> {
+    let all = match op {
+        Op::Write(batch) => std::slice::from_ref(&batch.collection),
+        Op::Stage(staged) => std::slice::from_ref(&staged.collection),
+        Op::Load(load) => std::slice::from_ref(&load.collection),
+        Op::Run(run) => &run.collections[..],
         _ => return None,
-    })
+    };
+    (!all.first()?.is_system()).then_some(all)
+}
+
+/// The key and the encoded row of each new row that a request carries.
+fn rows_of(op: &Op) -> impl Iterator<Item = (&[u8], &[u8])> {
+    let (mut writes, mut staged, mut loaded) = (None, None, None);
+    match op {
+        Op::Write(own) => writes = Some(own.rows.iter()),
+        Op::Stage(own) => staged = Some(own.rows.iter()),
+        Op::Load(own) => loaded = Some(own.shards.iter()),
+        _ => {}
+    }
+    let writes = writes
+        .into_iter()
+        .flatten()
+        .filter_map(|own| match &own.action {
+            RowAction::Insert { row, .. } | RowAction::Put { row } => {
+                Some((&own.key[..], &row[..]))
+            }
+            RowAction::Rewrite(_) => None,
+        });
+    let staged = staged
+        .into_iter()
+        .flatten()
+        .filter_map(|own| Some((&own.key[..], own.row.as_deref()?)));
+    let loaded = loaded
+        .into_iter()
+        .flatten()
+        .flat_map(|(_, rows)| rows.iter());
+    writes
+        .chain(staged)
+        .chain(loaded.map(|own| (own.key, own.row)))
+}
+
+/// What a request writes.
+struct Written {
+    collection: CollectionId,
+    /// The bytes of the new rows that it carries.
+    bytes: u64,
+    /// The bytes of the index entries of these rows.
+    entry_bytes: u64,
+    costs: Costs,
+}
+
+impl Written {
+    /// `None` unless the request writes the rows of a user.
+    fn by(op: &Op, indexes: &Indexes) -> Option<Written> {
+        let collections = collections_of(op)?;
+        let mut all = Written {
+            collection: collections[0],
+            bytes: 0,
+            entry_bytes: 0,
+            costs: indexes.costs(collections),
+        };
+        rows_of(op).for_each(|(key, row)| {
+            all.bytes += row_bytes(key, row);
+            all.entry_bytes += all.costs.entry_bytes(0, row);
+        });
+        Some(all)
+    }
+}
+
+/// The size of an index in a report. That of an empty table counts as 0, because `TRUNCATE` builds one.
+fn index_bytes(report: &SpaceReport, index: &Index) -> u64 {
+    let has_rows = (report.rows.get(&index.collection)).is_some_and(|size| size.total() > 0);
+    let size = report.indexes.get(&index.id).filter(|_| has_rows);
+    size.map_or(0, |size| size.total())
 }
 
 /// The transaction of a write. No measurement sees staged rows, so an autocommit statement that has some counts as one too.
@@ -358,40 +432,62 @@ fn transaction_of(statement: &Statement, op: &Op) -> Option<TxnId> {
 impl Dispatcher {
     /// Charges a request to the disk space of its table's owner. With `now_ns`, returns `None` and charges nothing if the
     /// disk must be measured first.
-    pub(super) fn charge_owner(
+    fn charge_owner(
         &self,
         statement: &Statement,
         op: &mut Op,
+        written: &Written,
         now_ns: Option<u64>,
     ) -> Option<Result<()>> {
-        let written = written_by(op).filter(|(id, _)| !id.is_system());
-        let (Some((collection, bytes)), Some(disk)) = (written, self.disk()) else {
+        let Some(disk) = self.disk() else {
             return Some(Ok(()));
         };
-        let target = Target::Rows(collection, statement.account.claimant().group());
+        // The writes to a history are never refused, so those to its table pay for them.
+        let has_history = written.costs.of(0).is_some_and(|own| own.has_history);
+        let bytes = (written.bytes + written.entry_bytes) * (1 + u64::from(has_history));
+        let target = Target::Rows(written.collection, statement.account.claimant().group());
         let Some((holder, account)) = disk.account(target, bytes, now_ns)? else {
             return Some(Ok(()));
         };
         Some(account.take(bytes).map(|()| {
-            let is_large = bytes >= LARGE_WRITE_BYTES || matches!(op, Op::Load(_));
+            let is_large = bytes >= LARGE_WRITE_BYTES
+                || written.entry_bytes > written.bytes
+                || matches!(op, Op::Load(_));
             if let Some(txn) = transaction_of(statement, op).filter(|_| is_large) {
                 disk.note_open(txn, holder, bytes);
             }
-            metered::wrap(op, &(account as _));
+            metered::wrap(op, &(account as _), &written.costs);
         }))
+    }
+
+    /// Adds the rows of a request to what its transaction has written, for the indexes that are created before its commit.
+    fn tally(&self, statement: &Statement, op: &mut Op) {
+        let (Some(own), Some(&[table, ..])) = (&statement.transaction_ref, collections_of(op))
+        else {
+            return;
+        };
+        let tally = self.quota().indexes.tally(own.txn, table);
+        tally.add(rows_of(op).map(|(_, row)| row));
+        metered::wrap(op, &(tally as _), &Costs::default());
     }
 
     /// Whether a request can be sent as it is, or has been charged here for all that limits it. Most requests end here.
     pub(super) fn admits_at_once(&self, statement: &Statement, op: &mut Op) -> bool {
+        let is_superuser = statement.account.claimant() == Claimant::Superuser;
+        if !is_superuser {
+            self.tally(statement, op);
+        }
         if self.quota().is_set() || statement.account.write_meter().is_some() {
             return false;
         }
-        statement.account.claimant() == Claimant::Superuser
-            || !matches!(op, Op::Write(_) | Op::Stage(_) | Op::Load(_) | Op::Run(_))
-            || matches!(
-                self.charge_owner(statement, op, Some(self.runtime().now_ns())),
-                Some(Ok(()))
-            )
+        is_superuser
+            || Written::by(op, &self.quota().indexes).is_none_or(|written| {
+                let now_ns = Some(self.runtime().now_ns());
+                matches!(
+                    self.charge_owner(statement, op, &written, now_ns),
+                    Some(Ok(()))
+                )
+            })
     }
 
     fn disk(&self) -> Option<&Disk> {
@@ -472,14 +568,17 @@ impl Dispatcher {
     /// Charges a request to the owner of its table, to the budget of its login, and to the quota of the dispatcher's
     /// database. Fails with 53N01 or 53100 if its rows do not fit.
     pub(super) async fn admit(&self, statement: &Arc<Statement>, op: &mut Op) -> Result<()> {
-        let Some((collection, bytes)) = written_by(op).filter(|(id, _)| !id.is_system()) else {
+        let Some(written) = Written::by(op, &self.quota().indexes) else {
             return Ok(());
         };
+        let (collection, costs) = (written.collection, &written.costs);
+        let (bytes, entry_bytes) = (written.bytes, written.entry_bytes);
         if statement.account.claimant() != Claimant::Superuser {
-            let mut charged = self.charge_owner(statement, op, Some(self.runtime().now_ns()));
+            let now_ns = self.runtime().now_ns();
+            let mut charged = self.charge_owner(statement, op, &written, Some(now_ns));
             if charged.is_none() {
                 self.measure_disk(statement).await?;
-                charged = self.charge_owner(statement, op, None);
+                charged = self.charge_owner(statement, op, &written, None);
             }
             charged.transpose()?;
         }
@@ -490,22 +589,26 @@ impl Dispatcher {
         let paid = meter.map(|meter| {
             Arc::new(budget::Writer {
                 paid: self.0.payments.of(by, meter),
-                is_inverted: self.quota().is_inverted(collection),
+                is_inverted: costs.of(0).is_some_and(|own| own.is_inverted),
             })
         });
         if let Some(paid) = &paid {
-            paid.take(bytes)?;
-            metered::wrap(op, &(paid.clone() as _));
+            paid.take_indexed(bytes, entry_bytes)?;
+            metered::wrap(op, &(paid.clone() as _), costs);
         }
         if !self.quota().is_set() {
             return Ok(());
         }
-        if self.quota().is_stale(bytes, self.runtime().now_ns()) {
+        if self
+            .quota()
+            .is_stale(bytes + entry_bytes, self.runtime().now_ns())
+        {
             self.measure(statement).await?;
         }
-        let allowance = self.quota().charge(by, collection, bytes);
-        let allowance = allowance.inspect_err(|_| paid.iter().for_each(|own| own.refund(bytes)))?;
-        metered::wrap(op, &(Arc::new(allowance) as _));
+        let allowance = self.quota().charge(by, collection, bytes + entry_bytes);
+        let allowance = allowance
+            .inspect_err(|_| paid.iter().for_each(|own| own.refund(bytes, entry_bytes)))?;
+        metered::wrap(op, &(Arc::new(allowance) as _), costs);
         if txn.is_none() || matches!(op, Op::Stage(_)) {
             self.quota().note_unlisted(collection);
         }
@@ -532,43 +635,65 @@ impl Dispatcher {
     /// Notes that a transaction has ended, and refunds what was not settled.
     pub fn end_writes(&self, txn: TxnId) {
         self.0.payments.refund(txn, 0);
+        // First, so that no new index charges the transaction afterwards.
+        self.quota().indexes.end(txn);
         self.quota().end(txn);
         self.disk().inspect(|disk| disk.end(txn));
     }
 
-    /// Charges a transaction of `by` for an index that it has built. Fails with 53100 if the index does not fit. That of an
-    /// empty table always fits, because `TRUNCATE` builds one.
+    /// Fails with 53100 once an index that `by` is building no longer fits. Run it beside the build: it never succeeds.
+    pub async fn watch_index(
+        &self,
+        statement: &Statement,
+        by: Claimant,
+        index: &Index,
+    ) -> Result<Infallible> {
+        let target = Target::Rows(index.collection, by.group());
+        loop {
+            let due_ns = self.runtime().now_ns() + BUILD_RECHECK_NS;
+            self.runtime().sleep_until(due_ns).await;
+            if let Some((_, account)) = self.account(statement, target, 0).await? {
+                account.check(index_bytes(&self.measure_disk(statement).await?, index))?;
+            }
+            if self.quota().is_set() {
+                let bytes = index_bytes(&self.measure(statement).await?, index);
+                self.quota().check(bytes)?;
+            }
+        }
+    }
+
+    /// Charges a transaction of `by` for an index that it has built, and all open transactions for the entries that their rows
+    /// will get in it. Fails with 53100 if these do not fit. Later writes pay for their entries themselves.
     pub async fn charge_index(
         &self,
         statement: &Arc<Statement>,
         (by, txn): (Claimant, TxnId),
         index: &Index,
     ) -> Result<()> {
-        let size_in = |report: &SpaceReport| {
-            let has_rows =
-                (report.rows.get(&index.collection)).is_some_and(|size| size.total() > 0);
-            let size = report.indexes.get(&index.id).filter(|_| has_rows);
-            size.map_or(0, |size| size.total())
-        };
+        let (quota, table) = (self.quota(), index.collection);
         let found = self
-            .account(statement, Target::Rows(index.collection, by.group()), 0)
+            .account(statement, Target::Rows(table, by.group()), 0)
             .await?;
-        if let (Some((holder, account)), Some(disk)) = (found, self.disk())
-            && disk.held_bytes(holder) >= SMALL_OWNER_BYTES
+        let owner = found.zip(self.disk());
+        if let Some(((holder, account), disk)) = &owner
+            && disk.note_index(txn, *holder, index.id)
         {
-            let bytes = size_in(&self.measure_disk(statement).await?);
+            let bytes = index_bytes(&self.measure_disk(statement).await?, index);
             account.take(bytes)?;
-            disk.note_open(txn, holder, bytes);
+            disk.note_open(txn, *holder, bytes);
         }
-        if !self.quota().is_set() {
-            return Ok(());
+        if quota.is_set() {
+            let bytes = index_bytes(&self.measure(statement).await?, index);
+            let command = (statement.transaction_ref.as_ref()).map_or(0, |own| own.command);
+            quota.charge(Some((txn, command)), table, bytes)?;
         }
-        let bytes = size_in(&self.measure(statement).await?);
-        let command = (statement.transaction_ref.as_ref()).map_or(0, |own| own.command);
-        let charged = self
-            .quota()
-            .charge(Some((txn, command)), index.collection, bytes);
-        charged.map(drop)
+        quota.indexes.add(txn, index, |writer, bytes| {
+            if let Some(((holder, account), disk)) = &owner {
+                account.take(bytes)?;
+                disk.note_open(writer, *holder, bytes);
+            }
+            quota.charge(Some((writer, 0)), table, bytes).map(drop)
+        })
     }
 
     /// Asks all cores for their sizes.

@@ -5,9 +5,10 @@
 //! them before the disk is full.
 //!
 //! 1. A measurement gives each owner its room.
-//! 2. Each write of a role is subtracted from that room. It takes one short lock, and allocates nothing unless a core
-//!    computes its rows.
+//! 2. Each write of a role is subtracted from that room. It takes two short locks, and a third in a transaction.
 //! 3. Everything is measured again before a write is refused, and when a part of the room or of the free space is gone.
+//!
+//! A dropped table or index stays on disk while an older snapshot can read it, and counts for its last owner until then.
 //!
 //! The statements of superusers are neither counted nor refused.
 
@@ -17,7 +18,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 
 use nodedb_bridge::budget::share::{Claimant, allowance};
 use nodedb_bridge::space::SpaceReport;
-use nodedb_types::{CollectionId, Failure, Result, SqlState, TxnId};
+use nodedb_types::{CollectionId, Failure, IndexId, Result, SqlState, TxnId};
 
 use super::metered::Payer;
 use super::{FULL_RECHECK_NS, Overdraft, ROOM_PARTS, UNMEASURED_BYTES_MIN};
@@ -30,6 +31,10 @@ const PROBE_NS: u64 = 100_000_000;
 const MEASURING_NS_MAX: u64 = 5_000_000_000;
 /// Everything is measured again when so many new collections have been written.
 const NEW_COLLECTIONS_MAX: usize = 4096;
+/// New indexes are not measured while together they have read fewer bytes. Each counts as reading all that its owner holds.
+const UNMEASURED_BUILD_BYTES_MAX: u64 = 1 << 20;
+/// The fewest bytes that such an index counts as.
+const BUILD_BYTES_MIN: u64 = 1 << 10;
 
 /// The size of a disk, in bytes.
 #[derive(Clone, Copy, Debug)]
@@ -44,6 +49,8 @@ pub struct DiskSize {
 pub struct Owners {
     /// The holder of each collection. A history has none: a deletion adds to it, so it is never refused.
     pub collections: BTreeMap<CollectionId, Option<Claimant>>,
+    /// The holder of each index.
+    pub indexes: BTreeMap<IndexId, Claimant>,
     /// The bytes of each holder's tables, indexes and rows in system tables.
     pub bytes: BTreeMap<Claimant, u64>,
     /// The limits `stored_bytes` that were set.
@@ -71,6 +78,8 @@ pub(super) struct Account {
     is_short: AtomicBool,
     /// Whether a request without new rows has passed since then. It may have deleted some.
     may_have_shrunk: AtomicBool,
+    /// The number of indexes that were built since then.
+    builds: AtomicU64,
     overdraft: Overdraft,
 }
 
@@ -78,11 +87,25 @@ impl Account {
     fn allow(&self, measured: u64, room: u64) {
         self.measured.store(measured, Relaxed);
         self.may_have_shrunk.store(false, Relaxed);
+        self.builds.store(0, Relaxed);
         self.written_max
             .store(measured.saturating_add(room), Relaxed);
         if room >= UNMEASURED_BYTES_MIN {
             self.is_short.store(false, Relaxed);
             self.overdraft.clear();
+        }
+    }
+
+    /// Fails with 53100 if `bytes` more do not fit. Charges nothing.
+    pub(super) fn check(&self, bytes: u64) -> Result<()> {
+        let room = self
+            .written_max
+            .load(Relaxed)
+            .saturating_sub(self.written.load(Relaxed));
+        if bytes <= room {
+            Ok(())
+        } else {
+            Err(exceeded())
         }
     }
 
@@ -105,17 +128,19 @@ impl Payer for Account {
             return Ok(());
         }
         self.is_short.store(true, Relaxed);
-        Err(Failure::new(
-            SqlState::DiskFull,
-            "the owner of the data has reached its limit of disk space",
-        )
-        .with_detail(
-            "The limit is stored_bytes of its budget, or else its share of the free space.",
-        )
-        .with_hint(
-            "Delete rows or drop tables and run VACUUM, or ask a superuser to raise stored_bytes.",
-        ))
+        Err(exceeded())
     }
+}
+
+fn exceeded() -> Failure {
+    Failure::new(
+        SqlState::DiskFull,
+        "the owner of the data has reached its limit of disk space",
+    )
+    .with_detail("The limit is stored_bytes of its budget, or else its share of the free space.")
+    .with_hint(
+        "Delete rows or drop tables and run VACUUM, or ask a superuser to raise stored_bytes.",
+    )
 }
 
 /// The result of a measurement.
@@ -154,10 +179,52 @@ struct State {
     is_due: bool,
     measuring_until_ns: u64,
     accounts: BTreeMap<Claimant, Arc<Account>>,
-    /// The written collections that no catalog had at the last measurement, each with its first writer.
+    /// The collections that no catalog had at the last measurement, each with its first writer or its last owner.
     unlisted: BTreeMap<CollectionId, Claimant>,
+    /// The indexes that no catalog had then, each with its holder, and with the transaction that has built it if that is known.
+    unlisted_indexes: BTreeMap<IndexId, (Claimant, Option<TxnId>)>,
     /// The large writes of open transactions. No measurement of tables includes them.
     open: BTreeMap<TxnId, BTreeMap<Claimant, u64>>,
+}
+
+impl State {
+    /// Adds what is on disk but in no catalog to `owners`: objects that are not committed yet, or dropped and still read.
+    fn add_unlisted(&mut self, owners: &mut Owners, report: &SpaceReport) {
+        let is_unlisted = |id: &CollectionId| {
+            report.rows.contains_key(id) && !owners.collections.contains_key(id)
+        };
+        let is_unlisted_index =
+            |id: &IndexId| report.indexes.contains_key(id) && !owners.indexes.contains_key(id);
+        if let Some(last) = &self.last {
+            for (id, holder) in last
+                .owners
+                .collections
+                .iter()
+                .filter(|(id, _)| is_unlisted(id))
+            {
+                self.unlisted.extend(holder.map(|own| (*id, own)));
+            }
+            for (id, holder) in last
+                .owners
+                .indexes
+                .iter()
+                .filter(|(id, _)| is_unlisted_index(id))
+            {
+                self.unlisted_indexes.insert(*id, (*holder, None));
+            }
+        }
+        self.unlisted.retain(|id, _| is_unlisted(id));
+        self.unlisted_indexes.retain(|id, _| is_unlisted_index(id));
+        for (id, holder) in &self.unlisted {
+            *owners.bytes.entry(*holder).or_default() += report.collection(*id).total();
+        }
+        for (id, (holder, txn)) in &self.unlisted_indexes {
+            // An open transaction has been charged for the indexes that it has built.
+            if txn.is_none_or(|own| !self.open.contains_key(&own)) {
+                *owners.bytes.entry(*holder).or_default() += report.indexes[id].total();
+            }
+        }
+    }
 }
 
 /// Who is charged for a write.
@@ -292,15 +359,20 @@ impl Disk {
         (!is_stale).then(|| Some((holder, account.clone())))
     }
 
-    /// The bytes that a holder had at the last measurement, with those that were charged since.
-    pub(super) fn held_bytes(&self, holder: Claimant) -> u64 {
-        let state = self.lock();
-        let known = state
-            .last
-            .as_ref()
-            .and_then(|last| last.owners.bytes.get(&holder));
-        let since = |own: &Arc<Account>| own.written.load(Relaxed) - own.measured.load(Relaxed);
-        known.copied().unwrap_or(0) + state.accounts.get(&holder).map_or(0, since)
+    /// Notes that a transaction has built an index of `holder`. Returns whether the index may be large enough to be measured.
+    pub(super) fn note_index(&self, txn: TxnId, holder: Claimant, index: IndexId) -> bool {
+        let mut state = self.lock();
+        state.unlisted_indexes.insert(index, (holder, Some(txn)));
+        // A measurement does not count the index while the transaction is open.
+        state.open.entry(txn).or_default();
+        self.has_open.store(true, Relaxed);
+        let (Some(last), Some(account)) = (&state.last, state.accounts.get(&holder)) else {
+            return true;
+        };
+        let known = last.owners.bytes.get(&holder).copied().unwrap_or(0);
+        let since = account.written.load(Relaxed) - account.measured.load(Relaxed);
+        let builds = account.builds.fetch_add(1, Relaxed) + 1;
+        (known + since).max(BUILD_BYTES_MIN) * builds >= UNMEASURED_BUILD_BYTES_MAX
     }
 
     /// Counts bytes that a transaction has written until it ends.
@@ -345,17 +417,8 @@ impl Disk {
         {
             return;
         }
-        let is_unlisted = |id: &CollectionId| {
-            report.rows.contains_key(id) && !owners.collections.contains_key(id)
-        };
-        state.unlisted.retain(|id, _| is_unlisted(id));
-        let unlisted = state
-            .unlisted
-            .iter()
-            .map(|(id, writer)| (writer, report.collection(*id).total()));
-        for (holder, bytes) in
-            unlisted.chain(begun.open.iter().map(|(holder, bytes)| (holder, *bytes)))
-        {
+        state.add_unlisted(&mut owners, report);
+        for (holder, bytes) in &begun.open {
             *owners.bytes.entry(*holder).or_default() += bytes;
         }
         // The next checkpoint and the open transactions will take their space.

@@ -6,8 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
-use nodedb_bridge::op::is_inverted;
-use nodedb_types::{CollectionId, DatabaseId, IndexId};
+use nodedb_types::{DatabaseId, IndexId};
 use tokio::sync::Notify;
 use tokio::sync::futures::Notified;
 
@@ -27,7 +26,7 @@ pub struct Published {
 impl Published {
     fn new(snapshot: Snapshot) -> Arc<Published> {
         let quota = Arc::new(Quota::default());
-        quota.set(limit_of(&snapshot), inverted_tables(&snapshot));
+        set_quota(&quota, &snapshot);
         Arc::new(Published {
             quota,
             database: snapshot.database_id(),
@@ -55,8 +54,7 @@ impl Published {
     }
 
     fn store(&self, snapshot: Snapshot) {
-        self.quota
-            .set(limit_of(&snapshot), inverted_tables(&snapshot));
+        set_quota(&self.quota, &snapshot);
         let mut newest = self.newest.write().unwrap_or_else(PoisonError::into_inner);
         self.version.store(snapshot.version(), Ordering::Release);
         *newest = Arc::new(snapshot);
@@ -91,10 +89,12 @@ fn limit_of(catalog: &Snapshot) -> Option<Limit> {
     Some(limit)
 }
 
-fn inverted_tables(catalog: &Snapshot) -> BTreeSet<CollectionId> {
-    let indexes = catalog.all_indexes();
-    let found = indexes.filter(|own| is_inverted(own));
-    found.map(|index| index.collection).collect()
+fn set_quota(quota: &Quota, catalog: &Snapshot) {
+    quota.set(
+        limit_of(catalog),
+        catalog.all_collections(),
+        catalog.all_indexes(),
+    );
 }
 
 /// The current catalogs of all databases on this node, one for each database.

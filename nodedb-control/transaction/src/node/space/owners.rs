@@ -57,6 +57,7 @@ fn owners(node: &Node, report: &SpaceReport) -> Owners {
             for index in catalog.indexes_of(table.id) {
                 collections.extend(index.unique.map(|own| (own.entries, Some(holder))));
                 let ids = [index.id].into_iter().chain(index.properties.history);
+                all.indexes.extend(ids.clone().map(|id| (id, holder)));
                 *bytes += ids
                     .filter_map(|id| report.indexes.get(&id))
                     .map(|own| own.total())
