@@ -5,8 +5,8 @@
 //! emptied or rebuilt in between, and the dump fails.
 //!
 //! What comes first is what later statements need: sequences, routines, tables with their keys and checks,
-//! rows, indexes, foreign keys, change streams. Owners and privileges come last. Retention follows even these,
-//! so that it deletes nothing during the load.
+//! rows, indexes, foreign keys, change streams. An object gets its owner before anything can evaluate it (S3). Most privileges
+//! come last. Retention follows even these, so that it deletes nothing during the load.
 //!
 //! Each definition is written as an [`item`], which also says how to compare and remove it. `ndb schema` works on these items.
 

@@ -50,6 +50,12 @@ const DEFAULTS: &str = "SELECT pg_get_userbyid(d.defaclrole), quote_ident(n.nspn
      FROM pg_default_acl d LEFT JOIN pg_namespace n ON n.oid = d.defaclnamespace \
      WHERE d.defaclnamespace = 0 OR n.nspname !~ '^pg_temp' ORDER BY 1, 2, 3";
 
+/// The roles with whose privileges something can run during a load: the owners of tables, views, domains and `SECURITY DEFINER`
+/// routines.
+const ACTING: &str = "SELECT pg_get_userbyid(relowner) FROM pg_class WHERE relkind IN ('r', 'p', 'v') AND relpersistence <> 't' \
+     UNION SELECT pg_get_userbyid(typowner) FROM pg_type WHERE typtype = 'd' \
+     UNION SELECT pg_get_userbyid(proowner) FROM pg_proc WHERE prosecdef";
+
 /// Tables whose rows policies guard, and whether they do so for the owner as well.
 const GUARDED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), c.relforcerowsecurity, \
      c.relrowsecurity FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
@@ -180,7 +186,7 @@ fn for_target(query: &str, dump: &Dump) -> String {
 /// Writes the owners and privileges of schemas and tables once more, for the part of the dump before the rows. During a load,
 /// the routines of a table's constraints, generated columns and indexes run as its owner (S3).
 ///
-/// Policies and masks follow the rows, so a table that has them gets no privileges yet (S1). If another role has tables too,
+/// Policies and masks follow the rows, so a table that has them gets no privileges yet (S1). If another role's code can run too,
 /// it gets row-level security, which without policies hides all rows from that role's routines. Returns the statements that
 /// undo this for tables with only masks.
 pub async fn write_early(
@@ -193,10 +199,11 @@ pub async fn write_early(
     let relations = ask(client, &for_target(RELATIONS, dump)).await?;
     let is_table = |r: &&Row| matches!(r.text(0), "r" | "p") && has(r.text(1));
     let tables: Vec<&Row> = relations.iter().filter(is_table).collect();
+    let acting = ask(client, ACTING).await?;
     let owners = BTreeSet::from_iter(
-        tables
+        acting
             .iter()
-            .map(|own| own.text(2))
+            .map(|own| own.text(0))
             .filter(|own| *own != OWNER),
     );
     if dump.no_owner || owners.is_empty() {
@@ -228,6 +235,20 @@ pub async fn write_early(
         write_relations(&open, out)?;
     }
     Ok(later)
+}
+
+/// Writes the owners of views once more, for the place directly after their definitions. A view reads with the privileges of its
+/// owner, and the routine of a constraint or an index may read it during a load (S3).
+pub async fn write_view_owners(
+    client: &Client,
+    dump: &Dump,
+    has: impl Fn(&str) -> bool,
+    out: &mut Script,
+) -> Result<()> {
+    let relations = ask(client, RELATIONS).await?;
+    let is_view = |r: &&Row| matches!(r.text(0), "v" | "m") && has(r.text(1));
+    let views: Vec<&Row> = relations.iter().filter(is_view).collect();
+    write_owners(&[], &views, dump, out)
 }
 
 /// Whether a privilege was revoked from the owner of a table.

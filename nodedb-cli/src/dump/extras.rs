@@ -30,9 +30,8 @@ const TYPED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relna
 const DOMAIN_COMMENTS: &str = "SELECT format_type(c.contypid, NULL), quote_ident(c.conname), d.description \
      FROM pg_constraint c JOIN pg_description d ON d.objoid = c.oid AND d.classoid = 2606 WHERE c.contypid <> 0 ORDER BY 1, 2";
 
-/// Writes the collations to `out`. Returns the statements that give them their owners.
-pub async fn write_collations(client: &Client, dump: &Dump, out: &mut Script) -> Result<Script> {
-    let mut owners: Script = Script::default();
+/// Writes the collations, with their owners.
+pub async fn write_collations(client: &Client, dump: &Dump, out: &mut Script) -> Result<()> {
     for row in ask(client, COLLATIONS).await? {
         let object = Object::new("COLLATION", row.text(0));
         let equality = if row.text(4) == "t" {
@@ -48,18 +47,13 @@ pub async fn write_collations(client: &Client, dump: &Dump, out: &mut Script) ->
         if let Some(comment) = row.field(3) {
             out.define(Gap::After, object.comment(comment))?;
         }
-        access::write_owner(&object, row.text(2), dump, &mut owners)?;
+        access::write_owner(&object, row.text(2), dump, out)?;
     }
-    Ok(owners)
+    Ok(())
 }
 
-/// Writes the text search configurations to `out`, and the statements that give them their owners to `owners`.
-pub async fn write_configurations(
-    client: &Client,
-    dump: &Dump,
-    out: &mut Script,
-    owners: &mut Script,
-) -> Result<()> {
+/// Writes the text search configurations, with their owners.
+pub async fn write_configurations(client: &Client, dump: &Dump, out: &mut Script) -> Result<()> {
     let all = ask(client, CONFIGURATIONS).await?;
     if all.is_empty() {
         return Ok(());
@@ -83,7 +77,7 @@ pub async fn write_configurations(
         if let Some(comment) = row.field(3) {
             out.define(Gap::After, object.comment(comment))?;
         }
-        access::write_owner(&object, row.text(2), dump, owners)?;
+        access::write_owner(&object, row.text(2), dump, out)?;
     }
     Ok(())
 }

@@ -79,7 +79,7 @@ struct Definitions {
     has_rows: bool,
 }
 
-const SCHEMAS: &str = "SELECT quote_ident(nspname) FROM pg_namespace \
+const SCHEMAS: &str = "SELECT quote_ident(nspname), quote_ident(pg_get_userbyid(nspowner)) FROM pg_namespace \
      WHERE nspname NOT LIKE 'pg\\_%' AND nspname NOT IN ('public', 'information_schema') ORDER BY oid";
 const SEQUENCES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), s.seqtypid::regtype, s.seqstart, \
      s.seqincrement, s.seqmin, s.seqmax, s.seqcache, s.seqcycle, d.refobjid, d.refobjsubid, d.deptype \
@@ -175,8 +175,8 @@ impl Schema {
         let name = |sequence: &Row| sequence.text(0).to_owned();
         let mut before: Script = Script::default();
         super::extension::write(client, dump, &mut before).await?;
-        let mut owners = super::extras::write_collations(client, dump, &mut before).await?;
-        super::extras::write_configurations(client, dump, &mut before, &mut owners).await?;
+        super::extras::write_collations(client, dump, &mut before).await?;
+        super::extras::write_configurations(client, dump, &mut before).await?;
         let types = super::types::read(client, dump).await?;
         before.append(&types.definitions)?;
         all.write_sequences(&mut before)?;
@@ -214,6 +214,8 @@ impl Schema {
         write_indexes(early, &mut after)?;
         routines.after_indexes(&mut after)?;
         all.write_views(&mut routines, &postponed, &mut after)?;
+        access::write_view_owners(client, dump, |name| all.has(name), &mut after).await?;
+        all.write_graph_owners(dump, &mut after)?;
         after.append(&defaults)?;
         for name in routines.left_out() {
             eprintln!("left out: function {name}");
@@ -240,9 +242,6 @@ impl Schema {
         // Last, because a refresh needs the privileges of the view's owner.
         let refreshes = all.refreshes(&dependencies);
         search_path::refresh(client, dump, &refreshes, &mut after).await?;
-        after.append(&types.owners)?;
-        after.append(&owners)?;
-        all.write_graph_owners(dump, &mut after)?;
         after.append(&async_triggers)?;
         Ok(Schema {
             before: with_schemas(client, dump, [&before, &derived, &after]).await?,
@@ -258,10 +257,12 @@ impl Schema {
 /// Returns the first of a dump's `parts`, preceded by the schemas and by the built-in functions that PostgreSQL lacks.
 async fn with_schemas(client: &Client, dump: &Dump, parts: [&Script; 3]) -> Result<Script> {
     let mut out: Script = Script::default();
-    for schema in ask(client, SCHEMAS).await? {
-        let schema = Object::new("SCHEMA", schema.text(0));
+    for row in ask(client, SCHEMAS).await? {
+        let schema = Object::new("SCHEMA", row.text(0));
         let item = schema.item(Kind::Container, &format!("CREATE {schema}"));
         out.define(Gap::After, item)?;
+        // Only a superuser can give an object to a role that cannot create it in its schema.
+        access::write_owner(&schema, row.text(1), dump, &mut out)?;
     }
     if dump.postgres {
         super::claims::write(&parts, &mut out)?;

@@ -19,10 +19,11 @@ const PUBLIC_IF_SAFE: &str = "DO $$ DECLARE other name := (SELECT r.rolname FROM
     IF other IS NULL THEN PERFORM set_config('search_path', 'public', false); ELSE
     RAISE WARNING 'schema public is not searched, because role % has or can create objects in it', other
     USING HINT = 'If an operator or a function is not found, load the dump as the owner of a new database, with no CREATE on public for others.'; END IF; END $$";
-/// The owners of relations and routines, as a list of names.
+/// The owners of relations, routines and property graphs, as a list of names.
 const OWNERS: &str = "SELECT string_agg(quote_ident(rolname), ', ' ORDER BY rolname) FROM pg_roles WHERE oid IN (\
     SELECT relowner FROM pg_class WHERE relpersistence <> 't' UNION SELECT proowner FROM pg_proc p \
-    JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname NOT LIKE 'pg\\_%')";
+    JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname NOT LIKE 'pg\\_%') \
+    OR rolname IN (SELECT owner FROM ndb_property_graphs)";
 
 /// Returns the statements that set the search path at the beginning of a dump.
 pub(super) fn initial(dump: &Dump) -> Result<Script> {

@@ -38,8 +38,6 @@ pub struct Types {
     pub unvalidated: Script,
     /// The domains over a type such as `regclass`.
     pub with_names: Vec<String>,
-    /// The statements that set the owners of user-defined types. A dump places them after the statements that create roles.
-    pub owners: Script,
 }
 
 impl Types {
@@ -100,6 +98,8 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
         let items = [object.item(kind, &sql).compared_by(&body)].into_iter();
         out.definitions
             .define_by(Gap::After, &sql, items.chain(not_null))?;
+        // At once, because the constraints and the default of a domain run as its owner (S3).
+        access::write_owner(&object, own.text(6), dump, &mut out.definitions)?;
         if out.has_names(own.text(3)) {
             out.with_names.push(object.name.clone());
         }
@@ -126,7 +126,6 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Types> {
                 None => out.constraints.push((text, rule)),
             }
         }
-        access::write_owner(&object, own.text(6), dump, &mut out.owners)?;
     }
     Ok(out)
 }

@@ -138,6 +138,25 @@ async fn a_load_calls_the_functions_of_a_table_as_its_owner() {
 }
 
 #[tokio::test]
+async fn a_load_calls_the_functions_of_a_domain_as_its_owner() {
+    let folders = ["domain-from", "domain-to"].map(Folder::new);
+    // Only the superuser has tables. The function fails for it only during a load.
+    let schema =
+        "CREATE TABLE allowed AS SELECT 1 AS n; GRANT SELECT ON allowed TO eve; SET ROLE eve;
+        CREATE FUNCTION eve.f(int) RETURNS bool LANGUAGE plpgsql AS $$ BEGIN
+            ASSERT current_user = 'eve' OR current_setting('check_function_bodies') = 'on';
+            RETURN $1 IN (SELECT n FROM public.allowed); END $$;
+        CREATE DOMAIN eve.d AS int CHECK (eve.f(VALUE));
+        RESET ROLE; CREATE TABLE t (a eve.d); INSERT INTO t VALUES (1)";
+    let (dump, _) = dumped_and_loaded(&folders, schema).await;
+    let place = |text: &str| dump.find(text).expect(text);
+    assert!(
+        place("ALTER DOMAIN eve.d OWNER TO eve") < place("CREATE TABLE"),
+        "{dump}"
+    );
+}
+
+#[tokio::test]
 async fn a_load_shows_no_protected_rows_to_the_functions_of_other_owners() {
     let folders = ["protected-from", "protected-to"].map(Folder::new);
     let schema = "SET ROLE app;
