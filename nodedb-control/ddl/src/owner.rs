@@ -273,8 +273,9 @@ async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Resu
             .iter()
             .any(|policy| policy.roles.contains(&role))
         {
-            let locked = comment::held(ddl, &table.name, "table", stop).await?;
             // Otherwise a role could free itself from a restrictive policy.
+            ddl.owns(&table.access, "table", &table.name)?;
+            let locked = comment::held(ddl, &table.name, "table", stop).await?;
             ddl.owns(&locked.access, "table", &table.name)?;
             let mut changed = Collection::clone(&locked);
             changed.policies.all.retain_mut(|policy| {
@@ -288,6 +289,8 @@ async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Resu
 }
 
 /// Runs `DROP OWNED`: drops the objects that a role owns, and revokes the privileges that it was granted.
+///
+/// As in PostgreSQL, a privilege stays unless the current role could revoke it. So that role locks nothing of others (B2).
 pub(super) async fn drop_owned(
     ddl: &DdlContext,
     role: RoleId,
@@ -321,13 +324,31 @@ pub(super) async fn drop_owned(
     };
     let owned = cascade::lock_all(ddl, owned, stop).await?;
 
-    let notices = cascade::drop_all(ddl, &owned, cascade, stop).await?;
+    let mut notices = cascade::drop_all(ddl, &owned, cascade, stop).await?;
     for (object, access) in all_objects(&ddl.catalog()) {
         if access.roles().all(|named| named != role) {
             continue;
         }
+        let is_owner = access.is_owned_by(&who);
+        let is_other = |grant: &Grant| {
+            grant.to != role && grant.by != role || !(is_owner || who.has_role(grant.by))
+        };
+        if !is_owner
+            && access
+                .whole
+                .iter()
+                .flatten()
+                .chain(&access.parts)
+                .all(is_other)
+        {
+            let message = format!(
+                "no privileges could be revoked for \"{}\"",
+                object.shown().1
+            );
+            notices.push(Failure::new(SqlState::PrivilegeNotRevoked, message));
+            continue;
+        }
         let take = |access: &mut Access| {
-            let is_other = |grant: &Grant| grant.to != role && grant.by != role;
             if let Some(whole) = &mut access.whole {
                 whole.retain(is_other);
             }
@@ -347,7 +368,7 @@ pub(super) async fn drop_owned(
         changed.defaults.retain(|grant| {
             grant.database != ddl.database() || grant.to != role && other.id != role
         });
-        if changed != *other {
+        if changed != *other && (who.is_superuser || who.has_role(other.id)) {
             role::write(ddl, changed).await?;
         }
     }

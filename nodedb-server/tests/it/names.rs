@@ -33,6 +33,35 @@ const BORROWED: &[(&str, &str, &str)] = &[
 ];
 
 #[test]
+fn drop_owned_does_not_block_the_owner_of_a_granted_table() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let ((admin, _a), (eve, _e)) = (
+            connect(&node, "nodedb").await,
+            connect(&node, "nodedb").await,
+        );
+        run(
+            &admin,
+            "CREATE ROLE eve; CREATE TABLE t (id int); GRANT SELECT ON t TO eve",
+        )
+        .await;
+        run(&eve, "SET ROLE eve").await;
+        run(&eve, "BEGIN; DROP OWNED BY eve").await;
+        run(
+            &admin,
+            "SET lock_timeout = '5s'; ALTER TABLE t ENABLE ROW LEVEL SECURITY",
+        )
+        .await;
+        assert_eq!(ask(&eve, "COMMIT").await, "");
+        let granted = "SELECT has_table_privilege('eve', 't', 'SELECT')::int";
+        assert_eq!(ask(&admin, granted).await, "1");
+        run(&admin, "DROP OWNED BY eve").await;
+        assert_eq!(ask(&admin, granted).await, "0");
+    });
+}
+
+#[test]
 fn an_open_transaction_does_not_block_the_owner_of_what_it_refers_to() {
     let folder = Folder::new();
     let node = open(&folder, 1);
