@@ -235,3 +235,29 @@ async fn a_load_lets_no_routine_call_a_revoked_function() {
     .await;
     assert_eq!(loot, ["7", "42"].map(|value| [Some(value.to_owned())]));
 }
+
+#[tokio::test]
+async fn a_history_with_a_generated_column_that_calls_a_function_loads() {
+    let folders = ["generated-from", "generated-to"].map(Folder::new);
+    let schema = "CREATE FUNCTION eve.f() RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN 7; END';
+        CREATE TABLE t (id int PRIMARY KEY CHECK (id > 0), g int GENERATED ALWAYS AS (eve.f()) STORED) WITH SYSTEM VERSIONING;
+        INSERT INTO t VALUES (1), (2); COMMIT; DELETE FROM t WHERE id = 1";
+    let (_, to) = dumped_and_loaded(&folders, schema).await;
+    let sum = texts(
+        &to.connect().await,
+        "SELECT sum(g) FROM t FOR SYSTEM_TIME ALL",
+    )
+    .await;
+    assert_eq!(sum, [[Some("14".to_owned())]]);
+}
+
+#[tokio::test]
+async fn a_renamed_label_in_a_default_of_a_row_type_loads() {
+    let folders = ["label-from", "label-to"].map(Folder::new);
+    let schema = "CREATE TYPE mood AS ENUM ('sad'); CREATE TABLE t (id int, m mood);
+        CREATE FUNCTION f(x t DEFAULT '(1,sad)') RETURNS text LANGUAGE sql AS 'SELECT (x).m::text';
+        ALTER TYPE mood RENAME VALUE 'sad' TO 'blue'";
+    let (_, to) = dumped_and_loaded(&folders, schema).await;
+    let label = texts(&to.connect().await, "SELECT f()").await;
+    assert_eq!(label, [[Some("blue".to_owned())]]);
+}

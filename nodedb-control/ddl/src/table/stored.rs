@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use nodedb_query::RowRule;
 use nodedb_sql::build::Sql;
+use nodedb_sql::sql;
 use nodedb_types::{Collection, Result};
 
 use super::rewrite::Values;
@@ -76,7 +77,9 @@ pub(super) fn keep(
                         column.name = format!("\0stored {at}");
                     }
                 }
-                all.push((at, Sql::name(&source.columns[at].name)));
+                // The query may join another table that has this column.
+                let column = Sql::name(&source.columns[at].name);
+                all.push((at, sql!("{}.{}", Sql::name(&old.name), column)));
             }
             _ => {}
         }

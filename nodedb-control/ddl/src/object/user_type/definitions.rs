@@ -211,9 +211,11 @@ pub(super) async fn replace_with_literals(
         new.name.clone(),
         Snapshot::clone(&ddl.catalog()).with_object(Object::Type(Arc::new(new.clone()))),
     );
+    // The default of a parameter can have the row type of a table.
+    let link = |of: DataType| of.linked(|oid| after.type_of_oid(oid));
     let bind = |owner: RoleId, place: Place<'_>, text: &str| {
         ddl.bind_as(ddl.catalog().authority(owner), |context| {
-            rebound(place, text, &|of| after.linked(of), context)
+            rebound(place, text, &link, context)
         })
     };
     let carriers = Carriers::of(&ddl.catalog(), &new);
