@@ -143,6 +143,9 @@ impl Limit {
     }
 }
 
+/// The name of [`Budget::payer`] in `ALTER ROLE … BUDGET` and in `ndb_budgets`.
+pub const PAYER: &str = "payer";
+
 /// The limits that were set, with their values in the form of [`Limit::parse`].
 pub type Limits = BTreeMap<Limit, u64>;
 

@@ -1,4 +1,5 @@
-//! What a dump has for end users: the opened objects, the auth providers, and the budgets of their roles.
+//! What a dump has for end users: the opened objects, the auth providers, and the budgets of their roles. It also has the
+//! budgets that several roles share, which a copy of the roles lacks.
 //!
 //! They come last, so that no end user logs in to a database that is half loaded.
 
@@ -6,16 +7,41 @@ use anyhow::Result;
 use tokio_postgres::Client;
 
 use super::item::{Item, Kind};
-use super::{Dump, Gap, Object, Script, ask, literal, quoted};
+use super::{Dump, Gap, Object, Row, Script, ask, literal, quoted};
 
 const OPENED: &str = "SELECT kind, object FROM pg_catalog.ndb_restricted_access ORDER BY 1, 2";
 const BUDGETS: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name) \
-     FROM pg_catalog.ndb_budgets WHERE NOT is_default AND role_name IN (SELECT unnest(roles) FROM pg_catalog.ndb_auth_providers) \
+     FROM pg_catalog.ndb_budgets WHERE NOT is_default AND name <> 'payer' AND role_name IN (SELECT unnest(roles) FROM pg_catalog.ndb_auth_providers) \
+     AND role_name NOT IN (SELECT rolname FROM pg_catalog.pg_roles WHERE rolsuper) GROUP BY 1, 2 ORDER BY 1, 2";
+/// Like [`BUDGETS`], for the roles that have a payer or are one. Last, the payer or else the role itself.
+const SHARED: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name), \
+     coalesce(min(value) FILTER (WHERE name = 'payer'), role_name) FROM pg_catalog.ndb_budgets WHERE NOT is_default \
+     AND (name = 'payer' OR role_name IN (SELECT value FROM pg_catalog.ndb_budgets WHERE name = 'payer')) \
      AND role_name NOT IN (SELECT rolname FROM pg_catalog.pg_roles WHERE rolsuper) GROUP BY 1, 2 ORDER BY 1, 2";
 const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secret, \
      string_agg(quote_ident(r), ', ' ORDER BY n) FILTER (WHERE NOT rolsuper), min(n) FILTER (WHERE rolsuper) \
      FROM pg_catalog.ndb_auth_providers p LEFT JOIN pg_catalog.ndb_auth_secrets s ON s.name = p.name, \
      unnest(p.roles) WITH ORDINALITY AS u (r, n), pg_catalog.pg_roles WHERE rolname = r GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 1";
+
+/// The statement for a row of [`BUDGETS`] or [`SHARED`]. Roles belong to the server, so it is not an item of the schema.
+fn budget(row: &Row) -> String {
+    let total = if row.text(1) == "t" { "TOTAL " } else { "" };
+    let (role, limits) = (quoted(row.text(0)), row.text(2));
+    format!("ALTER ROLE {role} {total}BUDGET ({limits})")
+}
+
+/// Writes the payers of roles, and their budgets. These roles may have nothing in the database, so the target may lack them.
+async fn write_shared(client: &Client, out: &mut Script) -> Result<()> {
+    for row in ask(client, SHARED).await? {
+        let [role, payer] = [0, 3].map(|at| literal(&quoted(row.text(at))));
+        let block = format!(
+            "BEGIN IF pg_catalog.to_regrole({role}) IS NOT NULL AND pg_catalog.to_regrole({payer}) IS NOT NULL THEN {}; END IF; END",
+            budget(&row)
+        );
+        out.command(Gap::After, &format!("DO {}", literal(&block)))?;
+    }
+    Ok(())
+}
 
 /// Builds the statements. Only a superuser can create providers and budgets, so the dump of another role leaves them out.
 pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
@@ -31,20 +57,18 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
     }
     let providers = ask(client, PROVIDERS).await?;
     let shown = ask(client, "SHOW is_superuser").await?;
-    if providers.is_empty() || shown.iter().all(|row| row.text(0) != "on") {
+    let is_superuser = shown.iter().any(|row| row.text(0) == "on");
+    if is_superuser && !dump.schema_only {
+        write_shared(client, &mut out).await?;
+    }
+    if providers.is_empty() || !is_superuser {
         for row in providers {
             eprintln!("left out: auth provider {}", row.text(0));
         }
         return Ok(out);
     }
     for row in ask(client, BUDGETS).await? {
-        let total = if row.text(1) == "t" { "TOTAL " } else { "" };
-        let (role, limits) = (quoted(row.text(0)), row.text(2));
-        // Roles belong to the server, so a budget is not an item of the schema.
-        out.command(
-            Gap::After,
-            &format!("ALTER ROLE {role} {total}BUDGET ({limits})"),
-        )?;
+        out.command(Gap::After, &budget(&row))?;
     }
     for row in providers {
         let name = quoted(row.text(0));

@@ -261,3 +261,15 @@ async fn a_renamed_label_in_a_default_of_a_row_type_loads() {
     let label = texts(&to.connect().await, "SELECT f()").await;
     assert_eq!(label, [[Some("blue".to_owned())]]);
 }
+
+#[tokio::test]
+async fn a_created_role_keeps_its_payer_in_a_dump() {
+    let folders = ["payer-from", "payer-to"].map(Folder::new);
+    // The target has `app`, but not `absent`.
+    let schema = "DROP SCHEMA app; DROP ROLE app; ALTER ROLE eve CREATEROLE; ALTER ROLE eve BUDGET (sessions = 3); COMMIT;
+        SET ROLE eve; CREATE ROLE app; CREATE ROLE absent";
+    let (_, to) = dumped_and_loaded(&folders, schema).await;
+    let shown = "SELECT value FROM ndb_budgets WHERE role_name = 'app' AND name IN ('payer', 'sessions') ORDER BY name";
+    let values = texts(&to.connect().await, shown).await;
+    assert_eq!(values, ["eve", "3"].map(|value| [Some(value.to_owned())]));
+}

@@ -14,7 +14,7 @@ use nodedb_types::access::{Access, Part};
 use nodedb_types::limits::CATALOG_SHARE_OF_NODE;
 use nodedb_types::quote::quoted;
 use nodedb_types::role::Right;
-use nodedb_types::role_budget::Limit;
+use nodedb_types::role_budget::{Limit, PAYER};
 use nodedb_types::{RelationName, RoleId, Value};
 
 use crate::listing::Listing;
@@ -139,6 +139,15 @@ pub(crate) fn budgets(catalog: &Snapshot, node: &Node) -> Rows {
     for role in catalog.all_roles() {
         let payer = role.budget.payer.and_then(|id| catalog.budget_of(id));
         let budget = &payer.as_ref().unwrap_or(&role).budget;
+        if let Some(payer) = &payer {
+            rows.push(vec![
+                text(&*role.name),
+                Value::Bool(false),
+                text(PAYER),
+                text(&*payer.name),
+                Value::Bool(false),
+            ]);
+        }
         let mut add = |is_total, limit: Limit, value, is_default| {
             rows.push(vec![
                 text(&*role.name),

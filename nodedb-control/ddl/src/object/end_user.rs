@@ -11,7 +11,7 @@ use nodedb_transaction::catalog::stream;
 use nodedb_types::access::{Access, Part};
 use nodedb_types::limits::KEY_SET_BYTES_MAX;
 use nodedb_types::role::{Right, Role};
-use nodedb_types::role_budget::Limit;
+use nodedb_types::role_budget::{Budget, Limit, PAYER};
 use nodedb_types::{Failure, RelationName, Result, SqlState, untrusted_json};
 use serde_json::Value as Json;
 
@@ -95,7 +95,12 @@ pub async fn run(
         } => {
             let mut held =
                 role::held(ddl, &ddl.role(&name)?.name, check_restrictable, stop).await?;
-            set_budget(&mut held, is_total, &limits)?;
+            match &limits[..] {
+                [(option, payer)] if option == PAYER && !is_total => {
+                    set_payer(ddl, &mut held, payer, stop).await?;
+                }
+                _ => set_budget(&mut held, is_total, &limits)?,
+            }
             role::write(ddl, held).await?;
         }
     }
@@ -164,6 +169,31 @@ fn check_key_set(text: &str) -> Result<()> {
             "JWKS must be a URL, or a JSON Web Key Set of public keys",
         )),
     }
+}
+
+/// Makes `role` use the budget of the role `name` instead of its own, as if that role had created it.
+async fn set_payer(ddl: &DdlContext, role: &mut Role, name: &str, stop: &mut Stop) -> Result<()> {
+    let catalog = ddl.catalog();
+    let named = catalog.role(name).ok_or_else(|| {
+        Failure::new(
+            SqlState::UndefinedObject,
+            format!("role \"{name}\" does not exist"),
+        )
+    })?;
+    check_restrictable(&named)?;
+    let is_paid = |other: &Arc<Role>| other.budget.payer == Some(role.id);
+    if named.id == role.id || catalog.all_roles().iter().any(is_paid) {
+        return Err(invalid(format!(
+            "role \"{}\" cannot both be a payer and have one",
+            role.name
+        )));
+    }
+    ddl.keep_role(named.id, stop).await?;
+    role.budget = Budget {
+        payer: Some(named.payer()),
+        ..Budget::default()
+    };
+    Ok(())
 }
 
 /// The role pays for itself from now on, even if another role has created it.
