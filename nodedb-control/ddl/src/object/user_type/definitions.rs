@@ -272,7 +272,10 @@ pub(super) async fn replace_with_literals(
     reworded.store(ddl).await?;
     let mut broken = Vec::new();
     for ((text, view, before), (_, _, now)) in before.into_iter().zip(types()?) {
-        if before.is_ok_and(|before| now.ok() != Some(before)) {
+        // The row type of a table differs from its old version, unlike a composite type.
+        let linked =
+            |all: Vec<DataType>| Vec::from_iter(all.into_iter().map(|of| link(of).unwrap_or(of)));
+        if before.is_ok_and(|before| now.ok().map(linked) != Some(linked(before))) {
             broken.push(view.filter(|_| dropped.is_some()).ok_or_else(|| {
                 Failure::unsupported(format!("changing type {name} in this way"))
                     .with_detail(format!("The definition {text} depends on it."))
