@@ -576,7 +576,7 @@ async fn build(
         worker.system_statement(snapshot.snapshot()),
         ddl.context.deadline.claimant(),
     );
-    let filled = Box::pin(backfill(worker, index.id, snapshot.snapshot(), job));
+    let filled = Box::pin(backfill(ddl, index.id, snapshot.snapshot(), job));
     let watched = Box::pin(worker.dispatcher.watch_index(&statement, by, &index));
     match stop.unless(select(filled, watched)).await? {
         Either::Left((done, _)) => done?,
@@ -597,12 +597,13 @@ async fn build(
 }
 
 async fn backfill(
-    worker: &Rc<Worker>,
+    ddl: &DdlContext,
     index: IndexId,
     snapshot: CommitTs,
     job: &Arc<Job>,
 ) -> Result<()> {
-    let statement = worker.system_statement(snapshot);
+    let worker = ddl.worker();
+    let statement = worker.statement_for(ddl.context.deadline.claimant(), snapshot);
     let step = SchemaStep::BuildIndex { index, snapshot };
     let readers = worker
         .dispatcher

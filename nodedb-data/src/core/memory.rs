@@ -4,6 +4,7 @@
 //! indexes. It is measured after the maintenance of a changed table and at checkpoints. Beyond its
 //! limit, a write that would add to it fails with 53200 before it is logged. Reads and deletions
 //! continue. Every role may create temporary tables, so these get at most half of the limit.
+//! Each role has a fair share of the limit and of that half (B2).
 //!
 //! The **buffer pool** gets two thirds of the rest. A page can be evicted once it is written.
 //! Checkpoints write dirty pages in the background, but begin only between commits. When they fall
@@ -11,14 +12,16 @@
 
 use std::cell::{Cell, RefCell};
 
+use nodedb_bridge::budget::share::{Claimant, Holdings, allowance};
 use nodedb_bridge::event::EventOp;
-use nodedb_types::limits::BUFFER_POOL_BYTES_MIN;
+use nodedb_types::limits::{BUFFER_POOL_BYTES_MIN, SUPERUSER_SHARE};
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::commit::Part;
 use super::state::State;
 use super::transaction::Transaction;
 use crate::shard::effect::RowEffect;
+use crate::shard::measured::Measured;
 use crate::shard::table::Table;
 use crate::store::buffer_pool::{Loan, PageKind};
 
@@ -43,14 +46,70 @@ pub struct TransactionMemory {
 pub struct FixedMemory {
     /// Bytes of all tables' indexes and sets of rows.
     tables: Cell<usize>,
-    /// The part of `tables` that temporary tables take.
-    temporary: Cell<usize>,
+    /// The bytes that count for each role, with the locations of its rows.
+    held: RefCell<Holdings>,
+    /// The part of `held` that temporary tables take.
+    temporary: RefCell<Holdings>,
     /// Bytes of pages that the last try could not write: the disk was full, or they are of dropped
     /// tables.
     unwritable: Cell<usize>,
 }
 
+impl FixedMemory {
+    /// Adds the charges of a table to the sums of the roles, or removes them.
+    fn count(&self, table: &Measured, change: fn(&mut Holdings, Claimant, usize)) {
+        for &(claimant, bytes) in table.charges() {
+            change(&mut self.held.borrow_mut(), claimant, bytes);
+            if table.is_temporary {
+                change(&mut self.temporary.borrow_mut(), claimant, bytes);
+            }
+        }
+    }
+
+    fn measure(&self, table: &Table) {
+        let (bytes, charged) = if table.is_dropped() {
+            (0, 0)
+        } else {
+            let bytes = table.fixed_bytes();
+            (bytes, bytes + table.location_bytes())
+        };
+        let mut measured = table.measured.borrow_mut();
+        self.tables.set(self.tables.get() - measured.bytes + bytes);
+        measured.bytes = bytes;
+        if charged != measured.charged_bytes() {
+            self.count(&measured, Holdings::remove_units);
+            measured.is_temporary = table.collection().name.is_temporary();
+            measured.charge(charged);
+            self.count(&measured, Holdings::add_units);
+        }
+    }
+}
+
+/// Whether `writer` may take `more` bytes of `capacity`, of which `total` are in use.
+///
+/// Memory is measured after a write, so a role can exceed its share. That must not stop the other roles, and never takes
+/// the part of the superusers.
+fn has_room(held: &Holdings, writer: Claimant, capacity: usize, total: usize, more: usize) -> bool {
+    let own = held.of(writer);
+    let fits = |used| allowance(writer, capacity, used, own) > more;
+    let excess = || {
+        let largest = held.largest().filter(|other| *other != writer);
+        largest.map_or(0, |other| {
+            held.of(other)
+                .saturating_sub(allowance(other, capacity, 0, 0))
+        })
+    };
+    fits(total)
+        || fits(total.saturating_sub(excess()))
+        || writer == Claimant::Superuser && own + more < capacity / SUPERUSER_SHARE
+}
+
 impl Transaction {
+    /// Returns whose share of fixed memory the transaction's rows use.
+    pub fn claimant(&self) -> Claimant {
+        (self.account.as_ref()).map_or(Claimant::Superuser, |own| own.claimant())
+    }
+
     /// Returns `bytes` of what [`State::lend_to`] has lent.
     pub fn repay(&self, bytes: usize) {
         if let Some(loan) = &mut *self.memory.loan.borrow_mut() {
@@ -63,19 +122,7 @@ impl State {
     /// Updates the core's count of the memory that this table holds outside the buffer pool, such as in its indexes. Then
     /// resizes the buffer pool to fit into the memory that remains.
     pub fn measure(&self, table: &Table) {
-        let bytes = if table.is_dropped() {
-            0
-        } else {
-            table.fixed_bytes()
-        };
-        let before = table.measured.replace(bytes);
-        let all = &self.fixed_memory.tables;
-        all.set(all.get() - before + bytes);
-        if table.collection().name.is_temporary() {
-            self.fixed_memory
-                .temporary
-                .update(|all| (all + bytes).saturating_sub(before));
-        }
+        self.fixed_memory.measure(table);
         let config = &self.config;
         // Pages of many sizes come and go, so the allocator needs room beside them.
         let left = config.data_bytes_max.saturating_sub(self.fixed_bytes()) / 3 * 2;
@@ -136,20 +183,13 @@ impl State {
         self.fixed_memory.tables.get() + self.buffer_pool.held(PageKind::Locations)
     }
 
-    /// Fails with 53200 when there is no memory for another `more` bytes.
-    fn check_fixed_memory(&self, more: usize) -> Result<()> {
+    /// Fails with 53200 when `writer` has no memory for another `more` bytes.
+    fn check_fixed_memory(&self, more: usize, writer: Claimant) -> Result<()> {
+        let (fixed, most) = (&self.fixed_memory, self.config.fixed_bytes_max);
         // Memory is measured after a write, so temporary tables can exceed their half. That must not stop other tables.
-        let excess = self
-            .fixed_memory
-            .temporary
-            .get()
-            .saturating_sub(self.config.fixed_bytes_max / 2);
-        if self
-            .fixed_bytes()
-            .saturating_sub(excess)
-            .saturating_add(more)
-            <= self.config.fixed_bytes_max
-        {
+        let excess = fixed.temporary.borrow().total().saturating_sub(most / 2);
+        let total = self.fixed_bytes().saturating_sub(excess);
+        if has_room(&fixed.held.borrow(), writer, most, total, more) {
             return Ok(());
         }
         Err(Failure::new(
@@ -161,41 +201,54 @@ impl State {
 
     /// Fails with 53200 if there is not enough memory for the index entries of these rows. It does not yield, so use it
     /// only for a small number of rows.
-    pub fn check_memory(&self, parts: &[Part]) -> Result<()> {
-        let mut more = Growth::default();
+    pub fn check_memory(&self, parts: &[Part], writer: Claimant) -> Result<()> {
+        let (mut more, writer) = (Growth::default(), writer.group());
         for part in parts {
-            more.add(&part.table, &part.effects);
+            more.add(&part.table, &part.effects, writer);
         }
-        self.check_growth(&more)
+        self.check_growth(&more, writer)
     }
 
     /// Fails with 53200 if the index entries for the row changes in `parts` would not fit in memory. It yields regularly,
     /// so it suits any number of rows. `more` is the memory that earlier, not yet applied rows will need. This call adds
     /// the needs of `parts` to it, and checks the total.
-    pub async fn check_memory_in_turns(&self, parts: &[Part], more: &mut Growth) -> Result<()> {
+    pub async fn check_memory_in_turns(
+        &self,
+        parts: &[Part],
+        more: &mut Growth,
+        writer: Claimant,
+    ) -> Result<()> {
+        let writer = writer.group();
         for part in parts {
             for effects in part.effects.chunks(EFFECTS_PER_STEP) {
-                more.add(&part.table, effects);
+                more.add(&part.table, effects, writer);
                 self.spend(effects.len() as u32).await;
             }
             for rows in &part.loaded {
-                more.add_new(&part.table, rows.count());
+                more.add_new(&part.table, rows.count(), writer);
                 self.spend(1).await;
             }
         }
-        self.check_growth(more)
+        self.check_growth(more, writer)
     }
 
-    /// Fails with 53200 when there is no memory to go on building an index of this table.
-    pub fn check_build(&self, table: &Table) -> Result<()> {
+    /// Fails with 53200 when `builder` has no memory to go on building an index of this table.
+    pub fn check_build(&self, table: &Table, builder: Claimant) -> Result<()> {
         if table.collection().name.is_temporary() {
-            self.check_temporary(0)?;
+            self.check_temporary(0, builder)?;
         }
-        self.check_fixed_memory(0)
+        self.check_fixed_memory(0, builder)
     }
 
-    fn check_temporary(&self, more: usize) -> Result<()> {
-        if self.fixed_memory.temporary.get() + more <= self.config.fixed_bytes_max / 2 {
+    fn check_temporary(&self, more: usize, writer: Claimant) -> Result<()> {
+        let held = self.fixed_memory.temporary.borrow();
+        if has_room(
+            &held,
+            writer,
+            self.config.fixed_bytes_max / 2,
+            held.total(),
+            more,
+        ) {
             return Ok(());
         }
         let message = "not enough memory for the rows of temporary tables";
@@ -203,12 +256,12 @@ impl State {
             .with_hint("Drop temporary tables, or start the server with more --memory."))
     }
 
-    fn check_growth(&self, more: &Growth) -> Result<()> {
+    fn check_growth(&self, more: &Growth, writer: Claimant) -> Result<()> {
         if more.has_temporary_rows {
-            self.check_temporary(more.bytes)?;
+            self.check_temporary(more.bytes, writer)?;
         }
         if more.has_rows {
-            self.check_fixed_memory(more.bytes)
+            self.check_fixed_memory(more.bytes, writer)
         } else {
             Ok(())
         }
@@ -228,26 +281,54 @@ pub struct Growth {
 }
 
 impl Growth {
-    fn add(&mut self, table: &Table, effects: &[RowEffect]) {
+    fn add(&mut self, table: &Table, effects: &[RowEffect], writer: Claimant) {
         if table.id.is_system() {
             return;
         }
         let count = |op| effects.iter().filter(|effect| effect.op == op).count();
         if table.is_indexed() && count(EventOp::Update) > 0 {
-            self.note_rows(table);
+            self.note_rows(table, writer);
         }
-        self.add_new(table, count(EventOp::Insert));
+        self.add_new(table, count(EventOp::Insert), writer);
     }
 
-    fn note_rows(&mut self, table: &Table) {
+    fn note_rows(&mut self, table: &Table, writer: Claimant) {
+        table.measured.borrow_mut().writer = Some(writer);
         self.has_rows = true;
         self.has_temporary_rows |= table.collection().name.is_temporary();
     }
 
-    fn add_new(&mut self, table: &Table, rows: usize) {
+    fn add_new(&mut self, table: &Table, rows: usize, writer: Claimant) {
         if rows > 0 && !table.id.is_system() {
-            self.note_rows(table);
+            self.note_rows(table, writer);
             self.bytes += rows * table.indexes().len() * ENTRY_BYTES;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use nodedb_types::RoleId;
+
+    use super::*;
+
+    #[test]
+    fn a_role_beyond_its_share_stops_only_itself() {
+        let [first, second] = [100, 101].map(|id| Claimant::Role(RoleId(id)));
+        let rooms = |held: &Holdings| {
+            [first, second, Claimant::Superuser]
+                .map(|own| has_room(held, own, 1600, held.total(), 10))
+        };
+        let mut held = Holdings::default();
+        held.add_units(first, 1100);
+        assert_eq!(rooms(&held), [true; 3]);
+        for more in [100, 1000] {
+            held.add_units(first, more);
+            assert_eq!(rooms(&held), [false, true, true]);
+        }
+        held.add_units(second, 1000);
+        assert_eq!(rooms(&held), [false, false, true]);
+        held.add_units(Claimant::Superuser, 100);
+        assert_eq!(rooms(&held), [false; 3]);
     }
 }

@@ -591,7 +591,11 @@ async fn answer(
         Op::Validate(validate) => state.validate(statement, &validate, reply).await,
         Op::CommitDecision(decide) => state.decide(statement, &decide).await,
         Op::Finish(finish) => state.finish_and_index(statement, finish).await,
-        Op::Schema(step) => state.schema(step, reply).await,
+        Op::Schema(step) => {
+            state
+                .schema(step, statement.account.claimant(), reply)
+                .await
+        }
         Op::Check { collection } => state.check(statement, collection, reply).await,
         Op::Space => state.report_space(reply).await,
         Op::Vacuum(step) => Box::pin(vacuum::run(state, &step, reply)).await,

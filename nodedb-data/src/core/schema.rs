@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::reply::Frame;
 use nodedb_types::index_limit::check_room;
@@ -47,8 +48,8 @@ const PUBLISH_ROWS: u64 = 1_000;
 const PROGRESS_ROWS: u64 = 1024;
 
 impl State {
-    /// Handles `Op::Schema`: runs one step of a schema change on this core.
-    pub async fn schema(&self, step: SchemaStep, reply: &Reply) -> Result<()> {
+    /// Handles `Op::Schema`: runs one step of a schema change on this core. An index build uses the memory of `by`.
+    pub async fn schema(&self, step: SchemaStep, by: Claimant, reply: &Reply) -> Result<()> {
         let record = match step {
             SchemaStep::CreateCollection(collection) => return self.define(collection).await,
             SchemaStep::DropCollection(id) => SchemaRecord::DropCollection(id),
@@ -56,7 +57,9 @@ impl State {
                 self.check_index(&index)?;
                 SchemaRecord::AddIndex(index)
             }
-            SchemaStep::BuildIndex { index, .. } => return self.build(index, reply).await,
+            SchemaStep::BuildIndex { index, .. } => {
+                return self.build(index, by.group(), reply).await;
+            }
             SchemaStep::PublishIndex(id) => {
                 let complete = |(_, i): &(Rc<Table>, TableIndex)| i.built.get() == u32::MAX;
                 let parts = self.index_parts(id)?;
@@ -275,18 +278,19 @@ impl State {
         Ok(parts)
     }
 
-    async fn build(&self, id: IndexId, reply: &Reply) -> Result<()> {
+    async fn build(&self, id: IndexId, builder: Claimant, reply: &Reply) -> Result<()> {
         self.await_commits(reply).await?;
         let parts = self.index_parts(id)?;
         let total: u64 = parts.iter().map(|(t, _)| t.rows()).sum();
         let mut done = 0;
         for (table, index) in &parts {
+            table.measured.borrow_mut().writer = Some(builder);
             while self.build_step(table, index, &mut done).await? {
                 if !index.method.borrow().catches_up_last() {
                     self.catch_up(table, index, CATCH_UP_ROWS, reply).await?;
                 }
                 self.measure(table);
-                self.check_build(table)?;
+                self.check_build(table, builder)?;
                 if reply.is_cancelled() {
                     return Err(crate::offload::cancelled());
                 }

@@ -83,7 +83,7 @@ pub struct Transaction {
     staged: RefCell<Chunks<Staged>>,
     parts: RefCell<Rc<Vec<Part>>>,
     prepared_at: RefCell<Vec<PreparedAt>>,
-    account: Option<Arc<MemoryAccount>>,
+    pub(super) account: Option<Arc<MemoryAccount>>,
     pub memory: super::memory::TransactionMemory,
     /// Whether a client writes to this transaction statement by statement, so that it must track the rows that it has
     /// locked and written. False, for example, for a transaction recovered from the WAL.
@@ -529,7 +529,7 @@ impl State {
             self.spend(1).await;
         }
         self.drop_rows(checked).await;
-        self.check_memory_in_turns(&parts, &mut Growth::default())
+        self.check_memory_in_turns(&parts, &mut Growth::default(), transaction.claimant())
             .await?;
         self.check_schema_versions(statement)?;
         self.recheck(transaction, &parts).await?;

@@ -244,7 +244,7 @@ impl State {
         self.check_schema_versions(statement)?;
         check_before_images(&parts)?;
         self.check_parts_usable(&parts)?;
-        self.check_memory(&parts)?;
+        self.check_memory(&parts, statement.account.claimant())?;
         if let Some(part) = parts.iter().find(|part| part.table.is_dropped()) {
             return Err(stale_schema(part.table.id));
         }

@@ -10,6 +10,7 @@ pub mod insert;
 pub mod intent;
 pub mod load;
 pub mod manifest;
+pub mod measured;
 pub mod own;
 pub mod payload;
 mod rows;

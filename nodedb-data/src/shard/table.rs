@@ -20,6 +20,7 @@ use nodedb_types::{
 };
 
 use super::intent::{IntentOwner, KeyState, NewestVersion, WritableRow, WriteIntents};
+use super::measured::Measured;
 use super::set_aside::SetAside;
 use crate::index::fault::IndexFault;
 use crate::index::pages::Pages;
@@ -148,9 +149,9 @@ pub struct Table {
     /// Whether the core has queued this table for background work on its indexes, such as merging. It keeps the table from
     /// being queued twice.
     pub is_unmerged: Cell<bool>,
-    /// The last measured size in bytes of the table's memory that the buffer pool cannot evict. It is this table's part of
+    /// The last measurement of the table's memory that the buffer pool cannot evict. It is this table's part of
     /// the core-wide total in `FixedMemory`.
-    pub measured: Cell<usize>,
+    pub measured: RefCell<Measured>,
     /// Fault injection for tests: if set, row updates are not applied to the indexes.
     pub loses_updates: Cell<bool>,
     /// Fault injection for tests: if set, the indexes fail when a row is updated.
@@ -193,7 +194,7 @@ impl Table {
             set_aside: RefCell::default(),
             is_aged: Cell::new(false),
             is_unmerged: Cell::new(false),
-            measured: Cell::new(0),
+            measured: RefCell::default(),
             loses_updates: Cell::new(false),
             index_fault: Cell::new(None),
         }
@@ -727,6 +728,11 @@ impl Table {
     /// cannot be evicted.
     pub fn fixed_bytes(&self) -> usize {
         self.index_bytes() + self.alive.borrow().heap_bytes()
+    }
+
+    /// The least memory in bytes that the locations of the table's rows take. It cannot be evicted.
+    pub fn location_bytes(&self) -> usize {
+        self.locations.borrow().used() as usize * size_of::<u32>()
     }
 
     /// Returns the bytes of memory used by the table's sets of row ids: the rows that exist, and the recently changed rows.

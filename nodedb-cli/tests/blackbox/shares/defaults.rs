@@ -120,6 +120,24 @@ async fn a_role_inserts_more_rows_than_its_memory_holds() {
 }
 
 #[tokio::test]
+async fn the_indexes_of_one_role_leave_memory_to_the_others() {
+    let node = Node::start("defaults-fixed").await;
+    let bob = node.connect("bob").await;
+    let table = "CREATE TABLE kept (id int PRIMARY KEY); GRANT ALL ON kept TO bob";
+    run(&node.root, table).await;
+    run(&node.eve, "CREATE TABLE t (v text)").await;
+    run(&node.eve, &"CREATE INDEX ON t (v);".repeat(16)).await;
+    let insert = |_| {
+        "INSERT INTO t SELECT repeat(md5(random()::text), 30) FROM generate_series(1, 200)"
+            .to_owned()
+    };
+    assert_eq!(first_refusal(&node.eve, 200, insert).await.0, "53200");
+    run(&node.root, "INSERT INTO kept VALUES (1)").await;
+    run(&bob, "INSERT INTO kept VALUES (2)").await;
+    run(&node.eve, "TRUNCATE t").await;
+}
+
+#[tokio::test]
 async fn a_cancel_request_stops_the_encoding_of_a_row() {
     let node = Node::start("defaults-encoding").await;
     let row = "SELECT array_fill(1.5::float8, ARRAY[20000]), pg_cancel_backend(pg_backend_pid())";

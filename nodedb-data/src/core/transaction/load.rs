@@ -400,7 +400,8 @@ impl State {
         loaded.logged_bytes.set(logged);
         let parts = chunk.parts();
         let mut growth = loaded.growth.get();
-        self.check_memory_in_turns(&parts, &mut growth).await?;
+        self.check_memory_in_turns(&parts, &mut growth, transaction.claimant())
+            .await?;
         loaded.growth.set(growth);
         let dependencies = Dependencies::default();
         self.log_prepare(&chunk, &dependencies, &parts, &[]).await

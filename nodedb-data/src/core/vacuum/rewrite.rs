@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::space::{Retainer, VacuumTargets};
 use nodedb_types::schema::IndexState;
 use nodedb_types::{CollectionId, CommitTs, IndexId, Result, SqlState};
@@ -177,7 +178,8 @@ impl Vacuum<'_> {
         let (state, mut rows) = (self.state, 0);
         while !table.is_dropped() && state.build_step(table, copy, &mut rows).await? {
             state.measure(table);
-            state.check_build(table)?;
+            // The copy will replace the index, so it needs no room in the share of a role.
+            state.check_build(table, Claimant::Superuser)?;
             self.pace(1).await?;
         }
         state
