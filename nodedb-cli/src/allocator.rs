@@ -96,7 +96,8 @@ pub fn limit_free_memory() {
 ///
 /// The thread returns freed memory to the operating system, so that it does not pile up in the allocator's arenas. After a
 /// large allocation or a statement's memory peak, it does that if resident memory exceeds half of the limit. Without such a
-/// cause, it acts above seven eighths. If more than fifteen sixteenths remain, it terminates the largest sessions.
+/// cause, it acts above seven eighths. If more than fifteen sixteenths remain, it terminates the largest sessions. Beyond
+/// the limit, only superusers may add definitions.
 pub fn watch_memory(limit: u64) {
     /// Trimming locks the arenas, so it is followed by a pause that is this many times as long.
     const PAUSE_FACTOR: u32 = 10;
@@ -130,6 +131,7 @@ pub fn watch_memory(limit: u64) {
                 // reason: other threads must get at the arenas between two trims, however often this one is woken.
                 thread::sleep(start.elapsed());
             }
+            process_memory::set_exceeded(anonymous > limit && resident_bytes()[1] > limit);
             interval = INTERVALS[usize::from(!is_tight) + usize::from(resident <= limit / 2)];
         }
     };

@@ -180,6 +180,8 @@ impl Planes {
             nodedb_transaction::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
+        node.footprints
+            .measure_with(nodedb_data::index::empty_bytes);
         setup.process.attach(&node);
         let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
         let _ = node.audit.row_ids.set(row_ids);

@@ -281,9 +281,11 @@ pub const SHARE_OF_FREE_MAX: usize = 4;
 /// definitions may use `1 / CATALOG_SHARE_OF_NODE` of the node's memory budget for statements.
 pub const CATALOG_SHARE_OF_NODE: usize = 2;
 /// The estimated memory overhead of one catalog object, such as a table, in bytes. It covers the object's entries in
-/// lookup maps and its state on the cores. It counts against the catalog's memory limit, on top of the definition's own
+/// lookup maps. It counts against the catalog's memory limit, on top of the definition's own
 /// size.
 pub const DEFINITION_BYTES_MIN: usize = 2 << 10;
+/// The estimated memory of an empty table on one shard, in bytes. It counts against the catalog's memory limit.
+pub const DEFINITION_SHARD_BYTES: usize = 2 << 10;
 /// The factor that estimates the memory use of a catalog definition, such as a table's, from its stored size. It allows
 /// for the larger decoded form, and for older versions that catalog snapshots still hold.
 pub const DEFINITION_COPIES: usize = 2;

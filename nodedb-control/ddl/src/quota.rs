@@ -5,12 +5,17 @@
 //! the quota of their database. These limits are checked by the statement that adds definitions, never when the catalog is
 //! loaded (N1). Statements of superusers are not limited, so a dump always loads.
 //!
+//! Old definitions that are still in memory have a limit of their own, so that dropping an object makes room at once. As a
+//! last resort, no definition grows while the process is beyond its memory limit.
+//!
 //! A count visits all definitions. It leaves a credit of bytes that any owner may add without another count.
 
+use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
+use nodedb_bridge::budget::process;
 use nodedb_bridge::budget::share::{Claimant, allowance};
 use nodedb_expr::user_type::Body;
 use nodedb_planner::plan::Cost;
@@ -27,6 +32,10 @@ use nodedb_types::{Failure, Result, RoleId, SqlState};
 use super::change::DdlContext;
 
 const HINT: &str = "Drop objects that are not needed, raise definition_bytes, or start the server with more --memory.";
+const OLD_HINT: &str = "End the transactions and sessions that have been open for long.";
+const FULL_HINT: &str = "Drop objects that are not needed, or start the server with more --memory.";
+/// The old definitions of an owner may take this multiple of its limit for current ones.
+const OLD_FACTOR: usize = 2;
 /// All definitions are counted again at the latest when this fraction of the limit was added.
 const RECOUNT_SHARE: usize = 64;
 /// A definition may grow by so many bytes in a database that is full. `TRUNCATE` adds an id to it.
@@ -56,7 +65,8 @@ pub(super) fn charge_pending(ddl: &DdlContext) -> Result<()> {
         return Ok(());
     }
     let footprints = &ddl.worker().node.footprints;
-    let bytes = |change: &Change| footprints.of_change(change);
+    let catalog = LazyCell::new(|| ddl.command.transaction.catalog());
+    let bytes = |change: &Change| footprints.with_cores(&catalog, change);
     (ddl.command.transaction.schema).charge(|| ddl.context.account(), bytes)
 }
 
@@ -159,7 +169,8 @@ async fn check_database(
         .await
 }
 
-/// Fails with 54000 if `changes` grow an owner's definitions beyond that owner's limit, and as [`check_database`] does.
+/// Fails with 54000 if `changes` grow an owner's definitions beyond that owner's limit, and as [`check_database`] and
+/// [`check_old`] do. Fails with 53200 if they grow while the process is beyond its memory limit.
 /// `before` and `after` are the catalog without and with the changes.
 pub(super) async fn check(
     context: &StatementContext,
@@ -176,46 +187,40 @@ pub(super) async fn check(
     if context.worker.dispatcher.quota().is_set() {
         check_database(context, [before.clone(), after.clone()], changes.len()).await?;
     }
-    let budget = |payer| {
-        after
-            .budget_of(payer)?
-            .budget
-            .set_value(Limit::DefinitionBytes)
-    };
-    let budgets = BTreeMap::from_iter(owners.iter().filter_map(|own| Some((*own, budget(*own)?))));
-    let added = changes.iter().map(|new| node.footprints.of_change(new));
-    if (node.footprints).spend_credit(added.sum::<Result<usize>>()?) && budgets.is_empty() {
+    let has_budget = owners.iter().any(|own| budget(&after, *own).is_some());
+    let (is_full, free_bytes) = (process::is_exceeded(), changes.len() * FREE_GROWTH_BYTES);
+    let added = changes
+        .iter()
+        .map(|new| node.footprints.with_cores(&after, new));
+    if (node.footprints).spend_credit(added.sum::<Result<usize>>()?) && !has_budget && !is_full {
         return Ok(());
     }
     let (footprints, mut others) = (node.footprints.clone(), node.catalogs.snapshots());
     others.retain(|other| other.database_id() != after.database_id());
     let capacity = node.memory.limit() / CATALOG_SHARE_OF_NODE;
     let check = move || {
-        let with = |own: &Arc<Snapshot>| {
-            footprints.by_payer(&[&others[..], std::slice::from_ref(own)].concat())
-        };
-        let of = |all: &BTreeMap<RoleId, usize>, owner| all.get(&owner).copied().unwrap_or(0);
-        let now = with(&after)?;
-        // What a budget has granted does not shrink the shares of the others.
-        let has_budget = |payer: RoleId| {
-            (after.budget_of(payer))
-                .is_some_and(|own| own.budget.set_value(Limit::DefinitionBytes).is_some())
-        };
-        let sharing = || now.iter().filter(|(payer, _)| !has_budget(**payer));
-        let total = sharing().map(|(_, own)| own).sum();
-        let largest = sharing().max_by_key(|(_, own)| **own);
-        let least = largest.map_or(0, |(owner, own)| {
-            allowance(Claimant::Role(*owner), capacity, total, *own)
-        });
-        footprints.set_credit(least.min(capacity / RECOUNT_SHARE));
+        let with = |own: &Arc<Snapshot>| [&others[..], std::slice::from_ref(own)].concat();
+        let now = footprints.by_payer(&with(&after))?;
+        let old = footprints.old_by_payer(&with(&after));
+        let (total, least) = shares(&after, &now, capacity);
+        let (old_total, old_least) = shares(&after, &old, OLD_FACTOR * capacity);
+        footprints.set_credit(least.min(old_least).min(capacity / RECOUNT_SHARE));
         for &owner in &owners {
-            let own = of(&now, owner);
-            let most = budgets.get(&owner).map(|most| *most as usize);
+            check_old(&after, owner, bytes_of(&old, owner), old_total, capacity)?;
+            let (own, most) = (bytes_of(&now, owner), budget(&after, owner));
             let is_beyond = most.map_or_else(
                 || allowance(Claimant::Role(owner), capacity, total, own) == 0,
                 |most| own > most,
             );
-            if is_beyond && own > of(&with(&before)?, owner) {
+            if !is_beyond && !is_full {
+                continue;
+            }
+            let growth = own.saturating_sub(bytes_of(&footprints.by_payer(&with(&before))?, owner));
+            if is_full && growth > free_bytes {
+                let message = "out of memory: the server has reached its limit";
+                return Err(Failure::new(SqlState::OutOfMemory, message).with_hint(FULL_HINT));
+            }
+            if is_beyond && growth > 0 {
                 let limit = most.map_or_else(
                     || format!("its share of {capacity} bytes"),
                     |most| format!("its budget of {most} bytes"),
@@ -226,6 +231,58 @@ pub(super) async fn check(
         Ok(())
     };
     context.computer().run(Cost::Unknown, check).await
+}
+
+/// Returns the `definition_bytes` that a budget sets for `payer`.
+fn budget(catalog: &Snapshot, payer: RoleId) -> Option<usize> {
+    let role = catalog.budget_of(payer)?;
+    Some(role.budget.set_value(Limit::DefinitionBytes)? as usize)
+}
+
+fn bytes_of(all: &BTreeMap<RoleId, usize>, owner: RoleId) -> usize {
+    all.get(&owner).copied().unwrap_or(0)
+}
+
+/// Returns the bytes that the owners without a budget hold of `capacity`, and the bytes that each of them may still add. What a
+/// budget has granted does not shrink the shares of the others.
+fn shares(catalog: &Snapshot, held: &BTreeMap<RoleId, usize>, capacity: usize) -> (usize, usize) {
+    let sharing = || {
+        held.iter()
+            .filter(|(payer, _)| budget(catalog, **payer).is_none())
+    };
+    let total: usize = sharing().map(|(_, own)| own).sum();
+    let largest = sharing().max_by_key(|(_, own)| **own);
+    let least = largest.map_or(capacity, |(owner, own)| {
+        allowance(Claimant::Role(*owner), capacity, total, *own)
+    });
+    (total, least)
+}
+
+/// Fails with 53200 if the old definitions of `owner` exceed their limit. They take `own` bytes, and those of all owners
+/// without a budget take `total`. `capacity` is the limit of all current definitions.
+fn check_old(
+    catalog: &Snapshot,
+    owner: RoleId,
+    own: usize,
+    total: usize,
+    capacity: usize,
+) -> Result<()> {
+    let claimant = Claimant::Role(owner);
+    let has_room = match budget(catalog, owner) {
+        Some(most) => own / OLD_FACTOR <= most.max(allowance(claimant, capacity, 0, 0)),
+        None => allowance(claimant, OLD_FACTOR * capacity, total, own) > 0,
+    };
+    if has_room {
+        return Ok(());
+    }
+    let role = catalog.role_by_id(owner);
+    let name = role.as_ref().map_or("", |role| &role.name);
+    let message = format!("the old definitions of role \"{name}\" take too much memory");
+    Err(Failure::new(SqlState::OutOfMemory, message)
+        .with_detail(format!(
+            "Definitions of {own} bytes were changed or dropped, but are still in use."
+        ))
+        .with_hint(OLD_HINT))
 }
 
 fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, limit: &str) -> Failure {
@@ -239,7 +296,7 @@ fn exceeded(catalog: &Snapshot, owner: RoleId, bytes: usize, limit: &str) -> Fai
         .with_hint(HINT)
 }
 
-/// Whether a failure is the error for an owner whose catalog definitions have used up their share of the memory limit.
+/// Whether a failure is one of the errors for catalog definitions that find no memory.
 pub fn is_exceeded(failure: &Failure) -> bool {
-    failure.hint() == Some(HINT)
+    matches!(failure.hint(), Some(HINT | OLD_HINT | FULL_HINT))
 }

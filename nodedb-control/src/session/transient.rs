@@ -23,7 +23,7 @@ pub fn is_transient(failure: &Failure) -> bool {
         | S::CannotConnectNow
         | S::IoError
         | S::DataCorrupted => true,
-        S::OutOfMemory => account::is_pool_exhausted(failure),
+        S::OutOfMemory => account::is_pool_exhausted(failure) || quota::is_exceeded(failure),
         S::BudgetExceeded => [
             Limit::WrittenBytesPerDay,
             Limit::SystemBytesPerDay,

@@ -56,6 +56,7 @@ use self::pages::Pages;
 use self::step::Step;
 use crate::pace::{Budget, Turn};
 use crate::row_set::{BlockSet, RowSet};
+use crate::store::buffer_pool::BufferPool;
 
 pub use entries::EntrySink;
 pub use erased::{DynIndexMethod, HashScan, Ranking, Source};
@@ -71,6 +72,14 @@ pub fn open(index: &Index, collection: &Collection, pages: Pages) -> SharedIndex
     let name = format!("{} ({})", index.name, index.method);
     method.borrow_mut().call(name);
     method
+}
+
+/// Measures the memory that an index takes on one shard before it has any rows (B2). Any thread may call it. The result is 0
+/// in a program whose allocator does not count.
+pub fn empty_bytes(index: &Index, collection: &Collection) -> usize {
+    let budget = Rc::new(Budget::new(u32::MAX));
+    let pool = BufferPool::new(usize::MAX, false, budget, Box::new(|_| ()));
+    nodedb_types::budget::measure(|| make(index, collection, Pages::new(&pool))).1
 }
 
 /// Each index method has one line here.

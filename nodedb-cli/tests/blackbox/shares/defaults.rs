@@ -138,6 +138,59 @@ async fn the_indexes_of_one_role_leave_memory_to_the_others() {
 }
 
 #[tokio::test]
+async fn empty_indexes_count_with_their_memory_on_the_cores() {
+    let node = Node::start("defaults-empty-indexes").await;
+    run(
+        &node.root,
+        "ALTER ROLE eve BUDGET (definition_bytes = '1MB')",
+    )
+    .await;
+    let eve = node.connect("eve").await;
+    let words = Vec::from_iter((0..500).map(|at| at.to_string())).join(",");
+    for method in [
+        "hnsw (v vector_l2_ops)".to_owned(),
+        format!("fulltext (b) WITH (synonyms = '{words}')"),
+    ] {
+        run(&eve, "CREATE TABLE t (b text, v vector(2000))").await;
+        let index = |_| format!("CREATE INDEX ON t USING {method}");
+        let (refusal, at) = first_refusal(&eve, 20, index).await;
+        assert!(
+            refusal == "54000" && at > 0,
+            "{method:.8}: {refusal} at {at}"
+        );
+        run(&eve, "DROP TABLE t").await;
+    }
+}
+
+#[tokio::test]
+async fn dropped_definitions_count_while_a_transaction_holds_them() {
+    let node = Node::start("defaults-old-definitions").await;
+    let comment = "x".repeat(450_000);
+    let first = format!("CREATE TABLE first (a int); COMMENT ON COLUMN first.a IS '{comment}'");
+    run(&node.eve, &first).await;
+    let copy = |at| format!("CREATE TABLE t{at} (LIKE first INCLUDING COMMENTS)");
+    let mut holders = Vec::new();
+    // Each round leaves 7 MB, and the role may have 24 MiB.
+    let refusal = loop {
+        assert!(holders.len() < 6, "old definitions are not counted");
+        let (refusal, _) = first_refusal(&node.eve, 8, copy).await;
+        if refusal != DONE {
+            break refusal;
+        }
+        let bob = node.connect("bob").await;
+        run(&bob, "BEGIN; CREATE TEMP TABLE own (a int); SELECT 1").await;
+        holders.push(bob);
+        run(&node.eve, "DROP TABLE t0, t1, t2, t3, t4, t5, t6, t7").await;
+    };
+    assert_eq!(refusal, "53200");
+    run(&node.root, "CREATE TABLE more (a int)").await;
+    for bob in &holders {
+        run(bob, "ROLLBACK; SELECT 1").await;
+    }
+    run(&node.eve, &copy(8)).await;
+}
+
+#[tokio::test]
 async fn a_cancel_request_stops_the_encoding_of_a_row() {
     let node = Node::start("defaults-encoding").await;
     let row = "SELECT array_fill(1.5::float8, ARRAY[20000]), pg_cancel_backend(pg_backend_pid())";
