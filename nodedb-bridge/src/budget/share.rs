@@ -3,10 +3,11 @@
 //! One rule, [`allowance`], divides connections, sessions, threads, memory and the catalog:
 //!
 //! 1. A sixteenth of each resource is kept for superusers.
-//! 2. Any other [`Claimant`] may hold four times as much as it leaves free of the rest.
+//! 2. All other [`Claimant`]s share the rest. Each can take up to four fifths of what the others have not taken.
 //! 3. What an end user holds counts for its role too. Rule 2 divides the share of a role among its end users.
 //!
-//! So one role gets at most three quarters, a second one three quarters of what is left, and so on. Nothing is set aside
+//! For example, of 1,600 connections, 100 are kept for superusers. The first role can take 1,200 of the other 1,500, which is
+//! three quarters of all. A second role can then take 240 of the remaining 300, and so on. Nothing is set aside
 //! for roles that are idle, and nothing is ever taken back. This is the dynamic threshold of Choudhury and Hahne
 //! ("Dynamic queue length thresholds for shared-memory packet switches", 1998).
 //!
