@@ -1,6 +1,6 @@
 //! A statement that runs: its rows, batch by batch, and its command tag.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -8,15 +8,18 @@ use std::task::Poll;
 use crate::session::padding::{PADDED_COPIES, padded, padded_row_bytes};
 use arrow::array::RecordBatch;
 use futures::channel::oneshot;
+use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 use nodedb_bridge::budget::account::{Charge, MemoryAccount};
+use nodedb_bridge::budget::share::Claimant;
+use nodedb_bridge::offload::Delegate;
 use nodedb_bridge::trace::Span;
 use nodedb_expr::catalog::ResultColumn;
-use nodedb_expr::size::encoded::{self, Expanding};
+use nodedb_expr::size::encoded::{self, Expanding, WORKER_STEP_BYTES};
 use nodedb_query::plans::{Kind, Prepared};
 use nodedb_transaction::node::activity::Running;
-use nodedb_transaction::node::cancel::{Cancel, Deadline, timed_out};
+use nodedb_transaction::node::cancel::{Deadline, timed_out};
 use nodedb_transaction::transaction::Cursor;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::datatype::Pin;
@@ -67,8 +70,8 @@ pub struct Execution {
     pub is_binary: bool,
     rows: Rows,
     deadline: Option<Deadline>,
-    /// Stops the encoding of rows. It is set only if that can take long.
-    cancel: Option<Arc<Cancel>>,
+    /// Set only if the encoding of rows can take long.
+    encoding: Option<Box<SlowEncoding>>,
     /// The statement runs until this is dropped.
     running: Option<Running>,
     /// For rows that are there already.
@@ -90,6 +93,22 @@ pub struct Execution {
     measured: Measured,
     /// Set until the end of a query that computes its rows only for [`super::Session::demand`].
     pub(super) suspension: Option<Box<Suspension>>,
+}
+
+/// Keeps the encoding of rows from holding the worker (B2). Large batches are returned in steps, between which the worker's
+/// other tasks run. A row that is larger than a step is encoded on an offload thread.
+struct SlowEncoding {
+    /// The cancel flag and the runtime of the session. It has no timeout.
+    deadline: Deadline,
+    /// `None` under a limit on CPU time, which has smaller steps and refuses larger rows.
+    delegate: Option<Delegate>,
+    /// What remains of the statement's timeout for offloaded rows. The time between them does not count, because the client
+    /// may have suspended the statement.
+    left_ns: Cell<Option<u64>>,
+    /// The cost of the rows that were returned since the last pause, as [`encoded::worker_step`] counts it.
+    unpaused_bytes: usize,
+    /// Whether the last batch is a single row that is larger than a step.
+    is_slow: bool,
 }
 
 /// Records a statement when it ends.
@@ -134,7 +153,7 @@ impl Execution {
             is_binary: false,
             rows: Rows::None,
             deadline: None,
-            cancel: None,
+            encoding: None,
             running: None,
             memory: None,
             cursor: None,
@@ -257,25 +276,89 @@ impl Execution {
             .with_hint("Do not repeat it. Read the rows with a query.")
     }
 
-    /// Lets `cancel` stop [`Execution::encode`].
-    pub(super) fn watch(&mut self, cancel: &Arc<Cancel>) {
+    /// Prepares for rows whose encoding can take long. `deadline_ns` and `slot` are those of the statement.
+    pub(super) fn watch(
+        &mut self,
+        session: &super::Session,
+        deadline_ns: Option<u64>,
+        slot: Option<&StatementSlot>,
+    ) {
         let columns = self.columns.as_deref().unwrap_or_default();
-        if columns
+        if !columns
             .iter()
             .any(|own| encoded::may_be_slow(own.data_type))
         {
-            self.cancel = Some(cancel.clone());
+            return;
         }
+        let is_paced = slot.is_some_and(StatementSlot::limits_cpu);
+        if let Rows::Row(row) = &self.rows
+            && row.len() > WORKER_STEP_BYTES
+            && !is_paced
+        {
+            // Only batches are offloaded.
+            let batch = batch_of(columns, row);
+            self.rows = Rows::Stream(futures::stream::iter([batch]).boxed_local());
+        }
+        let mut delegate = session.delegate();
+        if session.claimant() == Claimant::Superuser {
+            // A dump must get every row that is stored.
+            delegate.account = Arc::new(MemoryAccount::new(usize::MAX / 4));
+        }
+        let runtime = session.worker().runtime.clone();
+        self.encoding = Some(Box::new(SlowEncoding {
+            left_ns: Cell::new(deadline_ns.map(|ns| ns.saturating_sub(runtime.now_ns()))),
+            deadline: Deadline {
+                cancel: session.cancel().clone(),
+                deadline_ns: None,
+                runtime,
+                pool: None,
+                trace: None,
+                examined: None,
+            },
+            delegate: (!is_paced).then_some(delegate),
+            unpaused_bytes: 0,
+            is_slow: false,
+        }));
     }
 
     /// Runs `work`, which encodes rows for the client (P5). A cancel request unwinds it, so its output may be incomplete after
     /// an error. The error is that of [`Execution::undelivered`].
     pub fn encode<T>(&self, work: impl FnOnce() -> Result<T>) -> Result<T> {
-        let done = match &self.cancel {
-            Some(cancel) => cancel.interruptible(work).flatten(),
+        let done = match &self.encoding {
+            Some(own) => own.deadline.cancel.interruptible(work).flatten(),
             None => work(),
         };
         done.map_err(|cause| self.undelivered(cause))
+    }
+
+    /// Whether the last result of [`Execution::next`] is a single row that must go to [`Execution::encode_aside`].
+    pub fn is_slow(&self) -> bool {
+        self.encoding.as_ref().is_some_and(|own| own.is_slow)
+    }
+
+    /// Like [`Execution::encode`], on an offload thread. The statement's timeout and memory limit apply.
+    pub fn encode_aside<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> Result<T> + Send + 'static,
+    ) -> LocalBoxFuture<'_, Result<T>> {
+        Box::pin(async move {
+            let own = self.encoding.as_deref();
+            let Some((own, delegate)) = own.and_then(|own| Some((own, own.delegate.clone()?)))
+            else {
+                return self.encode(work);
+            };
+            let now_ns = || own.deadline.runtime.now_ns();
+            let left_ns = own.left_ns.get().filter(|_| !self.is_committed);
+            let end_ns = left_ns.map(|ns| now_ns().saturating_add(ns));
+            let deadline = self.deadline.clone().unwrap_or_else(|| Deadline {
+                deadline_ns: end_ns,
+                ..own.deadline.clone()
+            });
+            let done = deadline.guard(delegate.run(work)).await.flatten();
+            own.left_ns
+                .set(end_ns.map(|ns| ns.saturating_sub(now_ns())));
+            done.map_err(|cause| self.undelivered(cause))
+        })
     }
 
     /// Fails if the budget would refuse a row that is computed already. Call it before the statement commits.
@@ -398,6 +481,12 @@ impl Execution {
         {
             slot.pace().await;
         }
+        if let Some(own) = self.encoding.as_deref_mut()
+            && own.unpaused_bytes >= WORKER_STEP_BYTES
+        {
+            own.unpaused_bytes = 0;
+            own.deadline.runtime.yield_now().await;
+        }
         self.is_continued = self.rest.is_some();
         let next = match (self.rest.take(), &self.deadline) {
             (Some(rest), Some(deadline)) => {
@@ -473,6 +562,10 @@ impl Execution {
     /// Returns the batch, unless one of its rows needs more memory or time to be sent than the statement may take.
     fn checked(&self, batch: RecordBatch) -> Result<RecordBatch> {
         self.paced_rows(&batch)?;
+        if self.is_continued {
+            // The sizes of these rows were checked with the whole batch.
+            return Ok(batch);
+        }
         let slot = self.measured.slot.as_ref();
         let bytes = encoded::largest_row(&batch, slot.is_some_and(|own| own.limits_cpu()))?;
         if let (Some(slot), Some(columns)) = (slot, &self.columns) {
@@ -502,7 +595,18 @@ impl Execution {
         let paced = batch.slice(0, self.paced_rows(&batch)?);
         let expanding = Expanding::new(columns.iter().map(|own| own.data_type));
         let rows = self.encode(|| expanding.leading_rows(&paced))?;
-        let rows = fitting.map_or(rows, |most| most.min(rows)).max(1);
+        let mut rows = fitting.map_or(rows, |most| most.min(rows)).max(1);
+        if let Some(own) = self.encoding.as_deref_mut()
+            && own.delegate.is_some()
+            && !columns.is_empty()
+        {
+            let leading = batch.slice(0, rows.min(batch.num_rows()));
+            let types = columns.iter().map(|column| column.data_type);
+            let (step_rows, bytes) = encoded::worker_step(&leading, types);
+            rows = step_rows;
+            own.unpaused_bytes += bytes;
+            own.is_slow = bytes > WORKER_STEP_BYTES;
+        }
         if batch.num_rows() > rows {
             self.rest = Some(batch.slice(rows, batch.num_rows() - rows));
             batch = batch.slice(0, rows);

@@ -371,7 +371,6 @@ impl Session {
         let commits = self.commits.count();
         let answer = |session: &Session, mut execution: Execution| {
             execution.is_committed = session.commits.count() > commits;
-            execution.watch(session.cancel());
             execution
         };
         if temporary::watches_commits(self) && prepared.writes_rows()
@@ -388,6 +387,7 @@ impl Session {
         self.kept.counted.begin_statement();
         let mut span = self.trace_statement(&prepared.parsed);
         let mut deadline = self.deadline();
+        let deadline_ns = deadline.deadline_ns;
         let measurement = self.measure(prepared, &mut deadline);
         let running = self.activity().run(prepared.text(), parameters);
         let mut slot = None;
@@ -422,7 +422,11 @@ impl Session {
             Err(failure) => Err(failure),
         };
         self.forget_preparing();
-        match run.and_then(|execution| answer(self, execution).with_slot(slot)) {
+        let run = run.and_then(|mut execution| {
+            execution.watch(self, deadline_ns, slot.as_ref());
+            answer(self, execution).with_slot(slot)
+        });
+        match run {
             Ok(mut execution) => {
                 self.queue_notices(&mut execution);
                 if !self.is_in_transaction() {

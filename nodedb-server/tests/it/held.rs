@@ -3,8 +3,9 @@
 use std::sync::{Arc, RwLock, mpsc};
 use std::time::{Duration, Instant};
 
+use futures::{StreamExt, TryStreamExt};
 use nodedb_server::Node;
-use tokio_postgres::NoTls;
+use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use crate::http::ask;
 use crate::node::{Folder, block_on, code, connect, open};
@@ -135,5 +136,65 @@ fn a_table_has_a_limited_number_of_costly_indexes() {
         let again = format!("BEGIN; {}", "REINDEX TABLE t;".repeat(3));
         assert_eq!(code(client.batch_execute(&again).await), "54000");
     });
+    node.stop().expect("stops");
+}
+
+#[test]
+fn the_timeout_stops_the_encoding_of_a_row() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    // It is quick to compute, and its text has 100 MB.
+    let row = format!(
+        "SELECT {} FROM (SELECT array_fill(1.2345678901234567e-300::float8, ARRAY[100000]) a OFFSET 0) s",
+        ["a"; 40].join(", ")
+    );
+    block_on(async {
+        let client = connect(&node).await;
+        let set = client.batch_execute("SET statement_timeout = 500").await;
+        set.expect("a setting");
+        let messages = client.simple_query_raw(&row).await.expect("it is sent");
+        let mut messages = std::pin::pin!(messages);
+        let failure = loop {
+            match messages.next().await.expect("an error comes first") {
+                Ok(message) => assert!(!matches!(message, SimpleQueryMessage::Row(_))),
+                Err(failure) => break failure,
+            }
+        };
+        assert_eq!(code::<()>(Err(failure)), "57014");
+    });
+    node.stop().expect("stops");
+}
+
+#[test]
+fn offloaded_rows_arrive_whole_and_in_order() {
+    const LENGTHS: [usize; 4] = [1, 50_000, 2, 40_000];
+    const ALL: &str = "SELECT a FROM t ORDER BY id";
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    let items = LENGTHS.map(|length| vec!["7"; length].join(","));
+    block_on(async {
+        let client = connect(&node).await;
+        let table = format!(
+            "CREATE TABLE t (id int8 PRIMARY KEY, a int8[]); \
+             INSERT INTO t SELECT id, array_fill(7::int8, ARRAY[n]) \
+             FROM unnest(ARRAY{LENGTHS:?}) WITH ORDINALITY u (n, id)"
+        );
+        client.batch_execute(&table).await.expect("rows");
+        let length = |row: &tokio_postgres::Row| row.get::<_, Vec<i64>>(0).len();
+        let rows = client.query(ALL, &[]).await.expect("rows");
+        assert_eq!(Vec::from_iter(rows.iter().map(length)), LENGTHS);
+        let point = client.query_one("SELECT a FROM t WHERE id = 2", &[]).await;
+        assert_eq!(length(&point.expect("a row")), LENGTHS[1]);
+        let copy = client
+            .copy_out(format!("COPY ({ALL}) TO STDOUT").as_str())
+            .await;
+        let lines = copy.expect("it begins").map_ok(|line| line.to_vec());
+        let lines: Vec<Vec<u8>> = lines.try_collect().await.expect("lines");
+        let expected = items.each_ref().map(|own| format!("{{{own}}}\n"));
+        assert!(lines.concat() == expected.concat().as_bytes());
+    });
+    let sql = ("Content-Type", "application/sql");
+    let (_, json) = ask(&node, "POST", "/v1/query", &[sql], ALL);
+    assert!(json.contains(&items.map(|own| format!("[[{own}]]")).join(",")));
     node.stop().expect("stops");
 }

@@ -1,6 +1,6 @@
 //! The memory that a listener needs to encode result rows (P5).
 //!
-//! Encoding runs on a worker and cannot pause, so its size is bounded beforehand. Rows can be far larger encoded
+//! The encoding of a row cannot pause, so its size is bounded beforehand. Rows can be far larger encoded
 //! than in their batch:
 //!
 //! * The columns of a batch can share one array, so `SELECT a, a, a, …` costs its statement the size of `a` once.
@@ -100,6 +100,34 @@ pub fn may_be_slow(of: DataType) -> bool {
         of,
         DataType::Array(_) | DataType::Record(_) | DataType::Vector(_) | DataType::Logical(_)
     )
+}
+
+/// The most that a worker encodes without a pause, in bytes of arrays of numbers. That takes about 15 ms.
+pub const WORKER_STEP_BYTES: usize = 256 << 10;
+
+/// Returns how many rows at the start of a batch fit into [`WORKER_STEP_BYTES`], and an upper bound of their cost in that
+/// unit. The first row is always included, so the cost is above the limit only if that row alone is.
+pub fn worker_step(batch: &RecordBatch, types: impl Iterator<Item = DataType>) -> (usize, usize) {
+    let columns = Vec::from_iter(batch.columns().iter().zip(types.map(encoding_cost)));
+    let buffers = columns
+        .iter()
+        .map(|&(array, cost)| array.get_buffer_memory_size() * cost);
+    let whole = buffers.sum::<usize>() / NUMBERS_COST;
+    if whole <= WORKER_STEP_BYTES {
+        return (batch.num_rows(), whole);
+    }
+    let mut sum = 0;
+    for row in 0..batch.num_rows() {
+        let cells = columns
+            .iter()
+            .map(|&(array, cost)| cell_bytes(array, row) * cost);
+        let own = cells.sum::<usize>() / NUMBERS_COST;
+        if row > 0 && sum + own > WORKER_STEP_BYTES {
+            return (row, sum);
+        }
+        sum += own;
+    }
+    (batch.num_rows(), sum)
 }
 
 fn too_slow() -> Failure {

@@ -214,9 +214,8 @@ impl Body {
                 if rows > 0 && self.shape == Shape::Json {
                     self.text.push(',');
                 }
-                let written = execution.encode(|| {
-                    cells_json(&batch, row, &columns, self.int8_as_string, &mut self.text)
-                });
+                let written =
+                    put_row(execution, &batch, row, self.int8_as_string, &mut self.text).await;
                 if let Err(failure) = written.and_then(|()| self.counted.resize(self.text.len())) {
                     self.text.truncate(at);
                     return Err(failure);
@@ -334,6 +333,29 @@ pub fn too_long(most: usize) -> Failure {
     };
     let message = format!("the reply is longer than {most} bytes");
     Failure::new(SqlState::ProgramLimitExceeded, message).with_hint(hint)
+}
+
+/// Appends a row of `batch`, which is the last result of [`Execution::next`], as a JSON array. After an error `out` may have a
+/// part of it.
+pub async fn put_row(
+    execution: &Execution,
+    batch: &RecordBatch,
+    row: usize,
+    int8_as_string: bool,
+    out: &mut String,
+) -> Result<()> {
+    if !execution.is_slow() {
+        let columns = execution.columns.as_deref().unwrap_or_default();
+        return execution.encode(|| cells_json(batch, row, columns, int8_as_string, out));
+    }
+    let (batch, columns) = (batch.clone(), execution.columns.clone().unwrap_or_default());
+    let text = execution.encode_aside(move || {
+        let mut text = String::new();
+        cells_json(&batch, row, &columns, int8_as_string, &mut text)?;
+        Ok(text)
+    });
+    out.push_str(&text.await?);
+    Ok(())
 }
 
 pub fn row_json(

@@ -69,7 +69,7 @@ impl Connection {
                 Err(failure) => return Ok(Err(failure)),
             };
             for row in 0..batch.num_rows() {
-                match copy.execution.encode(|| encoder.row(&batch, row, session)) {
+                match encoder.row(&copy.execution, &batch, row, session).await {
                     Ok(bytes) => out.extend_from_slice(&bytes),
                     Err(failure) => return Ok(Err(failure)),
                 }

@@ -544,9 +544,16 @@ impl Connection {
                 };
                 sent += batch.num_rows() as u64;
                 for part in encoded::parts(&batch, usize::MAX) {
-                    if let Err(failure) = execution.encode(|| rows.write(&part)) {
-                        return Ok(Err(failure));
-                    }
+                    let write = move || rows.write(&part).map(|()| rows);
+                    let written = if execution.is_slow() {
+                        execution.encode_aside(write).await
+                    } else {
+                        execution.encode(write)
+                    };
+                    rows = match written {
+                        Ok(rows) => rows,
+                        Err(failure) => return Ok(Err(failure)),
+                    };
                     self.send_written(number, &mut rows, &execution).await?;
                 }
                 self.write.flush().await?;

@@ -8,9 +8,11 @@ use bytes::BytesMut;
 use nodedb_control::session::Session;
 use nodedb_control::session::copy::binary;
 use nodedb_control::session::copy::{CopyIn, CopyOut, OutOptions};
-use nodedb_control::session::execution::Tag;
+use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_transaction::execute::bulk;
+use nodedb_types::text::Style;
+use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
 use super::encoding::Conversion;
@@ -121,9 +123,7 @@ pub(super) async fn copy_to(
             break;
         };
         for row in 0..batch.num_rows() {
-            let line = copy
-                .execution
-                .encode(|| encoder.row(&batch, row, session))?;
+            let line = encoder.row(&copy.execution, &batch, row, session).await?;
             reply::copy_data(&mut socket.out, &line);
             socket.flush_if_full().await?;
         }
@@ -170,21 +170,45 @@ impl<'a> Encoder<'a> {
         self.converted_line().map(Some)
     }
 
-    pub(crate) fn row(
+    /// Encodes a row of `batch`, which is the last result of [`Execution::next`].
+    pub(crate) async fn row(
         &mut self,
+        execution: &Execution,
         batch: &RecordBatch,
         row: usize,
         session: &Session,
     ) -> Result<Cow<'_, [u8]>> {
+        let (style, encoding) = (session.style(), session.settings.encoding());
+        if !execution.is_slow() {
+            return execution.encode(move || self.encode(batch, row, style, encoding));
+        }
+        let (options, columns) = (self.options.clone(), self.columns.to_vec());
+        let (batch, style) = (batch.clone(), style.clone());
+        let has_begun = std::mem::replace(&mut self.has_begun, true);
+        let line = execution.encode_aside(move || {
+            let mut own = Encoder::new(&options, &columns);
+            own.has_begun = has_begun;
+            let line = own.encode(&batch, row, &style, encoding)?.into_owned();
+            Ok(line)
+        });
+        line.await.map(Cow::Owned)
+    }
+
+    fn encode(
+        &mut self,
+        batch: &RecordBatch,
+        row: usize,
+        style: &Style,
+        encoding: Encoding,
+    ) -> Result<Cow<'_, [u8]>> {
         let Some(dialect) = &self.options.dialect else {
             self.begin_binary();
-            let encoding = session.settings.encoding();
             value::copy_row(&mut self.binary, batch, self.columns, row, encoding)?;
             return Ok(Cow::Borrowed(&self.binary));
         };
         for (at, cell) in self.cells.iter_mut().enumerate() {
             let data_type = &self.columns[at].data_type;
-            *cell = value::shown(batch.column(at), row, data_type, session.style())?;
+            *cell = value::shown(batch.column(at), row, data_type, style)?;
         }
         self.line.clear();
         let cells = self.cells.iter().map(Option::as_deref);

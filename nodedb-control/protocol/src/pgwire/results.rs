@@ -5,6 +5,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::Poll;
 
+use arrow::array::RecordBatch;
 use bytes::BytesMut;
 use futures::future::{Either, select};
 use nodedb_control::session::Session;
@@ -81,6 +82,63 @@ pub(super) fn put_rows<T>(
     written
 }
 
+/// Sends the first `count` rows of `batch`, which is the last result of [`Execution::next`] or the rest of that.
+pub(super) async fn send_rows(
+    socket: &mut Socket,
+    execution: &Execution,
+    batch: &RecordBatch,
+    count: usize,
+    form: Form<'_>,
+    scratch: &mut String,
+) -> Result<(), Stop> {
+    if execution.is_slow() {
+        return Box::pin(send_slow_row(socket, execution, batch.clone(), form)).await;
+    }
+    let columns = execution.columns.as_deref().unwrap_or_default();
+    let mut from = 0;
+    while from < count {
+        let rows = from..count;
+        from += put_rows(execution, &mut socket.out, |out| {
+            value::data_rows(out, batch, columns, form, rows, OUT_BYTES, scratch)
+        })?;
+        socket.flush_if_full().await?;
+    }
+    Ok(())
+}
+
+/// Encodes the only row of `batch` on an offload thread, and sends it.
+async fn send_slow_row(
+    socket: &mut Socket,
+    execution: &Execution,
+    batch: RecordBatch,
+    form: Form<'_>,
+) -> Result<(), Stop> {
+    let columns = execution.columns.clone().unwrap_or_default();
+    let (formats, style, encoding) = (form.formats.to_vec(), form.style.clone(), form.encoding);
+    let mut encoded = execution.encode_aside(move || {
+        let form = Form {
+            formats: &formats,
+            style: &style,
+            encoding,
+        };
+        let (mut out, mut scratch) = (BytesMut::new(), String::new());
+        value::data_rows(
+            &mut out,
+            &batch,
+            &columns,
+            form,
+            0..1,
+            OUT_BYTES,
+            &mut scratch,
+        )?;
+        Ok(out)
+    });
+    let row = watched(socket, Pin::new(&mut encoded)).await??;
+    socket.out.unsplit(row);
+    socket.flush_if_full().await?;
+    Ok(())
+}
+
 /// Sends the rows of a statement, followed by its command tag. They are text, unless they come from a `BINARY` cursor.
 pub(super) async fn show(
     socket: &mut Socket,
@@ -105,14 +163,15 @@ pub(super) async fn show(
             let Some(batch) = watched(socket, pin!(execution.next())).await?? else {
                 break;
             };
-            let mut from = 0;
-            while from < batch.num_rows() {
-                let rows = from..batch.num_rows();
-                from += put_rows(execution, &mut socket.out, |out| {
-                    value::data_rows(out, &batch, columns, form, rows, OUT_BYTES, &mut scratch)
-                })?;
-                socket.flush_if_full().await?;
-            }
+            send_rows(
+                socket,
+                execution,
+                &batch,
+                batch.num_rows(),
+                form,
+                &mut scratch,
+            )
+            .await?;
             sent += batch.num_rows() as u64;
         }
     }

@@ -75,6 +75,7 @@ impl Options {
 }
 
 /// The options of a `COPY … TO`.
+#[derive(Clone)]
 pub struct OutOptions {
     /// The text or CSV dialect of the output. `None` means the binary format.
     pub dialect: Option<Dialect>,

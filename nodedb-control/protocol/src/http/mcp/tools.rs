@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 use serde_json::{Value as Json, json};
 
 use crate::client_schema::ClientSchema;
-use crate::http::body::{columns_json, failure_json, row_json};
+use crate::http::body::{columns_json, failure_json, put_row};
 use crate::http::request::{Params, Text};
 
 const ROWS_DEFAULT: usize = 100;
@@ -254,7 +254,7 @@ async fn rows(
         for row in 0..batch.num_rows() {
             let mut text = String::new();
             if !is_cut && rows.len() < rows_max {
-                execution.encode(|| row_json(&batch, row, &columns, &mut text))?;
+                put_row(&execution, &batch, row, false, &mut text).await?;
             }
             bytes += text.len();
             is_cut = text.is_empty() || bytes > RESULT_BYTES_MAX;

@@ -13,8 +13,10 @@ use nodedb_types::{Failure, Result, SqlState};
 
 use super::{Portal, Run};
 use crate::pgwire::reply;
-use crate::pgwire::results::{Stop, check_alive, complete, count_rows, put_rows, watched};
-use crate::pgwire::socket::{OUT_BYTES, Socket};
+use crate::pgwire::results::{
+    Stop, check_alive, complete, count_rows, put_rows, send_rows, watched,
+};
+use crate::pgwire::socket::Socket;
 use crate::pgwire::value::{self, Form};
 
 /// Runs or resumes a portal, and sends at most `rows_max` rows (0: all).
@@ -156,9 +158,9 @@ async fn rows(
     limit: u64,
     socket: &mut Socket,
 ) -> Result<(u64, Option<RecordBatch>), Stop> {
-    let Some(columns) = execution.columns.clone() else {
+    if execution.columns.is_none() {
         return Ok((0, None));
-    };
+    }
     let mut sent = 0;
     let mut scratch = String::new();
     while sent < limit {
@@ -170,14 +172,7 @@ async fn rows(
             },
         };
         let wanted = (limit - sent).min(batch.num_rows() as u64) as usize;
-        let mut from = 0;
-        while from < wanted {
-            let rows = from..wanted;
-            from += put_rows(execution, &mut socket.out, |out| {
-                value::data_rows(out, &batch, &columns, form, rows, OUT_BYTES, &mut scratch)
-            })?;
-            socket.flush_if_full().await?;
-        }
+        send_rows(socket, execution, &batch, wanted, form, &mut scratch).await?;
         sent += wanted as u64;
         if wanted < batch.num_rows() {
             rest = Some(batch.slice(wanted, batch.num_rows() - wanted));
