@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use nodedb_control::worker::pool::{Pool, Purpose};
+use nodedb_control::worker::pool::Pool;
 use nodedb_protocol::{Serve, http, line, sql_ports};
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_types::{Failure, Result, SqlState};
@@ -111,16 +111,12 @@ impl Sockets {
     /// Starts accepting clients of all protocols on the workers of `pool`. If those workers stop, the sockets stay open,
     /// and new clients wait until this method is called with another pool.
     pub fn serve(&self, pool: &Pool, node: &Arc<nodedb_transaction::node::Node>) -> Result<()> {
-        accept(&self.pg, pool, node, Purpose::Login, |stream, worker| {
+        accept(&self.pg, pool, node, |stream, worker| {
             sql_ports::serve(stream, worker, Protocol::Postgres)
         })?;
-        accept(
-            &self.native,
-            pool,
-            node,
-            Purpose::Login,
-            |stream, worker| sql_ports::serve(stream, worker, Protocol::Native),
-        )?;
+        accept(&self.native, pool, node, |stream, worker| {
+            sql_ports::serve(stream, worker, Protocol::Native)
+        })?;
         if let Some(unix) = &self.unix {
             let socket = unix
                 .listener
@@ -136,10 +132,10 @@ impl Sockets {
             }))?;
         }
         if let Some(socket) = &self.resp {
-            accept(socket, pool, node, Purpose::Session, nodedb_redis::serve)?;
+            accept(socket, pool, node, nodedb_redis::serve)?;
         }
         if let Some(socket) = &self.points {
-            accept(socket, pool, node, Purpose::Session, line::tcp::serve)?;
+            accept(socket, pool, node, line::tcp::serve)?;
         }
         let (http, serving, node) = (duplicate(&self.http)?, pool.clone(), node.clone());
         let (replies_kept, origins) = (self.replies_kept, self.origins.clone());
@@ -159,7 +155,6 @@ fn accept(
     socket: &TcpListener,
     pool: &Pool,
     node: &Arc<nodedb_transaction::node::Node>,
-    purpose: Purpose,
     serve: Serve,
 ) -> Result<()> {
     let (socket, workers, node) = (duplicate(socket)?, pool.clone(), node.clone());
@@ -167,7 +162,7 @@ fn accept(
         Box::pin(async move {
             let listener = tokio::net::TcpListener::from_std(socket)
                 .expect("the worker's runtime can watch a socket");
-            nodedb_protocol::accept(listener, workers, node, purpose, serve).await;
+            nodedb_protocol::accept(listener, workers, node, serve).await;
         })
     }))
 }

@@ -21,7 +21,7 @@ pub mod relayed;
 pub mod sql_ports;
 pub mod tls;
 
-pub use listener::{admission, login, proxies, relay, shared, stream};
+pub use listener::{admission, handover, login, proxies, relay, shared, stream};
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -37,17 +37,16 @@ use nodedb_transaction::node::{Node, Worker};
 /// Serves one client on a worker, until its connection ends.
 pub type Serve = fn(Stream, Rc<Worker>) -> LocalBoxFuture<'static, ()>;
 
-/// Accepts connections until the node stops. Each connection is passed to a worker, which calls `serve` with it. With
-/// [`Purpose::Login`], `serve` must be able to begin on the listener.
+/// Accepts connections until the node stops. Each connection is passed to a worker, which calls `serve` with it. That may
+/// be the listener, so `serve` must move the connection before it opens a session ([`handover`]).
 pub fn accept(
     listener: TcpListener,
     pool: Pool,
     node: Arc<Node>,
-    purpose: Purpose,
     serve: Serve,
 ) -> LocalBoxFuture<'static, ()> {
     Box::pin(async move {
-        let accepting = accept_all(&listener, &pool, &node, purpose, serve);
+        let accepting = accept_all(&listener, &pool, &node, serve);
         // The stop closes the socket.
         node.shutdown.unless_begun(accepting, || true).await;
     })
@@ -84,13 +83,7 @@ pub fn accept_unix(
     })
 }
 
-async fn accept_all(
-    listener: &TcpListener,
-    pool: &Pool,
-    node: &Node,
-    purpose: Purpose,
-    serve: Serve,
-) {
+async fn accept_all(listener: &TcpListener, pool: &Pool, node: &Node, serve: Serve) {
     loop {
         let (stream, admission, eviction) = admission::accept(|| listener.accept(), node).await;
         let Ok(stream) = stream.into_std() else {
@@ -98,7 +91,7 @@ async fn accept_all(
         };
         // A refusal closes the connection; there is nothing to say it with yet.
         let _ = pool.submit_as(
-            purpose,
+            Purpose::Login,
             Box::new(move |worker| {
                 Box::pin(async move {
                     if let Ok(stream) = TcpStream::from_std(stream) {

@@ -6,7 +6,6 @@ use std::rc::Rc;
 
 use futures::future::{BoxFuture, LocalBoxFuture, select};
 use nodedb_bridge::budget::descriptors::Opening;
-use nodedb_control::worker::pool::{self, Purpose};
 use nodedb_transaction::node::activity::Protocol;
 use nodedb_transaction::node::{Node, Worker};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -14,7 +13,6 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use crate::admission::{self, Admission};
-use crate::listener::handover::hand_over;
 use crate::relay::{ACCEPTED, INTRODUCTION_MAX, Introduction, PROTOCOLS, Peers};
 use crate::shared::Listening;
 use crate::stream::Stream;
@@ -48,8 +46,8 @@ pub fn serve(
         let served: LocalBoxFuture<'_, ()> = match protocol {
             Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)),
             Protocol::Native => Box::pin(native::serve(stream, worker)),
-            Protocol::Resp => off_the_listener(stream, worker, serve_redis),
-            Protocol::Points => off_the_listener(stream, worker, line::tcp::serve),
+            Protocol::Resp => serve_redis(stream, worker),
+            Protocol::Points => line::tcp::serve(stream, worker),
             Protocol::Http => {
                 let requests = node.shared().relayed_http.get();
                 // A full queue closes the connection.
@@ -63,18 +61,6 @@ pub fn serve(
         let served = pin!(admission::unless_evicted(eviction, served));
         select(served, peers.node_lost(follower)).await;
     })
-}
-
-/// Serves a client whose protocol cannot log in on the listener.
-fn off_the_listener(
-    stream: Stream,
-    worker: Rc<Worker>,
-    serve: Serve,
-) -> LocalBoxFuture<'static, ()> {
-    match pool::of_listener() {
-        Some(pool) => Box::pin(hand_over(pool, Purpose::Session, stream, serve)),
-        None => serve(stream, worker),
-    }
 }
 
 pub(crate) async fn accept(

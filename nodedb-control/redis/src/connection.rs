@@ -32,7 +32,7 @@ use super::reply::{OK, Reply, Version};
 use super::request::Words;
 use super::server::{self, REDIS_VERSION};
 use super::words::{Call, Seeds, exact_integer, is};
-use super::{definition, large, multi_key, notify, parts, scan, script, together};
+use super::{definition, large, multi_key, notify, opening, parts, scan, script, together};
 
 pub struct Client {
     pub(super) worker: Rc<Worker>,
@@ -650,9 +650,7 @@ impl Client {
             return Err(refused());
         };
         let node = &self.worker.node;
-        // What clients call the user of a server that has one password.
-        let is_default = user == "default" && node.catalogs.shared().role(user).is_none();
-        let user = if is_default { OWNER } else { user };
+        let user = opening::role_name(node, user);
         let certified = self.certified.as_deref();
         let role = login::with_password(node, user, password, self.origin, certified).await;
         let role = role.map_err(|failure| match failure.code() {

@@ -25,6 +25,7 @@
 //! | `parts` | commands with many words |
 //! | `multi_key`, `together`, `copy`, `algebra`, `sort` | commands on several keys that depend on one another |
 //! | [`database`] | running them: tables, groups, `MULTI` |
+//! | `opening` | choosing the worker of a connection that has begun on the listener |
 //! | `memory` | counting what a client holds |
 //! | `query` | the SQL statements behind large commands |
 //! | [`collect`] | background deletion of expired keys and orphaned items |
@@ -49,6 +50,7 @@ mod large_streams;
 mod memory;
 pub mod multi_key;
 mod notify;
+mod opening;
 mod pages;
 mod parts;
 mod payload;
@@ -79,7 +81,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use self::connection::Client;
 use self::reply::Reply;
 use self::request::{KNOWN, Parser, REQUEST_BYTES_MAX, UNKNOWN};
+use nodedb_control::worker::pool;
 use nodedb_protocol::buffers::{Buffers, Counted, UNCOUNTED_BYTES_MAX};
+use nodedb_protocol::handover::hand_over;
 use nodedb_protocol::login;
 use nodedb_protocol::relay;
 use nodedb_protocol::shared::Listening;
@@ -111,6 +115,19 @@ async fn serve_client(mut stream: Stream, worker: Rc<Worker>) {
     if !relay::is_served_here(&worker.node, &mut stream, Protocol::Resp).await {
         return;
     }
+    let Some(pool) = pool::of_listener() else {
+        return serve_opened(stream, worker).await;
+    };
+    let purpose = opening::purpose(&worker.node, &mut stream);
+    if let Some(Some(purpose)) = worker.node.shutdown.unless_begun(purpose, || true).await {
+        hand_over(pool, purpose, stream, |stream, worker| {
+            Box::pin(serve_opened(stream, worker))
+        })
+        .await;
+    }
+}
+
+async fn serve_opened(mut stream: Stream, worker: Rc<Worker>) {
     let origin = stream.origin(&worker.node, Protocol::Resp);
     Counters::add(&worker.node.counters.connections, 1);
     let client = Client::new(

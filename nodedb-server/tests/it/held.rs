@@ -1,14 +1,16 @@
 //! No statement holds a worker or a core against the other clients.
 
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
 use std::sync::{Arc, RwLock, mpsc};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt, TryStreamExt};
-use nodedb_server::Node;
+use nodedb_server::{Config, Node};
 use tokio_postgres::{NoTls, SimpleQueryMessage};
 
 use crate::http::ask;
-use crate::node::{Folder, block_on, code, connect, open};
+use crate::node::{Folder, block_on, code, connect, open, open_with};
 
 /// Blocks the threads of the control workers for as long as `gate` is locked for writing.
 fn hold_workers(node: &Node, gate: &Arc<RwLock<()>>) {
@@ -64,6 +66,55 @@ fn a_superuser_cancels_while_all_workers_are_held() {
     drop(locked);
     let user = runtime.block_on(eve).expect("no panic").expect("a session");
     assert_eq!(user.get::<_, &str>(0), "eve");
+    node.stop().expect("stops");
+}
+
+#[test]
+fn a_superuser_uses_every_protocol_while_all_workers_are_held() {
+    let folder = Folder::new();
+    let settings = Config {
+        resp_port: Some(0),
+        points_port: Some(0),
+        ..Config::default()
+    };
+    let node = open_with(&folder, 1, settings);
+    let (sql, root) = (
+        ("Content-Type", "application/sql"),
+        ("Authorization", "Token nodedb:pw"),
+    );
+    let password = "ALTER ROLE nodedb PASSWORD 'pw'";
+    assert_eq!(ask(&node, "POST", "/v1/query", &[sql], password).0, 200);
+    let gate = Arc::new(RwLock::new(()));
+    let locked = gate.write();
+    hold_workers(&node, &gate);
+
+    assert_eq!(ask(&node, "POST", "/write", &[root], "m v=1 1").0, 204);
+    // Returns the first line of the answer, which is empty if the server has closed the connection.
+    let answer = |address: Option<std::net::SocketAddr>, request: &str| {
+        let mut socket = TcpStream::connect(address.expect("a port")).expect("connects");
+        socket.write_all(request.as_bytes()).expect("sends");
+        socket.shutdown(std::net::Shutdown::Write).expect("ends");
+        let mut line = String::new();
+        BufReader::new(socket).read_line(&mut line).expect("reads");
+        line
+    };
+    let addresses = node.addresses();
+    assert_eq!(answer(addresses.resp, "AUTH pw\r\n"), "+OK\r\n");
+    assert_eq!(
+        answer(addresses.resp, "HELLO 3 AUTH nodedb pw\r\n"),
+        "%7\r\n"
+    );
+    let points = "Authorization: Token nodedb:pw\nm v=2 2\n";
+    assert_eq!(answer(addresses.points, points), "");
+    let (_, count) = ask(
+        &node,
+        "POST",
+        "/v1/query",
+        &[sql, root],
+        "SELECT count(*) FROM m",
+    );
+    assert!(count.contains("[[2]]"), "{count}");
+    drop(locked);
     node.stop().expect("stops");
 }
 

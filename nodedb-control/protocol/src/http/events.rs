@@ -20,6 +20,7 @@ use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
 use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::Purpose;
 use nodedb_services::stream::changes::Change;
 use nodedb_services::stream::subscription::Subscription;
 use nodedb_transaction::catalog::stream;
@@ -96,27 +97,32 @@ pub(super) async fn events(
     };
     let (begun_tx, begun) = oneshot::channel::<Result<()>>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(WAITING);
-    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-        Box::pin(async move {
-            let session = Session::open(&worker, login.origin, &login.principal, [], Vec::new());
-            let opened = async {
-                let session = session?;
-                let account = login.principal.is_restricted().then(|| session.account());
-                Ok((Subscription::open(session, &name, since).await?, account))
-            };
-            match opened.await {
-                Err(failure) => {
-                    // The client may be gone.
-                    let _ = begun_tx.send(Err(failure));
-                }
-                Ok((follower, account)) => {
-                    if begun_tx.send(Ok(())).is_ok() {
-                        send(follower, account, &login, &pieces_tx, &worker).await;
+    let purpose = Purpose::of(login.principal.claimant());
+    let submitted = server.pool.submit_as(
+        purpose,
+        Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                let session =
+                    Session::open(&worker, login.origin, &login.principal, [], Vec::new());
+                let opened = async {
+                    let session = session?;
+                    let account = login.principal.is_restricted().then(|| session.account());
+                    Ok((Subscription::open(session, &name, since).await?, account))
+                };
+                match opened.await {
+                    Err(failure) => {
+                        // The client may be gone.
+                        let _ = begun_tx.send(Err(failure));
+                    }
+                    Ok((follower, account)) => {
+                        if begun_tx.send(Ok(())).is_ok() {
+                            send(follower, account, &login, &pieces_tx, &worker).await;
+                        }
                     }
                 }
-            }
-        })
-    }));
+            })
+        }),
+    );
     if let Err(failure) = submitted {
         return failed(&failure);
     }

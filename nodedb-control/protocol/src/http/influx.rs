@@ -27,7 +27,9 @@ use super::{Server, failed};
 use crate::buffers::Counted;
 use crate::line::{self, Precision, Target, Written};
 use crate::shared::Listening;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::Purpose;
 
 /// Most bytes that a compressed body is inflated to.
 const POINTS_BYTES_MAX: usize = 32 << 20;
@@ -149,20 +151,24 @@ pub(super) async fn write(
     };
     let trace = super::trace::parent(&headers);
     let (told, telling) = oneshot::channel();
-    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-        Box::pin(async move {
-            let written = async {
-                let mut session = Session::new(&worker, origin, &role, [], Vec::new())?;
-                session.trace_under(trace);
-                if is_compressed {
-                    text = inflate(&session, &target, text).await?;
-                }
-                line::write(&mut session, &target, &text).await
-            };
-            // The client may be gone.
-            let _ = told.send(written.await);
-        })
-    }));
+    let purpose = Purpose::of(Claimant::of_role(&role));
+    let submitted = server.pool.submit_as(
+        purpose,
+        Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                let written = async {
+                    let mut session = Session::new(&worker, origin, &role, [], Vec::new())?;
+                    session.trace_under(trace);
+                    if is_compressed {
+                        text = inflate(&session, &target, text).await?;
+                    }
+                    line::write(&mut session, &target, &text).await
+                };
+                // The client may be gone.
+                let _ = told.send(written.await);
+            })
+        }),
+    );
     if let Err(failure) = submitted {
         return failed(&failure);
     }

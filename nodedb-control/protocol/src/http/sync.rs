@@ -9,6 +9,7 @@ use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
 use futures::future::LocalBoxFuture;
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::Purpose;
 use nodedb_services::json_value::check_exact;
 use nodedb_services::sync;
 use nodedb_sync::{CHANGE_BYTES_MAX, PullRequest, PushRequest, to_json};
@@ -89,24 +90,28 @@ async fn answer<T: DeserializeOwned + Send + 'static>(
     };
     let buffers = server.node.shared().buffers.of(principal.claimant());
     let (mut sender, reply) = oneshot::channel();
-    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-        Box::pin(async move {
-            let work = async {
-                handler(
-                    &mut Session::open(&worker, origin, &principal, [], Vec::new())?,
-                    &body,
-                )
-                .await
-            };
-            let done = tokio::select! {
-                done = work => done,
-                () = sender.cancellation() => return,
-                () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
-            };
-            // The client may be gone.
-            let _ = sender.send(done);
-        })
-    }));
+    let purpose = Purpose::of(principal.claimant());
+    let submitted = server.pool.submit_as(
+        purpose,
+        Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                let work = async {
+                    handler(
+                        &mut Session::open(&worker, origin, &principal, [], Vec::new())?,
+                        &body,
+                    )
+                    .await
+                };
+                let done = tokio::select! {
+                    done = work => done,
+                    () = sender.cancellation() => return,
+                    () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
+                };
+                // The client may be gone.
+                let _ = sender.send(done);
+            })
+        }),
+    );
     let done = async {
         submitted?;
         let mut text = reply.await.map_err(|_| stopping())??;

@@ -8,13 +8,16 @@
 //! `Authorization: Token ndbt_…`, unless a client certificate names a user. Such a line is never a valid point.
 
 use std::cell::Cell;
+use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::log::Author;
+use nodedb_bridge::budget::share::Claimant;
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::{self, Purpose};
 use nodedb_transaction::node::activity::{Origin, Protocol};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_types::role::{OWNER, Role};
@@ -22,6 +25,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use tokio::io::AsyncReadExt;
 
 use super::{Precision, Target, complete};
+use crate::handover::hand_over;
 use crate::login::{self, Credentials, Demand};
 use crate::shared::Listening;
 use crate::stream::Stream;
@@ -39,16 +43,42 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Serves one line protocol client until it disconnects or the node stops.
 pub fn serve(stream: Stream, worker: Rc<Worker>) -> LocalBoxFuture<'static, ()> {
     Box::pin(async move {
-        let client = stream.client();
-        let idle = Cell::new(true);
-        let served = run(stream, &worker, &idle);
-        let served = worker.node.shutdown.unless_begun(served, || idle.get());
-        if let Some(Err(failure)) = served.await {
-            let author = Author::of_client(client);
-            let client = client.map(|client| client.to_string());
-            author.logs(|| tracing::warn!(client, "points over TCP are refused: {failure}"));
+        let (client, node) = (stream.client(), &worker.node);
+        let mut incoming = Incoming {
+            stream,
+            bytes: Vec::new(),
+        };
+        let logged_in = node
+            .shutdown
+            .unless_begun(log_in(node, &mut incoming), || true);
+        let (origin, role) = match logged_in.await {
+            Some(Ok(Some(login))) => login,
+            Some(Err(failure)) => return log_refusal(client, &failure),
+            Some(Ok(None)) | None => return,
+        };
+        let Incoming { stream, bytes } = incoming;
+        let purpose = Purpose::of(Claimant::of_role(&role));
+        let serve = move |stream: Stream, worker: Rc<Worker>| -> LocalBoxFuture<'static, ()> {
+            Box::pin(async move {
+                let idle = Cell::new(true);
+                let served = run(Incoming { stream, bytes }, &worker, origin, &role, &idle);
+                let served = worker.node.shutdown.unless_begun(served, || idle.get());
+                if let Some(Err(failure)) = served.await {
+                    log_refusal(client, &failure);
+                }
+            })
+        };
+        match pool::of_listener() {
+            Some(pool) => hand_over(pool, purpose, stream, serve).await,
+            None => serve(stream, worker).await,
         }
     })
+}
+
+fn log_refusal(client: Option<SocketAddr>, failure: &Failure) {
+    let author = Author::of_client(client);
+    let client = client.map(|client| client.to_string());
+    author.logs(|| tracing::warn!(client, "points over TCP are refused: {failure}"));
 }
 
 /// What a client has sent and what of it is not written yet.
@@ -87,25 +117,31 @@ impl Incoming {
     }
 }
 
-async fn run(stream: Stream, worker: &Rc<Worker>, idle: &Cell<bool>) -> Result<()> {
-    let node = &worker.node;
-    let mut incoming = Incoming {
-        stream,
-        bytes: Vec::new(),
-    };
+/// Opens the connection and authenticates its client. Returns `None` if this node has nothing more to do for it.
+async fn log_in(node: &Node, incoming: &mut Incoming) -> Result<Option<(Origin, Arc<Role>)>> {
     let tls = node.shared().tls.get();
     // Why a handshake has failed is logged there.
     if incoming.stream.open(tls, Protocol::Points).await.is_err() {
-        return Ok(());
+        return Ok(None);
     }
     if !relay::is_served_here(node, &mut incoming.stream, Protocol::Points).await {
-        return Ok(());
+        return Ok(None);
     }
     let origin = incoming.stream.origin(node, Protocol::Points);
     login::check_encrypted(origin)?;
-    let role = known(node, &mut incoming, origin).await?;
+    let role = known(node, incoming, origin).await?;
     incoming.stream.admission.log_in(node, &role)?;
-    let mut session = Session::new(worker, origin, &role, [], Vec::new())?;
+    Ok(Some((origin, role)))
+}
+
+async fn run(
+    mut incoming: Incoming,
+    worker: &Rc<Worker>,
+    origin: Origin,
+    role: &Arc<Role>,
+    idle: &Cell<bool>,
+) -> Result<()> {
+    let mut session = Session::new(worker, origin, role, [], Vec::new())?;
     let target = Target::new("", Precision::NANOSECONDS);
     // Whether there are lines to write.
     let (mut is_open, mut is_due) = (true, !incoming.bytes.is_empty());

@@ -13,7 +13,7 @@ use super::stream::Stream;
 
 /// Runs `serve` on another worker, and returns when it has ended. Dropping the future ends it too, so whatever would have
 /// closed the connection on the listener still does.
-pub(crate) async fn hand_over(
+pub async fn hand_over(
     pool: Pool,
     purpose: Purpose,
     mut stream: Stream,

@@ -1,7 +1,7 @@
 //! What every protocol does with a connection: admission, TLS, login, and the relay to the leader.
 
 pub mod admission;
-pub(crate) mod handover;
+pub mod handover;
 pub(crate) mod jwt;
 mod key_set;
 pub mod login;

@@ -232,7 +232,7 @@ impl Stream {
     }
 
     /// Pushes bytes back into the stream, so that the next reads return them again.
-    pub(crate) fn unread(&mut self, bytes: Bytes) {
+    pub fn unread(&mut self, bytes: Bytes) {
         self.unread = bytes;
     }
 

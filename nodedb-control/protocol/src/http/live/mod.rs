@@ -20,6 +20,7 @@ use axum::response::{IntoResponse, Response};
 use futures::channel::oneshot;
 use nodedb_bridge::live::QueryId;
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::Purpose;
 use nodedb_services::live::{LiveQueries, Update};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::shutdown::{FAREWELL, Stage, stopping, terminated};
@@ -159,7 +160,8 @@ fn heartbeat() -> Interval {
 async fn events(server: &Server, login: Admitted, statement: Text, options: Query) -> Response {
     let (begun_tx, begun) = oneshot::channel::<Result<()>>();
     let (pieces_tx, pieces) = mpsc::channel::<Bytes>(WAITING);
-    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
+    let purpose = Purpose::of(login.principal.claimant());
+    let submitted = server.pool.submit_as(purpose, Box::new(move |worker: Rc<Worker>| {
         Box::pin(async move {
             let mut begun = Some(begun_tx);
             let sent = async {

@@ -19,6 +19,7 @@ use hyper_util::rt::TokioIo;
 use nodedb_bridge::live::QueryId;
 use nodedb_control::session::Session;
 use nodedb_control::session::budget;
+use nodedb_control::worker::pool::Purpose;
 use nodedb_services::live::{LiveQueries, Update};
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::shutdown::{FAREWELL, Stage, stopping, terminated};
@@ -78,17 +79,22 @@ pub(super) async fn upgrade(server: &Server, login: Admitted, mut request: Reque
     };
     let upgraded = hyper::upgrade::on(&mut request);
     let (opened_tx, opened) = oneshot::channel::<Result<()>>();
-    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-        Box::pin(async move {
-            let session = Session::open(&worker, login.origin, &login.principal, [], Vec::new());
-            let opened = session.as_ref().map(drop).map_err(Failure::clone);
-            if let (Ok(()), Ok(session)) = (opened_tx.send(opened), session)
-                && let Ok(upgraded) = upgraded.await
-            {
-                serve(session, &login, upgraded).await;
-            }
-        })
-    }));
+    let purpose = Purpose::of(login.principal.claimant());
+    let submitted = server.pool.submit_as(
+        purpose,
+        Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                let session =
+                    Session::open(&worker, login.origin, &login.principal, [], Vec::new());
+                let opened = session.as_ref().map(drop).map_err(Failure::clone);
+                if let (Ok(()), Ok(session)) = (opened_tx.send(opened), session)
+                    && let Ok(upgraded) = upgraded.await
+                {
+                    serve(session, &login, upgraded).await;
+                }
+            })
+        }),
+    );
     let opened = async { submitted.map(|()| opened)?.await.map_err(|_| stopping())? };
     if let Err(failure) = opened.await {
         return failed(&failure);

@@ -23,6 +23,7 @@ use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use futures::channel::oneshot;
 use nodedb_control::session::Session;
+use nodedb_control::worker::pool::Purpose;
 use nodedb_files::text::{Notation, TextFormat, names};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
@@ -387,29 +388,33 @@ pub(super) async fn import(
     };
     let (parent, uploads) = (trace::parent(&headers), server.uploads.clone());
     let (mut told, telling) = oneshot::channel();
-    let submitted = server.pool.submit(Box::new(move |worker: Rc<Worker>| {
-        Box::pin(async move {
-            let imported = async {
-                let mut session = Session::open(&worker, origin, &principal, [], Vec::new())?;
-                session.trace_under(parent);
-                let cancel = session.cancel().clone();
-                named
-                    .watch(&cancel, wanted.run(&mut session, &upload.0, &named))
-                    .await
-            };
-            let imported = tokio::select! {
-                imported = imported => imported,
-                () = told.cancellation() => return,
-                () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
-            };
-            if imported.is_ok() {
-                uploads.lock().ready.remove(&id);
-            }
-            drop((upload, named));
-            // The client may be gone.
-            let _ = told.send(imported);
-        })
-    }));
+    let purpose = Purpose::of(principal.claimant());
+    let submitted = server.pool.submit_as(
+        purpose,
+        Box::new(move |worker: Rc<Worker>| {
+            Box::pin(async move {
+                let imported = async {
+                    let mut session = Session::open(&worker, origin, &principal, [], Vec::new())?;
+                    session.trace_under(parent);
+                    let cancel = session.cancel().clone();
+                    named
+                        .watch(&cancel, wanted.run(&mut session, &upload.0, &named))
+                        .await
+                };
+                let imported = tokio::select! {
+                    imported = imported => imported,
+                    () = told.cancellation() => return,
+                    () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
+                };
+                if imported.is_ok() {
+                    uploads.lock().ready.remove(&id);
+                }
+                drop((upload, named));
+                // The client may be gone.
+                let _ = told.send(imported);
+            })
+        }),
+    );
     let imported = match submitted {
         Ok(()) => telling.await.unwrap_or_else(|_| Err(stopping())),
         Err(failure) => Err(failure),
