@@ -14,7 +14,7 @@ use axum::Extension;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use nodedb_bridge::budget::share::allowance;
+use nodedb_bridge::budget::share::{allowance, exceeded};
 use nodedb_transaction::node::Node;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
@@ -37,7 +37,7 @@ const COOKIE: &str = "ndb_session_";
 /// How long a session lasts at most, and without a request.
 const LIFETIME: Duration = Duration::from_secs(12 * 3600);
 const IDLE_MAX: Duration = Duration::from_secs(2 * 3600);
-/// Beyond this, a login fails with 53300.
+/// Beyond its fair share of these, a login fails with 53300 (B2).
 const SESSIONS_MAX: usize = 10_000;
 /// Beyond this, a login ends the role's session that was used longest ago.
 const OF_ROLE_MAX: usize = 100;
@@ -132,19 +132,14 @@ impl Sessions {
         let of_role = all
             .values()
             .filter(|entry| entry.login.principal.claimant().group() == role);
-        let is_full = if login.principal.is_restricted() {
-            allowance(role, most, all.len(), of_role.count()) == 0
-        } else {
-            all.len() >= most
-        };
-        if is_full {
-            let message = format!("too many login sessions (at most {most})");
-            return Err(Failure::new(SqlState::TooManyConnections, message));
+        if allowance(role, most, all.len(), of_role.count()) == 0 {
+            let failure = Failure::new(SqlState::TooManyConnections, "too many login sessions");
+            return Err(failure.with_detail(exceeded(most)));
         }
         let lifetime = Arc::new(Lifetime::until(now + lasts.min(LIFETIME)));
         login.session = Some(lifetime.clone());
         let entry = Entry {
-            login: login.clone(),
+            login: login.to_resume(),
             lifetime,
             used: now,
         };
@@ -346,6 +341,7 @@ pub(super) async fn log_out(
 
 #[cfg(test)]
 mod tests {
+    use nodedb_types::RoleId;
     use nodedb_types::role::Role;
 
     use super::*;
@@ -366,6 +362,44 @@ mod tests {
         headers.insert(header::COOKIE, cookies.parse().expect("a header"));
         headers.insert(HEADER, token.parse().expect("a header"));
         headers
+    }
+
+    #[test]
+    fn created_roles_share_the_sessions_of_their_payer() {
+        let (sessions, now) = (Sessions::default(), Instant::now());
+        let login = |id: u32, payer: u32| {
+            let mut role = Role::owner();
+            (role.id, role.rights) = (RoleId(id), vec![Right::Login]);
+            (role.budget.payer, role.comment) = (Some(RoleId(payer)), Some("long".to_owned()));
+            let principal = Principal::unrestricted(Arc::new(role));
+            Admitted::new(principal, Origin::default(), None, None)
+        };
+        let begin = |id: u32, payer: u32| {
+            sessions.begin(
+                key_of(&id.to_string(), ""),
+                &mut login(id, payer),
+                now,
+                LIFETIME,
+            )
+        };
+        // Each login looks at all sessions, so most of them are inserted directly.
+        for id in 1..7500_u32 {
+            let entry = Entry {
+                login: login(id + 100, 7),
+                lifetime: Arc::new(Lifetime::until(now + LIFETIME)),
+                used: now,
+            };
+            sessions.lock().insert(key_of("", &id.to_string()), entry);
+        }
+        begin(20, 7).expect("the last of the share");
+        assert_eq!(
+            begin(21, 7).unwrap_err().code(),
+            SqlState::TooManyConnections
+        );
+        begin(22, 8).expect("another payer");
+        begun(&sessions, 1, now);
+        let kept = sessions.lock()[&key_of("22", "")].login.clone();
+        assert_eq!(kept.principal.role.comment, None);
     }
 
     #[test]

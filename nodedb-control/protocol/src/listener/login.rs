@@ -492,6 +492,23 @@ impl Admitted {
         }
     }
 
+    /// Returns a copy that is only good for [`Admitted::resumed`]. It keeps little of the role's definition, which can be large
+    /// and for which nobody is charged once it has changed.
+    pub fn to_resume(&self) -> Admitted {
+        let mut role = Role {
+            id: self.role.id,
+            name: self.role.name.clone(),
+            rights: self.role.rights.clone(),
+            password: self.role.password.clone(),
+            ..Role::owner()
+        };
+        role.budget.payer = self.role.budget.payer;
+        let mut login = self.clone();
+        login.role = Arc::new(role);
+        login.principal.role = login.role.clone();
+        login
+    }
+
     /// Returns the login for a later request from `origin`, with the current definition of its role. Fails with 28000 if the
     /// login is no longer valid.
     pub fn resumed(mut self, node: &Node, origin: Origin) -> Result<Admitted> {

@@ -22,6 +22,7 @@ use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use futures::StreamExt;
 use futures::channel::oneshot;
+use nodedb_bridge::budget::share::{Claimant, Permit, Shares};
 use nodedb_control::session::Session;
 use nodedb_control::worker::pool::Purpose;
 use nodedb_files::text::{Notation, TextFormat, names};
@@ -44,7 +45,8 @@ use file::{File, Format, Preview};
 const KEPT: Duration = Duration::from_secs(30 * 60);
 /// Largest file, bytes. More fails with 54000.
 const FILE_BYTES_MAX: u64 = 1 << 30;
-/// Uploads of a node, also those that are being received. Each can have a thread. More fail with 53300.
+/// Uploads of a node, also those that are being received. Each can have a thread. Beyond its fair share of these, an
+/// upload fails with 53300 (B2).
 const UPLOADS_MAX: usize = 32;
 /// Beyond this, an upload replaces the role's oldest one that is not in use.
 const OF_ROLE_MAX: usize = 8;
@@ -61,14 +63,20 @@ pub(super) struct Uploads(Mutex<Slots>);
 struct Slots {
     ready: HashMap<String, Arc<Upload>>,
     /// The occupied upload slots: one for each upload that is ready, is being received, or is deleted but still in use.
-    taken: Vec<Weak<RoleId>>,
+    taken: Vec<Weak<Slot>>,
+    shares: Shares,
+}
+
+struct Slot {
+    /// The role that has sent the upload.
+    role: RoleId,
+    _permit: Permit,
 }
 
 struct Upload {
     id: String,
     name: String,
-    /// Its slot, with the role that has sent it.
-    role: Arc<RoleId>,
+    slot: Arc<Slot>,
     file: File,
     preview: Preview,
     until: Instant,
@@ -81,35 +89,37 @@ impl Uploads {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn reserve(&self, role: RoleId) -> Result<Arc<RoleId>> {
+    fn reserve(&self, role: &Role) -> Result<Arc<Slot>> {
+        let (claimant, role) = (Claimant::of_role(role), role.id);
         let mut slots = self.lock();
         let of_role = |slots: &Slots| {
             let all = slots.taken.iter().filter_map(Weak::upgrade);
-            all.filter(|by| **by == role).count()
+            all.filter(|by| by.role == role).count()
         };
         let idle = slots
             .ready
             .values()
-            .filter(|own| *own.role == role && Arc::strong_count(own) == 1);
+            .filter(|own| own.slot.role == role && Arc::strong_count(own) == 1);
         let oldest = idle.min_by_key(|own| own.until).map(|own| own.id.clone());
         if let Some(id) = oldest.filter(|_| of_role(&slots) >= OF_ROLE_MAX) {
             slots.ready.remove(&id);
         }
         slots.taken.retain(|slot| slot.strong_count() > 0);
-        if slots.taken.len() >= UPLOADS_MAX || of_role(&slots) >= OF_ROLE_MAX {
+        let permit = slots.shares.take(claimant, UPLOADS_MAX);
+        let Some(_permit) = permit.filter(|_| of_role(&slots) < OF_ROLE_MAX) else {
             return Err(
                 Failure::new(SqlState::TooManyConnections, "too many uploads")
                     .with_hint("Wait for an import to end, or delete an upload."),
             );
-        }
-        let slot = Arc::new(role);
+        };
+        let slot = Arc::new(Slot { role, _permit });
         slots.taken.push(Arc::downgrade(&slot));
         Ok(slot)
     }
 
     fn find(&self, id: &str, role: &Role) -> Option<Arc<Upload>> {
         let found = self.lock().ready.get(id).cloned();
-        found.filter(|upload| *upload.role == role.id)
+        found.filter(|upload| upload.slot.role == role.id)
     }
 
     /// Deletes expired uploads periodically. It never returns.
@@ -296,7 +306,7 @@ async fn receive(
             .and_then(|bytes| bytes.to_str().ok()?.parse().ok())
             .unwrap_or(0),
     )?;
-    let slot = server.uploads.reserve(role.id)?;
+    let slot = server.uploads.reserve(role)?;
     let (mut file, mut chunks) = (File::create(&server.node, format)?, body.into_data_stream());
     file.notation = notation;
     let began = Instant::now();
@@ -315,7 +325,7 @@ async fn receive(
     Ok(Upload {
         id: hex(&random::<16>()?),
         name,
-        role: slot,
+        slot,
         preview: file.preview().await?,
         file,
         until: Instant::now() + KEPT,
@@ -428,6 +438,22 @@ pub(super) async fn import(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn created_roles_share_the_uploads_of_their_payer() {
+        let uploads = Uploads::default();
+        let reserve = |id: u32, payer: u32| {
+            let mut role = Role::owner();
+            (role.id, role.rights) = (RoleId(id), Vec::new());
+            role.budget.payer = Some(RoleId(payer));
+            uploads.reserve(&role).ok()
+        };
+        let created = Vec::from_iter((100..200).filter_map(|id| reserve(id, 7)));
+        assert_eq!(created.len(), 24);
+        let others = Vec::from_iter((200..300).filter_map(|id| reserve(id, id)));
+        assert!(!others.is_empty());
+        assert!(uploads.reserve(&Role::owner()).is_ok());
+    }
 
     #[test]
     fn files_suggest_names() {
