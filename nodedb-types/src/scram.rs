@@ -122,6 +122,11 @@ impl Verifier {
         })
     }
 
+    /// Whether checking a password takes longer than with a verifier that the server has computed.
+    pub fn is_costly(&self) -> bool {
+        self.iterations > ITERATIONS
+    }
+
     /// Whether `password` is the one that this SCRAM verifier was derived from. The check hashes the password, which
     /// takes some milliseconds of CPU time.
     pub fn fits(&self, password: &str) -> bool {

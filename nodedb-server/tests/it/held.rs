@@ -249,3 +249,37 @@ fn offloaded_rows_arrive_whole_and_in_order() {
     assert!(json.contains(&items.map(|own| format!("[[{own}]]")).join(",")));
     node.stop().expect("stops");
 }
+
+#[test]
+fn costly_verifiers_of_created_roles_delay_no_other_login() {
+    const ROLES: usize = 12;
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    let key = format!("{}=", "A".repeat(43));
+    let roles = (0..ROLES).map(|at| {
+        format!("CREATE USER u{at} PASSWORD 'SCRAM-SHA-256$300000:c2FsdA==${key}:{key}';")
+    });
+    let setup = format!(
+        "CREATE USER eve CREATEROLE; SET ROLE eve; {} RESET ROLE; ALTER ROLE nodedb PASSWORD 'pw'",
+        String::from_iter(roles)
+    );
+    block_on(async { connect(&node).await.batch_execute(&setup).await }).expect("roles");
+    let address = node.addresses().http;
+    let guesses = Vec::from_iter((0..ROLES).map(|at| {
+        let mut socket = TcpStream::connect(address).expect("connects");
+        let request = format!(
+            "GET /v1/session HTTP/1.1\r\nHost: {address}\r\nAuthorization: Token u{at}:x\r\n\r\n"
+        );
+        socket.write_all(request.as_bytes()).expect("sends");
+        socket.set_nonblocking(true).expect("a socket");
+        socket
+    }));
+    // One thread reads all requests, so it has seen the guesses after this.
+    assert_eq!(ask(&node, "GET", "/healthz", &[], "").0, 200);
+    let root = ("Authorization", "Token nodedb:pw");
+    assert_eq!(ask(&node, "GET", "/v1/session", &[root], "").0, 200);
+    let answered = guesses.iter().filter(|own| own.peek(&mut [0]).is_ok());
+    assert!(answered.count() < ROLES / 3);
+    drop(guesses);
+    node.stop().expect("stops");
+}

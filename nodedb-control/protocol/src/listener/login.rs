@@ -7,7 +7,8 @@
 //!
 //! After failed logins, all answers to that address or IPv6 network are delayed. The delay grows with each failure.
 //!
-//! Passwords that clients send are checked on threads of their own, which are divided among the addresses (B2).
+//! Passwords that clients send are checked on threads of their own, which are divided among the addresses (B2). Costly
+//! verifiers of the roles of one payer get one thread of an address, so they leave threads to its other users.
 //!
 //! A client can send an access token instead ([`with_token`]). It is always checked, even if no password is required.
 
@@ -66,12 +67,20 @@ pub struct Logins {
     right: Mutex<HashMap<[u8; 32], Verifier>>,
     /// The threads that check passwords. The first check starts them.
     checks: Mutex<Option<Offload>>,
-    /// The checks of one user from one address run one after the other, so they delay no other user.
-    turns: Mutex<HashMap<(Claimant, String), Weak<Turn>>>,
+    /// The checks of one queue from one address run one after the other, so they delay no other queue.
+    turns: Mutex<HashMap<(Claimant, Queue), Weak<Turn>>>,
     pub(super) key_sets: KeySets,
 }
 
 type Turn = tokio::sync::Mutex<()>;
+
+#[derive(PartialEq, Eq, Hash)]
+enum Queue {
+    /// The checks for one user name.
+    User(String),
+    /// The checks against costly verifiers, for all roles of one payer.
+    Costly(Claimant),
+}
 
 struct Failed {
     times: u32,
@@ -91,6 +100,8 @@ pub struct Asked {
     origin: Origin,
     /// `None` where there is nobody who could connect.
     role: Option<Arc<Role>>,
+    /// The payer of the role that has `verifier`, even if that role cannot connect.
+    payer: Option<Claimant>,
     verifier: Verifier,
 }
 
@@ -130,8 +141,8 @@ impl Logins {
         Ok(checks.insert(started).clone())
     }
 
-    fn turn(&self, from: Claimant, user: &str) -> Arc<Turn> {
-        let (mut turns, key) = (lock(&self.turns), (from, user.to_owned()));
+    fn turn(&self, from: Claimant, queue: Queue) -> Arc<Turn> {
+        let (mut turns, key) = (lock(&self.turns), (from, queue));
         turns.get(&key).and_then(Weak::upgrade).unwrap_or_else(|| {
             let turn = Arc::default();
             turns.retain(|_, other| other.strong_count() > 0);
@@ -144,7 +155,7 @@ impl Logins {
     fn is_checking(&self, from: Claimant, user: &str) -> bool {
         let turns = lock(&self.turns);
         turns
-            .get(&(from, user.to_owned()))
+            .get(&(from, Queue::User(user.to_owned())))
             .is_some_and(|turn| turn.strong_count() > 0)
     }
 
@@ -237,6 +248,7 @@ pub fn demand(node: &Node, user: &str, origin: Origin, certified: Option<&str>) 
     Ok(Demand::Password(Asked {
         user: user.to_owned(),
         origin,
+        payer: found.as_deref().map(Claimant::of_role),
         role: found.filter(is_valid).filter(|_| password.is_some()),
         verifier: match password {
             Some(password) => password,
@@ -328,13 +340,18 @@ pub async fn with_password(
     if !logins.is_checking(from, user) && is_remembered() {
         return asked.judged(node, true);
     }
-    let turn = logins.turn(from, user).lock_owned().await;
+    let turn = logins.turn(from, Queue::User(user.to_owned()));
+    let turn = turn.lock_owned().await;
     if is_remembered() {
         return asked.judged(node, true);
     }
+    let costly = match asked.payer.filter(|_| verifier.is_costly()) {
+        Some(payer) => Some(logins.turn(from, Queue::Costly(payer)).lock_owned().await),
+        None => None,
+    };
     let (tried, password) = (verifier.clone(), password.to_owned());
-    // The turn lasts as long as the computation, also if the client goes.
-    let fits = move || Ok((tried.fits(&password), turn));
+    // The turns last as long as the computation, also if the client goes.
+    let fits = move || Ok((tried.fits(&password), (turn, costly)));
     let account = node.account(from);
     let check = logins.checks()?.start(account, fits)?;
     let mut guess = Guess {
@@ -343,7 +360,7 @@ pub async fn with_password(
         user,
         is_judged: false,
     };
-    let (is_right, turn) = check.await?;
+    let (is_right, turns) = check.await?;
     if is_right {
         let mut right = lock(&node.shared().logins.right);
         if right.len() >= REMEMBERED_MAX {
@@ -351,7 +368,7 @@ pub async fn with_password(
         }
         right.insert(known, verifier);
     }
-    drop(turn);
+    drop(turns);
     let role = asked.shown(node, is_right).await;
     guess.end();
     role
