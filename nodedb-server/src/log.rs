@@ -1,8 +1,9 @@
 //! The log: events of `tracing` as lines of text or JSON, on standard error or in a file.
 //!
-//! Events come from threads that must not wait, cores among them. So a line is handed to a thread
+//! Events come from threads that must not wait for the disk. So a line is handed to a thread
 //! that writes it, over a queue of limited length; when it is full, lines are left out and counted.
 //! Each line is charged to its [`Author`], and its fields are cut. Lines beyond the author's rate are counted and reported.
+//! The rates take a short lock. Cores send an upcall instead of an event (P2), and get here only by a panic or a fatal error.
 //! Spans are not used: a session's events carry its number.
 //!
 //! ```text
