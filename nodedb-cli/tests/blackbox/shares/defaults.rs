@@ -199,6 +199,19 @@ async fn a_cancel_request_stops_the_encoding_of_a_row() {
 }
 
 #[tokio::test]
+async fn a_sort_of_large_batches_spills() {
+    let node = Node::start("defaults-sort").await;
+    // In the first case the sort leaves too little memory to compute a batch. In the second it has no room for one batch.
+    for (rows, repeats) in [(3000, 1800), (1024, 2800)] {
+        let sort = format!(
+            "SELECT count(*) FROM (SELECT repeat((10000 + g)::text, {repeats}) v \
+             FROM generate_series(1, {rows}) g ORDER BY 1 DESC OFFSET 10) s WHERE v <> ''"
+        );
+        assert_eq!(count(&node.root, &sort).await, rows - 10);
+    }
+}
+
+#[tokio::test]
 async fn an_owner_stores_no_more_than_its_limit() {
     let node = Node::start("defaults-stored").await;
     let shown = "SELECT count(*) FROM ndb_budgets WHERE role_name = 'eve' AND is_default AND value <> 'unlimited'";

@@ -9,15 +9,15 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::compute::{concat_batches, filter_record_batch};
 use arrow::datatypes::{DataType as Arrow, Field, Schema, SchemaRef};
-use datafusion_common::Result;
+use datafusion_common::{DataFusionError, Result};
 use futures::{StreamExt, TryStreamExt, stream};
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::{DataType, budget};
+use nodedb_types::{DataType, Failure, SqlState, budget};
 
 use super::error::wrap;
 use super::key;
-use super::operator::{Input, operator};
+use super::operator::{Input, Rows, operator};
 use super::size::Kept;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -88,6 +88,11 @@ impl Computed {
         budget::scope(|| Ok(self.compute(batch, schema))).map_err(wrap)?
     }
 
+    fn has_effects(&self) -> bool {
+        let cells = self.cells.iter().flatten().map(|cell| &cell.expr);
+        cells.chain(&self.condition).any(Expr::has_effects)
+    }
+
     fn compute(&self, batch: RecordBatch, schema: &SchemaRef) -> Result<RecordBatch> {
         let batch = match &self.condition {
             None => batch,
@@ -146,7 +151,13 @@ pub(super) fn compute(input: Input, computed: Computed) -> Input {
     operator("Compute", vec![input], schema, move |inputs, context| {
         let (computed, schema) = (computed.clone(), given.clone());
         let rows = inputs[0].execute(0, context)?;
-        let rows = rows.map(move |batch| computed.apply(batch?, &schema));
+        let rows = in_halves(rows.boxed(), move |batch| {
+            let done = computed.apply(batch.clone(), &schema);
+            let is_split = batch.num_rows() > 1
+                && done.as_ref().is_err_and(is_crowded_out)
+                && !computed.has_effects();
+            (!is_split).then_some(done)
+        });
         Ok(rows
             .filter(|batch| {
                 let is_empty = matches!(batch, Ok(batch) if batch.num_rows() == 0);
@@ -154,6 +165,42 @@ pub(super) fn compute(input: Input, computed: Computed) -> Input {
             })
             .boxed())
     })
+}
+
+/// Whether a computation has run out of memory while operators hold a large part of it. They spill only when they need more
+/// themselves, so the computation must continue with fewer rows.
+fn is_crowded_out(error: &DataFusionError) -> bool {
+    let DataFusionError::External(inner) = error else {
+        return false;
+    };
+    let code = inner.downcast_ref::<Failure>().map(Failure::code);
+    code == Some(SqlState::OutOfMemory)
+        && super::heap::account().is_some_and(|own| own.used() > own.limit() / 16)
+}
+
+/// Maps each batch by `step`. Where that returns `None`, it is called for the two halves of the batch instead. It must not
+/// return `None` for a single row.
+pub(super) fn in_halves(
+    rows: Rows,
+    step: impl Fn(&RecordBatch) -> Option<Result<RecordBatch>> + Send + Sync + 'static,
+) -> Rows {
+    let step = Arc::new(step);
+    let parts = rows.map_ok(move |batch| {
+        let (step, mut waiting) = (step.clone(), vec![batch]);
+        stream::iter(std::iter::from_fn(move || {
+            loop {
+                let part = waiting.pop()?;
+                if let Some(done) = step(&part) {
+                    return Some(done);
+                }
+                let half = part.num_rows() / 2;
+                assert!(half > 0, "a single row cannot be split");
+                waiting.push(part.slice(half, part.num_rows() - half));
+                waiting.push(part.slice(0, half));
+            }
+        }))
+    });
+    parts.try_flatten().boxed()
 }
 
 /// Creates an operator that emits each input row as a separate batch.

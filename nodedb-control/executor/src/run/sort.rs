@@ -6,12 +6,22 @@ use arrow::compute::SortOptions;
 use datafusion_common::Result;
 use datafusion_physical_expr::{LexOrdering, PhysicalExpr, PhysicalSortExpr};
 use datafusion_physical_plan::sorts::sort::SortExec;
+use futures::StreamExt;
+use nodedb_bridge::budget::account::MemoryAccount;
+use nodedb_expr::batch::batch_of;
 use nodedb_expr::rel::SortKey;
 use nodedb_types::DataType;
 
-use super::cell::{Cell, Computed, Form, compute};
+use super::cell::{Cell, Computed, Form, compute, in_halves};
+use super::error::wrap;
 use super::grouping::{Cells, output};
-use super::operator::Input;
+use super::operator::{Input, operator};
+use super::size;
+
+/// A batch of a sort's input may take one part in so many of the statement's memory.
+const BATCH_SHARE: usize = 16;
+/// Batches up to this size are never cut, bytes.
+const UNCUT_BYTES: usize = 1 << 20;
 
 /// Creates a DataFusion sort expression for a computed column, with the direction and NULL order of `key`.
 pub(super) fn direction(expr: Arc<dyn PhysicalExpr>, key: &SortKey) -> PhysicalSortExpr {
@@ -22,10 +32,36 @@ pub(super) fn direction(expr: Arc<dyn PhysicalExpr>, key: &SortKey) -> PhysicalS
     PhysicalSortExpr { expr, options }
 }
 
+/// Cuts large batches. The sort can spill only between two batches, and it fails if there is no room for one.
+fn small_batches(input: Input) -> Input {
+    let schema = input.schema();
+    operator("Parts", vec![input], schema, |inputs, context| {
+        let account = context.session_config().get_extension::<MemoryAccount>();
+        let most = account.map_or(usize::MAX, |own| {
+            (own.limit() / BATCH_SHARE).max(UNCUT_BYTES)
+        });
+        let rows = inputs[0].execute(0, context)?;
+        Ok(in_halves(rows.boxed(), move |batch| {
+            if batch.get_array_memory_size() <= most {
+                return Some(Ok(batch.clone()));
+            }
+            if batch.num_rows() > 1 && size::used(batch.columns()) > most {
+                return None;
+            }
+            // The sort charges a slice for all of its buffers.
+            let columns = size::compact(batch.columns().to_vec());
+            Some(
+                columns
+                    .and_then(|own| batch_of(batch.schema(), own, batch.num_rows()).map_err(wrap)),
+            )
+        }))
+    })
+}
+
 /// Sorts an input by `order`. If `first` is set, the sort keeps only that many rows.
 pub(super) fn sorted(input: Input, order: Vec<PhysicalSortExpr>, first: Option<usize>) -> Input {
     match LexOrdering::new(order) {
-        Some(order) => Arc::new(SortExec::new(order, input).with_fetch(first)),
+        Some(order) => Arc::new(SortExec::new(order, small_batches(input)).with_fetch(first)),
         None => input,
     }
 }
