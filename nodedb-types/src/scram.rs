@@ -122,6 +122,11 @@ impl Verifier {
         })
     }
 
+    /// Returns a hash that tells this verifier from others. Unlike the salt, it has a fixed size.
+    pub fn fingerprint(&self) -> [u8; 32] {
+        self.stored_key
+    }
+
     /// Whether checking a password takes longer than with a verifier that the server has computed.
     pub fn is_costly(&self) -> bool {
         self.iterations > ITERATIONS

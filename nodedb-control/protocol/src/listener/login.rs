@@ -481,6 +481,8 @@ impl Lifetime {
 pub struct Admitted {
     /// The role whose credentials the client has sent, as it was defined then. Sessions are opened for `principal`.
     role: Arc<Role>,
+    /// The fingerprint of the password that the role had then.
+    password: Option<[u8; 32]>,
     pub principal: Principal,
     pub origin: Origin,
     /// The user name in the client's TLS certificate, if it has presented one.
@@ -501,6 +503,7 @@ impl Admitted {
     ) -> Admitted {
         Admitted {
             role: principal.role.clone(),
+            password: fingerprint(&principal.role),
             principal,
             origin,
             certified,
@@ -516,7 +519,6 @@ impl Admitted {
             id: self.role.id,
             name: self.role.name.clone(),
             rights: self.role.rights.clone(),
-            password: self.role.password.clone(),
             ..Role::owner()
         };
         role.budget.payer = self.role.budget.payer;
@@ -560,14 +562,14 @@ impl Admitted {
                 self.certified.as_deref(),
             )? {
                 Demand::Nothing(role) => Some(role),
-                Demand::Password(asked) => asked
-                    .role
-                    .filter(|role| role.password == self.role.password),
+                Demand::Password(asked) => {
+                    asked.role.filter(|role| fingerprint(role) == self.password)
+                }
             },
         };
         let goes_on = |role: &Role| match &self.session {
             Some(lifetime) => {
-                !lifetime.left(Instant::now()).is_zero() && role.password == self.role.password
+                !lifetime.left(Instant::now()).is_zero() && fingerprint(role) == self.password
             }
             None => true,
         };
@@ -583,6 +585,10 @@ impl Admitted {
             )),
         }
     }
+}
+
+fn fingerprint(role: &Role) -> Option<[u8; 32]> {
+    role.password.as_ref().map(Verifier::fingerprint)
 }
 
 /// Whether the role is valid and has a valid access token with this hash.
