@@ -65,9 +65,13 @@ pub async fn run(shared: Arc<Shared>, log_bytes_max: u64) {
             }
         }
         shared.hand_over_if_loading().await;
-        if saved.elapsed() >= SAVE_EVERY {
-            saved = Instant::now();
+        let is_due = saved.elapsed() >= SAVE_EVERY;
+        // A truncation follows a save, so waiting for both would keep seconds of writes beyond the limit.
+        if is_due || shared.log.excess(log_bytes_max) > 0 {
             truncate_log(&shared, &members, log_bytes_max).await;
+        }
+        if is_due {
+            saved = Instant::now();
             tokio::spawn(snapshot::discard_if_stale(shared.clone()));
             tokio::spawn(snapshot::verify_if_damaged(shared.clone()));
         }
