@@ -3,7 +3,8 @@
 A row has a bigint key, an indexed bigint in random order, and 32 letters. `INSERT … SELECT` adds 500,000 at a time.
 The program prints the CPU time of each eighth of the load, the peak memory, the disk space and the time of the start.
 It fails if NodeDB exceeds `--memory` by a tenth or needs more than 10 s to start. PostgreSQL gets a quarter of the
-memory as shared buffers, and also has the page cache of the whole machine.
+memory as shared buffers, and also has the page cache of the whole machine. NodeDB's rows are loaded by a role that is no
+superuser, so the program also fails if a default budget refuses them.
 
     python3 benches/large_table.py --ndb target/release/ndb
 """
@@ -27,8 +28,8 @@ def total_cpu_seconds(server):
         return sum(map(cpu_seconds, [server.pid, *children.read().split()]))
 
 
-def load(server, rows):
-    with psycopg.connect(server.url(), autocommit=True) as db:
+def load(server, rows, **login):
+    with psycopg.connect(server.url(**login), autocommit=True) as db:
         db.execute("CREATE TABLE t (id bigint PRIMARY KEY, k bigint, letters text); CREATE INDEX ON t (k)")
         began, before = time.monotonic(), total_cpu_seconds(server)
         for done in range(BATCH, rows + 1, BATCH):
@@ -50,7 +51,9 @@ def main():
     options = parser.parse_args()
     print("NodeDB")
     with Server(options.ndb, options=["--memory", f"{options.memory_mb}MB"]) as server:
-        load(server, options.rows)
+        with psycopg.connect(server.url(), autocommit=True) as db:
+            db.execute("CREATE USER loader; GRANT CREATE ON SCHEMA public TO loader")
+        load(server, options.rows, role="loader")
         peaks = [server.status("VmHWM") // 1024]
         server.restart()
         with psycopg.connect(server.url()) as db:
