@@ -180,14 +180,8 @@ impl Planes {
             nodedb_transaction::node::Node::new(facts, clock, Some(executor), Box::new(unknown));
         // The node was just made, so nobody has plugged anything in.
         let _ = node.offload.set(offload);
-        node.footprints
-            .measure_with(nodedb_data::index::empty_bytes);
         setup.process.attach(&node);
-        let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
-        let _ = node.audit.row_ids.set(row_ids);
-        let _ = node.space.data_dir.set(data_dir.path.clone());
-        space::divide_disk(&node, |folder| temporary::space(folder).ok());
-        node.ids.set_hurried(crate::planted::has_few_ids());
+        set_capacities(&node, &data_dir);
         connect_consumers(&node, config, log_hold);
         let traces = crate::traces::start(&config.traces, &node)?;
         let files = FileTables::new(bucket::for_files::open);
@@ -361,6 +355,18 @@ impl Planes {
             .stop_archive(self.replica.is_none() && ends.iter().all(Result::is_ok));
         ends.into_iter().collect()
     }
+}
+
+/// Tells the node how many row ids and how much disk it has, and what an index costs in memory.
+fn set_capacities(node: &Arc<nodedb_transaction::node::Node>, data_dir: &DataDir) {
+    let manifest = &data_dir.manifest;
+    let row_ids = u64::from(manifest.extent_ids) * u64::from(manifest.extents);
+    let _ = node.audit.row_ids.set(row_ids);
+    let _ = node.space.data_dir.set(data_dir.path.clone());
+    space::divide_disk(node, |folder| temporary::space(folder).ok());
+    node.ids.set_hurried(crate::planted::has_few_ids());
+    node.footprints
+        .measure_with(nodedb_data::index::empty_bytes);
 }
 
 /// Holds back all log until control knows the positions of its consumers.
