@@ -201,8 +201,8 @@ async fn a_cancel_request_stops_the_encoding_of_a_row() {
 #[tokio::test]
 async fn a_sort_of_large_batches_spills() {
     let node = Node::start("defaults-sort").await;
-    // In the first case the sort leaves too little memory to compute a batch. In the second it has no room for one batch.
-    for (rows, repeats) in [(3000, 1800), (1024, 2800)] {
+    // These batches are too large to compute beside the sort, to sort, and to merge.
+    for (rows, repeats) in [(3000, 1800), (1024, 2800), (12000, 900)] {
         let sort = format!(
             "SELECT count(*) FROM (SELECT repeat((10000 + g)::text, {repeats}) v \
              FROM generate_series(1, {rows}) g ORDER BY 1 DESC OFFSET 10) s WHERE v <> ''"
@@ -332,11 +332,13 @@ async fn index_entries_count_against_every_limit() {
 #[tokio::test]
 async fn a_dropped_table_counts_while_it_can_be_read() {
     let node = Node::start("defaults-dropped").await;
-    run(&node.root, "ALTER ROLE eve BUDGET (stored_bytes = '1MB')").await;
+    run(&node.root, "ALTER ROLE eve BUDGET (stored_bytes = '16MB')").await;
+    // A cursor reads a smaller table to its end at once, and then no longer holds it.
+    let fill = "INSERT INTO t SELECT repeat('x', 100000) FROM generate_series(1, 50)";
     let (mut readers, mut outcome) = (Vec::new(), DONE.to_owned());
     while outcome == DONE && readers.len() < 8 {
         run(&node.eve, "CREATE TABLE t (v text)").await;
-        outcome = code(&node.eve, "INSERT INTO t VALUES (repeat('x', 300000))").await;
+        outcome = code(&node.eve, fill).await;
         let reader = node.connect("eve").await;
         run(
             &reader,
