@@ -333,10 +333,11 @@ async fn index_entries_count_against_every_limit() {
 async fn a_dropped_table_counts_while_it_can_be_read() {
     let node = Node::start("defaults-dropped").await;
     run(&node.root, "ALTER ROLE eve BUDGET (stored_bytes = '16MB')").await;
-    // A cursor reads a smaller table to its end at once, and then no longer holds it.
-    let fill = "INSERT INTO t SELECT repeat('x', 100000) FROM generate_series(1, 50)";
+    // A cursor reads a smaller table to its end at once, and then no longer holds it. These rows compress badly.
+    let fill = "INSERT INTO t SELECT (SELECT string_agg(md5(i::text), '') FROM generate_series(1, 3125) i) \
+                FROM generate_series(1, 50)";
     let (mut readers, mut outcome) = (Vec::new(), DONE.to_owned());
-    while outcome == DONE && readers.len() < 8 {
+    while outcome == DONE && readers.len() < 12 {
         run(&node.eve, "CREATE TABLE t (v text)").await;
         outcome = code(&node.eve, fill).await;
         let reader = node.connect("eve").await;
