@@ -384,7 +384,7 @@ impl Handle {
 
     /// Returns the cluster's members, with the latest information that this node has about each.
     pub fn nodes(&self) -> Vec<NodeInfo> {
-        describe(self.shared.members())
+        describe(self.shared.shown_members())
     }
 
     /// Returns the id of the cluster's leader. Returns `None` if the leader is unknown, is unreachable, or is this node.

@@ -281,7 +281,7 @@ async fn answer(
         Request::ReadPoint => read_point(shared).await,
         Request::Digests(index) => check::digests(shared, index).await,
         Request::Nodes => {
-            let mut members = shared.members();
+            let mut members = shared.shown_members();
             // Only the Raft log carries new keys.
             members.iter_mut().for_each(|m| m.record.offers.clear());
             Response::Nodes(members)

@@ -393,6 +393,21 @@ impl Shared {
         members.nodes().map(member).collect()
     }
 
+    /// Returns the members as users see them. On the leader, a new voter counts as a learner until its promotion has
+    /// committed. Until then the cluster still needs a majority of the earlier voters.
+    pub fn shown_members(&self) -> Vec<Member> {
+        let mut members = self.members();
+        if self.is_elected() {
+            let committed = self.metrics(|m| m.committed_membership_config.clone());
+            let sets = committed.get_joint_config();
+            for member in &mut members {
+                member.is_voter &= sets.iter().all(|voters| voters.contains(&member.id));
+            }
+        }
+        assert!(members.is_sorted_by_key(|m| m.id), "members are sorted");
+        members
+    }
+
     /// Recomputes which node leads and which members are reachable, and publishes that in [`Shared::view`].
     pub fn refresh_view(&self) {
         let members = self
