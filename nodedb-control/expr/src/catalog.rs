@@ -631,6 +631,8 @@ pub struct SessionInfo {
     /// The setting `trusted_owners`: the roles whose tables, views and routines a statement may use. Superusers and the
     /// statement's own role are always trusted. `None` if all roles are trusted.
     pub trusted_owners: Option<Vec<String>>,
+    /// The setting `defaults_as_owner`: whether `ALTER TABLE` evaluates the default of a new column as the table's owner.
+    pub has_defaults_as_owner: bool,
     pub end_user: EndUser,
 }
 
@@ -649,6 +651,7 @@ impl SessionInfo {
             shows_stored_definitions: false,
             acts_for: None,
             trusted_owners: None,
+            has_defaults_as_owner: false,
             end_user: EndUser::default(),
         }
     }

@@ -35,7 +35,9 @@ use accuracy::Accuracy;
 pub use fixed::refuse_unsupported;
 use lock_timeouts::LockTimeouts;
 pub use restrictions::check_may_set;
-use restrictions::{RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names};
+use restrictions::{
+    DEFAULTS_AS_OWNER, RESTRICTED_KINDS, TRUSTED_OWNERS, relation_kinds, role_names,
+};
 use server::{SLOW_STATEMENTS, ServerSettings};
 
 /// The server version that clients see: the PostgreSQL release that NodeDB is compatible with, followed by NodeDB's own
@@ -103,6 +105,7 @@ const TABLE: &[Definition] = &[
     setting(TextSettings::CONFIGURATION, "pg_catalog.english", false, Some(text_configuration), "Default text search configuration."),
     setting("default_transaction_isolation", "read committed", false, Some(isolation), "Isolation of new transactions."),
     setting("default_transaction_read_only", "off", true, Some(on_or_off), "Whether new transactions are read-only."),
+    setting(DEFAULTS_AS_OWNER, "off", false, Some(on_or_off), "Whether ALTER TABLE evaluates the default of a new column as the owner of the table, instead of as the current role."),
     
     setting("extra_float_digits", "1", false, Some(|v| number_in(v, -15..=3)), "Digits of floats; above 0 means the shortest exact form."),
     setting(FOLLOWER_READS, "off", false, None, "Given when connecting to a cluster: on or stale for a read-only session that a follower serves itself."),

@@ -355,6 +355,10 @@ impl Session {
         if self.info.trusted_owners != trusted {
             Arc::make_mut(&mut self.info).trusted_owners = trusted;
         }
+        let as_owner = self.settings.has_defaults_as_owner();
+        if self.info.has_defaults_as_owner != as_owner {
+            Arc::make_mut(&mut self.info).has_defaults_as_owner = as_owner;
+        }
         let moment = self.settings.system_time();
         if self.info.inputs.system_time.as_deref() != moment {
             Arc::make_mut(&mut self.info).inputs.system_time = moment.map(Arc::from);

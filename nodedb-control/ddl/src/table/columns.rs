@@ -27,7 +27,7 @@ use sqlparser::ast::{DataType as SqlType, Expr, ObjectName, Value as SqlValue};
 
 use super::alter::{change_key, enforce, foreign_keys_to, holds, refers};
 use super::rewrite::{self, Values};
-use super::{constraint, create, definition, embedding};
+use super::{backfill, constraint, create, definition, embedding};
 use crate::change::{self, DdlContext, Outcome, exists, missing};
 use crate::index::check_is_condition;
 use crate::object::user_type::domain;
@@ -246,8 +246,13 @@ async fn default_value(ddl: &DdlContext, collection: &Collection, at: usize) -> 
     );
     let value = nodedb_transaction::execute::nested::as_stored(value, column);
     let query = sql!("SELECT {}", value);
-    // Unlike the table's rules, the statement's own default calls routines as the current role.
+    // Unlike the table's rules, the statement's own default normally calls routines as the current role.
+    let owner = backfill::context(ddl, collection, column);
+    let ddl = owner.as_deref().unwrap_or(ddl);
     let (run_as, reader) = (ddl.validating(&collection.name), ddl.reader());
+    if let Some(routines) = reader.routines.as_ref().filter(|_| owner.is_some()) {
+        routines.restrict_to(run_as.role());
+    }
     match run_as.first_row(&reader, &query).await? {
         Some(row) => value_at(RecordBatch::column(&row, 0), 0, &unlimited.unrounded())?
             .coerce(&column.data_type),

@@ -2,6 +2,7 @@
 
 pub mod alter;
 pub mod array;
+mod backfill;
 pub mod columns;
 pub mod constraint;
 pub mod create;

@@ -35,7 +35,7 @@ use nodedb_types::{
 };
 use sqlparser::ast;
 
-use super::{history, materialized, stored};
+use super::{backfill, history, materialized, stored};
 use crate::attempt::Definition;
 use crate::change::{self, DdlContext, Outcome};
 use crate::index::entries::{autocommit, not_unique};
@@ -69,6 +69,9 @@ pub async fn replace(
     values: Option<&Values>,
     stop: &mut Stop,
 ) -> Result<()> {
+    let added = new.columns.get(old.columns.len());
+    let owner = added.and_then(|column| backfill::context(ddl, old, column));
+    let ddl = owner.as_deref().unwrap_or(ddl);
     rebuild(ddl, old, new, values.map_or(Rows::None, Rows::Copied), stop).await
 }
 
@@ -266,7 +269,7 @@ pub(super) async fn fill(
     );
     let catalog = ddl.catalog();
     let catalog = Arc::unwrap_or_clone(catalog).without_collection(old.id);
-    let catalog = catalog.with_collection(Arc::new(source));
+    let catalog = backfill::with_new_sequences(ddl, catalog).with_collection(Arc::new(source));
     let catalog = Arc::new(catalog.with_collection(Arc::new(target)));
     let columns = if values.is_empty() {
         Sql::default()

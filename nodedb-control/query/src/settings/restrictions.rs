@@ -6,6 +6,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use super::server::SLOW_STATEMENTS;
 use super::{Checked, REPLICATION_ROLE, Refusal, Settings, schemas};
 
+pub(super) const DEFAULTS_AS_OWNER: &str = "defaults_as_owner";
 pub(super) const RESTRICTED_KINDS: &str = "restrict_nonsystem_relation_kind";
 pub(super) const TRUSTED_OWNERS: &str = "trusted_owners";
 
@@ -54,6 +55,12 @@ impl Settings {
     pub fn restricts_views(&self) -> bool {
         let kinds = self.values.get(RESTRICTED_KINDS);
         kinds.is_some_and(|kinds| kinds.contains("view"))
+    }
+
+    /// Whether `defaults_as_owner` is on. `ALTER TABLE` then evaluates the default of a new column as the table's owner.
+    pub fn has_defaults_as_owner(&self) -> bool {
+        let value = self.values.get(DEFAULTS_AS_OWNER);
+        value.is_some_and(|value| value == "on")
     }
 
     /// Returns the roles in the setting `trusted_owners`, or `None` if it is `*` (no restriction). A statement may use a
