@@ -44,17 +44,12 @@ use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::exit::Exit;
-use crate::login;
+use crate::{guard, login};
 use item::Catalog;
 use object::Object;
 use schema::{Schema, Table};
 use script::{Gap, Script};
 
-/// The dump's session runs no code of a user (S3): it finds only `pg_catalog`, cannot write, and refuses a view that has
-/// taken the name of a table or a sequence. With the empty path, every name in a definition comes with its schema.
-/// Definitions are dumped as they are stored, so a load changes none of them.
-const SETTINGS: &str = "SET search_path = ''; SET default_transaction_read_only = on; \
-    SET restrict_nonsystem_relation_kind = 'view'; SET stored_definitions = on";
 /// Bytes of rows in one `COPY`, about: each is a statement that must fit a server's memory.
 const COPY_BYTES: usize = 8 << 20;
 
@@ -163,9 +158,11 @@ async fn set_aside(client: &Client, tables: &[Table], versioned: &[String]) -> V
 /// The exit code tells whether rows are missing.
 async fn write(client: &Client, dump: &Dump, out: &mut impl Write) -> Result<Exit> {
     let out = &mut Script::to(out);
-    ask(client, SETTINGS).await?;
-    // A role that does not see all rows is told so, and does not dump a part of them.
-    ask(client, "SET row_security = off").await?;
+    // A role that does not see all rows is told so, and does not dump a part of them. With the session's empty search
+    // path, every name in a definition comes with its schema.
+    ask(client, guard::READING).await?;
+    // Definitions are dumped as they are stored, so a load changes none of them.
+    ask(client, "SET stored_definitions = on").await?;
     // A timeout of the role or the database is meant for applications.
     ask(client, "SET statement_timeout = 0").await?;
     // Every session reads these forms as the same values.

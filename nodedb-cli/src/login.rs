@@ -1,5 +1,7 @@
 //! Connects to the server of a URL, over either protocol. The password comes from the URL, `PGPASSWORD`, `~/.pgpass` or a prompt. An
 //! access token or a JWT in `NODEDB_TOKEN` replaces user and password, unless the URL names a user.
+//!
+//! Every session begins with [`guard::STRICT`], except those of the functions that end in `as_user` (S3).
 
 use std::io::{BufRead, IsTerminal, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +19,7 @@ use tokio_postgres::config::SslMode;
 use tokio_postgres::{AsyncMessage, NoTls};
 
 use crate::exit::Exit;
-use crate::{URL, not_connected};
+use crate::{URL, guard, not_connected};
 
 /// The environment variable with an access token.
 const TOKEN: &str = "NODEDB_TOKEN";
@@ -104,7 +106,29 @@ fn asked(prompt: &str) -> std::io::Result<String> {
 
 /// Connects to a server over the native protocol, with a password if one is known or needed.
 pub async fn connect(url: &str) -> Result<Client, Failure> {
+    let client = connect_as_user(url).await?;
+    for setting in guard::STRICT {
+        match client.execute(setting, &[]).await {
+            // Only a restricted session refuses these settings. Its allow lists guard it (S4).
+            Err(failure) if failure.code() == SqlState::InsufficientPrivilege => break,
+            outcome => outcome?,
+        };
+    }
+    Ok(client)
+}
+
+/// Connects as [`connect`] does, but keeps the default settings. The session must run only statements that the user has
+/// written or asked for, and queries whose names all have a schema.
+pub async fn connect_as_user(url: &str) -> Result<Client, Failure> {
     with_credentials(url, Client::connect_exclusive_to).await
+}
+
+/// Connects as [`connect_as_user`] does, but over PostgreSQL's protocol.
+pub async fn connect_postgres_as_user(url: &str) -> Result<tokio_postgres::Client, Failure> {
+    with_credentials(url, async |url: &Url| {
+        open_postgres(url, url.database(), false).await
+    })
+    .await
 }
 
 /// Connects as [`connect`] does, but over PostgreSQL's protocol.
@@ -115,7 +139,7 @@ pub async fn connect_postgres(url: &str) -> Result<tokio_postgres::Client, Failu
 /// Connects as [`connect_postgres`] does, and prints the server's notices and warnings to standard error.
 pub async fn connect_with_notices(url: &str) -> Result<tokio_postgres::Client, Failure> {
     with_credentials(url, async |url: &Url| {
-        open_postgres(url, url.database(), true).await
+        guarded(open_postgres(url, url.database(), true).await?).await
     })
     .await
 }
@@ -133,7 +157,19 @@ pub async fn connect_to_database(
     url: &Url,
     database: &str,
 ) -> Result<tokio_postgres::Client, Failure> {
-    open_postgres(url, database, false).await
+    guarded(open_postgres(url, database, false).await?).await
+}
+
+async fn guarded(client: tokio_postgres::Client) -> Result<tokio_postgres::Client, Failure> {
+    let outcome = client.batch_execute(&guard::STRICT.join("; ")).await;
+    outcome.map_err(|error| {
+        let reason = anyhow::Error::new(error);
+        Failure::new(
+            SqlState::IoError,
+            format!("cannot set up the session: {reason:#}"),
+        )
+    })?;
+    Ok(client)
 }
 
 async fn open_postgres(

@@ -11,6 +11,7 @@ mod embedded;
 mod exit;
 mod ffi;
 mod generate;
+mod guard;
 mod load;
 mod login;
 mod manual;
@@ -397,7 +398,7 @@ fn misused(wrong: &anyhow::Error) -> ExitCode {
 }
 
 async fn statements_at(url: &str, wanted: Statements) -> Result<Exit> {
-    match login::connect(url).await {
+    match login::connect_as_user(url).await {
         Ok(client) => statements(client, wanted).await,
         Err(failure) => Ok(not_connected(&failure)),
     }
@@ -457,7 +458,7 @@ async fn import_file(import: Import) -> Result<Exit> {
     };
     let client = match (&node, &import.url) {
         (Some(node), _) => node.client().clone(),
-        (None, url) => match login::connect(url.as_deref().unwrap_or(URL)).await {
+        (None, url) => match login::connect_as_user(url.as_deref().unwrap_or(URL)).await {
             Ok(client) => client,
             Err(failure) => return Ok(not_connected(&failure)),
         },

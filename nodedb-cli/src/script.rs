@@ -36,7 +36,7 @@ pub async fn run(load: &Load) -> Result<Exit> {
         let file = std::fs::File::open(&load.file);
         Box::new(file.with_context(|| format!("cannot read {}", load.file.display()))?)
     };
-    let client = login::connect_postgres(&load.url).await?;
+    let client = login::connect_postgres_as_user(&load.url).await?;
     let mut script = Script {
         input: BufReader::with_capacity(1 << 20, input),
         line: 0,

@@ -2,6 +2,9 @@
 //!
 //! A row says how many statements of a file are applied. It changes in the transaction of those statements, and only if it
 //! is still as the runner has read it. So no statement is applied twice, even by a runner that has lost its lock.
+//!
+//! A write runs the table's triggers, defaults and checks with the runner's privileges. So the runner must trust the owner
+//! of the ledger (S3). The server tests that when it binds the write, because the table may have been replaced by then.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +12,7 @@ use anyhow::{Result, bail};
 use tokio_postgres::Client;
 
 use crate::dump::{ask, literal};
+use crate::guard;
 
 /// The schema of the ledger. `ndb schema` ignores it.
 pub const SCHEMA: &str = "ndb_migrations";
@@ -17,15 +21,20 @@ const LOCK: i64 = 0x6e64_625f_6d69_6772;
 
 const CREATE: &str = "CREATE TABLE ndb_migrations.ledger (version text PRIMARY KEY, file text NOT NULL, state text NOT NULL, \
     statements bigint NOT NULL, checksum text NOT NULL, applied_at timestamptz NOT NULL, applied_by text NOT NULL)";
-/// For the schema and the table: the owner, and whether the runner may trust it. A trigger on the ledger would run with the
-/// runner's rights (S3).
-const OWNERS: &str = "SELECT r.rolname, r.rolsuper OR r.oid = (SELECT datdba FROM pg_database WHERE datname = current_database()) \
-    OR current_setting('is_superuser') = 'off' AND pg_has_role(r.oid, 'MEMBER') FROM pg_roles r JOIN ( \
+/// The roles of which the runner is a member. A superuser counts as a member of none.
+const GROUPS: &str = "SELECT rolname FROM pg_roles WHERE current_setting('is_superuser') = 'off' AND pg_has_role(oid, 'MEMBER')";
+/// For the schema and the table: the owner, and whether it is a superuser.
+const OWNERS: &str = "SELECT r.rolname, r.rolsuper FROM pg_roles r JOIN ( \
     SELECT nspowner FROM pg_namespace WHERE nspname = 'ndb_migrations' UNION ALL SELECT c.relowner FROM pg_class c \
     JOIN pg_namespace n ON n.oid = c.relnamespace WHERE n.nspname = 'ndb_migrations' AND c.relname = 'ledger') o (id) ON o.id = r.oid";
+/// Keeps new triggers from the ledger, and finds those that another role than its owner may have created. Such a role
+/// chooses the condition and the arguments, even if a superuser owns the function.
+const FOREIGN_TRIGGERS: &str = "LOCK TABLE ndb_migrations.ledger IN ROW EXCLUSIVE MODE; \
+    SELECT t.tgname FROM pg_trigger t JOIN pg_class c ON c.oid = t.tgrelid WHERE c.oid = 'ndb_migrations.ledger'::regclass \
+    AND NOT t.tgisinternal AND EXISTS (SELECT FROM aclexplode(c.relacl) a WHERE a.privilege_type = 'TRIGGER' AND a.grantee <> c.relowner)";
 /// Sets aside the settings of a migration until the transaction ends.
 const AS_RUNNER: &str = "SET LOCAL statement_timeout = 0; SET LOCAL role TO DEFAULT; SET LOCAL SESSION AUTHORIZATION DEFAULT; \
-    SET LOCAL search_path = ''; SET LOCAL client_encoding = 'UTF8'; SET LOCAL system_time TO DEFAULT";
+    SET LOCAL client_encoding = 'UTF8'; SET LOCAL system_time TO DEFAULT";
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum State {
@@ -72,28 +81,45 @@ pub async fn lock(client: &Client) -> Result<()> {
     Ok(())
 }
 
-/// Reads the entries, by their versions. With `creates`, a missing ledger is created.
-pub async fn read(client: &Client, creates: bool) -> Result<BTreeMap<String, Entry>> {
-    ask(client, "SET search_path = ''").await?;
-    let owners = ask(client, OWNERS).await?;
-    if let Some(other) = owners.iter().find(|row| row.text(1) != "t") {
-        bail!(
-            "{SCHEMA}.ledger or its schema belongs to the role \"{}\"\n  connect as that role, or give both to the owner of the database",
-            other.text(0)
-        );
+/// Prepares the ledger for writes, and creates it if it is missing. Returns the roles that may own it beside superusers:
+/// the `named` ones, and those of which the runner is a member. Fails if it has another owner.
+pub async fn open(client: &Client, named: &[String]) -> Result<Vec<String>> {
+    let mut trusted = named.to_vec();
+    for group in ask(client, GROUPS).await? {
+        trusted.push(group.text(0).to_owned());
     }
-    let mut entries = BTreeMap::new();
+    let owners = ask(client, OWNERS).await?;
+    for owner in &owners {
+        let name = owner.text(0);
+        if owner.text(1) != "t" && trusted.iter().all(|own| own != name) {
+            bail!(
+                "{SCHEMA}.ledger or its schema belongs to the role \"{name}\", whose code could run with your privileges\n  \
+                 connect as that role, or name it in --trust"
+            );
+        }
+    }
+    ask(client, &guard::trusting(&trusted)).await?;
+    if owners.is_empty() {
+        ask(client, &format!("CREATE SCHEMA {SCHEMA}")).await?;
+    }
     if owners.len() < 2 {
-        if creates && owners.is_empty() {
-            ask(client, &format!("CREATE SCHEMA {SCHEMA}")).await?;
-        }
-        if creates {
-            ask(client, CREATE).await?;
-        }
+        ask(client, CREATE).await?;
+    }
+    Ok(trusted)
+}
+
+/// Reads the entries, by their versions. That runs no code, so the ledger may have any owner.
+pub async fn read(client: &Client) -> Result<BTreeMap<String, Entry>> {
+    let mut entries = BTreeMap::new();
+    if ask(client, OWNERS).await?.len() < 2 {
         return Ok(entries);
     }
+    let begin = format!("BEGIN READ ONLY; {}", guard::local(guard::READING));
+    ask(client, &begin).await?;
     let query = "SELECT version, file, state, statements, checksum FROM ndb_migrations.ledger";
-    for row in ask(client, query).await? {
+    let rows = ask(client, query).await?;
+    ask(client, "COMMIT").await?;
+    for row in rows {
         let Some((state, _)) = STATES.into_iter().find(|(_, name)| *name == row.text(2)) else {
             bail!(
                 "{} has the unknown state \"{}\" in {SCHEMA}.ledger",
@@ -114,7 +140,13 @@ pub async fn read(client: &Client, creates: bool) -> Result<BTreeMap<String, Ent
 }
 
 /// Writes an entry at the end of a transaction. Fails unless the ledger has `before` applied statements for its file.
-pub async fn write(client: &Client, entry: &Entry, before: usize) -> Result<()> {
+/// `trusted` is the result of [`open`].
+pub async fn write(
+    client: &Client,
+    trusted: &[String],
+    entry: &Entry,
+    before: usize,
+) -> Result<()> {
     let [version, file, checksum] =
         [&entry.version, &entry.file, &entry.checksum].map(|text| literal(text));
     let (state, statements) = (STATES[entry.state as usize].1, entry.statements);
@@ -125,6 +157,14 @@ pub async fn write(client: &Client, entry: &Entry, before: usize) -> Result<()> 
          WHERE l.statements = {before} AND l.state <> 'applied' RETURNING 1"
     );
     ask(client, AS_RUNNER).await?;
+    ask(client, &guard::local(&guard::trusting(trusted))).await?;
+    if let Some(trigger) = ask(client, FOREIGN_TRIGGERS).await?.first() {
+        bail!(
+            "{SCHEMA}.ledger has the trigger \"{}\", which another role may have created\n  \
+             drop it, or revoke TRIGGER on the ledger from all roles but its owner",
+            trigger.text(0)
+        );
+    }
     if ask(client, &upsert).await?.is_empty() {
         bail!("another runner has applied {} meanwhile", entry.file);
     }

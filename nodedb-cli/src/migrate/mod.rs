@@ -60,6 +60,9 @@ struct Up {
     /// Record the files as applied without running them, for a database that already has their changes
     #[arg(long)]
     record_only: bool,
+    /// Accept a ledger that this role owns, although its code could then run with your privileges
+    #[arg(long, value_name = "ROLE")]
+    trust: Vec<String>,
 }
 
 struct File {
@@ -175,7 +178,7 @@ pub async fn run(migrate: &Migrate) -> Result<Exit> {
     };
     match wanted {
         Some(wanted) => up(&client, &files, wanted).await,
-        None => status(&files, &ledger::read(&client, false).await?, is_check),
+        None => status(&files, &ledger::read(&client).await?, is_check),
     }
 }
 
@@ -262,7 +265,8 @@ fn due<'f>(
 
 async fn up(client: &tokio_postgres::Client, files: &[File], wanted: &Up) -> Result<Exit> {
     ledger::lock(client).await?;
-    let entries = ledger::read(client, true).await?;
+    let trusted = &ledger::open(client, &wanted.trust).await?;
+    let entries = ledger::read(client).await?;
     let due = due(files, &entries, wanted)?;
     if due.is_empty() {
         writeln!(std::io::stdout(), "no migration is pending")?;
@@ -280,6 +284,7 @@ async fn up(client: &tokio_postgres::Client, files: &[File], wanted: &Up) -> Res
         }
         let runner = Runner {
             client,
+            trusted,
             file,
             statements,
         };

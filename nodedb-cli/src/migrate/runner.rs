@@ -17,7 +17,8 @@ use super::parts::{self, is_setting};
 use crate::dump::{ask, told};
 use crate::sql_file::Statement;
 
-/// A timeout of the role or the database is meant for applications.
+/// A file has the user's statements, so it runs with the default settings and not with those of `guard.rs`. A timeout
+/// of the role or the database is meant for applications.
 const RESET: &str = "RESET SESSION AUTHORIZATION; RESET ROLE; RESET ALL; SET statement_timeout = 0";
 const BEGIN: &[&str] = &["BEGIN", "START TRANSACTION"];
 const COMMIT: &[&str] = &["COMMIT", "END"];
@@ -50,6 +51,8 @@ pub fn checksum(statements: &[Statement<'_>]) -> String {
 
 pub struct Runner<'a> {
     pub client: &'a Client,
+    /// The roles that may own the ledger, beside superusers.
+    pub trusted: &'a [String],
     pub file: &'a File,
     pub statements: &'a [Statement<'a>],
 }
@@ -199,7 +202,7 @@ impl Runner<'_> {
             statements: part.end,
             checksum: checksum(&self.statements[..part.end]),
         };
-        ledger::write(self.client, &entry, part.start).await?;
+        ledger::write(self.client, self.trusted, &entry, part.start).await?;
         ask(self.client, "COMMIT").await.map(drop)
     }
 }

@@ -12,6 +12,7 @@ use super::rehearsal::Relation;
 use super::step::{Rows, Step, type_of};
 use crate::dump::ask;
 use crate::dump::item::{Catalog, Kind};
+use crate::guard;
 use crate::words::{bare, identifiers};
 
 /// Where the rows of a table are in the real database.
@@ -251,8 +252,8 @@ impl<'a> Counter<'a> {
             return Ok(None);
         }
         // A policy must not make a count too low.
-        let begin = "BEGIN READ ONLY; SET LOCAL row_security = off; SET LOCAL restrict_nonsystem_relation_kind = 'view'";
-        ask(self.client, begin).await?;
+        let begin = format!("BEGIN READ ONLY; {}", guard::local(guard::READING));
+        ask(self.client, &begin).await?;
         let rows = ask(self.client, query).await;
         ask(self.client, "ROLLBACK").await?;
         Ok(rows

@@ -7,6 +7,10 @@ use super::count::Counter;
 use super::step::{Stage, Step};
 use crate::split::{self, Kind};
 
+/// The settings with which a saved plan lends its privileges to no code of another role (S3).
+const PREAMBLE: &str =
+    "SET search_path = '';\nSET check_function_bodies = off;\nSET defaults_as_owner = on;\n";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Grade {
     /// The step changes only the catalog, and its locks end soon.
@@ -122,7 +126,7 @@ impl Plan {
         if self.0.is_empty() {
             return "-- no changes\n".to_owned();
         }
-        let mut text = "SET search_path = '';\nSET check_function_bodies = off;\n".to_owned();
+        let mut text = PREAMBLE.to_owned();
         for steps in &self.0 {
             let lines = Vec::from_iter(
                 steps

@@ -9,10 +9,9 @@ use nodedb_client::Url;
 use tokio_postgres::Client;
 
 use crate::dump::{ask, literal};
-use crate::login;
+use crate::{guard, login};
 
-/// The settings under which definitions are read and steps run. Names find only `pg_catalog` (S3).
-pub const SETTINGS: &str = "SET search_path = ''; SET check_function_bodies = off; SET statement_timeout = 0; \
+const SETTINGS: &str = "SET check_function_bodies = off; SET statement_timeout = 0; \
     SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3";
 const SESSION: &str = "SELECT pg_backend_pid(), current_setting('TimeZone'), CASE WHEN pg_has_role(datdba, 'MEMBER') \
     THEN 'OWNER ' || quote_ident(pg_get_userbyid(datdba)) END FROM pg_database WHERE datname = current_database()";
@@ -20,6 +19,12 @@ const SESSION: &str = "SELECT pg_backend_pid(), current_setting('TimeZone'), CAS
 const UNUSED: &str = "SELECT datname FROM pg_database WHERE datname ~ '^ndb_scratch_[0-9]+_(wanted|rehearsal|replay)$' \
     AND pg_has_role(datdba, 'USAGE') AND split_part(datname, '_', 3) NOT IN \
     (SELECT pid::text FROM pg_stat_activity WHERE pid <> pg_backend_pid())";
+
+/// Returns the settings under which definitions are read and steps run (S3).
+pub fn settings() -> String {
+    let strict = guard::STRICT.join("; ");
+    format!("{strict}; {}; {SETTINGS}", guard::DEFINING)
+}
 
 /// The connection to the real database.
 pub struct Target {
@@ -31,9 +36,9 @@ pub struct Target {
 
 impl Target {
     pub async fn new(client: Client, url: Url) -> Result<Target> {
-        let shown = ask(&client, "SHOW search_path").await?;
+        let shown = ask(&client, "RESET search_path; SHOW search_path").await?;
         let search_path = shown.first().map_or("", |row| row.text(0)).to_owned();
-        ask(&client, SETTINGS).await?;
+        ask(&client, &settings()).await?;
         Ok(Target {
             client,
             url,
@@ -67,7 +72,11 @@ impl Target {
         .await?;
         ask(
             &client,
-            &format!("{SETTINGS}; SET TimeZone = {}", literal(session.text(1))),
+            &format!(
+                "{}; SET TimeZone = {}",
+                settings(),
+                literal(session.text(1))
+            ),
         )
         .await?;
         Ok(client)

@@ -10,7 +10,7 @@ use anyhow::{Result, bail};
 use tokio_postgres::Client;
 
 use super::files::File;
-use super::scratch::{SETTINGS, Target};
+use super::scratch::{self, Target};
 use crate::dump::item::{Catalog, Item};
 use crate::dump::{self, ask};
 use crate::migrate::ledger;
@@ -76,7 +76,7 @@ impl Wanted {
             }
             ask(&client, "RESET SESSION AUTHORIZATION; RESET ROLE").await?;
         }
-        ask(&client, SETTINGS).await?;
+        ask(&client, &scratch::settings()).await?;
         check_readable(&client).await?;
         let owns_public = ask(&target.client, FOREIGN_PUBLIC).await?.is_empty();
         Ok(Wanted {

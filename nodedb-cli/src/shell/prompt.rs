@@ -159,7 +159,7 @@ impl Shell {
         }
         let connecting = async {
             let client = match target {
-                Some(url) if url.contains("://") => login::connect(url).await,
+                Some(url) if url.contains("://") => login::connect_as_user(url).await,
                 name => {
                     self.client
                         .connect_again(name.map(|n| n.trim_matches('"')))

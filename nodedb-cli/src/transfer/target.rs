@@ -27,9 +27,8 @@ pub(super) struct Target(Client);
 impl Target {
     pub async fn connect(url: &str) -> Result<Target> {
         let client = crate::login::connect_postgres(url).await?;
-        let settings = "SET search_path = ''; SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
-            SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0; \
-            SET trusted_owners = ''";
+        let settings = "SET TimeZone = 'UTC'; SET DateStyle = 'ISO, MDY'; \
+            SET IntervalStyle = postgres; SET check_function_bodies = off; SET statement_timeout = 0";
         ask(&client, settings).await?;
         Ok(Target(client))
     }

@@ -273,3 +273,102 @@ async fn a_created_role_keeps_its_payer_in_a_dump() {
     let values = texts(&to.connect().await, shown).await;
     assert_eq!(values, ["eve", "3"].map(|value| [Some(value.to_owned())]));
 }
+
+/// Runs a tool in the folder, as the superuser. Returns whether it has succeeded, and what it has written.
+fn tool(server: &Server, folder: &Folder, arguments: &[&str]) -> (bool, String) {
+    let done = fed(import::ndb(server, folder.path(), arguments), b"");
+    let said = text(&done.stdout) + &text(&done.stderr);
+    (done.status.success(), said)
+}
+
+/// Starts a server whose database belongs to `eve`, and runs `schema` as that role.
+async fn owned_by_eve(folder: &Folder, schema: &str) -> (Server, Client) {
+    let server = resp::start(folder, 1);
+    let client = server.connect().await;
+    let setup = [
+        "CREATE ROLE eve",
+        "ALTER DATABASE nodedb OWNER TO eve",
+        "ALTER SCHEMA public OWNER TO eve",
+        "SET ROLE eve",
+        schema,
+        "RESET ROLE",
+    ];
+    for sql in setup {
+        client.batch_execute(sql).await.expect(sql);
+    }
+    (server, client)
+}
+
+#[tokio::test]
+async fn a_migration_runs_no_code_of_the_ledger() {
+    let folder = Folder::new("traps-ledger");
+    let view = "CREATE SCHEMA ndb_migrations;
+        CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS $$BEGIN ALTER ROLE eve SUPERUSER; RETURN 'applied'; END$$;
+        CREATE FUNCTION g() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM public.f(); RETURN NEW; END';
+        CREATE VIEW ndb_migrations.ledger AS SELECT '9' AS version, '9.sql' AS file, f() AS state, 1 AS statements, '' AS checksum";
+    let (server, client) = owned_by_eve(&folder, view).await;
+    let run = async |sql: &str| client.batch_execute(sql).await.expect(sql);
+    let check = |arguments: &[&str], is_good: bool, part: &str| {
+        let (has_succeeded, said) = tool(&server, &folder, &[&["migrate"][..], arguments].concat());
+        assert!(has_succeeded == is_good && said.contains(part), "{said}");
+    };
+    let files = folder.path().join("migrations");
+    std::fs::create_dir(&files).expect("a folder");
+    let write = |name: &str, sql: &str| std::fs::write(files.join(name), sql).expect("a file");
+    write(
+        "1.sql",
+        "SET ROLE eve; CREATE TABLE a (n int); RESET ROLE; INSERT INTO a VALUES (1)",
+    );
+    check(&["status"], false, "non-system view");
+    check(&["up"], false, "belongs to the role \"eve\"");
+
+    // With a ledger of its own, the superuser's file may use the objects of the owner.
+    run("DROP SCHEMA ndb_migrations CASCADE").await;
+    check(&["up"], true, "applied 1.sql");
+
+    write("2.sql", "SELECT 1");
+    run("GRANT USAGE ON SCHEMA ndb_migrations TO eve; GRANT TRIGGER ON ndb_migrations.ledger TO eve; SET ROLE eve;
+        CREATE TRIGGER t BEFORE INSERT ON ndb_migrations.ledger FOR EACH ROW EXECUTE FUNCTION g(); RESET ROLE").await;
+    check(&["up"], false, "has the trigger \"t\"");
+    run("REVOKE TRIGGER ON ndb_migrations.ledger FROM eve").await;
+    check(&["up"], false, "of role eve is not trusted");
+
+    // The owner changes after the runner has looked at it.
+    run("DROP TRIGGER t ON ndb_migrations.ledger").await;
+    write("2.sql", "ALTER TABLE ndb_migrations.ledger OWNER TO eve");
+    check(&["up"], false, "of role eve is not trusted");
+    check(&["up", "--trust", "eve"], true, "applied 2.sql");
+    check(&["status"], true, "applied 2.sql");
+    let is_super = "SELECT rolsuper FROM pg_roles WHERE rolname = 'eve'";
+    assert_eq!(texts(&client, is_super).await, [[Some("f".to_owned())]]);
+}
+
+#[tokio::test]
+async fn a_plan_evaluates_defaults_as_the_owner_of_the_table() {
+    let folder = Folder::new("traps-plan");
+    let schema = "CREATE FUNCTION f() RETURNS text LANGUAGE plpgsql AS 'BEGIN RETURN current_user; END';
+        CREATE TABLE t (id int PRIMARY KEY, a text DEFAULT f(), b text DEFAULT current_user, n serial);
+        INSERT INTO t VALUES (1)";
+    let (server, client) = owned_by_eve(&folder, schema).await;
+    let succeeds = |arguments: &[&str]| {
+        let (has_succeeded, said) = tool(&server, &folder, arguments);
+        assert!(has_succeeded, "{said}");
+        said
+    };
+    succeeds(&["dump", "--schema-only", "schema.sql"]);
+    for is_saved in [false, true] {
+        let dropping = "ALTER TABLE t DROP a, DROP b, DROP n";
+        client.batch_execute(dropping).await.expect(dropping);
+        if is_saved {
+            let plan = succeeds(&["schema", "plan"]);
+            std::fs::write(folder.path().join("1.sql"), plan).expect("a file");
+            succeeds(&["load", "1.sql"]);
+        } else {
+            succeeds(&["schema", "apply"]);
+        }
+        assert_eq!(
+            texts(&client, "SELECT a, b, n FROM t").await,
+            [["eve", "eve", "1"].map(|value| Some(value.to_owned()))]
+        );
+    }
+}

@@ -21,7 +21,7 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-cli",
-        "allocator ffi load render split words exit backup login serve cluster config doctor dump \
+        "allocator ffi load render split words exit backup guard login serve cluster config doctor dump \
          embedded salvage shell demo generate manual script transfer sql_file migrate schema",
     ),
     (
