@@ -3,6 +3,8 @@
 //! Nobody else can connect to one, and its schedules do not run, because it allows no connections. It has no rows, so its
 //! other consumers have nothing to do. Its name has the process id of the session that has created it, by which a later
 //! run finds what a killed one has left.
+//!
+//! The role that runs the plan owns them. Any other owner could allow connections, and edit the wanted schema (S3).
 
 use anyhow::{Context, Result};
 use nodedb_client::Url;
@@ -13,8 +15,9 @@ use crate::{guard, login};
 
 const SETTINGS: &str = "SET check_function_bodies = off; SET statement_timeout = 0; \
     SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3";
+/// The process id, the time zone, and the owner of the database if it is another role that this one can act as.
 const SESSION: &str = "SELECT pg_backend_pid(), current_setting('TimeZone'), CASE WHEN pg_has_role(datdba, 'MEMBER') \
-    THEN 'OWNER ' || quote_ident(pg_get_userbyid(datdba)) END FROM pg_database WHERE datname = current_database()";
+    THEN quote_ident(nullif(pg_get_userbyid(datdba), current_user)) END FROM pg_database WHERE datname = current_database()";
 /// The scratch databases of this session, and of sessions that have ended.
 const UNUSED: &str = "SELECT datname FROM pg_database WHERE datname ~ '^ndb_scratch_[0-9]+_(wanted|rehearsal|replay)$' \
     AND pg_has_role(datdba, 'USAGE') AND split_part(datname, '_', 3) NOT IN \
@@ -50,12 +53,8 @@ impl Target {
     pub async fn scratch(&self, purpose: &str) -> Result<Client> {
         let rows = ask(&self.client, SESSION).await?;
         let session = rows.first().context("the database was dropped")?;
-        let (name, owner) = (
-            format!("ndb_scratch_{}_{purpose}", session.text(0)),
-            session.text(2),
-        );
-        let create =
-            format!("CREATE DATABASE {name} TEMPLATE template0 ALLOW_CONNECTIONS false {owner}");
+        let name = format!("ndb_scratch_{}_{purpose}", session.text(0));
+        let create = format!("CREATE DATABASE {name} TEMPLATE template0 ALLOW_CONNECTIONS false");
         ask(&self.client, &create)
             .await
             .context("a plan needs scratch databases, and so a role with CREATEDB")?;
@@ -79,6 +78,10 @@ impl Target {
             ),
         )
         .await?;
+        if let Some(owner) = session.field(2) {
+            // As in the real database, that role can then create objects in `public`, and is the grantor there.
+            ask(&client, &format!("ALTER SCHEMA public OWNER TO {owner}")).await?;
+        }
         Ok(client)
     }
 

@@ -372,3 +372,16 @@ async fn a_plan_evaluates_defaults_as_the_owner_of_the_table() {
         );
     }
 }
+
+#[tokio::test]
+async fn the_owner_of_the_database_does_not_own_the_scratch_database() {
+    let folder = Folder::new("traps-scratch");
+    let (server, _client) = owned_by_eve(&folder, "CREATE TABLE t (n int)").await;
+    // The first statement fails if eve owns the scratch database, and the last if she does not own its schema.
+    let wanted = "SELECT pg_catalog.set_config('lock_timeout', (SELECT CASE pg_get_userbyid(datdba) WHEN 'eve' THEN 'hers' ELSE '0' END
+            FROM pg_database WHERE datname = current_database()), false);
+        SET ROLE eve; CREATE TABLE t (n int)";
+    std::fs::write(folder.path().join("schema.sql"), wanted).expect("a file");
+    let (has_succeeded, said) = tool(&server, &folder, &["schema", "plan"]);
+    assert!(has_succeeded && said.contains("no changes"), "{said}");
+}
