@@ -253,22 +253,45 @@ pub(super) async fn held(
     may(&found).map(|()| Arc::unwrap_or_clone(found))
 }
 
+/// Keeps the memberships and the payer of a role from changing unnoticed. One test covers both, because a transaction keeps
+/// only the newest test of a lock that it borrows.
+async fn keep_links(
+    ddl: &DdlContext,
+    id: RoleId,
+    is_entitled: bool,
+    stop: &mut Stop,
+) -> Result<()> {
+    let links = move |catalog: &Snapshot| {
+        let role = catalog.role_by_id(id);
+        role.map(|own| (own.member_of.clone(), own.budget.payer))
+    };
+    let old = links(ddl.attempt.start());
+    ddl.keep(
+        locks::role(id),
+        is_entitled,
+        move |now| links(now) == old,
+        stop,
+    )
+    .await
+}
+
+/// Call it before making `payer` the payer of another role. That role is not visible before the commit, so a concurrent
+/// statement could drop the payer or give it a payer of its own, which would lift the role's budget (B2).
+pub(super) async fn keep_payer(ddl: &DdlContext, payer: RoleId, stop: &mut Stop) -> Result<()> {
+    // A role must not block a change of its own budget.
+    keep_links(ddl, payer, false, stop).await?;
+    match ddl.catalog().role_by_id(payer) {
+        Some(now) if now.budget.payer.is_some() => Err(ddl.outdated()),
+        _ => Ok(()),
+    }
+}
+
 /// Locks the memberships of the role `of`, and of all roles that it is a member of, until the transaction ends. Otherwise
 /// two concurrent grants could create a membership cycle.
 pub(super) async fn keep_memberships(ddl: &DdlContext, of: RoleId, stop: &mut Stop) -> Result<()> {
     let above = ddl.catalog().roles_of(of, false);
     for id in &above {
-        let id = *id;
-        let memberships =
-            move |catalog: &Snapshot| catalog.role_by_id(id).map(|own| own.member_of.clone());
-        let old = memberships(ddl.attempt.start());
-        ddl.keep(
-            locks::role(id),
-            ddl.may_hold_role(id),
-            move |now| memberships(now) == old,
-            stop,
-        )
-        .await?;
+        keep_links(ddl, *id, ddl.may_hold_role(*id), stop).await?;
     }
     if ddl.catalog().roles_of(of, false) == above {
         Ok(())
@@ -307,7 +330,9 @@ pub async fn create(
         Some(&options),
         "permission denied to create role",
     )?;
-    if let Claimant::Role(payer) = ddl.catalog().claimant(ddl.who().role) {
+    let claimant = ddl.catalog().claimant(ddl.who().role);
+    if let Claimant::Role(payer) = claimant {
+        keep_payer(ddl, payer, stop).await?;
         role.budget.payer = Some(payer);
     }
     role.member_of = grant::entered(ddl, &options.in_roles)?;

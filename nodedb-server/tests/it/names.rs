@@ -112,6 +112,50 @@ fn an_open_transaction_does_not_block_the_owner_of_what_it_refers_to() {
     });
 }
 
+#[test]
+fn an_open_transaction_gives_no_role_a_payer_that_has_changed() {
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    block_on(async {
+        let ((admin, _a), (other, _o)) = (
+            connect(&node, "nodedb").await,
+            connect(&node, "nodedb").await,
+        );
+        run(
+            &admin,
+            "CREATE ROLE team; CREATE ROLE a; CREATE ROLE b; CREATE ROLE c CREATEROLE",
+        )
+        .await;
+        run(
+            &admin,
+            "CREATE ROLE d CREATEROLE; CREATE ROLE e CREATEROLE; SET lock_timeout = '5s'",
+        )
+        .await;
+        for (creator, change, outcome) in [
+            ("c", "ALTER ROLE c BUDGET (payer = 'team')", "40001"),
+            ("d", "DROP ROLE d", "40001"),
+            ("e", "ALTER ROLE e BUDGET (sessions = 3)", ""),
+        ] {
+            run(&other, &format!("SET ROLE {creator}")).await;
+            run(&other, "BEGIN; CREATE ROLE made").await;
+            if creator == "c" {
+                // It borrows the lock of `c` again.
+                run(&other, "GRANT c TO made").await;
+            }
+            run(&admin, change).await;
+            assert_eq!(ask(&other, "COMMIT").await, outcome, "{change}");
+        }
+
+        run(&other, "RESET ROLE").await;
+        run(&other, "BEGIN; ALTER ROLE a BUDGET (payer = 'b')").await;
+        let chain = "ALTER ROLE b BUDGET (payer = 'team')";
+        run(&admin, "SET lock_timeout = '50ms'").await;
+        assert_eq!(ask(&admin, chain).await, "55P03");
+        run(&other, "COMMIT").await;
+        assert_eq!(ask(&admin, chain).await, "22023");
+    });
+}
+
 const CALLERS: &str = "CREATE TYPE mood AS ENUM ('sad'); \
     CREATE FUNCTION of_view() RETURNS int RETURN 1; CREATE VIEW v AS SELECT of_view(); \
     CREATE FUNCTION of_index(int) RETURNS int IMMUTABLE RETURN $1; \

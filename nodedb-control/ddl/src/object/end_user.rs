@@ -189,6 +189,7 @@ async fn set_payer(ddl: &DdlContext, role: &mut Role, name: &str, stop: &mut Sto
         )));
     }
     ddl.keep_role(named.id, stop).await?;
+    role::keep_payer(ddl, named.payer(), stop).await?;
     role.budget = Budget {
         payer: Some(named.payer()),
         ..Budget::default()
