@@ -45,6 +45,7 @@ use tokio_postgres::{Client, SimpleQueryMessage};
 
 use crate::exit::Exit;
 use crate::{guard, login};
+pub use end_users::BUDGET_BLOCK;
 use item::Catalog;
 use object::Object;
 use schema::{Schema, Table};

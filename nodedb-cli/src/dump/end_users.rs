@@ -7,10 +7,10 @@ use anyhow::Result;
 use tokio_postgres::Client;
 
 use super::item::{Item, Kind};
-use super::{Dump, Gap, Object, Row, Script, ask, literal, quoted};
+use super::{Dump, Gap, Object, Script, ask, literal, quoted};
 
 const OPENED: &str = "SELECT kind, object FROM pg_catalog.ndb_restricted_access ORDER BY 1, 2";
-const BUDGETS: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name) \
+const BUDGETS: &str = "SELECT role_name, is_total, string_agg(name || ' = ' || quote_literal(value), ', ' ORDER BY name), role_name \
      FROM pg_catalog.ndb_budgets WHERE NOT is_default AND name <> 'payer' AND role_name IN (SELECT unnest(roles) FROM pg_catalog.ndb_auth_providers) \
      AND role_name NOT IN (SELECT rolname FROM pg_catalog.pg_roles WHERE rolsuper) GROUP BY 1, 2 ORDER BY 1, 2";
 /// Like [`BUDGETS`], for the roles that have a payer or are one. Last, the payer or else the role itself.
@@ -23,22 +23,29 @@ const PROVIDERS: &str = "SELECT p.name, issuer, audience, role_claim, jwks, secr
      FROM pg_catalog.ndb_auth_providers p LEFT JOIN pg_catalog.ndb_auth_secrets s ON s.name = p.name, \
      unnest(p.roles) WITH ORDINALITY AS u (r, n), pg_catalog.pg_roles WHERE rolname = r GROUP BY 1, 2, 3, 4, 5, 6 ORDER BY 1";
 
-/// The statement for a row of [`BUDGETS`] or [`SHARED`]. Roles belong to the server, so it is not an item of the schema.
-fn budget(row: &Row) -> String {
-    let total = if row.text(1) == "t" { "TOTAL " } else { "" };
-    let (role, limits) = (quoted(row.text(0)), row.text(2));
-    format!("ALTER ROLE {role} {total}BUDGET ({limits})")
-}
+/// The beginning of each statement that sets a budget.
+pub const BUDGET_BLOCK: &str = "DO 'BEGIN IF NOT EXISTS (SELECT FROM pg_catalog.ndb_budgets";
 
-/// Writes the payers of roles, and their budgets. These roles may have nothing in the database, so the target may lack them.
-async fn write_shared(client: &Client, out: &mut Script) -> Result<()> {
-    for row in ask(client, SHARED).await? {
-        let [role, payer] = [0, 3].map(|at| literal(&quoted(row.text(at))));
-        let block = format!(
-            "BEGIN IF pg_catalog.to_regrole({role}) IS NOT NULL AND pg_catalog.to_regrole({payer}) IS NOT NULL THEN {}; END IF; END",
-            budget(&row)
+/// Writes a statement for each row of [`BUDGETS`] or [`SHARED`]. Roles belong to the server, so these are not items of the
+/// schema, and they change no budget or payer that the target has set. The target may also lack the roles.
+async fn write_budgets(client: &Client, query: &str, out: &mut Script) -> Result<()> {
+    for row in ask(client, query).await? {
+        let [role, payer] = [0, 3].map(|at| literal(row.text(at)));
+        let is_total = row.text(1) == "t";
+        let conflict = if role == payer {
+            format!("role_name = {role} AND (is_total = {is_total} OR name = 'payer')")
+        } else {
+            format!("(role_name = {role} OR name = 'payer' AND value = {role})")
+        };
+        let total = if is_total { "TOTAL " } else { "" };
+        let (name, limits) = (quoted(row.text(0)), row.text(2));
+        let rest = format!(
+            " WHERE NOT is_default AND {conflict}) \
+             AND ARRAY[{role}, {payer}] <@ ARRAY(SELECT rolname::text FROM pg_catalog.pg_roles WHERE NOT rolsuper) \
+             THEN ALTER ROLE {name} {total}BUDGET ({limits}); END IF; END"
         );
-        out.command(Gap::After, &format!("DO {}", literal(&block)))?;
+        let rest = rest.replace('\'', "''");
+        out.command(Gap::After, &format!("{BUDGET_BLOCK}{rest}'"))?;
     }
     Ok(())
 }
@@ -59,7 +66,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
     let shown = ask(client, "SHOW is_superuser").await?;
     let is_superuser = shown.iter().any(|row| row.text(0) == "on");
     if is_superuser && !dump.schema_only {
-        write_shared(client, &mut out).await?;
+        write_budgets(client, SHARED, &mut out).await?;
     }
     if providers.is_empty() || !is_superuser {
         for row in providers {
@@ -67,9 +74,7 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Script> {
         }
         return Ok(out);
     }
-    for row in ask(client, BUDGETS).await? {
-        out.command(Gap::After, &budget(&row))?;
-    }
+    write_budgets(client, BUDGETS, &mut out).await?;
     for row in providers {
         let name = quoted(row.text(0));
         // A role that has become a superuser cannot be listed. Without the first role, its tokens would get the second.

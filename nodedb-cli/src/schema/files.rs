@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, anyhow, bail};
 use tokio_postgres::Client;
 
-use crate::dump::told;
+use crate::dump::{BUDGET_BLOCK, told};
 use crate::split;
 use crate::sql_file::{self, Statement};
 use crate::words::{Words, qualifier};
@@ -81,6 +81,7 @@ fn is_definition(statement: &Statement<'_>) -> Option<bool> {
     ];
     if statement.starts_with(&of_rows)
         || statement.starts_with(&["SELECT setval (", "SELECT pg_catalog . setval ("])
+        || statement.sql.starts_with(BUDGET_BLOCK)
     {
         return Some(false);
     }

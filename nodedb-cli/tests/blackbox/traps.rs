@@ -385,3 +385,28 @@ async fn the_owner_of_the_database_does_not_own_the_scratch_database() {
     let (has_succeeded, said) = tool(&server, &folder, &["schema", "plan"]);
     assert!(has_succeeded && said.contains("no changes"), "{said}");
 }
+
+#[tokio::test]
+async fn a_load_changes_no_budget_of_the_target() {
+    let folder = Folder::new("traps-budgets");
+    let server = resp::start(&folder, 1);
+    let client = server.connect().await;
+    let run = async |sql: &str| client.batch_execute(sql).await.expect(sql);
+    run("CREATE ROLE team; CREATE ROLE app; CREATE ROLE web").await;
+    run("ALTER ROLE team BUDGET (sessions = 9); ALTER ROLE app BUDGET (payer = 'team'); ALTER ROLE web BUDGET (sessions = 9);
+        CREATE AUTH PROVIDER p ISSUER 'i' AUDIENCE 'a' SECRET 'a secret of at least thirty-two bytes' ROLES (web)").await;
+    for arguments in [&["dump", "schema.sql"][..], &["schema", "plan", "--check"]] {
+        let (has_succeeded, said) = tool(&server, &folder, arguments);
+        assert!(has_succeeded, "{said}");
+    }
+    run("DROP AUTH PROVIDER p; ALTER ROLE team BUDGET (sessions = 1); ALTER ROLE app BUDGET (sessions = 2);
+        ALTER ROLE web BUDGET (sessions = 3)").await;
+    let (has_succeeded, said) = tool(&server, &folder, &["load", "schema.sql"]);
+    assert!(has_succeeded, "{said}");
+    let shown = "SELECT value FROM ndb_budgets WHERE NOT is_default ORDER BY 1";
+    let values = texts(&client, shown).await;
+    assert_eq!(
+        values,
+        ["1", "2", "3"].map(|value| [Some(value.to_owned())])
+    );
+}
