@@ -45,6 +45,8 @@ const OF_ROLE_MAX: usize = 100;
 /// has a fair share of them (B2).
 const RESTRICTED_MAX: usize = SESSIONS_MAX / 4 * 3;
 const OF_SUBJECT_MAX: usize = 10;
+/// The session cookies of a request that are tried. Each costs a hash. Browsers keep no more cookies for one host.
+const COOKIES_MAX: usize = 180;
 
 type Key = [u8; 32];
 
@@ -88,7 +90,7 @@ pub(super) fn cookies_of_page(headers: &HeaderMap, origin: &HeaderValue) -> Opti
     HeaderValue::from_bytes(&own.join(&b';')).ok()
 }
 
-/// One for each session cookie of a request.
+/// Returns a key for each of the first [`COOKIES_MAX`] session cookies of a request.
 fn keys(headers: &HeaderMap) -> Vec<Key> {
     let token = headers.get(HEADER).and_then(|token| token.to_str().ok());
     let key = |cookie: &[u8]| {
@@ -101,7 +103,7 @@ fn keys(headers: &HeaderMap) -> Vec<Key> {
             token.filter(|token| token.len() == 64)?,
         ))
     };
-    cookies(headers).filter_map(key).collect()
+    cookies(headers).filter_map(key).take(COOKIES_MAX).collect()
 }
 
 impl Sessions {
@@ -400,6 +402,14 @@ mod tests {
         begun(&sessions, 1, now);
         let kept = sessions.lock()[&key_of("22", "")].login.clone();
         assert_eq!(kept.principal.role.comment, None);
+    }
+
+    #[test]
+    fn a_request_costs_a_limited_number_of_hashes() {
+        let mut headers = begun(&Sessions::default(), 1, Instant::now());
+        let cookies = format!("{COOKIE}=;").repeat(4000);
+        headers.insert(header::COOKIE, cookies.parse().expect("a header"));
+        assert_eq!(keys(&headers).len(), COOKIES_MAX);
     }
 
     #[test]

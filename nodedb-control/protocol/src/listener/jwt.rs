@@ -2,6 +2,9 @@
 //!
 //! Before the signature is verified, the issuer and the audience only select providers. A provider's key decides the
 //! algorithm. Keys and URLs in the token's header are never used.
+//!
+//! Anybody can send a token, and a JSON tree can take a hundred times the memory of its text. So no tree is built until the
+//! signature is verified (B2).
 
 use std::sync::Arc;
 
@@ -17,7 +20,10 @@ use nodedb_types::limits::{JWT_BYTES_MAX, SUBJECT_BYTES_MAX};
 use nodedb_types::role::{Right, Role, Subject};
 use nodedb_types::{DatabaseId, Failure, Result, SqlState, budget, json, untrusted_json};
 use ring::hmac;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
 use serde_json::Value as Json;
+use serde_json::value::RawValue;
 
 use super::key_set::{self, Signed};
 use crate::shared::Listening;
@@ -27,6 +33,10 @@ const CLOCK_SKEW_SECONDS: f64 = 30.0;
 
 fn refused(why: impl Into<String>) -> Failure {
     Failure::new(SqlState::InvalidPassword, "token authentication failed").with_detail(why)
+}
+
+fn malformed() -> Failure {
+    refused("The token is malformed or too long.")
 }
 
 /// The claims of a token.
@@ -51,14 +61,6 @@ impl Payload {
         is_valid.then(|| Subject::new(self.json["iss"].as_str().unwrap_or_default(), name))
     }
 
-    fn is_for(&self, provider: &AuthProvider) -> bool {
-        let audiences = match &self.json["aud"] {
-            Json::Array(all) => &all[..],
-            one => std::slice::from_ref(one),
-        };
-        self.json["iss"] == provider.issuer && audiences.iter().any(|own| *own == provider.audience)
-    }
-
     fn principal(self, role: Arc<Role>, expires_us: i64, basis: Basis) -> Principal {
         let terms = Restricted {
             restriction: Default::default(),
@@ -74,10 +76,67 @@ impl Payload {
     }
 }
 
-/// A token whose signature is not verified yet.
+/// The members of a token's header that are used.
+#[derive(Deserialize)]
+struct Header<'a> {
+    #[serde(borrow)]
+    alg: Option<&'a RawValue>,
+    #[serde(borrow)]
+    kid: Option<&'a RawValue>,
+    /// Whether it lists extensions that a reader must understand.
+    #[serde(default, rename = "crit", deserialize_with = "is_present")]
+    is_critical: bool,
+}
+
+fn is_present<'de, D: Deserializer<'de>>(member: D) -> std::result::Result<bool, D::Error> {
+    IgnoredAny::deserialize(member).map(|_| true)
+}
+
+/// The claims that select the providers of a token.
+#[derive(Deserialize)]
+struct Selectors<'a> {
+    iss: Option<String>,
+    #[serde(borrow)]
+    aud: Option<&'a RawValue>,
+}
+
+impl Selectors<'_> {
+    fn select(&self, issuer: &str, audience: &str) -> bool {
+        let Some(audiences) = self.aud.filter(|_| self.iss.as_deref() == Some(issuer)) else {
+            return false;
+        };
+        let list = serde_json::from_str::<Vec<&RawValue>>(audiences.get());
+        let list = list.unwrap_or_else(|_| vec![audiences]);
+        list.into_iter()
+            .filter_map(string)
+            .any(|own| own == audience)
+    }
+}
+
+/// Decodes the members of a JSON object that `T` names, and skips the others. Returns `None` if one of them occurs twice,
+/// because [`Payload`] might read the other one.
+fn members<'a, T: Deserialize<'a>>(json: &'a [u8]) -> Option<T> {
+    // serde would take an array for the fields of a struct.
+    if !json.trim_ascii_start().starts_with(b"{") {
+        return None;
+    }
+    serde_json::from_slice(json).ok()
+}
+
+/// Decodes a JSON string. Returns `None` for any other value, without the cost of an error.
+fn string(value: &RawValue) -> Option<String> {
+    if !value.get().starts_with('"') {
+        return None;
+    }
+    serde_json::from_str(value.get()).ok()
+}
+
+/// A token whose signature is not verified yet. It takes no more memory than its text.
 struct Unverified<'a> {
-    header: Json,
-    claims: Payload,
+    algorithm: String,
+    key_id: Option<String>,
+    /// The JSON text of the claims.
+    claims: Vec<u8>,
     signed: &'a [u8],
     signature: Vec<u8>,
 }
@@ -89,13 +148,12 @@ impl Unverified<'_> {
             .rsplit_once('.')
             .filter(|_| text.len() <= JWT_BYTES_MAX)?;
         let (header, claims) = signed.split_once('.')?;
-        // `crit` lists extensions that a reader must understand.
-        let header = untrusted_json::parse(decode(header)?)
-            .ok()
-            .filter(|own: &Json| own.get("crit").is_none())?;
+        let bytes = decode(header)?;
+        let header = members::<Header<'_>>(&bytes).filter(|own| !own.is_critical)?;
         Some(Unverified {
-            header,
-            claims: Payload::parse(&decode(claims)?)?,
+            algorithm: header.alg.and_then(string).unwrap_or_default(),
+            key_id: header.kid.and_then(string),
+            claims: decode(claims)?,
             signed: signed.as_bytes(),
             signature: decode(signature)?,
         })
@@ -103,8 +161,8 @@ impl Unverified<'_> {
 
     async fn is_signed_with(&self, keys: &Keys, node: &Node) -> Result<bool> {
         let token = Signed {
-            algorithm: self.header["alg"].as_str().unwrap_or_default(),
-            key_id: self.header["kid"].as_str(),
+            algorithm: &self.algorithm,
+            key_id: self.key_id.as_deref(),
             message: self.signed,
             signature: &self.signature,
         };
@@ -128,20 +186,23 @@ impl Unverified<'_> {
 /// Returns the principal that a token stands for in a database. Fails with 28P01, whose detail has the reason, or with 57P03
 /// if the provider's keys cannot be fetched.
 pub(super) async fn verify(node: &Node, text: &str, database: DatabaseId) -> Result<Principal> {
-    let token =
-        Unverified::parse(text).ok_or_else(|| refused("The token is malformed or too long."))?;
+    let token = Unverified::parse(text).ok_or_else(malformed)?;
+    let selectors: Selectors<'_> = members(&token.claims).ok_or_else(malformed)?;
     let mut failure = refused("No auth provider of the database has this issuer and audience.");
     let Some(catalog) = node.catalogs.get(database).map(|own| own.load()) else {
         return Err(failure);
     };
     let providers: Vec<_> = catalog
         .auth_providers()
-        .filter(|own| token.claims.is_for(own))
+        .filter(|own| selectors.select(&own.issuer, &own.audience))
         .cloned()
         .collect();
     for provider in providers {
         failure = match token.is_signed_with(&provider.keys, node).await {
-            Ok(true) => return admit(node, &catalog, provider, token.claims),
+            Ok(true) => {
+                let claims = Payload::parse(&token.claims).ok_or_else(malformed)?;
+                return admit(node, &catalog, provider, claims);
+            }
             Ok(false) => {
                 refused("The signature or its algorithm fits no key of the auth provider.")
             }
@@ -211,4 +272,42 @@ pub(crate) fn run_as(node: &Node, by: &Principal, header: &[u8]) -> Result<Princ
             .with_hint("Send claims that name an existing role, such as {\"role\": \"app_user\", \"sub\": \"ada\"}.")
     })?;
     principal.check(node).map(|()| principal)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn token(header: &str, claims: &str) -> String {
+        [header, claims, "signature"]
+            .map(|part| URL_SAFE_NO_PAD.encode(part))
+            .join(".")
+    }
+
+    #[test]
+    fn other_members_are_not_parsed_before_the_signature() {
+        // No tree can hold this value: it is too deep, and its number is too large.
+        let value = format!("{}1e999999{}", "[".repeat(1000), "]".repeat(1000));
+        let header = format!(r#"{{"x": {value}, "alg": "RS256", "kid": "k"}}"#);
+        let claims = format!(r#"{{"x": {value}, "iss": "i", "aud": [{value}, "a"]}}"#);
+        let text = token(&header, &claims);
+        let token = Unverified::parse(&text).expect("a token");
+        assert_eq!(token.algorithm, "RS256");
+        assert_eq!(token.key_id.as_deref(), Some("k"));
+        let selectors: Selectors<'_> = members(&token.claims).expect("an object");
+        assert!(selectors.select("i", "a"));
+        assert!(!selectors.select("i", "b") && !selectors.select("j", "a"));
+    }
+
+    #[test]
+    fn ambiguous_tokens_are_malformed() {
+        for header in [r#"{"crit": null}"#, r#"["HS256", "k"]"#] {
+            let text = token(header, "{}");
+            assert!(Unverified::parse(&text).is_none(), "{header}");
+        }
+        for claims in [r#"{"iss": "i", "\u0069ss": "j"}"#, r#"["i", "a"]"#] {
+            let selectors: Option<Selectors<'_>> = members(claims.as_bytes());
+            assert!(selectors.is_none(), "{claims}");
+        }
+    }
 }
