@@ -18,6 +18,7 @@
 //! | connections and sessions of a role | [`share::Shares`], [`share::Holdings`] | admission and login | each charge | 53300 |
 //! | threads | [`crate::threads`] | each job | the start of a job | the job waits |
 //! | a worker's time | the debt of a role in [`fairness`] | each long poll | the next poll | the role's tasks pause |
+//! | a thread's time outside of sessions | a credit in `nodedb_protocol::listener::round_robin` | each poll of a connection | the next poll | claimants take turns |
 //! | lines of the log | [`log::Limiter`] | the logger, to the [`log::Author`] | each line | the line is counted, and not written |
 //! | file descriptors | their numbers, see [`descriptors`] | the kernel | the code that opens one for a client | it is closed again |
 //! | time that background work loses | [`time_budget::TimeBudget`] | retries of consumers, waits for locks | each charge | the work stops waiting |

@@ -70,9 +70,9 @@ pub fn accept_unix(
                     Box::new(move |worker| {
                         Box::pin(async move {
                             if let Ok(socket) = UnixStream::from_std(socket) {
-                                let stream = Stream::unix(socket, port, admission);
+                                let stream = Stream::unix(socket, port, admission.clone());
                                 let served = sql_ports::serve(stream, worker, Protocol::Postgres);
-                                admission::unless_evicted(eviction, served).await;
+                                admission.serve(eviction, served).await;
                             }
                         })
                     }),
@@ -95,8 +95,8 @@ async fn accept_all(listener: &TcpListener, pool: &Pool, node: &Node, serve: Ser
             Box::new(move |worker| {
                 Box::pin(async move {
                     if let Ok(stream) = TcpStream::from_std(stream) {
-                        let stream = Stream::accepted(stream, admission);
-                        admission::unless_evicted(eviction, serve(stream, worker)).await;
+                        let stream = Stream::accepted(stream, admission.clone());
+                        admission.serve(eviction, serve(stream, worker)).await;
                     }
                 })
             }),

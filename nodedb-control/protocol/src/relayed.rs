@@ -12,7 +12,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::admission::{self, Admission};
+use crate::admission::{Admission, claimant_of};
+use crate::listener::round_robin;
 use crate::relay::{ACCEPTED, INTRODUCTION_MAX, Introduction, PROTOCOLS, Peers};
 use crate::shared::Listening;
 use crate::stream::Stream;
@@ -31,8 +32,11 @@ pub fn serve(
     Box::pin(async move {
         let node = worker.node.clone();
         let peers = node.shared().peers.get().expect("it has a cluster");
+        let peer = claimant_of(socket.peer_addr().ok());
+        let handshake = Box::pin(accept(&node, &**peers, socket));
+        let handshake = round_robin::run(move || Some(peer), handshake);
         // reason: the other node may be gone.
-        let accepted = timeout(INTRODUCTION_MAX, accept(&node, &**peers, socket));
+        let accepted = timeout(INTRODUCTION_MAX, handshake);
         let accepted = tokio::select! {
             accepted = node.shutdown.unless_begun(accepted, || true) => accepted,
             () = evicted => None,
@@ -41,8 +45,8 @@ pub fn serve(
             return;
         };
         drop(opening);
-        let eviction;
-        (stream.admission, eviction) = Admission::begin(&node, stream.client());
+        let (admission, eviction) = Admission::begin(&node, stream.client());
+        stream.admission = admission.clone();
         let served: LocalBoxFuture<'_, ()> = match protocol {
             Protocol::Postgres => Box::pin(pgwire::connection::serve(stream, worker)),
             Protocol::Native => Box::pin(native::serve(stream, worker)),
@@ -58,7 +62,7 @@ pub fn serve(
             }
         };
         // The session of a follower that is cut off must not keep its locks.
-        let served = pin!(admission::unless_evicted(eviction, served));
+        let served = pin!(admission.serve(eviction, served));
         select(served, peers.node_lost(follower)).await;
     })
 }

@@ -119,6 +119,56 @@ fn a_superuser_uses_every_protocol_while_all_workers_are_held() {
 }
 
 #[test]
+fn busy_http_connections_leave_the_listener_to_its_other_tasks() {
+    const BUSY: usize = 100;
+    let folder = Folder::new();
+    let node = open(&folder, 1);
+    let address = node.addresses().http;
+    let sockets = Vec::from_iter((0..BUSY).map(|_| TcpStream::connect(address).expect("connects")));
+    // Connections are accepted in their order.
+    assert_eq!(ask(&node, "GET", "/healthz", &[], "").0, 200);
+
+    // The job holds the listener until all requests are sent. It then needs two rounds, as accepting a client does.
+    let (held, is_held) = mpsc::channel();
+    let (sent, are_sent) = mpsc::channel::<Vec<TcpStream>>();
+    let (counted, count) = mpsc::channel();
+    let pool = node.workers().expect("a single node");
+    let submitted = pool.submit_to_listener(Box::new(move |_| {
+        Box::pin(async move {
+            held.send(()).expect("the test waits");
+            let sockets = are_sent.recv().expect("the sockets");
+            tokio::task::yield_now().await;
+            tokio::task::yield_now().await;
+            let answered = sockets.iter().filter(|own| own.peek(&mut [0]).is_ok());
+            let answered = answered.count();
+            counted.send((answered, sockets)).expect("the test waits");
+        })
+    }));
+    submitted.expect("there is room");
+    is_held.recv().expect("the listener takes the job");
+    let (token, cookies) = ("0".repeat(64), "ndb_session_=;".repeat(180));
+    let request = format!(
+        "GET /v1/streams HTTP/1.1\r\nHost: {address}\r\nX-CSRF-Token: {token}\r\nCookie: {cookies}\r\n\r\n"
+    );
+    let requests = request.repeat(16);
+    for mut socket in &sockets {
+        socket.write_all(requests.as_bytes()).expect("sends");
+        socket.set_nonblocking(true).expect("a socket");
+    }
+    sent.send(sockets).expect("the job waits");
+    let (answered, sockets) = count.recv().expect("the job ends");
+    assert!(answered < BUSY, "{answered}");
+
+    for socket in sockets {
+        socket.set_nonblocking(false).expect("a socket");
+        let mut line = String::new();
+        BufReader::new(socket).read_line(&mut line).expect("reads");
+        assert!(line.starts_with("HTTP/1.1 401"), "{line}");
+    }
+    node.stop().expect("stops");
+}
+
+#[test]
 fn commits_overtake_a_slow_one_on_another_table() {
     const SLOW: &str =
         "INSERT INTO texts SELECT repeat('the quick brown fox ', 500) FROM generate_series(1, 60)";

@@ -1,7 +1,8 @@
 //! Accepts HTTP connections, plain or with TLS.
 //!
 //! Handshakes run concurrently, so a slow or silent client does not delay the next one. They end when the server stops.
-//! A connection counts as an opening until one of its requests has logged in ([`admission`]).
+//! A connection counts as an opening until one of its requests has logged in ([`admission`]). Its time on the thread counts
+//! for the login of its latest request, or else for that request's address ([`round_robin`]).
 //!
 //! A follower relays a connection as a whole, unless its first request asks about this node.
 
@@ -25,6 +26,7 @@ use tokio::task::JoinSet;
 
 use super::forwarded;
 use crate::admission;
+use crate::listener::round_robin;
 use crate::login;
 use crate::relay::{self, Upstream};
 use crate::shared::Listening;
@@ -156,8 +158,9 @@ pub(super) async fn serve(
         };
         let (node, service, stopping) = (listener.node.clone(), service.clone(), stopping.clone());
         connections.spawn(async move {
+            let admission = stream.admission.clone();
             let served = pin!(connection(&node, stream, service, stopping));
-            admission::unless_evicted(eviction, served).await;
+            admission.serve(eviction, served).await;
         });
     }
     drop((listener, stop));
@@ -192,12 +195,17 @@ async fn connection(
     let certified = Certified(stream.certified().filter(|_| !is_proxy).map(Arc::from));
     let answer = service_fn(move |mut request: Request<Incoming>| {
         let origin = forwarded::origin(&proxies, origin, request.headers()).unwrap_or(origin);
+        admission.schedule_as(Some(admission::claimant_of(origin.client)));
         request.extensions_mut().insert(ConnectInfo(origin));
         request.extensions_mut().insert(certified.clone());
         request.extensions_mut().insert(proxies.clone());
         request.extensions_mut().insert(admission.clone());
         request.extensions_mut().insert(scope);
-        service.call(request)
+        let response = service.call(request);
+        async move {
+            round_robin::yield_after_slice().await;
+            response.await
+        }
     });
     let mut builder = http1::Builder::new();
     builder

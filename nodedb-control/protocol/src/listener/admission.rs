@@ -6,12 +6,15 @@
 //!    when the node's own files and threads have left fewer descriptors than planned.
 //! 3. With the login it moves to the share of its role ([`Admission::log_in`]), or is refused with 53300.
 //!
+//! A connection without a session also shares the time of its thread with the other such connections ([`round_robin`]).
+//!
 //! A follower does not count the connections that it relays. The leader does, and its decisions close them on both nodes.
 //! A relayed client that stops reading counts as an opening of the follower until it reads again.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, SocketAddr};
 use std::os::fd::AsRawFd;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -27,6 +30,7 @@ use nodedb_types::role::Role;
 use nodedb_types::role_budget::Limit;
 
 use super::login::lock;
+use super::round_robin;
 use crate::shared::Listening;
 
 const RESTRICTED_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,6 +56,8 @@ struct Shared {
     state: Mutex<State>,
     /// Whether the latest HTTP request was that of a restricted login.
     is_restricted: AtomicBool,
+    /// The claimant for which the connection's polls count in [`round_robin`]. A session and a superuser have none.
+    scheduled_as: Mutex<Option<Claimant>>,
 }
 
 #[derive(Default)]
@@ -86,7 +92,19 @@ impl Admission {
         let (opening, eviction) = all.openings.enter(claimant_of(client), most);
         let admission = Admission::default();
         *admission.state() = State::Opening(opening);
+        admission.schedule_as(Some(claimant_of(client)));
         (admission, eviction)
+    }
+
+    /// Sets the claimant for which the connection's next polls count. With `None` they never wait.
+    pub(crate) fn schedule_as(&self, claimant: Option<Claimant>) {
+        *lock(&self.0.scheduled_as) = claimant;
+    }
+
+    /// Runs the work of the connection until it finishes or the connection is evicted.
+    pub(crate) async fn serve(self, eviction: Eviction, work: impl Future<Output = ()> + Unpin) {
+        let work = round_robin::run(move || *lock(&self.0.scheduled_as), work);
+        futures::future::select(pin!(work), pin!(eviction.happened())).await;
     }
 
     /// How long a write to the connection may wait for its client. An HTTP reply outlasts its session and its token, so
@@ -110,7 +128,10 @@ impl Admission {
 
     /// Like [`Admission::log_in`], for a client that may be an end user, who has a share of its own.
     pub(crate) fn count_for(&self, node: &Node, claimant: Claimant) -> Result<()> {
-        self.count(node, claimant, None)
+        self.count(node, claimant, None)?;
+        // The worker divides its time among sessions.
+        self.schedule_as(None);
+        Ok(())
     }
 
     /// Like [`Admission::count_for`], for an HTTP connection, which has no session while it is idle. An end user keeps as many
@@ -118,10 +139,11 @@ impl Admission {
     pub(crate) fn count_http(&self, node: &Node, principal: &Principal) -> Result<()> {
         let (claimant, is_restricted) = (principal.claimant(), principal.is_restricted());
         self.0.is_restricted.store(is_restricted, Ordering::Relaxed);
+        self.schedule_as((claimant != Claimant::Superuser).then_some(claimant));
         let is_new = matches!(*self.state(), State::Opening(_));
         let most = principal.role.budget.of_each(Limit::Sessions, true);
         let Some(most) = most.filter(|_| is_new && principal.subject().is_some()) else {
-            return self.count_for(node, claimant);
+            return self.count(node, claimant, None);
         };
         let mut all = lock(&node.shared().connections.of_subjects);
         // Subjects without connections are removed before the map grows.
@@ -197,9 +219,4 @@ where
             return (socket, admission, eviction);
         }
     }
-}
-
-/// Runs the work of a connection until it finishes or the connection is evicted.
-pub(crate) async fn unless_evicted(eviction: Eviction, work: impl Future<Output = ()> + Unpin) {
-    futures::future::select(work, std::pin::pin!(eviction.happened())).await;
 }

@@ -7,6 +7,7 @@ mod key_set;
 pub mod login;
 pub mod proxies;
 pub mod relay;
+pub(crate) mod round_robin;
 pub mod shared;
 pub mod stream;
 mod tunnel;
