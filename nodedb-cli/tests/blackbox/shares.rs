@@ -175,6 +175,41 @@ async fn connections_leave_descriptors_to_the_store_and_to_other_roles() {
 }
 
 #[tokio::test]
+async fn a_right_password_is_not_evicted_while_its_answer_is_delayed() {
+    let node = Node::start("shares-delayed").await;
+    let server = &node.server;
+    run(&node.root, "ALTER ROLE nodedb PASSWORD 'pw'").await;
+    node.limit_descriptors(256);
+    let wrong = "Authorization: Bearer wrong\r\n";
+    let guesses = (0..5).map(|_| request(server, "GET /v1/session", wrong, b""));
+    for reply in futures::future::join_all(guesses).await {
+        assert_eq!(reply.status, 401);
+    }
+
+    let right = "Authorization: Token nodedb:pw\r\n";
+    let mut delayed = TcpStream::connect(server.http).await.expect("connects");
+    let head = format!(
+        "GET /v1/session HTTP/1.1\r\nHost: {}\r\n{right}\r\n",
+        server.http
+    );
+    delayed.write_all(head.as_bytes()).await.expect("is sent");
+    // This request waits for the check of the first one, but not for its delay.
+    let second = request(server, "GET /v1/session", right, b"").await;
+    assert_eq!(second.status, 200);
+    // Half of the descriptors are for connections.
+    let mut silent = Vec::new();
+    for _ in 0..=128 {
+        silent.push(TcpStream::connect(server.http).await.expect("connects"));
+    }
+    let end = silent[0].read(&mut [0]).await;
+    assert!(matches!(end, Ok(0) | Err(_)));
+
+    let mut status = [0; 12];
+    delayed.read_exact(&mut status).await.expect("an answer");
+    assert_eq!(&status, b"HTTP/1.1 200");
+}
+
+#[tokio::test]
 async fn silent_clients_are_evicted_when_the_node_needs_more_descriptors_than_planned() {
     const ASKS_FOR_TLS: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
     let node = Node::start("shares-crowded").await;

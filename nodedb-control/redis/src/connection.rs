@@ -652,7 +652,9 @@ impl Client {
         let node = &self.worker.node;
         let user = opening::role_name(node, user);
         let certified = self.certified.as_deref();
-        let role = login::with_password(node, user, password, self.origin, certified).await;
+        let admission = &self.admission;
+        let role =
+            login::with_password(node, admission, user, password, self.origin, certified).await;
         let role = role.map_err(|failure| match failure.code() {
             SqlState::InvalidPassword => refused(),
             _ => error_of(&failure),

@@ -37,7 +37,8 @@ pub(super) async fn purpose(node: &Node, stream: &mut Stream) -> Option<Purpose>
     let Some((user, password)) = words.as_deref().and_then(credentials) else {
         return Some(Purpose::Session);
     };
-    let role = login::with_password(node, role_name(node, user), password, origin, certified).await;
+    let (admission, user) = (&stream.admission, role_name(node, user));
+    let role = login::with_password(node, admission, user, password, origin, certified).await;
     Some(role.map_or(Purpose::Session, |role| {
         Purpose::of(Claimant::of_role(&role))
     }))

@@ -86,7 +86,7 @@ pub(super) async fn authenticate(
     if routes::is_public(path) || is_of_session && request.method() != Method::GET {
         return next.run(request).await;
     }
-    match admit(&server, headers, origin, certified).await {
+    match admit(&server, &admission, headers, origin, certified).await {
         Ok((mut login, how)) => {
             if let Err(failure) = admission.count_http(&server.node, &login.principal) {
                 return failed(&failure);
@@ -179,6 +179,7 @@ pub(super) async fn with_token(
 
 async fn admit(
     server: &Server,
+    admission: &Admission,
     headers: &HeaderMap,
     origin: Origin,
     Certified(certified): Certified,
@@ -193,7 +194,8 @@ async fn admit(
             user: name,
             password,
         })) => {
-            let role = login::with_password(node, &name, &password, origin, user).await?;
+            let role =
+                login::with_password(node, admission, &name, &password, origin, user).await?;
             (Principal::unrestricted(role), None, How::Password)
         }
         Some(Some(Credentials::Token(token))) => {

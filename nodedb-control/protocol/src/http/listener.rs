@@ -195,7 +195,7 @@ async fn connection(
     let certified = Certified(stream.certified().filter(|_| !is_proxy).map(Arc::from));
     let answer = service_fn(move |mut request: Request<Incoming>| {
         let origin = forwarded::origin(&proxies, origin, request.headers()).unwrap_or(origin);
-        admission.schedule_as(Some(admission::claimant_of(origin.client)));
+        admission.schedule_as(Some(admission::claimant_of_origin(origin)));
         request.extensions_mut().insert(ConnectInfo(origin));
         request.extensions_mut().insert(certified.clone());
         request.extensions_mut().insert(proxies.clone());

@@ -27,6 +27,7 @@ use serde_json::{Value as Json, json};
 use super::authenticate::{How, unauthorized, within_budget};
 use super::listener::{Certified, Scope};
 use super::{Server, failed, hex, received};
+use crate::admission::Admission;
 use crate::login::{self, Admitted, Lifetime};
 
 pub(super) const PATH: &str = "/v1/session";
@@ -274,6 +275,7 @@ pub(super) async fn log_in(
     ConnectInfo(origin): ConnectInfo<Origin>,
     Extension(scope): Extension<Scope>,
     Extension(Certified(certified)): Extension<Certified>,
+    Extension(admission): Extension<Admission>,
     headers: HeaderMap,
     request: Request,
 ) -> Response {
@@ -282,7 +284,8 @@ pub(super) async fn log_in(
     // reason: a client that is not known yet must not hold a connection.
     let (principal, token) = match tokio::time::timeout(login::AUTHENTICATION_TIMEOUT, read).await {
         Ok(Ok((Credentials::Password { user, password }, _))) => {
-            let role = login::with_password(node, &user, &password, origin, certified.as_deref());
+            let certified = certified.as_deref();
+            let role = login::with_password(node, &admission, &user, &password, origin, certified);
             (role.await.map(Principal::unrestricted), None)
         }
         Ok(Ok((Credentials::Token { token }, _))) => {

@@ -216,7 +216,8 @@ async fn known(node: &Node, incoming: &mut Incoming, origin: Origin) -> Result<A
     };
     match Credentials::read(line[LOGIN.len()..].trim_ascii()) {
         Some(Credentials::Password { user, password }) => {
-            login::with_password(node, &user, &password, origin, certified).await
+            let admission = &incoming.stream.admission;
+            login::with_password(node, admission, &user, &password, origin, certified).await
         }
         Some(Credentials::Token(token)) => match login::with_token(node, &token, origin).await? {
             own if own.is_restricted() => {

@@ -4,7 +4,8 @@
 //! 2. Until its client has logged in, a connection is an *opening*. Their number is limited by the node's descriptors and
 //!    memory. At the limit an old one is evicted, so a new client always gets a chance to log in. The limit falls
 //!    when the node's own files and threads have left fewer descriptors than planned.
-//! 3. With the login it moves to the share of its role ([`Admission::log_in`]), or is refused with 53300.
+//! 3. With the login it moves to the share of its role ([`Admission::log_in`]), or is refused with 53300. A right
+//!    password moves it before the answer is delayed ([`Admission::keep`]).
 //!
 //! A connection without a session also shares the time of its thread with the other such connections ([`round_robin`]).
 //!
@@ -12,7 +13,7 @@
 //! A relayed client that stops reading counts as an opening of the follower until it reads again.
 
 use std::collections::HashMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::os::fd::AsRawFd;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +23,7 @@ use std::time::Duration;
 use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::budget::share::{Claimant, Permit, Shares};
 use nodedb_transaction::node::Node;
+use nodedb_transaction::node::activity::{Origin, Via};
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::registry::too_many_clients;
 use nodedb_types::Result;
@@ -31,9 +33,13 @@ use nodedb_types::role_budget::Limit;
 
 use super::login::lock;
 use super::round_robin;
+use super::stream::UNIX_CLIENT;
 use crate::shared::Listening;
 
 const RESTRICTED_WRITE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The claimant of the clients of a Unix socket. [`Claimant::of_address`] never returns it, because it keeps only the network
+/// of an IPv6 address.
+const UNIX_CLAIMANT: Claimant = Claimant::Address(IpAddr::V6(Ipv6Addr::LOCALHOST));
 
 /// Counts a node's client connections, before and after their login, to enforce its connection limits.
 #[derive(Default)]
@@ -77,9 +83,20 @@ fn capacity(node: &Node) -> usize {
 }
 
 /// Returns the claimant that is charged for the resources that a client uses before it logs in. The claimant is derived
-/// from the client's IP address.
+/// from the peer of the client's connection.
 pub(crate) fn claimant_of(client: Option<SocketAddr>) -> Claimant {
+    if client == Some(UNIX_CLIENT) {
+        return UNIX_CLAIMANT;
+    }
     Claimant::of_address(client.map_or(IpAddr::from([0; 4]), |client| client.ip()))
+}
+
+/// Like [`claimant_of`], for a client that a proxy may have named. Its address can then equal [`UNIX_CLIENT`].
+pub(crate) fn claimant_of_origin(origin: Origin) -> Claimant {
+    match origin.client {
+        Some(client) if origin.via != Via::UnixSocket => Claimant::of_address(client.ip()),
+        client => claimant_of(client),
+    }
 }
 
 impl Admission {
@@ -124,6 +141,12 @@ impl Admission {
     /// with 53300 if there are too many connections.
     pub fn log_in(&self, node: &Node, role: &Role) -> Result<()> {
         self.count_for(node, Claimant::of_role(role))
+    }
+
+    /// Protects the connection from eviction, because its client has proved the password of `role`. If the role's share is
+    /// used up, it stays an opening, and its login reports that.
+    pub(super) fn keep(&self, node: &Node, role: &Role) {
+        let _ = self.count(node, Claimant::of_role(role), None);
     }
 
     /// Like [`Admission::log_in`], for a client that may be an end user, who has a share of its own.

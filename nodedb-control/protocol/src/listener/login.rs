@@ -6,6 +6,7 @@
 //! so clients cannot probe for names.
 //!
 //! After failed logins, all answers to that address or IPv6 network are delayed. The delay grows with each failure.
+//! The Unix socket counts as an address of its own. A client with the right password is not evicted during the delay (B2).
 //!
 //! Passwords that clients send are checked on threads of their own, which are divided among the addresses (B2). Costly
 //! verifiers of the roles of one payer get one thread of an address, so they leave threads to its other users.
@@ -13,7 +14,6 @@
 //! A client can send an access token instead ([`with_token`]). It is always checked, even if no password is required.
 
 use std::collections::HashMap;
-use std::net::IpAddr;
 use std::rc::Rc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
@@ -40,7 +40,7 @@ use nodedb_types::{DatabaseId, Failure, Result, SqlState, access_token};
 
 use super::jwt;
 use super::key_set::KeySets;
-use crate::admission::claimant_of;
+use crate::admission::{Admission, claimant_of_origin};
 use crate::shared::Listening;
 
 /// The maximum size in bytes of a message from a client that has not authenticated yet.
@@ -160,16 +160,16 @@ impl Logins {
     }
 
     /// How long an address has to wait for an answer to a password.
-    fn delay(&self, from: IpAddr) -> Duration {
+    fn delay(&self, from: Claimant) -> Duration {
         let failures = lock(&self.failures);
-        let failed = failures.get(&Claimant::of_address(from));
+        let failed = failures.get(&from);
         let recent = failed.filter(|failed| failed.last.elapsed() < FORGOTTEN_AFTER);
         recent.map_or(Duration::ZERO, |failed| {
             DELAY * 2_u32.pow((failed.times - 1).min(DOUBLED_MAX))
         })
     }
 
-    fn note_failure(&self, from: IpAddr) {
+    fn note_failure(&self, from: Claimant) {
         let mut failures = lock(&self.failures);
         if failures.len() >= REMEMBERED_MAX {
             failures.retain(|_, failed| failed.last.elapsed() < FORGOTTEN_AFTER);
@@ -181,7 +181,7 @@ impl Logins {
             times: 0,
             last: Instant::now(),
         };
-        let failed = failures.entry(Claimant::of_address(from)).or_insert(new);
+        let failed = failures.entry(from).or_insert(new);
         if failed.last.elapsed() >= FORGOTTEN_AFTER {
             failed.times = 0;
         }
@@ -277,9 +277,26 @@ impl Asked {
     }
 
     /// Completes a password authentication. Returns the role if the client has proved its password (`is_right`), and
-    /// otherwise fails with 28P01.
-    pub async fn shown(self, node: &Node, is_right: bool) -> Result<Arc<Role>> {
-        wait(node, self.origin).await;
+    /// otherwise fails with 28P01. `admission` is that of the client's connection.
+    pub async fn shown(
+        self,
+        node: &Node,
+        admission: &Admission,
+        is_right: bool,
+    ) -> Result<Arc<Role>> {
+        let delay = delay_of(node, self.origin);
+        if !delay.is_zero() {
+            if let Some(role) = self
+                .role
+                .as_ref()
+                .filter(|own| is_right && check(own).is_ok())
+            {
+                admission.keep(node, role);
+            }
+            let mut guess = Guess::begin(node, self.origin, &self.user);
+            wait(delay).await;
+            guess.end();
+        }
         self.judged(node, is_right)
     }
 
@@ -295,10 +312,12 @@ impl Asked {
     }
 }
 
-/// Waits as long as the failed logins from the client's address demand.
-async fn wait(node: &Node, origin: Origin) {
-    let from = origin.client.map(|client| client.ip());
-    let delay = from.map_or(Duration::ZERO, |from| node.shared().logins.delay(from));
+/// Returns the delay that the failed logins from the client's address demand.
+fn delay_of(node: &Node, origin: Origin) -> Duration {
+    node.shared().logins.delay(claimant_of_origin(origin))
+}
+
+async fn wait(delay: Duration) {
     if !delay.is_zero() {
         // reason: a client that guesses passwords waits for each answer, and learns nothing by giving up early.
         tokio::time::sleep(delay).await;
@@ -307,8 +326,10 @@ async fn wait(node: &Node, origin: Origin) {
 
 /// Counts and logs a failed login.
 fn note_failure(node: &Node, origin: Origin, user: &str) {
-    if let Some(client) = origin.client {
-        node.shared().logins.note_failure(client.ip());
+    if origin.client.is_some() {
+        node.shared()
+            .logins
+            .note_failure(claimant_of_origin(origin));
     }
     let client = origin.client.map(|client| client.to_string());
     let protocol = origin.protocol.name();
@@ -321,6 +342,7 @@ fn note_failure(node: &Node, origin: Origin, user: &str) {
 /// request.
 pub async fn with_password(
     node: &Node,
+    admission: &Admission,
     user: &str,
     password: &str,
     origin: Origin,
@@ -333,7 +355,7 @@ pub async fn with_password(
     let both = format!("{}:{user}{password}", user.len());
     let known = authenticated(node.shared().logins.secret()?, both.as_bytes());
     let verifier = asked.verifier.clone();
-    let (logins, from) = (&node.shared().logins, claimant_of(origin.client));
+    let (logins, from) = (&node.shared().logins, claimant_of_origin(origin));
     let is_remembered = || lock(&logins.right).get(&known) == Some(&verifier);
     // A remembered password is answered at once, so a slow answer reveals a wrong guess. Therefore each guess waits for
     // the check of the previous one.
@@ -354,12 +376,7 @@ pub async fn with_password(
     let fits = move || Ok((tried.fits(&password), (turn, costly)));
     let account = node.account(from);
     let check = logins.checks()?.start(account, fits)?;
-    let mut guess = Guess {
-        node,
-        origin,
-        user,
-        is_judged: false,
-    };
+    let mut guess = Guess::begin(node, origin, user);
     let (is_right, turns) = check.await?;
     if is_right {
         let mut right = lock(&node.shared().logins.right);
@@ -369,12 +386,11 @@ pub async fn with_password(
         right.insert(known, verifier);
     }
     drop(turns);
-    let role = asked.shown(node, is_right).await;
     guess.end();
-    role
+    asked.shown(node, admission, is_right).await
 }
 
-/// A password that is being checked. It counts as a failed login if the client goes before the answer.
+/// A password that is being checked. It counts as a failed login if the client goes or is evicted before the answer.
 struct Guess<'a> {
     node: &'a Node,
     origin: Origin,
@@ -382,7 +398,16 @@ struct Guess<'a> {
     is_judged: bool,
 }
 
-impl Guess<'_> {
+impl<'a> Guess<'a> {
+    fn begin(node: &'a Node, origin: Origin, user: &'a str) -> Guess<'a> {
+        Guess {
+            node,
+            origin,
+            user,
+            is_judged: false,
+        }
+    }
+
     fn end(&mut self) {
         self.is_judged = true;
     }
@@ -441,7 +466,7 @@ pub async fn with_token(node: &Node, token: &str, origin: Origin) -> Result<Prin
         };
         return principal.check(node).map(|()| principal);
     }
-    wait(node, origin).await;
+    wait(delay_of(node, origin)).await;
     let user = role.as_ref().map_or("", |role| &role.name);
     note_failure(node, origin, user);
     Err(Failure::new(
@@ -679,14 +704,34 @@ impl Credentials {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::stream::UNIX_CLIENT;
 
     #[test]
     fn failures_delay_a_whole_ipv6_network() {
         let logins = Logins::default();
         let [first, neighbour, other] = ["2001:db8::1", "2001:db8::2", "2001:db8:0:1::1"]
-            .map(|address| address.parse::<IpAddr>().unwrap());
+            .map(|address| Claimant::of_address(address.parse().unwrap()));
         logins.note_failure(first);
         assert_eq!(logins.delay(neighbour), DELAY);
         assert_eq!(logins.delay(other), Duration::ZERO);
+    }
+
+    #[test]
+    fn failures_over_tcp_do_not_delay_the_unix_socket() {
+        let logins = Logins::default();
+        let claimant = |client, via| {
+            claimant_of_origin(Origin {
+                client: Some(client),
+                via,
+                ..Origin::default()
+            })
+        };
+        for client in ["127.0.0.1:1", "[::1]:1"] {
+            logins.note_failure(claimant(client.parse().unwrap(), Via::Direct));
+        }
+        logins.note_failure(claimant(UNIX_CLIENT, Via::Proxy { is_secure: true }));
+        let local = claimant(UNIX_CLIENT, Via::UnixSocket);
+        assert_eq!(logins.delay(local), Duration::ZERO);
+        assert_eq!(local, crate::admission::claimant_of(Some(UNIX_CLIENT)));
     }
 }

@@ -371,7 +371,7 @@ impl Connection {
         self.challenge(&challenge).await?;
         let answer = exchange.finish(&login_frame(read).await?.proof);
         let answer = answer.map_err(End::Broken)?;
-        let role = asked.shown(node, answer.is_some()).await;
+        let role = asked.shown(node, &self.admission, answer.is_some()).await;
         let role = role.map_err(End::Broken)?;
         self.challenge(&done(answer.unwrap_or_default())).await?;
         Ok(Principal::unrestricted(role))

@@ -365,7 +365,8 @@ async fn authenticate(
     let last = socket.proof().await?;
     let answer = frame::said(&last).and_then(|last| exchange.finish(&last));
     let answer = answer.map_err(End::Broken)?;
-    let role = asked.shown(&worker.node, answer.is_some()).await;
+    let admission = &socket.stream.admission;
+    let role = asked.shown(&worker.node, admission, answer.is_some()).await;
     let role = role.map_err(End::Broken)?;
     let answer = answer.unwrap_or_default();
     reply::authentication(&mut socket.out, &Authentication::Final(&answer));

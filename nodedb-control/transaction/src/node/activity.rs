@@ -68,7 +68,7 @@ pub struct Origin {
 pub enum Via {
     #[default]
     Direct,
-    /// A Unix socket. For limits and logins, the client has the loopback address.
+    /// A Unix socket. The client has the loopback address, but does not share that address's limits before a login.
     UnixSocket,
     /// A proxy. `is_secure` is false if the client's connection to the proxy is known to be neither encrypted nor local.
     Proxy { is_secure: bool },
