@@ -155,6 +155,30 @@ def idle_connections(site):
         user.web.close()
 
 
+def idle_connections_of_a_payer(site):
+    """The payer's budget says how many idle connections of a subject are safe from eviction."""
+    site.sql("CREATE ROLE $role_payer; ALTER ROLE $role_payer BUDGET (sessions = 2)")
+    site.sql("ALTER ROLE $role BUDGET DEFAULT; ALTER ROLE $role BUDGET (payer = '$role_payer')")
+    pid, users = site.server.process.pid, [site.user("paid") for _ in range(5)]
+    before = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (400, before[1]))
+    for user in users:
+        user.request("GET", "/v1/session")
+    silent = [socket.create_connection(site.server.address("http")) for _ in range(200)]
+    # Connections are accepted in their order.
+    site.user("ada").request("GET", "/healthz")
+    kept = 0
+    for user in users:
+        with contextlib.suppress(OSError):
+            user.request("GET", "/healthz")
+            kept += 1
+    site.same(kept, 2, "the idle connections that outlast an eviction")
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
+    for link in silent + users:
+        link.close()
+    site.sql("ALTER ROLE $role BUDGET DEFAULT; DROP ROLE $role_payer")
+
+
 def shadowed_table(site):
     site.sql("CREATE TABLE seats (who text); CREATE VIEW seat AS SELECT who FROM seats WHERE who = auth.uid()")
     site.sql("CREATE TEMP TABLE seats (who text)")
@@ -178,6 +202,8 @@ ATTACKS = [
 
 
 def run(site, _):
+    # It creates a role, so it is not among the attacks that `hostile` runs against a full catalog.
+    idle_connections_of_a_payer(site)
     for attack in ATTACKS:
         limit(site, "requests_per_second = 'unlimited'")
         attack(site)

@@ -164,8 +164,8 @@ impl Admission {
         self.0.is_restricted.store(is_restricted, Ordering::Relaxed);
         self.schedule_as((claimant != Claimant::Superuser).then_some(claimant));
         let is_new = matches!(*self.state(), State::Opening(_));
-        let most = principal.role.budget.of_each(Limit::Sessions, true);
-        let Some(most) = most.filter(|_| is_new && principal.subject().is_some()) else {
+        let payer = (is_new && principal.subject().is_some()).then(|| principal.payer(node));
+        let Some(most) = payer.and_then(|own| own.budget.of_each(Limit::Sessions, true)) else {
             return self.count(node, claimant, None);
         };
         let mut all = lock(&node.shared().connections.of_subjects);
