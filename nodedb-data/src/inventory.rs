@@ -10,6 +10,9 @@
 //!
 //! So after any crash every entry has its file. A file may lack its entry: after a full disk, or a
 //! crash between the two. A start adds these.
+//!
+//! An entry `left-out.NAME` has no file. It stands for a segment of retained log that a restore, a snapshot or an accepted
+//! loss has left out because of a gap (W5). The directory is whole without that segment, but change streams are not.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,6 +21,8 @@ use crate::io::{Create, IoError, IoErrorKind, IoHandle, OpenMode};
 
 /// The name of the inventory folder in a data directory. The inventory lists the WAL and shard files that must exist.
 pub const FOLDER: &str = "inventory";
+/// The prefix of the entries for segments that were left out. No folder has this name.
+pub(crate) const LEFT_OUT: &str = "left-out";
 
 /// The inventory's folder, and the entry of a file that lies in a folder of a data directory.
 fn entry_of(file: &Path) -> Option<(PathBuf, PathBuf)> {
@@ -30,6 +35,16 @@ fn entry_of(file: &Path) -> Option<(PathBuf, PathBuf)> {
     let inventory = folder.parent()?.join(FOLDER);
     let entry = inventory.join(name);
     Some((inventory, entry))
+}
+
+/// The path under which the inventory lists the segment with this file name as left out.
+pub(crate) fn left_out(data_dir: &Path, segment: &str) -> PathBuf {
+    data_dir.join(LEFT_OUT).join(segment)
+}
+
+/// The entry that lists the segment with this file name as left out, relative to the data directory.
+pub fn left_out_entry(segment: &str) -> String {
+    format!("{FOLDER}/{LEFT_OUT}.{segment}")
 }
 
 /// Ignores a full disk and an absent inventory. Neither may keep a commit or a start from going on.

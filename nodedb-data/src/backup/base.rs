@@ -99,9 +99,13 @@ async fn try_take(
     let mut copy = LogCopy::from_base(io, source, &roots);
     let has_streams =
         stream_retention(io, &source.shard_path(ShardId::CATALOG), &roots[0]).await? > 0;
-    if has_streams && !copy.copy_retained(&mut log, avoids_damage).await?
-        || !copy.extend(&mut log, &roots).await?
-    {
+    if has_streams {
+        let Some(gaps) = copy.copy_retained(&mut log, avoids_damage).await? else {
+            return Ok(None);
+        };
+        files.gaps = gaps;
+    }
+    if !copy.extend(&mut log, &roots).await? {
         return Ok(None);
     }
     files.log = log.finish(0, CommitTs(0))?;

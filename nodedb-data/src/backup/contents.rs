@@ -16,13 +16,14 @@ use super::damaged;
 use super::mark::Ends;
 use super::name::Name;
 use crate::shard::manifest::Root;
+use crate::wal::retained::LogGap;
 use crate::wal::{ChainId, Position};
 
 /// The name of the main list of a backup.
 pub const CONTENTS: &str = "backup.list";
 /// The name of its copy, which is written after it. One of them may be lost, damaged or replaced by an older version.
 pub const CONTENTS_COPY: &str = "backup.list.copy";
-const VERSION: u32 = 3;
+const VERSION: u32 = 4;
 const VERSION_MIN: u32 = 1;
 
 /// Length and checksum of a file.
@@ -170,7 +171,7 @@ impl LogEnd {
     }
 }
 
-/// The main list of a backup, or a sublist. A sublist has only `files` and `log`.
+/// The main list of a backup, or a sublist. A sublist has only `files`, `log` and `gaps`.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Contents {
     pub database: u64,
@@ -189,6 +190,8 @@ pub struct Contents {
     /// The manifest, and pieces of the shards' files in their order.
     pub files: Vec<Listed>,
     pub log: Vec<LogFile>,
+    /// The retained log that a base lacks, because of damage or loss in it (W5).
+    pub gaps: Vec<LogGap>,
 }
 
 impl Contents {
@@ -348,6 +351,10 @@ impl Contents {
                 lines.push(format!("part {bytes} {}", position_text(chain, from)));
             }
         }
+        for LogGap { chain, first, last } in &self.gaps {
+            let (epoch, core) = (chain.epoch, chain.core.0);
+            lines.push(format!("gap {epoch} {core} {first} {last}"));
+        }
         let text = lines.join("\n") + "\n";
         format!("{text}crc32c {:08x}\n", crc32c::crc32c(text.as_bytes()))
     }
@@ -439,6 +446,11 @@ impl Contents {
                 let log = self.log.last_mut()?;
                 log.parts.push(LogPart { chain, from, bytes });
             }
+            ["gap", epoch, core, first, last] => self.gaps.push(LogGap {
+                chain: parse_chain(epoch, core)?,
+                first: first.parse().ok()?,
+                last: last.parse().ok()?,
+            }),
             _ => return None,
         }
         Some(())
@@ -468,16 +480,19 @@ fn position_text(chain: ChainId, at: Position) -> String {
     format!("{epoch} {core} {} {}", at.segment(), at.offset())
 }
 
+fn parse_chain(epoch: &str, core: &str) -> Option<ChainId> {
+    Some(ChainId {
+        epoch: epoch.parse().ok()?,
+        core: CoreId(core.parse().ok()?),
+    })
+}
+
 fn parse_position(words: &[&str]) -> Option<(ChainId, Position)> {
     let [epoch, core, segment, offset] = words else {
         return None;
     };
-    let chain = ChainId {
-        epoch: epoch.parse().ok()?,
-        core: CoreId(core.parse().ok()?),
-    };
     let at = Position::new(segment.parse().ok()?, offset.parse().ok()?);
-    Some((chain, at))
+    Some((parse_chain(epoch, core)?, at))
 }
 
 #[cfg(test)]
@@ -503,6 +518,7 @@ file 1 00 base-000001-shard-003.data
 file 4096 00 run-000001-wal-00000003-00001-00000004-00008192.log
 log run 2 after 80 1 00 log-0000000009-000000.data.000000000000000c
 part 4096 3 1 4 4096
+gap 2 1 0 3
 ";
 
     fn contents() -> Contents {

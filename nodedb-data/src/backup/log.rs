@@ -4,6 +4,7 @@
 //! gaps over all chains, and every record is checked. So an incremental backup notices when records
 //! are missing since the last one. Damage in the log is reported as a gap, and counts as missing records too (W5).
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 
@@ -18,7 +19,7 @@ use super::{Wanted, damaged};
 use crate::io::IoHandle;
 use crate::shard::manifest::Root;
 use crate::wal::codec::FRAME_ALIGNMENT;
-use crate::wal::retained::{LogGap, expected_segments};
+use crate::wal::retained::{LogGap, consecutive, expected_segments};
 use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordKind, WalError, all_logged_ends,
     list_segments,
@@ -145,20 +146,22 @@ impl<'a> LogCopy<'a> {
     /// change streams and consumers that were behind need it to catch up. Recovery does not need it, so it may have gaps.
     /// Panics if any WAL has been copied before.
     ///
-    /// Returns false if it meets damage. With `avoids_damage` it reads each chain first, and begins behind the last damage.
+    /// Returns the retained log that it has left out, or `None` if it meets damage. With `avoids_damage` it reads each chain
+    /// first, and begins behind the last damage.
     pub async fn copy_retained(
         &mut self,
         sink: &mut dyn FrameSink,
         avoids_damage: bool,
-    ) -> Result<bool> {
+    ) -> Result<Option<Vec<LogGap>>> {
         assert!(self.end.lsns.is_empty(), "nothing was copied before");
         let (io, source) = (self.io, self.source);
         let wal = source.data_dir.join("wal");
         let mut chains = list_segments(io, &wal).await?;
         let ends = all_logged_ends(io, &wal, source.database, &chains).await?;
-        // A restored stream could not tell that a chain without a known end is left out.
+        // A chain without a known end may have lost its last frames. It is left out, and so are the earlier ones.
         let is_unknown = |id: &&ChainId| id.epoch < source.epoch && !ends.contains_key(*id);
         let unknown = chains.keys().rfind(is_unknown).map(|id| id.epoch);
+        let mut copied_from = BTreeMap::new();
         for (&id, segments) in chains.iter_mut().filter(|(id, _)| Some(id.epoch) > unknown) {
             let Some(&end) = self.end.chains.get(&id).or(ends.get(&id)) else {
                 continue;
@@ -178,18 +181,41 @@ impl<'a> LogCopy<'a> {
             if let Some(start) = self.end.chains.get_mut(&id) {
                 // `extend` copies it in one piece with the rest of this chain.
                 *start = from.min(end);
+                copied_from.insert(id, *start);
             } else if from < end && segments.contains(&end.segment()) {
                 let (segments, end) = (std::mem::take(segments), Some(end));
                 let chain = Chain { id, segments, end };
                 // Within one chain the records of a shard have no gaps.
                 self.end.lsns.clear();
                 if !self.copy_chain(sink, chain, from).await? {
-                    return Ok(false);
+                    return Ok(None);
                 }
+                copied_from.insert(id, from);
             }
         }
         self.end.lsns.clear();
-        Ok(true)
+        self.left_out(&copied_from, &ends).await.map(Some)
+    }
+
+    /// Returns the retained segments before the positions from which the chains are copied. A chain of an earlier start without
+    /// such a position is left out up to its end.
+    async fn left_out(&self, copied_from: &Ends, ends: &Ends) -> Result<Vec<LogGap>> {
+        let mut gaps = Vec::new();
+        // They are listed last, because retention may have been removing segments when the backup began to hold the log.
+        let expected = expected_segments(self.io, &self.source.data_dir.join("wal")).await?;
+        for (chain, segments) in expected {
+            let limit = copied_from.get(&chain).or(ends.get(&chain));
+            let is_left_out = |segment: &u32| match limit {
+                Some(limit) => Position::new(*segment, 0) < *limit,
+                None => chain.epoch < self.source.epoch,
+            };
+            let mut own = consecutive(&segments).iter().copied().filter(is_left_out);
+            if let Some(first) = own.next() {
+                let last = own.next_back().unwrap_or(first);
+                gaps.push(LogGap { chain, first, last });
+            }
+        }
+        Ok(gaps)
     }
 
     fn reader(&self, chain: &Chain, from: Position) -> ChainReader {

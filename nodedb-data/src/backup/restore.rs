@@ -4,7 +4,8 @@
 //! outcomes of later transactions become aborts. All records keep their positions and LSNs, so
 //! recovery needs no special case.
 //!
-//! Log from before the checkpoints is restored too, as far as change streams retain it.
+//! Log from before the checkpoints is restored too, as far as change streams retain it. What the base lacks of that log is
+//! a gap in the restored directory (W5).
 //!
 //! The restored database gets a new id. Its history differs from here on, so its logs and backups
 //! must not be mistaken for those of the original.
@@ -31,6 +32,7 @@ use crate::store::extent::BLOCK_BYTES;
 use crate::store::file::{OpenFile, open_dir as open_store, path as shard_path};
 use crate::verify::{self, Depth, Directory};
 use crate::wal::codec::{FRAME_ALIGNMENT, FrameHeader, revise_frame};
+use crate::wal::retained::note_left_out;
 use crate::wal::{ChainId, Position, RecordHeader, RecordKind, open_dir as open_wal, segment_name};
 
 /// A backup that is to be restored.
@@ -111,6 +113,10 @@ impl Backup {
         self.restore_log(io, &log, &needed, &wal, database, until)
             .await?;
         io.sync_dir(wal).await?;
+        if let Some(list) = base.list {
+            let gaps = read_sublist(&*self.objects, list)?.gaps;
+            note_left_out(io, data_dir, &gaps).await?;
+        }
         let directory = Directory {
             path: data_dir.to_owned(),
             database,

@@ -13,7 +13,8 @@
 //! Prepare is gone is incomplete too.
 //!
 //! **Gaps.** The index skips damaged frames and lost segments, and reports them. The same rule says from where on the log
-//! is complete again: from the next stamp of that chain.
+//! is complete again: from the next stamp of that chain. A stamp behind a gap does not say where retention has ended, so a
+//! gap at the beginning of the log is not taken for removed log.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -24,10 +25,10 @@ use nodedb_types::{CommitTs, Result};
 
 use crate::io::IoHandle;
 use crate::shard::payload::PreparedAt;
-use crate::wal::retained::{LogGap, RetainedLog, expected_segments};
+use crate::wal::retained::{LogGap, RetainedLog, consecutive, expected_segments};
 use crate::wal::{
     Chain, ChainId, ChainReader, Frame, Position, RecordHeader, RecordKind, WalError,
-    all_logged_ends,
+    all_logged_ends, list_segments,
 };
 
 /// The approximate number of WAL bytes per entry of the sparse index that maps commit timestamps to WAL positions.
@@ -162,10 +163,8 @@ impl LogIndex {
         }
         let ends = self.ends.as_ref().expect("they were just read");
         self.chains.retain(|id, _| segments.contains_key(id));
-        for (id, mut segments) in segments {
-            // The first segment may stay for the ends that it names.
-            let gap = segments.windows(2).rposition(|pair| pair[0] + 1 < pair[1]);
-            segments.drain(..gap.map_or(0, |at| at + 1));
+        for (id, segments) in segments {
+            let segments = consecutive(&segments).to_vec();
             let first = Position::new(segments[0], 0);
             let known = self.chains.entry(id).or_insert_with(|| ChainIndex {
                 chain: Chain {
@@ -182,12 +181,14 @@ impl LogIndex {
             known.chain.segments = segments;
             known.release_before(first);
         }
-        let mut gaps = std::mem::take(&mut self.gaps);
-        gaps.retain(|gap| {
-            let first = self.chains.get(&gap.chain).map(|own| own.chain.segments[0]);
-            first.is_some_and(|first| first <= gap.to.segment())
-        });
-        self.gaps = gaps;
+        for gap in std::mem::take(&mut self.gaps) {
+            match self.chains.get_mut(&gap.chain) {
+                Some(known) if known.chain.segments[0] <= gap.to.segment() => self.gaps.push(gap),
+                // The commits in the gap were never seen, so the released blocks do not say what is gone.
+                Some(known) => known.lost = None,
+                None => {}
+            }
+        }
         Ok(())
     }
 
@@ -219,8 +220,28 @@ impl LogIndex {
         let known = self.chains.get_mut(&id).expect("it is being read");
         known.indexed = known.indexed.max(reader.end());
         known.finished = complete && id.epoch < self.epoch;
+        let has_unknown_end = known.finished && known.chain.end.is_none();
         reader.close().await?;
+        if has_unknown_end {
+            self.check_last_segment(id).await?;
+        }
         Ok((read, complete))
+    }
+
+    /// Records a gap if the last segment of a chain is lost. A reader cannot notice that unless it knows the chain's end.
+    async fn check_last_segment(&mut self, id: ChainId) -> Result<()> {
+        let known = &self.chains[&id];
+        let last = *known.chain.segments.last().expect("a chain has a segment");
+        let from = known.indexed;
+        let has_it =
+            |all: BTreeMap<ChainId, Vec<u32>>| all.get(&id).is_some_and(|own| own.contains(&last));
+        // In this order, because retention removes an entry of the inventory before its file.
+        if !has_it(list_segments(&self.io, &self.dir).await?)
+            && has_it(expected_segments(&self.io, &self.dir).await?)
+        {
+            self.add_gap(id, from, from.max(Position::new(last, u32::MAX)));
+        }
+        Ok(())
     }
 
     /// Records and reports the gap at which `reader` has failed. Returns whether valid frames follow it.
@@ -245,15 +266,23 @@ impl LogIndex {
             .unwrap_or_default()
             .max(reader.end());
         known.indexed = to;
-        self.retained.report(&LogGap::between(id, from, to));
+        self.add_gap(id, from, to);
+        Ok(goes_on)
+    }
+
+    fn add_gap(&mut self, chain: ChainId, from: Position, to: Position) {
+        debug_assert!(
+            self.chains.contains_key(&chain),
+            "a gap is in a known chain"
+        );
+        self.retained.report(&LogGap::between(chain, from, to));
         self.gaps.push(Gap {
-            chain: id,
+            chain,
             from,
             to,
             stamp: None,
             outcome: CommitTs(0),
         });
-        Ok(goes_on)
     }
 
     /// Returns the gap with the newest commits, and the timestamp from which no commit is in any gap. All commits below
@@ -261,7 +290,8 @@ impl LogIndex {
     pub fn last_gap(&mut self, before: CommitTs) -> Option<(LogGap, CommitTs)> {
         for at in 0..self.gaps.len() {
             if self.gaps[at].stamp.is_none() {
-                let of_later_start = self.first_stamp_from(self.gaps[at].chain.epoch + 1);
+                let later = self.gaps[at].chain.epoch + 1;
+                let of_later_start = self.first_stamp_from(later, |known| known.stamped()?.stamp);
                 self.gaps[at].stamp = Some(of_later_start.min(before));
             }
         }
@@ -286,21 +316,21 @@ impl LogIndex {
         chain.is_some_and(|c| c.chain.segments.contains(&at.segment()))
     }
 
-    /// Returns the oldest commit timestamp from which a change stream can read without gaps. The WAL still has every commit
-    /// at or after it.
+    /// Returns the oldest commit timestamp from which retention has removed no commit. If a gap hides that timestamp, the
+    /// result is lower, and the caller must refuse what is before the end of [`LogIndex::last_gap`].
     pub fn complete_from(&self) -> CommitTs {
+        let stamp_of = |known: &ChainIndex| self.stamp_before_gaps(known);
         let mut from = CommitTs(0);
         let oldest = self.chains.keys().next().map_or(1, |id| id.epoch);
         if oldest > 1 {
-            from = from.max(self.first_stamp_from(oldest));
+            from = from.max(self.first_stamp_from(oldest, stamp_of));
         }
         for (id, known) in &self.chains {
             let after_lost = || match known.lost {
                 Some(CommitTs(0)) => CommitTs(0),
                 Some(lost) => CommitTs(lost.0 + 1),
                 None => {
-                    let stamp = known.blocks.iter().find_map(|b| b.stamp);
-                    stamp.unwrap_or_else(|| self.first_stamp_from(id.epoch + 1))
+                    stamp_of(known).unwrap_or_else(|| self.first_stamp_from(id.epoch + 1, stamp_of))
                 }
             };
             from = from.max(after_lost());
@@ -314,21 +344,38 @@ impl LogIndex {
         // A chain without frames is removed by the next start.
         for (id, _) in ends.filter(|(id, end)| id.epoch >= oldest && **end > Position::START) {
             if !self.chains.contains_key(id) {
-                from = from.max(self.first_stamp_from(id.epoch + 1));
+                from = from.max(self.first_stamp_from(id.epoch + 1, stamp_of));
             }
         }
         from
     }
 
-    /// The first stamp of the starts from `epoch` on, above which nothing of an earlier one is.
-    fn first_stamp_from(&self, epoch: u32) -> CommitTs {
+    /// The first stamp of a chain. It is 0 if a gap comes first, because that may have had any earlier stamp.
+    fn stamp_before_gaps(&self, known: &ChainIndex) -> Option<CommitTs> {
+        let first = known.stamped();
+        let comes_first = |gap: &Gap| {
+            gap.chain == known.chain.id && first.is_none_or(|block| gap.from <= block.from)
+        };
+        if self.gaps.iter().any(comes_first) {
+            Some(CommitTs(0))
+        } else {
+            first?.stamp
+        }
+    }
+
+    /// The first stamp of the starts from `epoch` on, above which nothing of an earlier one is. `stamp_of` returns the first
+    /// stamp of a chain.
+    fn first_stamp_from(
+        &self,
+        epoch: u32,
+        stamp_of: impl Fn(&ChainIndex) -> Option<CommitTs>,
+    ) -> CommitTs {
         let first = ChainId {
             epoch,
             core: nodedb_types::CoreId(0),
         };
-        let stamps = |known: &ChainIndex| known.blocks.iter().find_map(|b| b.stamp);
         let later = self.chains.range(first..);
-        let found = later.filter_map(|(id, known)| Some((id.epoch, stamps(known)?)));
+        let found = later.filter_map(|(id, known)| Some((id.epoch, stamp_of(known)?)));
         found.min().map_or(CommitTs(u64::MAX), |(_, stamp)| stamp)
     }
 
@@ -353,6 +400,11 @@ impl LogIndex {
 }
 
 impl ChainIndex {
+    /// The first block that has a stamp.
+    fn stamped(&self) -> Option<&Block> {
+        self.blocks.iter().find(|block| block.stamp.is_some())
+    }
+
     /// Forgets what lies before `first`, where the segments that are left begin.
     fn release_before(&mut self, first: Position) {
         while let Some(block) = self.blocks.front().filter(|b| b.from < first) {

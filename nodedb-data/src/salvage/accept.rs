@@ -25,7 +25,7 @@ use crate::shard::payload::read_decision;
 use crate::store::file::{ExtentReader, StoreFile, damaged};
 use crate::verify::{self, Depth, Directory, Usage, Verifier};
 use crate::wal::codec::FRAME_ALIGNMENT;
-use crate::wal::retained::LogGap;
+use crate::wal::retained::{LogGap, note_left_out};
 use crate::wal::{Chain, ChainId, ChainReader, Position, RecordKind, WalError, open_dir, synced};
 
 /// What must change so that a data directory starts.
@@ -332,6 +332,11 @@ impl Plan {
         }
         // The commits must be void before the evidence of the loss goes.
         io.sync_dir(&*wal).await?;
+        // Change streams must still learn of retained log that is lost (W5).
+        let is_retained =
+            |gap: &LogGap| !self.ends.contains_key(&gap.chain) && self.verifier.is_passed(gap);
+        let gaps = Vec::from_iter(self.missing_segments().filter(is_retained));
+        note_left_out(io, &directory.path, &gaps).await?;
         let missing = Vec::from_iter(self.verifier.missing.iter().cloned());
         inventory::forget(io, &missing).await?;
         for (&id, &end) in &self.ends {

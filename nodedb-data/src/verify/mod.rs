@@ -31,7 +31,7 @@ use crate::io::{IoErrorKind, IoHandle};
 use crate::shard::manifest::{self, Root};
 use crate::shard::set_aside;
 use crate::store::file::OpenFile;
-use crate::wal::retained::LogGap;
+use crate::wal::retained::{LogGap, left_out};
 use crate::wal::synced::{self, SharedSynced, Slot, Synced};
 use crate::wal::{
     Chain, ChainId, Position, WalError, all_logged_ends, list_segments, segment_name,
@@ -100,7 +100,8 @@ pub struct Verifier {
     pub chains: Vec<Chain>,
     /// The files that must exist and do not.
     pub missing: BTreeSet<PathBuf>,
-    /// Missing segments that the checkpoints have passed. For a server they are gaps, and not among `missing` (W5).
+    /// Segments that the checkpoints have passed, and that are missing or left out. For a server they are gaps, and not among
+    /// `missing` (W5).
     pub lost: Vec<LogGap>,
     /// For each shard, the last record that was found in its checkpoint or in the log.
     pub reached: Vec<Lsn>,
@@ -172,6 +173,7 @@ impl Verifier {
         // The roots come first: the log must reach them.
         self.read_roots().await?;
         if matches!(self.usage, Usage::Starting(..) | Usage::Running(..)) {
+            self.lost = left_out(&self.io, &self.directory.path).await?;
             self.set_lost_aside();
         }
         self.list_chains().await?;
@@ -311,28 +313,39 @@ impl Verifier {
         Ok(())
     }
 
+    /// Whether the checkpoints have passed the segments of a gap, so that no start needs them.
+    pub fn is_passed(&self, gap: &LogGap) -> bool {
+        let whole = Chain {
+            id: gap.chain,
+            segments: Vec::new(),
+            end: None,
+        };
+        (self.replay_from(&whole)).is_none_or(|from| gap.last < from.segment())
+    }
+
     /// Moves the segments that no start needs from `missing` to `lost`.
     fn set_lost_aside(&mut self) {
         for path in self.missing.clone() {
-            let is_passed = |gap: &LogGap| {
-                let whole = Chain {
-                    id: gap.chain,
-                    segments: Vec::new(),
-                    end: None,
-                };
-                (self.replay_from(&whole)).is_none_or(|from| gap.last < from.segment())
-            };
-            if let Some(gap) = LogGap::of_file(&path).filter(is_passed) {
+            if let Some(gap) = LogGap::of_file(&path).filter(|gap| self.is_passed(gap)) {
                 self.missing.remove(&path);
                 self.lost.push(gap);
             }
         }
     }
 
-    /// Leaves out the segments that the checkpoints have passed. Call it after [`Verifier::open`].
-    pub fn forget_passed_log(&mut self) {
+    /// Leaves out the segments that the checkpoints have passed, and adds those with frames to `lost`. Call it after
+    /// [`Verifier::open`].
+    pub fn leave_out_passed_log(&mut self) {
         for mut chain in std::mem::take(&mut self.chains) {
-            if let Some(from) = self.replay_from(&chain) {
+            let needed = self.replay_from(&chain);
+            for &segment in &chain.segments {
+                if needed.is_none_or(|from| segment < from.segment())
+                    && chain.end.is_none_or(|end| Position::new(segment, 0) < end)
+                {
+                    self.lost.push(LogGap::of_segment(chain.id, segment));
+                }
+            }
+            if let Some(from) = needed {
                 chain.segments.retain(|segment| *segment >= from.segment());
                 self.chains.push(chain);
             }

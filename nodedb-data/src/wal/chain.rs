@@ -268,7 +268,11 @@ impl Chain {
             .iter()
             .map(|&n| dir.join(segment_name(self.id, n)))
             .collect();
-        inventory::forget(io, &paths).await?;
+        let data_dir = dir.parent().unwrap_or(dir);
+        let left_out = |&n: &u32| inventory::left_out(data_dir, &segment_name(self.id, n));
+        let mut entries: Vec<_> = going.iter().map(left_out).collect();
+        entries.extend_from_slice(&paths);
+        inventory::forget(io, &entries).await?;
         for (segment, path) in going.into_iter().zip(paths) {
             io.remove(path).await?;
             self.segments.retain(|&kept| kept != segment);

@@ -10,7 +10,8 @@
 //! The cores measure their segments and remove them (`core::retention`).
 //!
 //! Damage or loss in retained log stops nothing. The reader that finds it reports a [`LogGap`]. A stream then refuses
-//! to read across the gap, and a backup goes on with a new base.
+//! to read across the gap, and a backup goes on with a new base. A copy that leaves out log because of a gap lists those
+//! segments in its inventory, so it has a gap too.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -47,9 +48,19 @@ impl LogGap {
 
     /// The gap that a missing file leaves. `None` if it is no segment.
     pub fn of_file(path: &Path) -> Option<LogGap> {
-        let (chain, first) = parse_segment_name(path.file_name()?.to_str()?)?;
-        let last = first;
-        Some(LogGap { chain, first, last })
+        let (chain, segment) = parse_segment_name(path.file_name()?.to_str()?)?;
+        Some(LogGap::of_segment(chain, segment))
+    }
+
+    /// The gap that one missing segment leaves.
+    pub fn of_segment(chain: ChainId, segment: u32) -> LogGap {
+        let (first, last) = (segment, segment);
+        LogGap { chain, first, last }
+    }
+
+    /// The file names of its segments.
+    pub fn names(self) -> impl Iterator<Item = String> {
+        (self.first..=self.last).map(move |segment| segment_name(self.chain, segment))
     }
 }
 
@@ -63,14 +74,40 @@ impl fmt::Display for LogGap {
     }
 }
 
-/// Lists the segments of each chain that exist or must exist. So a reader takes a lost one for damage, and not for one that
-/// retention has removed.
+/// Records in the inventory of a data directory that it lacks the segments of these gaps, which no start needs.
+pub async fn note_left_out(
+    io: &IoHandle,
+    data_dir: &Path,
+    gaps: &[LogGap],
+) -> Result<(), WalError> {
+    for name in gaps.iter().flat_map(|gap| gap.names()) {
+        inventory::add(io, &inventory::left_out(data_dir, &name)).await?;
+    }
+    Ok(())
+}
+
+/// Returns a gap for each segment that the inventory lists as left out.
+pub async fn left_out(io: &IoHandle, data_dir: &Path) -> Result<Vec<LogGap>, WalError> {
+    let listed = inventory::list_of(io, data_dir, &[inventory::LEFT_OUT]).await?;
+    let gaps = listed.iter().filter_map(|path| LogGap::of_file(path));
+    Ok(gaps.collect())
+}
+
+/// Returns the last segments of a chain that have consecutive numbers. An earlier one may stay for the ends that it names.
+pub fn consecutive(segments: &[u32]) -> &[u32] {
+    let hole = segments.windows(2).rposition(|pair| pair[0] + 1 < pair[1]);
+    &segments[hole.map_or(0, |at| at + 1)..]
+}
+
+/// Lists the segments of each chain that exist, must exist or were left out. So a reader takes a lost one for damage, and
+/// not for one that retention has removed.
 pub async fn expected_segments(
     io: &Rc<IoHandle>,
     wal: &Path,
 ) -> Result<BTreeMap<ChainId, Vec<u32>>, WalError> {
     let mut all = list_segments(io, wal).await?;
-    let listed = inventory::list(io, wal.parent().unwrap_or(wal)).await?;
+    let folders = ["wal", inventory::LEFT_OUT];
+    let listed = inventory::list_of(io, wal.parent().unwrap_or(wal), &folders).await?;
     for lost in listed.iter().filter_map(|path| LogGap::of_file(path)) {
         let segments = all.entry(lost.chain).or_default();
         if let Err(at) = segments.binary_search(&lost.first) {

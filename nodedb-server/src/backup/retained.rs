@@ -7,7 +7,7 @@ use nodedb_bridge::clock::TimeSource;
 use nodedb_data::backup::mark;
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::inventory;
-use nodedb_data::wal::retained::{GapList, LogGap, RetainedLog};
+use nodedb_data::wal::retained::{GapList, LogGap, RetainedLog, left_out};
 use nodedb_types::Result;
 
 use crate::data_dir::with_io;
@@ -49,17 +49,16 @@ pub(crate) fn open(retained: &RetainedLog, data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Reports the segments that are lost. The cores have started, so checkpoints have passed them.
+/// Reports the segments that are lost or were left out. The cores have started, so checkpoints have passed them.
 pub(crate) fn report_lost(retained: &RetainedLog, data_dir: &Path) {
-    let missing = with_io(IoChoice::Threads, async |io| {
-        Ok(inventory::missing(io, data_dir).await?)
+    let gaps = with_io(IoChoice::Threads, async |io| {
+        let mut gaps = left_out(io, data_dir).await?;
+        let missing = inventory::missing(io, data_dir).await?;
+        gaps.extend(missing.iter().filter_map(|path| LogGap::of_file(path)));
+        Ok(gaps)
     });
     // After an error, the first reader of such a segment reports it.
-    for gap in missing
-        .iter()
-        .flatten()
-        .filter_map(|path| LogGap::of_file(path))
-    {
-        retained.report(&gap);
+    for gap in gaps.iter().flatten() {
+        retained.report(gap);
     }
 }

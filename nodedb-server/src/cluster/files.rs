@@ -4,7 +4,8 @@
 //! cores remove no log and overwrite nothing that these checkpoints name.
 //!
 //! The files are verified first, and exactly those are sent. The snapshot's file `synced` describes them, so the receiver
-//! notices if anything is missing.
+//! notices if anything is missing. Its inventory lists the retained log that is lost or left out, so change streams on the
+//! receiver know of the gap (W5).
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -18,6 +19,7 @@ use nodedb_cluster::link::Blob;
 use nodedb_cluster::{FilePiece, SnapshotFiles};
 use nodedb_data::backup::make::{Source, put_root};
 use nodedb_data::core::run::IoChoice;
+use nodedb_data::inventory;
 use nodedb_data::io::IoHandle;
 use nodedb_data::shard::manifest::Root;
 use nodedb_data::verify::{Depth, Verifier};
@@ -86,7 +88,7 @@ impl Files {
             let mut verifier = self.source.verifier(io);
             verifier.open().await?;
             if !has_retained_log {
-                verifier.forget_passed_log();
+                verifier.leave_out_passed_log();
             }
             let log = verifier.log(Depth::Full);
             log.read_all(&|| self.check_open()).await?;
@@ -135,10 +137,15 @@ impl SnapshotFiles for Files {
     fn begin(&mut self) -> io::Result<u64> {
         let verified = with_io(IoChoice::Threads, async |io| {
             let verifier = self.verify(io).await?;
-            Ok((verifier.found(), verifier.roots, verifier.chains))
+            Ok((
+                verifier.found(),
+                verifier.roots,
+                verifier.chains,
+                verifier.lost,
+            ))
         });
         self.check_open().map_err(io::Error::other)?;
-        let (found, roots, chains) = verified.map_err(|failure| match failure.code() {
+        let (found, roots, chains, lost) = verified.map_err(|failure| match failure.code() {
             // The process is short of descriptors.
             SqlState::DiskFull => io::Error::other(failure),
             _ => io::Error::new(ErrorKind::InvalidData, failure),
@@ -147,6 +154,9 @@ impl SnapshotFiles for Files {
         self.add("manifest".to_owned(), Content::Bytes(manifest))?;
         let found = found.encode(self.source.database);
         self.add(synced::NAME.to_owned(), Content::Bytes(found))?;
+        for name in lost.into_iter().flat_map(|gap| gap.names()) {
+            self.add(inventory::left_out_entry(&name), Content::Bytes(Vec::new()))?;
+        }
         for root in roots.into_iter().flatten() {
             let name = nodedb_data::store::file::path(Path::new("store"), root.shard);
             self.add(name.to_string_lossy().into_owned(), Content::Shard(root))?;

@@ -246,6 +246,71 @@ async fn damage_in_retained_log_is_a_gap() {
     );
 }
 
+/// Checks that the stream `s` refuses to begin before its gap, and has only the event "behind" from there on.
+async fn assert_gap(server: &Server) {
+    let said = refusal(server, "SELECT * FROM STREAM s").await;
+    assert!(said.starts_with("55000 the stream has lost"), "{said}");
+    let whole_from = said.trim_end_matches('.').rsplit(' ').next();
+    let read = format!(
+        "SELECT string_agg(after->>'note', ',') FROM STREAM s SINCE {}",
+        whole_from.expect("a position")
+    );
+    assert_eq!(value(server, &read).await, "behind");
+    let is_listed = "SELECT count(*) > 0 FROM ndb_log_gaps";
+    assert_eq!(value(server, is_listed).await, "t");
+}
+
+#[tokio::test]
+async fn copies_keep_a_gap_in_retained_log() {
+    let folder = Folder::new("copied-gaps");
+    let mut data = folder.path().join("data");
+    // The first start leaves no log, so the gap is at the beginning of what is retained.
+    let mut server = start(&data);
+    run(&server.connect().await, &["CREATE TABLE t (note text)"]).await;
+    server.kill();
+    server = start(&data);
+    let lose = [
+        "CHECKPOINT",
+        "CHECKPOINT",
+        "CREATE CHANGE STREAM s ON t",
+        "INSERT INTO t VALUES ('a lost event')",
+    ];
+    run(&server.connect().await, &lose).await;
+    server.kill();
+    server = start(&data);
+    run(&server.connect().await, &["CHECKPOINT"]).await;
+    server.kill();
+    fs::remove_file(segment_with(&data, "a lost event").0).expect("a segment");
+    server = start(&data);
+    run(
+        &server.connect().await,
+        &["INSERT INTO t VALUES ('behind')"],
+    )
+    .await;
+    assert_gap(&server).await;
+
+    // A copy of a copy has the gap too. The files of each copy are whole.
+    let original = data.clone();
+    for number in 1..=2 {
+        let backup = folder.path().join(format!("backup{number}"));
+        back_up(&server.connect().await, &backup).await;
+        server.kill();
+        data = folder.path().join(format!("restored{number}"));
+        let restore = ["restore", backup.to_str().expect("UTF-8"), "--data-dir"];
+        for arguments in [&restore[..], &["check"]] {
+            let (is_done, said) = ndb(arguments, &data);
+            assert!(is_done, "{said}");
+        }
+        server = start(&data);
+        assert_gap(&server).await;
+    }
+    server.kill();
+
+    let (is_done, said) = ndb(&["accept-loss", "--yes"], &original);
+    assert!(is_done, "{said}");
+    assert_gap(&start(&original)).await;
+}
+
 #[tokio::test]
 async fn a_start_leaves_only_its_frames() {
     let folder = Folder::new("starts");

@@ -5,7 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use super::limits::{HEALTHY, until_readiness};
-use super::{grow, leader_of, until};
+use super::{grow, leader_of, printed, until};
 use crate::damage::ndb;
 use crate::load::rows;
 
@@ -88,6 +88,15 @@ async fn a_snapshot_leaves_out_retained_log_that_is_damaged() {
     until(&joined, HEALTHY, "4").await;
     assert_eq!(leader_of(&nodes).await, leader);
     assert!(rows(&client, "CHECK CLUSTER").await.is_empty());
+    // The stream does not take the log that was left out for log that retention has removed.
+    printed(&super::ndb(&["cluster", "transfer", "4"], &cluster.data(4)));
+    until(
+        &joined,
+        "SELECT id FROM ndb_nodes WHERE role = 'leader'",
+        "4",
+    )
+    .await;
+    until(&joined, "SELECT count(*) FROM STREAM changes", "55000").await;
     joined.kill();
     let (is_good, said) = ndb(&["check"], &cluster.data(4));
     assert!(is_good, "{said}");
