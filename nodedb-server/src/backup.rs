@@ -11,6 +11,7 @@ mod node;
 pub(crate) mod retained;
 pub mod settings;
 mod storage;
+pub(crate) mod undone;
 
 use std::cmp::Reverse;
 use std::fs;
@@ -190,13 +191,15 @@ fn restore_base(backup: &Backup, base: Base, data_dir: &Path, until: CommitTs) -
         let _lock = data_dir::open_empty(data_dir)?;
         let restored = backup
             .restore(io, data_dir, manifest.shards, database, base, until)
-            .await;
+            .await
+            .and_then(|()| undone::note(data_dir, until));
         // The manifest comes last: without it no server takes the folder for a data directory.
         match restored.and_then(|()| data_dir::write_manifest(data_dir, &manifest)) {
             Ok(_) => Ok(until),
             Err(failure) => {
                 // Usually it does not exist yet.
                 let _ = fs::remove_file(data_dir.join(nodedb_data::wal::synced::NAME));
+                undone::remove(data_dir);
                 for made in ["store", "wal", nodedb_data::inventory::FOLDER] {
                     match fs::remove_dir_all(data_dir.join(made)) {
                         Err(e) if e.kind() != ErrorKind::NotFound => {

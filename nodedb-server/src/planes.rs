@@ -264,7 +264,12 @@ impl Planes {
         let ends = self.event_ends.take().expect("planes are activated once");
         let (node, source) = (&self.node, &self.source);
         let (from, newest) = source.watermarks.branch_point(source.shards);
-        node.clock.begin(newest.max(self.backups.until()));
+        let previous = newest.max(self.backups.until());
+        node.clock.begin(previous);
+        let kept = match backup::undone::read(&self.data_dir.path) {
+            Some(backup::undone::END_OF_LOG) => Some(previous),
+            kept => kept,
+        };
         let id = match &self.replica {
             Some(replica) => replica.history(),
             None => HistoryId(random_word()?),
@@ -290,7 +295,7 @@ impl Planes {
         let losses = self.backups.losses.clone();
         let is_stored = self.run(async move |worker| {
             boot::boot(&worker).await?;
-            lineage::begin(&worker, id, from, losses).await?;
+            lineage::begin(&worker, id, from, losses, kept).await?;
             // Nothing keeps a node from starting (N1). A background job tries again.
             if let Err(failure) = lineage::save(&worker).await {
                 tracing::warn!(
@@ -303,6 +308,7 @@ impl Planes {
         })?;
         if is_stored {
             backup::losses::remove(&self.data_dir.path);
+            backup::undone::remove(&self.data_dir.path);
         }
         Ok(())
     }

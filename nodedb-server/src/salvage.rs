@@ -75,7 +75,8 @@ pub fn accept_loss(dir: &Path, applies: bool) -> Result<Loss> {
         if applies && !plan.problems().is_empty() {
             // Backups may have the lost records, whose LSNs will be used again.
             crate::backup::forget(dir)?;
-            if plan.until.is_some() {
+            if let Some(until) = plan.until {
+                crate::backup::undone::note(dir, until)?;
                 crate::backup::losses::add(dir, plan.kept_lsns(io).await?)?;
             }
             plan.apply(io).await?;

@@ -2,14 +2,14 @@
 //!
 //! A data directory cannot know that it is an older copy. So every start of a single server, and every tenure of a leader,
 //! begins a new **history** with a random id. It records the LSN of each shard at which it has left its parent. A restore,
-//! a forced recovery of a cluster and a copied directory need no special case: each is followed by a start.
+//! a forced recovery of a cluster and a copied directory need no special case for that: each is followed by a start.
 //!
 //! Two copies of a database agree if one has reached no further than the point at which the other has left that history.
 //! Equal LSNs alone say nothing.
 
 use std::fmt;
 
-use crate::id::Lsn;
+use crate::id::{CommitTs, Lsn};
 use crate::limits::{CLOCK_PERIODS_MAX, HISTORIES_MAX};
 use crate::wall_time::WallTimes;
 
@@ -30,6 +30,21 @@ impl fmt::Display for HistoryId {
     }
 }
 
+/// The timestamps between `kept` and `resumed`, without both. A restore or an accepted loss has undone their commits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Undone {
+    /// The last timestamp that was kept.
+    pub kept: CommitTs,
+    /// The commit clock when the database went on.
+    pub resumed: CommitTs,
+}
+
+impl Undone {
+    pub fn contains(&self, timestamp: CommitTs) -> bool {
+        self.kept < timestamp && timestamp < self.resumed
+    }
+}
+
 /// The commits of one start or tenure.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct History {
@@ -38,21 +53,33 @@ pub struct History {
     pub number: u64,
     /// The branch point: for each shard, the LSN of the last record that it shares with its parent.
     pub from: Vec<Lsn>,
+    /// What an operator has undone before it began. An ordinary start or election undoes nothing that a client has seen.
+    pub undone: Option<Undone>,
     pub times: WallTimes,
 }
 
 impl History {
     /// Parses what [`fmt::Display`] has written.
     pub fn parse(text: &str) -> Option<History> {
-        let words: Vec<&str> = text.splitn(7, ' ').collect();
-        let [id, "number", number, "from", from, "times", times] = words[..] else {
+        let (head, times) = text.split_once(" times ")?;
+        let words: Vec<&str> = head.split(' ').collect();
+        let [id, "number", number, "from", from, ..] = words[..] else {
             return None;
+        };
+        let undone = match words[5..] {
+            [] => None,
+            ["undone", kept, resumed] => Some(Undone {
+                kept: CommitTs(kept.parse().ok()?),
+                resumed: CommitTs(resumed.parse().ok()?),
+            }),
+            _ => return None,
         };
         let from = from.split(',').map(|lsn| lsn.parse().ok().map(Lsn));
         Some(History {
             id: HistoryId::parse(id)?,
             number: number.parse().ok()?,
             from: from.collect::<Option<_>>()?,
+            undone,
             times: WallTimes::parse(times)?,
         })
     }
@@ -62,7 +89,11 @@ impl fmt::Display for History {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let from: Vec<String> = self.from.iter().map(Lsn::to_string).collect();
         let (id, number, from) = (self.id, self.number, from.join(","));
-        write!(f, "{id} number {number} from {from} times {}", self.times)
+        write!(f, "{id} number {number} from {from}")?;
+        if let Some(Undone { kept, resumed }) = self.undone {
+            write!(f, " undone {kept} {resumed}")?;
+        }
+        write!(f, " times {}", self.times)
     }
 }
 
@@ -181,6 +212,7 @@ mod tests {
             id: HistoryId(id),
             number,
             from: vec![Lsn(from); 2],
+            undone: None,
             times: WallTimes::default(),
         };
         Lineage {

@@ -15,6 +15,7 @@ use nodedb_data::core::run::IoChoice;
 use nodedb_data::inventory;
 use nodedb_types::{Failure, Result, SqlState};
 
+use crate::backup::undone;
 use crate::config::Config;
 use crate::{data_dir, sockets};
 
@@ -48,7 +49,10 @@ pub(crate) fn version_max() -> Result<u16> {
 pub fn recover(data_dir: &Path) -> Result<String> {
     node_id(data_dir)?;
     let _lock = data_dir::lock(data_dir)?;
-    admin::recover(data_dir)
+    let token = admin::recover(data_dir)?;
+    // The other nodes may have had later commits.
+    undone::note(data_dir, undone::END_OF_LOG)?;
+    Ok(token)
 }
 
 /// Fails with XX001 if the data directory has been part of a cluster but its `identity` file is missing. Otherwise the node

@@ -312,6 +312,51 @@ async fn copies_keep_a_gap_in_retained_log() {
 }
 
 #[tokio::test]
+async fn a_stream_refuses_the_positions_of_undone_commits() {
+    let folder = Folder::new("undone");
+    let [data, backup, copy] = ["data", "backup", "copy"].map(|name| folder.path().join(name));
+    let server = start(&data);
+    let client = server.connect().await;
+    let create = "CREATE TABLE t (note text)";
+    run(&client, &[create, "CREATE CHANGE STREAM s ON t"]).await;
+    let (last, mut positions) = ("SELECT max(commit_ts) FROM STREAM s", Vec::new());
+    for note in ["kept", "the undone row"] {
+        back_up(&client, &backup).await;
+        run(&client, &[&format!("INSERT INTO t VALUES ('{note}')")]).await;
+        positions.push(value(&server, last).await.parse::<u64>().expect("a number"));
+    }
+    let (kept, undone) = (positions[0], positions[1]);
+    server.kill();
+
+    let restore = ["restore", backup.to_str().expect("UTF-8"), "--data-dir"];
+    let (path, at) = segment_with(&data, "the undone row");
+    let mut bytes = fs::read(&path).expect("a segment");
+    bytes[at..].fill(0);
+    fs::write(&path, bytes).expect("a segment");
+    let count = |since: u64| format!("SELECT count(*) FROM STREAM s SINCE {since}");
+    for (arguments, data) in [(&restore[..], copy), (&["accept-loss", "--yes"], data)] {
+        let (is_done, said) = ndb(arguments, &data);
+        assert!(is_done, "{said}");
+        for events in ["2", "3"] {
+            let server = start(&data);
+            let before: u64 = value(&server, last).await.parse().expect("a number");
+            run(&server.connect().await, &["INSERT INTO t VALUES ('new')"]).await;
+            if events == "3" {
+                // No commit has this position, but an ordinary restart has undone nothing.
+                assert_eq!(value(&server, &count(before + 2)).await, "1");
+            }
+            let said = refusal(&server, &count(undone)).await;
+            assert!(
+                said.starts_with("55000") && said.contains("undone"),
+                "{said}"
+            );
+            assert_eq!(value(&server, &count(kept)).await, events);
+            server.kill();
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_start_leaves_only_its_frames() {
     let folder = Folder::new("starts");
     let data = folder.path().join("data");

@@ -175,6 +175,27 @@ async fn old_nodes_and_a_recovered_one_do_not_mix() {
 }
 
 #[tokio::test]
+async fn a_recovered_node_refuses_the_stream_positions_that_it_has_missed() {
+    if !is_full() {
+        return;
+    }
+    let (cluster, mut nodes, [leader, behind, _]) = numbered().await;
+    nodes[behind].take().expect("it runs").kill();
+    let set = |n: u32| format!("UPDATE t SET n = {n}; SELECT sum(n) FROM t");
+    until(running(&nodes, leader), &set(1), "100").await;
+    let client = running(&nodes, leader).connect().await;
+    let found = rows(&client, "SELECT max(commit_ts) FROM STREAM changes").await;
+    let position = found[0][0].as_deref().expect("a position");
+    drop(nodes);
+    let recover = ["cluster", "recover", "--accept-data-loss"];
+    printed(&ndb(&recover, &cluster.data(behind)));
+    let recovered = cluster.start(behind, None);
+    until(&recovered, &set(2), "200").await;
+    let read = format!("SELECT count(*) FROM STREAM changes SINCE {position}");
+    until(&recovered, &read, "55000").await;
+}
+
+#[tokio::test]
 async fn versions_have_wall_times_right_after_a_failover() {
     if !is_full() {
         return;

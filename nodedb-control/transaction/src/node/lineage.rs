@@ -3,7 +3,8 @@
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::clock::Clock;
-use nodedb_types::lineage::{History, Lineage};
+use nodedb_types::CommitTs;
+use nodedb_types::lineage::{History, Lineage, Undone};
 
 #[derive(Default)]
 pub(crate) struct Histories {
@@ -27,6 +28,14 @@ impl KnownLineage {
         let known = self.histories();
         let both = known.own.as_ref().zip(known.stored.last());
         both.is_some_and(|(own, last)| own.id == last.id && last.times != clock.own_times())
+    }
+
+    /// Returns the range of undone commits that has this timestamp, if there is one.
+    pub fn undone_at(&self, timestamp: CommitTs) -> Option<Undone> {
+        let known = self.histories();
+        let all = known.stored.iter().chain(&known.own);
+        all.filter_map(|history| history.undone)
+            .find(|undone| undone.contains(timestamp))
     }
 
     /// Returns the lineage, with the latest steps of the wall clock. On a follower, the caller must set `present` to the

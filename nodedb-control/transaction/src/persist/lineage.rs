@@ -5,9 +5,9 @@
 //! clock change.
 
 use futures::future::LocalBoxFuture;
-use nodedb_types::lineage::{History, HistoryId, branch_point, forget_oldest};
+use nodedb_types::lineage::{History, HistoryId, Undone, branch_point, forget_oldest};
 use nodedb_types::wall_time::WallTimes;
-use nodedb_types::{Lsn, Result, Value};
+use nodedb_types::{CommitTs, Lsn, Result, Value};
 
 use super::store;
 use crate::catalog::system::{self, HISTORIES};
@@ -33,22 +33,33 @@ pub fn load(worker: &Worker) -> LocalBoxFuture<'_, Result<()>> {
 }
 
 /// Begins the history `id`, which leaves the newest stored one at the LSNs `reached`, or before the void records of
-/// `losses`. [`save`] writes its row.
+/// `losses`. If commits were undone, `kept` is the last timestamp before them. [`save`] writes its row.
 pub fn begin(
     worker: &Worker,
     id: HistoryId,
     reached: Vec<Lsn>,
     losses: Vec<Vec<Lsn>>,
+    kept: Option<CommitTs>,
 ) -> LocalBoxFuture<'_, Result<()>> {
     Box::pin(async move {
         load(worker).await?;
         let mut known = worker.node.lineage.histories();
         let number = known.stored.last().map_or(1, |parent| parent.number + 1);
         let from = branch_point(known.stored.last(), reached, &losses);
+        // An earlier start may have ended after it stored its history, and before it removed the note.
+        let is_new = |kept: &CommitTs| {
+            let mut stored = known.stored.iter().filter_map(|history| history.undone);
+            stored.all(|undone| undone.kept != *kept)
+        };
+        let undone = kept.filter(is_new).map(|kept| Undone {
+            kept,
+            resumed: worker.node.clock.next(),
+        });
         known.own = Some(History {
             id,
             number,
             from,
+            undone,
             times: WallTimes::default(),
         });
         Ok(())

@@ -135,7 +135,8 @@ impl Found {
     }
 
     /// Starts reading this table's change events from the commit timestamp `since`. With `follow`, the read continues with
-    /// future commits. Fails with 55000 if `since` is beyond the newest commit, as can happen after a backup was restored.
+    /// future commits. Fails with 55000 if `since` is beyond the newest commit, or among the commits that a restore or an
+    /// accepted loss has undone.
     pub fn open(
         &self,
         session: &Session,
@@ -152,6 +153,16 @@ impl Found {
                     Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
                         .with_detail(format!("The newest position is {newest}.")),
                 );
+            }
+            if let Some(undone) = node.lineage.undone_at(since) {
+                let message = format!("position {since} is among commits that were undone");
+                let detail = format!(
+                    "A restore or an accepted loss has undone the commits after position {}.",
+                    undone.kept
+                );
+                return Err(Failure::new(SqlState::ObjectNotInPrerequisiteState, message)
+                    .with_detail(detail)
+                    .with_hint("Discard the changes that were read after that position, or read the table again."));
             }
             self.check_kept(since)?;
         }
