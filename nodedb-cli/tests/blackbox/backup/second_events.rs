@@ -357,6 +357,36 @@ async fn a_stream_refuses_the_positions_of_undone_commits() {
 }
 
 #[tokio::test]
+async fn a_view_that_a_gap_has_stopped_can_be_awaited_right_after_its_refresh() {
+    let folder = Folder::new("repaired-view");
+    let data = folder.path().join("data");
+    let mut server = start(&data);
+    let fall_behind = [
+        "CREATE TABLE t (id int PRIMARY KEY, note text)",
+        "CREATE MATERIALIZED VIEW v WITH (incremental) AS SELECT id % 3 k, count(*) n FROM t GROUP BY 1",
+        "ALTER CONSUMER v PAUSE",
+        "INSERT INTO t VALUES (1, 'a lost event')",
+    ];
+    run(&server.connect().await, &fall_behind).await;
+    server.kill();
+    server = start(&data);
+    run(&server.connect().await, &["CHECKPOINT"]).await;
+    server.kill();
+    fs::remove_file(segment_with(&data, "a lost event").0).expect("a segment");
+    server = start(&data);
+    let client = server.connect().await;
+    run(&client, &["ALTER CONSUMER v RESUME"]).await;
+    let said = refusal(&server, "WAIT FOR CONSUMER v").await;
+    assert!(said.contains("has stopped"), "{said}");
+    run(
+        &client,
+        &["REFRESH MATERIALIZED VIEW v", "WAIT FOR CONSUMER v"],
+    )
+    .await;
+    assert_eq!(value(&server, "SELECT sum(n) FROM v").await, "1");
+}
+
+#[tokio::test]
 async fn a_start_leaves_only_its_frames() {
     let folder = Folder::new("starts");
     let data = folder.path().join("data");

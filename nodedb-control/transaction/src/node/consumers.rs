@@ -50,6 +50,9 @@ pub struct Progress {
     /// The consumer reached `position` using this catalog version or a newer one. The version shows whether the consumer
     /// has picked up a schema change.
     pub catalog_version: u64,
+    /// The catalog version and the count of [`Status::altered`] that the task knew when it stopped. A later change may have
+    /// repaired the consumer.
+    pub stopped_with: (u64, u64),
     /// The consumer's read position as last saved in `sys.consumers`, as a commit timestamp. While there are no events to
     /// process, the in-memory `position` advances without always being saved, so this can be older.
     pub saved: CommitTs,
@@ -141,9 +144,13 @@ impl Status {
     /// catalog. Fails with 55000 if the consumer is paused, stopped or dropped.
     ///
     /// Waiting for `until` alone would not guarantee that the consumer knows of a schema change, because the new catalog is
-    /// published only after the change commits.
+    /// published only after the change commits. A stop counts only once the task has seen that catalog, and all statements
+    /// that have changed its row.
     pub async fn wait_for(&self, until: CommitTs, catalog_version: u64) -> Result<()> {
         let mut progress = self.progress.subscribe();
+        let changes = *self.wake.borrow();
+        let is_current =
+            |(version, seen): (u64, u64)| version >= catalog_version && seen >= changes;
         self.wake();
         loop {
             let reason = match &*progress.borrow_and_update() {
@@ -152,7 +159,9 @@ impl Status {
                 }
                 now if now.is_dropped => Some("was dropped"),
                 now if now.is_paused => Some("is paused"),
-                now if now.state == State::Stopped => Some("has stopped"),
+                now if now.state == State::Stopped && is_current(now.stopped_with) => {
+                    Some("has stopped")
+                }
                 _ => None,
             };
             if let Some(reason) = reason {

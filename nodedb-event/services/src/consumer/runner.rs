@@ -44,6 +44,8 @@ struct Runner<H: Handler> {
     handler: H,
     status: Arc<Status>,
     wakes: watch::Receiver<u64>,
+    /// The count of changes by statements that `row` has.
+    changes: u64,
     /// As it was read or written last. `None`: it must be read.
     row: Option<Row>,
     /// The position from which `source` and `batch` continue.
@@ -63,6 +65,7 @@ pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
     let status = worker.node.sessions.consumers.of(consumer.id);
     let mut runner = Runner {
         wakes: status.wakes(),
+        changes: 0,
         worker,
         consumer,
         catalog_version: 0,
@@ -76,9 +79,13 @@ pub(crate) async fn run<H: Handler>(context: JobContext, consumer: Definition, h
         postponed: Postponed::default(),
         retries: Retries::new(H::ON_FAILURE),
     };
-    let mut changes = *runner.wakes.borrow();
-    while !context.must_stop() && runner.is_defined() {
-        if std::mem::replace(&mut changes, *runner.wakes.borrow_and_update()) != changes {
+    while !context.must_stop() {
+        // Before the catalog is read, so that a later change of it wakes the task again.
+        let changes = *runner.wakes.borrow_and_update();
+        if !runner.is_defined() {
+            break;
+        }
+        if std::mem::replace(&mut runner.changes, changes) != changes {
             runner.row = None;
             runner.retries.forget_failures();
         }
@@ -186,6 +193,8 @@ impl<H: Handler> Runner<H> {
             None => failure.message().to_owned(),
         };
         self.report(State::Stopped, Failure::new(failure.code(), message));
+        let known = (self.catalog_version, self.changes);
+        self.status.update(|now| now.stopped_with = known);
         self.sleep().await
     }
 
