@@ -334,7 +334,7 @@ async fn a_stream_refuses_the_positions_of_undone_commits() {
     bytes[at..].fill(0);
     fs::write(&path, bytes).expect("a segment");
     let count = |since: u64| format!("SELECT count(*) FROM STREAM s SINCE {since}");
-    for (arguments, data) in [(&restore[..], copy), (&["accept-loss", "--yes"], data)] {
+    for (arguments, data) in [(&restore[..], copy), (&["accept-loss", "--yes"][..], data)] {
         let (is_done, said) = ndb(arguments, &data);
         assert!(is_done, "{said}");
         for events in ["2", "3"] {
