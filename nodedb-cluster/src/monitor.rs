@@ -259,6 +259,10 @@ async fn truncate_log(shared: &Shared, members: &[Member], bytes_max: u64) {
 }
 
 async fn change(shared: &Shared, change: ChangeMembers<NodeId, NodeRecord>) -> bool {
+    assert!(
+        shared.changing.try_lock().is_err(),
+        "the caller holds the lock"
+    );
     shared.raft().change_membership(change, false).await.is_ok()
 }
 

@@ -458,7 +458,7 @@ impl Handle {
         let shared = self.shared.clone();
         let rotate = async move {
             loop {
-                match rotation::rotate(&shared).await {
+                match rotation::rotate(&shared, None).await {
                     Ok(Response::Retry(_)) if shared.leading().is_some() => {}
                     answered => return answered,
                 }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use openraft::ChangeMembers;
 
 use crate::identity::Identity;
-use crate::keyring::{self, Trust};
+use crate::keyring::{self, Credential, Trust};
 use crate::shared::Shared;
 use crate::types::{Members, NodeId, lock};
 use crate::version::{Generation, KEY_ROTATION, NodeRecord};
@@ -91,6 +91,10 @@ fn add_fingerprints(shared: &Shared, records: &mut Records) {
 }
 
 async fn log(shared: &Shared, records: Records) -> bool {
+    assert!(
+        shared.changing.try_lock().is_err(),
+        "the caller holds the lock"
+    );
     let change = ChangeMembers::SetNodes(records);
     shared.raft().change_membership(change, false).await.is_ok()
 }
@@ -114,10 +118,11 @@ fn is_rotating(records: &Records) -> bool {
     records.values().any(|record| !record.offers.is_empty())
 }
 
-/// Logs a new generation of keys, and waits until the members that answer have it.
-pub async fn rotate(shared: &Shared) -> io::Result<Response> {
+/// Logs a new generation of keys, and waits until the members that answer have it. `from` is the certificate of the
+/// command's sender, or `None` for a statement on this node.
+pub async fn rotate(shared: &Shared, from: Option<&Credential>) -> io::Result<Response> {
     let authority = Identity::authority(shared.profile.cluster)?;
-    let generation = match begin(shared, &authority).await {
+    let generation = match begin(shared, from, &authority).await {
         Ok(generation) => generation,
         Err(response) => return Ok(*response),
     };
@@ -145,10 +150,18 @@ pub async fn rotate(shared: &Shared) -> io::Result<Response> {
 }
 
 /// Commits a membership that offers `authority`, and returns its generation. An error is the answer to the request.
-async fn begin(shared: &Shared, authority: &Identity) -> Result<Generation, Box<Response>> {
+async fn begin(
+    shared: &Shared,
+    from: Option<&Credential>,
+    authority: &Identity,
+) -> Result<Generation, Box<Response>> {
     let refused = |why: String| Box::new(Response::Refused(why));
     let retry = || Box::new(Response::Retry(shared.other_leader()));
     let _alone = shared.changing.lock().await;
+    // The change that held the lock may have removed the sender, or replaced its keys. It must not get the new token then.
+    if let Some(refusal) = from.and_then(|from| shared.command_refusal(from)) {
+        return Err(Box::new(refusal));
+    }
     let records = settled_records(shared).filter(|_| shared.leading().is_some());
     let mut records = records.ok_or_else(retry)?;
     if shared.logged_version() < KEY_ROTATION {

@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use nodedb_bridge::budget::descriptors::{self, Eviction, Opening, Openings};
 use nodedb_bridge::budget::log::Author;
@@ -17,7 +17,7 @@ use crate::ancestry::OUTDATED;
 use crate::identity::{ANY_GENERATION, fingerprint, generation_of};
 use crate::keyring::{Credential, FIRST_GENERATION, Trust, newest_in};
 use crate::link::closed_timestamp;
-use crate::shared::{Event, LAGGING, LEASE, Shared};
+use crate::shared::{Event, LAGGING, LEASE, Shared, not_of};
 use crate::tenures::Tenures;
 use crate::transport::Client;
 use crate::types::{NodeId, invalid, version_needed};
@@ -129,12 +129,6 @@ pub async fn greet(shared: &Shared, socket: TcpStream) -> io::Result<Greeted> {
     })
 }
 
-fn not_of(node: NodeId) -> io::Error {
-    invalid(format!(
-        "the peer's certificate does not belong to node {node}"
-    ))
-}
-
 async fn serve(shared: &Arc<Shared>, greeted: Greeted, version: u16) -> io::Result<()> {
     let mut stream = greeted.stream;
     let is_replica = matches!(greeted.hello, Hello::JoinAsReplica { .. });
@@ -158,7 +152,7 @@ async fn serve_member(
     address: Option<String>,
     version: u16,
 ) -> io::Result<()> {
-    let (node, mut trust) = (credential.node, shared.trust.subscribe());
+    let node = credential.node;
     let is_removed = || shared.committed.borrow().is_removed(node);
     if is_removed() {
         // The reason is all that it gets.
@@ -169,21 +163,20 @@ async fn serve_member(
         .await?;
         return within(CONNECT_MAX, wire::send(&mut stream, &Response::Removed)).await;
     }
-    let is_revoked = |trust: &Arc<Trust>| is_removed() || !trust.keeps(credential, Instant::now());
-    if version < ANCESTRY && !is_revoked(&shared.trust()) {
+    let is_revoked = || shared.check_credential(credential).is_err();
+    if version < ANCESTRY && !is_revoked() {
         shared.note_address(node, address.clone());
     }
     let mut process = None;
     loop {
-        let revoked = async { trust.wait_for(&is_revoked).await.is_ok() };
         let request = tokio::select! {
             biased;
-            _ = revoked => return Err(not_of(node)),
+            error = shared.until_revoked(credential) => return Err(error),
             request = wire::receive_steadily(&mut stream, IDLE_MAX, version >= RECEIPTS) => request?,
         };
         let response = match request {
             _ if is_removed() => Response::Removed,
-            _ if is_revoked(&shared.trust()) => return Err(not_of(node)),
+            _ if is_revoked() => return Err(not_of(node)),
             Request::Greet(greeting) => {
                 process = Some(greeting.process);
                 shared
@@ -193,7 +186,7 @@ async fn serve_member(
             _ if process.is_some() && process != shared.process_of(node) => {
                 return Err(invalid(format!("another process runs node {node}")));
             }
-            request => answer(shared, node, &mut stream, request).await?,
+            request => answer(shared, credential, &mut stream, request).await?,
         };
         within(IDLE_MAX, wire::send(&mut stream, &response)).await?;
     }
@@ -234,7 +227,7 @@ async fn refusal(shared: &Shared, request: &Request) -> Option<Response> {
 
 async fn answer(
     shared: &Arc<Shared>,
-    from: NodeId,
+    from: &Credential,
     stream: &mut Stream,
     request: Request,
 ) -> io::Result<Response> {
@@ -271,10 +264,10 @@ async fn answer(
             Response::TransferLeader(raft.handle_transfer_leader(r).await.map_err(E::other)?)
         }
         Request::Snapshot(transfer) => {
-            snapshot::receive(shared, stream, transfer, Tenures::default()).await?
+            snapshot::receive(shared, from, stream, transfer, Tenures::default()).await?
         }
         Request::SnapshotWithTenures(transfer, tenures) => {
-            snapshot::receive(shared, stream, transfer, tenures).await?
+            snapshot::receive(shared, from, stream, transfer, tenures).await?
         }
         Request::Abandon => snapshot::abandoned(shared).await?,
         Request::Status => Response::Status(shared.status()),
@@ -286,16 +279,16 @@ async fn answer(
             members.iter_mut().for_each(|m| m.record.offers.clear());
             Response::Nodes(members)
         }
-        Request::Remove(node) => remove(shared, node).await,
-        Request::Transfer(node) => transfer(shared, node).await,
-        Request::SetPassword(password) => set_password(shared, password).await,
+        Request::Remove(node) => remove(shared, from, node).await,
+        Request::Transfer(node) => transfer(shared, from, node).await,
+        Request::SetPassword(password) => set_password(shared, from, password).await,
         Request::Greet(_) => unreachable!("the caller answers it"),
         Request::Process => Response::Process(shared.profile.process),
         Request::Relayed(counts) => {
-            shared.tunnels.expect(from, &counts);
+            shared.tunnels.expect(from.node, &counts);
             Response::Done
         }
-        Request::RotateKeys => rotation::rotate(shared).await?,
+        Request::RotateKeys => rotation::rotate(shared, Some(from)).await?,
     })
 }
 
@@ -399,12 +392,13 @@ pub fn replicas_unsupported() -> Response {
     ))
 }
 
-async fn remove(shared: &Arc<Shared>, node: NodeId) -> Response {
+async fn remove(shared: &Arc<Shared>, from: &Credential, node: NodeId) -> Response {
     let _alone = shared.changing.lock().await;
-    let members = shared.members();
-    if shared.leading().is_none() {
-        return ask_leader(shared);
+    // The change that held the lock may have removed the sender.
+    if let Some(refusal) = shared.command_refusal(from) {
+        return refusal;
     }
+    let members = shared.members();
     if shared.committed.borrow().is_removed(node) && node != 0 {
         return Response::Done;
     }
@@ -417,7 +411,7 @@ async fn remove(shared: &Arc<Shared>, node: NodeId) -> Response {
         return Response::Refused(why);
     }
     if node == shared.id() {
-        return match transfer(shared, None).await {
+        return match transfer(shared, from, None).await {
             Response::Done => ask_leader(shared),
             other => other,
         };
@@ -429,9 +423,9 @@ async fn remove(shared: &Arc<Shared>, node: NodeId) -> Response {
     }
 }
 
-async fn set_password(shared: &Shared, password: String) -> Response {
-    if shared.leading().is_none() {
-        return ask_leader(shared);
+async fn set_password(shared: &Shared, from: &Credential, password: String) -> Response {
+    if let Some(refusal) = shared.command_refusal(from) {
+        return refusal;
     }
     let (done, set) = tokio::sync::oneshot::channel();
     shared.host.tell(Event::SetPassword(password, done));
@@ -456,9 +450,9 @@ async fn until_applied(shared: &Arc<Shared>, node: NodeId) -> io::Result<()> {
 }
 
 /// Begins a handover. The client watches for its end.
-async fn transfer(shared: &Arc<Shared>, to: Option<NodeId>) -> Response {
-    if shared.leading().is_none() {
-        return ask_leader(shared);
+async fn transfer(shared: &Arc<Shared>, from: &Credential, to: Option<NodeId>) -> Response {
+    if let Some(refusal) = shared.command_refusal(from) {
+        return refusal;
     }
     let Some(to) = to.or_else(|| shared.successor()) else {
         return Response::Refused("no other voter is healthy".to_owned());

@@ -17,8 +17,8 @@ use crate::ancestry::RaftState;
 use crate::identity::{fingerprint, server_name};
 use crate::keyring::{Credential, Tls};
 use crate::pool::Connection;
-use crate::shared::{Event, LEASE, Shared};
-use crate::types::{NodeId, invalid, lock};
+use crate::shared::{Event, LEASE, Shared, not_of};
+use crate::types::{NodeId, lock};
 use crate::version::{ANCESTRY, OLDEST};
 use crate::wire::{self, CONNECT_MAX, Greeting, Hello, Purpose, Request, Response, Stream, within};
 
@@ -98,9 +98,7 @@ impl Shared {
         if self.trust().accepts(&credential) {
             Ok(Connection { stream, credential })
         } else {
-            Err(invalid(format!(
-                "the peer's certificate does not belong to node {node}"
-            )))
+            Err(not_of(node))
         }
     }
 

@@ -1,6 +1,7 @@
 //! What the tasks of the Raft thread share, and what they need from the server.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -18,7 +19,7 @@ use openraft::{RaftMetrics, ServerState};
 use tokio::sync::{Notify, oneshot, watch};
 
 use crate::ancestry::{Ancestry, OUTDATED};
-use crate::keyring::Trust;
+use crate::keyring::{Credential, Trust};
 use crate::lag::Backlog;
 use crate::link::Checked;
 use crate::machine::Machine;
@@ -27,9 +28,9 @@ use crate::raft_log::RaftLog;
 use crate::snapshot::{Install, SnapshotFiles};
 use crate::stall::Stall;
 use crate::tunnels::Tunnels;
-use crate::types::{NodeId, Position, Types, lock, version_of};
-use crate::version::{Generation, NodeRecord, OLDEST, Release};
-use crate::wire::{ClientAddresses, Member, Status};
+use crate::types::{NodeId, Position, Types, invalid, lock, version_of};
+use crate::version::{Generation, KEY_ROTATION, NodeRecord, OLDEST, Release};
+use crate::wire::{ClientAddresses, Member, Response, Status};
 
 /// A node that has not answered for so long counts as unreachable.
 pub const STATUS_AGE_MAX: Duration = Duration::from_secs(3);
@@ -251,6 +252,50 @@ impl Shared {
         self.trust.borrow().clone()
     }
 
+    /// Fails if a connection that was opened with this certificate may not be used any more (R11).
+    pub fn check_credential(&self, shown: &Credential) -> io::Result<()> {
+        let is_removed = self.committed.borrow().is_removed(shown.node);
+        if is_removed || !self.trust().keeps(shown, Instant::now()) {
+            Err(not_of(shown.node))
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Waits until [`Shared::check_credential`] fails, and returns its error.
+    pub async fn until_revoked(&self, shown: &Credential) -> io::Error {
+        let mut trust = self.trust.subscribe();
+        loop {
+            if let Err(error) = self.check_credential(shown) {
+                return error;
+            }
+            trust.changed().await.expect("the sender is borrowed");
+        }
+    }
+
+    /// Returns the answer to a command of `ndb cluster` that this node must not run now. Only the leader runs commands, and
+    /// only for a certificate that the committed membership names (R11).
+    ///
+    /// [`Trust::accepts`] is not enough. It accepts unknown nodes, and it follows a new membership only after a write to disk.
+    pub fn command_refusal(&self, shown: &Credential) -> Option<Response> {
+        if self.leading().is_none() {
+            return Some(Response::Retry(self.other_leader()));
+        }
+        let (members, node) = (self.committed.borrow().members.clone(), shown.node);
+        let Some(record) = members.get_node(&node) else {
+            let why = format!("node {node} is not a member of the cluster");
+            return Some(Response::Refused(why));
+        };
+        match record.certificates.get(&shown.generation) {
+            Some(logged) if *logged == shown.fingerprint => None,
+            Some(_) => Some(Response::Refused(not_of(node).to_string())),
+            // These versions have no fingerprints, and cannot replace their keys.
+            None if record.version < KEY_ROTATION => None,
+            // The node's newest fingerprint is logged in a moment. The command reads its keys again for each attempt.
+            None => Some(Response::Retry(None)),
+        }
+    }
+
     /// Maps the recent statuses of the other nodes, each with its age. Read replicas are left out, because they must not
     /// affect which node leads.
     fn peer_statuses<T>(&self, map: impl Fn(&Status, Duration) -> T) -> Vec<T> {
@@ -437,6 +482,13 @@ impl Shared {
         let best = fit.max_by_key(|m| (is_recent(m.id), m.status.as_ref().map(|s| s.applied)));
         best.map(|member| member.id)
     }
+}
+
+/// The error for a peer whose certificate does not prove that it is `node`.
+pub fn not_of(node: NodeId) -> io::Error {
+    invalid(format!(
+        "the peer's certificate does not belong to node {node}"
+    ))
 }
 
 impl Member {

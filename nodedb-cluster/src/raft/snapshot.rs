@@ -24,6 +24,7 @@ use tokio::task::spawn_blocking;
 
 use crate::catch_up::{Holds, PATIENCE};
 use crate::identity::{random, read_file, write_file};
+use crate::keyring::Credential;
 use crate::machine::snapshot_at;
 use crate::raft_log::RaftLog;
 use crate::shared::{Event, Shared};
@@ -318,15 +319,17 @@ pub async fn abandoned(shared: &Shared) -> io::Result<Response> {
     Ok(Response::Done)
 }
 
-/// Receives the pieces of a snapshot, and has Raft install it.
+/// Receives the pieces of a snapshot, and has Raft install it. The transfer ends when the sender's certificate `from` is
+/// revoked (R11).
 pub async fn receive(
     shared: &Arc<Shared>,
+    from: &Credential,
     stream: &mut Stream,
     transfer: Transfer,
     tenures: Tenures,
 ) -> io::Result<Response> {
     let mut ended = shared.snapshots.receiving.lock().await;
-    let received = copy_and_install(shared, stream, transfer, tenures).await;
+    let received = copy_and_install(shared, from, stream, transfer, tenures).await;
     *ended = received.is_err().then(Instant::now);
     *lock(&shared.snapshots.refused) = None;
     if matches!(&received, Err(error) if error.kind() == io::ErrorKind::StorageFull) {
@@ -346,6 +349,7 @@ pub async fn receive(
 
 async fn copy_and_install(
     shared: &Arc<Shared>,
+    from: &Credential,
     stream: &mut Stream,
     transfer: Transfer,
     tenures: Tenures,
@@ -360,7 +364,12 @@ async fn copy_and_install(
     let answer = Response::Staged(staged.pieces);
     within(PIECE_MAX, wire::send(stream, &answer)).await?;
     loop {
-        let piece = match wire::receive_steadily(stream, PIECE_MAX, false).await {
+        let received = tokio::select! {
+            biased;
+            error = shared.until_revoked(from) => Err(error),
+            received = wire::receive_steadily::<Piece>(stream, PIECE_MAX, false) => received,
+        };
+        let piece = match received {
             Ok(Piece::File(piece)) => piece,
             Ok(Piece::End) => break,
             Err(error) => return blocking(staging, Staging::save).await.and(Err(error)),
@@ -380,6 +389,7 @@ async fn copy_and_install(
         tracing::error!("this node keeps its files, because {why}");
         return Ok(Response::Refused(why));
     }
+    shared.check_credential(from)?;
     // Raft ignores a snapshot that is not ahead of this node.
     if transfer.position.index() > shared.committed.borrow().index() {
         shared.ancestry.adopt_tenures(tenures);

@@ -2,15 +2,24 @@
 
 use std::fs;
 use std::process::{Command, Stdio};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use nodedb_testing::is_full;
+use rcgen::{CertificateParams, DnType, Issuer, KeyPair};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::{PrivateKeyDer, ServerName};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use super::ancestry::put_back;
 use super::limits::{HEALTHY, refusal};
 use super::{Cluster, grow, leader_of, ndb, printed, reserve_processor, until};
 use crate::load::rows;
 use crate::server::{Folder, HANG_MAX, Server, address};
+use crate::tls::provider;
 
 const GENERATIONS: &str = "SELECT string_agg(key_generation::text, ' ' ORDER BY key_generation) FROM ndb_nodes WHERE problem IS NULL";
 
@@ -31,6 +40,114 @@ fn assert_token_is_refused(cluster: &Cluster, member: &Server) {
     intruder.args(["--join", &peer, "--join-token", &cluster.token]);
     let said = refusal(&mut intruder);
     assert!(said.contains("its keys have been replaced"), "{said}");
+}
+
+/// Takes a number in postcard's encoding from the start of `bytes`.
+fn take_number(bytes: &mut &[u8]) -> u64 {
+    let last = bytes.iter().position(|byte| *byte < 0x80);
+    let (number, rest) = bytes.split_at(last.expect("a number") + 1);
+    *bytes = rest;
+    let digits = number.iter().rev().map(|byte| u64::from(byte & 0x7f));
+    digits.fold(0, |high, low| (high << 7) | low)
+}
+
+fn take_bytes(bytes: &mut &[u8]) -> Vec<u8> {
+    let length = take_number(bytes) as usize;
+    let (taken, rest) = bytes.split_at(length);
+    *bytes = rest;
+    taken.to_vec()
+}
+
+/// A connection of node 99, which is no member. It has issued its own certificate with the cluster's first authority.
+struct Stranger(TlsStream<TcpStream>);
+
+impl Stranger {
+    async fn connect(cluster: &Cluster, member: &Server) -> Stranger {
+        let file = fs::read(cluster.data(1).join("raft/identity")).expect("a file");
+        let mut rest = &file[6..];
+        let (id, _node) = (take_number(&mut rest), take_number(&mut rest));
+        let (authority, authority_key) = (take_bytes(&mut rest), take_bytes(&mut rest));
+        let name = |node: u64| format!("node-{node}.cluster-{id:016x}.invalid");
+
+        let mut issuer = CertificateParams::default();
+        let subject = format!("NodeDB cluster {id:016x}");
+        issuer.distinguished_name.push(DnType::CommonName, subject);
+        let authority_key = KeyPair::try_from(&authority_key[..]).expect("a key");
+        let issuer = Issuer::new(issuer, authority_key);
+        let key = KeyPair::generate().expect("a key");
+        let own = CertificateParams::new([name(99)]).expect("a name");
+        let own = own.signed_by(&key, &issuer).expect("it is signed");
+
+        let mut roots = RootCertStore::empty();
+        roots.add(authority.into()).expect("a certificate");
+        let config = ClientConfig::builder_with_provider(Arc::new(provider()));
+        let config = config.with_safe_default_protocol_versions();
+        let config = config.expect("versions").with_root_certificates(roots);
+        let key = PrivateKeyDer::try_from(key.serialize_der()).expect("a key");
+        let config = config.with_client_auth_cert(vec![own.der().clone()], key);
+        let connector = TlsConnector::from(Arc::new(config.expect("they fit")));
+
+        let socket = TcpStream::connect(address(&member.ready, "peer=")).await;
+        let mut socket = socket.expect("connects");
+        let preamble = b"NDBC\x06\0\0\0\x02";
+        socket.write_all(preamble).await.expect("is sent");
+        let server = ServerName::try_from(name(0)).expect("a name");
+        let stream = connector.connect(server, socket).await;
+        let mut stranger = Stranger(stream.expect("a handshake"));
+        // `Hello::Member` without an address.
+        stranger.send(&[0, 99, 0]).await.expect("is sent");
+        stranger
+    }
+
+    async fn send(&mut self, message: &[u8]) -> Option<()> {
+        self.0.write_u32_le(message.len() as u32).await.ok()?;
+        self.0.write_all(message).await.ok()?;
+        self.0.flush().await.ok()
+    }
+
+    /// Returns the response, or `None` if the node closes the connection.
+    async fn ask(&mut self, request: &[u8]) -> Option<Vec<u8>> {
+        self.send(request).await?;
+        let mut response = vec![0; self.0.read_u32_le().await.ok()? as usize];
+        self.0.read_exact(&mut response).await.ok()?;
+        Some(response)
+    }
+}
+
+#[tokio::test]
+async fn only_a_member_changes_the_cluster() {
+    let cluster = founded().await;
+    let first = cluster.start(1, None);
+    until(&first, HEALTHY, "1").await;
+    let mut stranger = Stranger::connect(&cluster, &first).await;
+    // `Remove(7)`, `Transfer(Some(1))`, `SetPassword("x")` and `RotateKeys`.
+    for request in [&[10, 7][..], &[11, 1, 1], &[12, 1, b'x'], &[16]] {
+        let response = stranger.ask(request).await.expect("a response");
+        let said = String::from_utf8_lossy(&response);
+        assert!(
+            said.contains("node 99 is not a member"),
+            "{request:?}: {said}"
+        );
+    }
+    // A member's certificate counts in each generation.
+    for _ in 0..2 {
+        printed(&ndb(&["cluster", "rotate-keys"], &cluster.data(1)));
+    }
+    until(&first, GENERATIONS, "3").await;
+}
+
+#[tokio::test]
+async fn new_keys_end_a_snapshot_that_began_with_the_old_ones() {
+    let cluster = founded().await;
+    let first = cluster.start(1, None);
+    until(&first, HEALTHY, "1").await;
+    let mut stranger = Stranger::connect(&cluster, &first).await;
+    // `Snapshot` with the id 1, the vote of node 99 in term 100, and an empty position. The response is `Staged(0)`.
+    let begin = [4, 1, 100, 99, 1, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+    assert_eq!(stranger.ask(&begin).await, Some(vec![3, 0]));
+    printed(&ndb(&["cluster", "rotate-keys"], &cluster.data(1)));
+    // `Piece::End`.
+    assert_eq!(stranger.ask(&[1]).await, None);
 }
 
 #[tokio::test]
