@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::http::{Reply, request};
-use crate::server::{Folder, HANG_MAX, Server, Start, serving};
+use crate::server::{Folder, HANG_MAX, Server, Start, address, serving};
 
 async fn write(server: &Server, address: &str, points: &str) -> Reply {
     request(server, &format!("POST {address}"), "", points.as_bytes()).await
@@ -317,6 +317,40 @@ async fn points_come_over_tcp() {
         serde_json::json!([[true]]),
         "{reply:?}"
     );
+}
+
+#[tokio::test]
+async fn a_web_page_writes_nothing_through_the_other_ports() {
+    let folder = Folder::new("points_browser");
+    let mut command = serving(folder.path(), &["--points-port", "0", "--resp-port", "0"]);
+    let server = Server::launch(&mut command).expect("a server");
+    let send = async |port: &str, text: &str| {
+        let socket = TcpStream::connect(address(&server.ready, port)).await;
+        let mut socket = socket.expect("a connection");
+        // The server may close the connection at any time. Otherwise it does so when it has written all.
+        let _ = socket.write_all(text.as_bytes()).await;
+        let _ = socket.shutdown().await;
+        let mut reply = Vec::new();
+        let _ = socket.read_to_end(&mut reply).await;
+        String::from_utf8_lossy(&reply).into_owned()
+    };
+    let long = "a".repeat(100_000);
+    for (method, path) in [
+        ("POST", ""),
+        ("POST", &*long),
+        ("GET", ""),
+        ("HEAD", ""),
+        ("OPTIONS", ""),
+    ] {
+        let head = format!("{method} /{path} HTTP/1.1\r\nHost: localhost\r\n\r\n");
+        send("points=", &format!("{head}web v=1\n")).await;
+        let reply = send("resp=", &format!("{head}PING\r\n")).await;
+        assert!(!reply.contains("PONG"), "{method}: {reply}");
+    }
+    // A measurement may have the name of a method.
+    send("points=", "POST v=1\n").await;
+    let tables = "SELECT lower(relname) FROM pg_class WHERE lower(relname) IN ('web', 'post')";
+    assert_eq!(rows(&server, tables).await, serde_json::json!([["post"]]));
 }
 
 #[tokio::test]

@@ -6,6 +6,9 @@
 //!
 //! If the node requires a password, the first line must be an HTTP `Authorization` header, such as
 //! `Authorization: Token ndbt_…`, unless a client certificate names a user. Such a line is never a valid point.
+//!
+//! Any web page can make a browser send an HTTP request to this port. Its body and its headers may be valid points, so a
+//! connection that begins like such a request is refused.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -33,6 +36,8 @@ use crate::{line, relay};
 
 /// What the first line begins with when the client logs in.
 const LOGIN: &[u8] = b"authorization:";
+/// The beginnings of the requests that a browser sends without the server's consent. The rest of the line can be very long.
+const HTTP_REQUESTS: [&[u8]; 4] = [b"GET /", b"HEAD /", b"POST /", b"OPTIONS /"];
 /// A batch is written when there are so many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 /// Bytes that are read at a time.
@@ -95,15 +100,21 @@ impl Incoming {
         matches!(self.stream.read_buf(&mut self.bytes).await, Ok(1..))
     }
 
-    /// The first line, if it is a login.
+    /// The first line, if it is a login. Fails with 08P01 if it begins an HTTP request.
     async fn first_line(&mut self) -> Result<Option<Vec<u8>>> {
         if !self.read().await {
             return Ok(None);
         }
         loop {
+            let bytes = &self.bytes[..];
+            if HTTP_REQUESTS.iter().any(|start| bytes.starts_with(start)) {
+                let message = "this port does not accept HTTP requests";
+                return Err(Failure::new(SqlState::ProtocolViolation, message));
+            }
+            let may_be_http = HTTP_REQUESTS.iter().any(|start| start.starts_with(bytes));
             let end = self.bytes.iter().position(|byte| *byte == b'\n');
             let known = self.bytes.len().min(LOGIN.len());
-            if !self.bytes[..known].eq_ignore_ascii_case(&LOGIN[..known]) {
+            if !may_be_http && !self.bytes[..known].eq_ignore_ascii_case(&LOGIN[..known]) {
                 return Ok(None);
             }
             if let Some(end) = end {
