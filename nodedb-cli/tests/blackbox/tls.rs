@@ -57,7 +57,7 @@ async fn connect(address: std::net::SocketAddr) -> TcpStream {
 }
 
 #[expect(deprecated, reason = "the server has the same one")]
-fn provider() -> CryptoProvider {
+pub fn provider() -> CryptoProvider {
     crypto::ring::default_provider()
 }
 
@@ -416,6 +416,45 @@ async fn let_in(
     tokio::spawn(async move { drop(connection.await) });
     let row = client.query_one("SELECT current_user", &[]).await;
     Some(row.expect("a row").get(0))
+}
+
+#[tokio::test]
+async fn a_plain_page_is_foreign_to_a_request_over_https() {
+    let folder = Folder::new("tls-origins");
+    let options = [
+        "--host-names",
+        "db.example",
+        "--trusted-proxies",
+        "127.0.0.1",
+    ];
+    let server = Server::launch(&mut serving(folder.path(), &options)).expect("it serves");
+    let own = certificate(&folder);
+    // The connection, what a proxy says about its client, and the status for a page of each scheme.
+    for (is_encrypted, forwarded, plain, secure) in [
+        (true, "", 403, 200),
+        (false, "X-Forwarded-Proto: https\r\n", 403, 200),
+        (true, "X-Forwarded-Proto: http\r\n", 200, 200),
+        (false, "X-Forwarded-For: 192.0.2.1\r\n", 200, 200),
+        (false, "", 200, 200),
+    ] {
+        for (scheme, status) in [("http", plain), ("https", secure)] {
+            let request = format!(
+                "GET /healthz HTTP/1.1\r\nHost: db.example\r\nOrigin: {scheme}://db.example\r\n\
+                 Connection: close\r\n{forwarded}\r\n"
+            );
+            let mut socket = connect(server.http).await;
+            let reply = if is_encrypted {
+                let mut stream = encrypt(socket, &own, None).await.expect("a handshake");
+                stream.write_all(request.as_bytes()).await.expect("is sent");
+                rest(stream).await
+            } else {
+                socket.write_all(request.as_bytes()).await.expect("is sent");
+                rest(socket).await
+            };
+            let begin = format!("HTTP/1.1 {status}");
+            assert!(reply.starts_with(&begin), "{is_encrypted} {request}{reply}");
+        }
+    }
 }
 
 #[tokio::test]

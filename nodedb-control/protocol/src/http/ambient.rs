@@ -29,6 +29,8 @@ pub(super) struct OwnSite<'a> {
     /// The address of a server that only local clients can reach.
     pub local: Option<SocketAddr>,
     pub proxies: &'a Proxies,
+    /// Whether the request is known to use HTTPS. If not, a proxy may have ended TLS, and both schemes count.
+    pub is_https: bool,
 }
 
 impl OwnSite<'_> {
@@ -37,6 +39,10 @@ impl OwnSite<'_> {
         let Some((scheme, rest)) = url.to_str().ok().and_then(|url| url.split_once("://")) else {
             return false;
         };
+        // Anyone on the network can forge the plain page of the same host.
+        if self.is_https && scheme != "https" {
+            return false;
+        }
         let from = rest.split('/').next().unwrap_or_default();
         let is_host = Some(from) == self.host;
         match self.local {

@@ -30,6 +30,20 @@ fn items<'a>(
     items.map(|item| std::str::from_utf8(item).unwrap_or_default().trim())
 }
 
+fn is_encrypted(scheme: &str) -> bool {
+    scheme.eq_ignore_ascii_case("https") || scheme.eq_ignore_ascii_case("wss")
+}
+
+/// Whether the client is known to have used HTTPS. It is false behind a proxy that ends TLS and does not say so.
+pub(super) fn is_https(client: Origin, headers: &HeaderMap) -> bool {
+    match items(headers, SCHEMES).next() {
+        // This claim only makes the checks stricter, so it counts from any proxy.
+        Some(scheme) if is_encrypted(scheme) => true,
+        Some(_) if matches!(client.via, Via::Proxy { .. }) => false,
+        _ => client.encryption.is_some(),
+    }
+}
+
 /// Returns the origin of a request that a trusted proxy has forwarded, or `None` for any other request. `connection` is
 /// the origin of the request's connection.
 pub(super) fn origin(proxies: &Proxies, connection: Origin, headers: &HeaderMap) -> Option<Origin> {
@@ -43,11 +57,6 @@ pub(super) fn origin(proxies: &Proxies, connection: Origin, headers: &HeaderMap)
             _ => break,
         }
     }
-    let is_encrypted = |scheme: &str| {
-        ["https", "wss"]
-            .iter()
-            .any(|s| s.eq_ignore_ascii_case(scheme))
-    };
     // The first scheme is the client's. A client that forges it exposes only its own password.
     let is_secure = items(headers, SCHEMES).next().is_none_or(is_encrypted)
         || client.ip().to_canonical().is_loopback();

@@ -221,6 +221,7 @@ async fn check_host(
         host,
         local: is_local.then_some(address),
         proxies: &proxies,
+        is_https: forwarded::is_https(client, request.headers()),
     };
     let is_foreign = site.is_foreign(request.headers());
     let scheme = match client.encryption {
