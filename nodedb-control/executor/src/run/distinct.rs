@@ -6,7 +6,38 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
-use datafusion_expr::Accumulator;
+use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
+use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature};
+
+/// Gives each group its own accumulator of `inner`. DataFusion's accumulator of `bit_xor` for many groups ignores `DISTINCT`.
+pub(super) fn for_each_group(inner: Arc<AggregateUDF>) -> Arc<AggregateUDF> {
+    Arc::new(AggregateUDF::from(ForEachGroup(inner)))
+}
+
+#[derive(Debug, PartialEq, Eq, Hash)]
+struct ForEachGroup(Arc<AggregateUDF>);
+
+impl AggregateUDFImpl for ForEachGroup {
+    fn name(&self) -> &str {
+        self.0.name()
+    }
+
+    fn signature(&self) -> &Signature {
+        self.0.signature()
+    }
+
+    fn return_type(&self, arguments: &[Arrow]) -> Result<Arrow> {
+        self.0.return_type(arguments)
+    }
+
+    fn accumulator(&self, arguments: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        self.0.accumulator(arguments)
+    }
+
+    fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
+        self.0.state_fields(arguments)
+    }
+}
 
 /// An accumulator for `DISTINCT` aggregates. It collects the distinct values of one column and passes them to `inner` at
 /// the end.

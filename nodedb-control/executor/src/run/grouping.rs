@@ -450,6 +450,9 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         AggregateKind::VariancePopulation => variance::of(Statistic::VariancePopulation),
         AggregateKind::BitAnd => aggregates::bit_and_or_xor::bit_and_udaf(),
         AggregateKind::BitOr => aggregates::bit_and_or_xor::bit_or_udaf(),
+        AggregateKind::BitXor if call.distinct => {
+            super::distinct::for_each_group(aggregates::bit_and_or_xor::bit_xor_udaf())
+        }
         AggregateKind::BitXor => aggregates::bit_and_or_xor::bit_xor_udaf(),
         AggregateKind::First
         | AggregateKind::Last
