@@ -242,6 +242,32 @@ fn a_slow_update_by_key_can_be_cancelled() {
     });
 }
 
+/// The build is a task of its own. It and its statement both wait for the session's cancel flag.
+#[test]
+fn a_cancel_stops_an_index_build_before_its_end() {
+    with_clients(async |slow, other| {
+        let table = "CREATE TABLE t (id int PRIMARY KEY, e vector(4)); INSERT INTO t \
+            SELECT i, ARRAY[sin(i), cos(i), sin(3 * i), cos(7 * i)]::vector FROM generate_series(1, 40000) i";
+        slow.batch_execute(table).await.expect("a table");
+        let pid = answer(&slow, "SELECT pg_backend_pid()").await;
+        let job = async || {
+            let jobs = other.query("SHOW JOBS", &[]).await.expect("the jobs");
+            let build = jobs
+                .iter()
+                .find(|job| job.get::<_, &str>("kind") == "create index");
+            build.map_or(0, |job| job.get::<_, i64>("done"))
+        };
+        let cancel = async {
+            while job().await == 0 {}
+            answer(&other, &format!("SELECT pg_cancel_backend({pid})")).await
+        };
+        let build = "CREATE INDEX ON t USING hnsw (e vector_l2_ops)";
+        let (state, _) = futures::join!(answer(&slow, build), cancel);
+        assert_eq!(state, "57014");
+        assert!(job().await < 40_000);
+    });
+}
+
 #[test]
 fn prepared_statements_beyond_the_limit_keep_their_text() {
     with_clients(async |client, _| {

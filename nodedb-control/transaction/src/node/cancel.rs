@@ -13,7 +13,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 
-use futures::task::AtomicWaker;
 use nodedb_bridge::budget::account::{MemoryAccount, MemoryPool};
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::budget::write_meter::WriteMeter;
@@ -21,6 +20,7 @@ use nodedb_bridge::examined::Examined;
 use nodedb_bridge::runtime::Runtime;
 use nodedb_bridge::trace::Parent;
 use nodedb_types::{Failure, Result, SqlState, budget};
+use tokio::sync::Notify;
 
 use super::Node;
 use crate::shutdown::{self, FAREWELL};
@@ -29,13 +29,12 @@ use crate::shutdown::{self, FAREWELL};
 #[derive(Default)]
 pub struct Cancel {
     raised: AtomicBool,
-    waker: AtomicWaker,
+    /// Wakes all that wait for one of the flags. A statement may have several tasks, as a schema change has.
+    waiters: Notify,
     terminated: AtomicBool,
     /// Why the session was terminated, unless an administrator did it.
     reason: OnceLock<Failure>,
     is_stopping: AtomicBool,
-    /// Of the connection, which waits for the end of its session.
-    connection: AtomicWaker,
     /// The flag of the task that serves the session's client.
     task: OnceLock<Arc<Cancel>>,
 }
@@ -88,7 +87,7 @@ impl Cancel {
     /// Stops the statement that runs now, if there is one.
     pub fn raise(&self) {
         self.raised.store(true, Ordering::SeqCst);
-        self.waker.wake();
+        self.waiters.notify_waiters();
     }
 
     /// Cancels the running statement because the node is shutting down. Like any cancel, it lets a commit that is under way
@@ -102,7 +101,6 @@ impl Cancel {
     pub fn terminate(&self) {
         self.terminated.store(true, Ordering::SeqCst);
         self.raise();
-        self.connection.wake();
         if let Some(task) = self.task.get() {
             task.terminate();
         }
@@ -120,17 +118,9 @@ impl Cancel {
         reason.unwrap_or_else(shutdown::terminated)
     }
 
-    /// Waits until the session is terminated. Only one task may wait at a time.
-    pub async fn terminated(&self) {
-        poll_fn(|cx| {
-            self.connection.register(cx.waker());
-            if self.terminated.load(Ordering::SeqCst) {
-                Poll::Ready(())
-            } else {
-                Poll::Pending
-            }
-        })
-        .await;
+    /// Waits until the session is terminated.
+    pub fn terminated(&self) -> impl Future<Output = ()> + Send {
+        self.until(&self.terminated)
     }
 
     /// Clears the cancel flag at the start of a statement, so that an earlier cancel request does not affect it.
@@ -162,15 +152,15 @@ impl Cancel {
         self.raised.load(Ordering::SeqCst)
     }
 
-    fn poll_raised(&self, cx: &mut std::task::Context<'_>) -> Poll<()> {
-        if self.is_raised() {
-            return Poll::Ready(());
-        }
-        self.waker.register(cx.waker());
-        if self.is_raised() {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
+    /// Waits until one of the flags is set.
+    async fn until(&self, flag: &AtomicBool) {
+        loop {
+            // It gets every notification from here on, also before it is polled.
+            let changed = self.waiters.notified();
+            if flag.load(Ordering::SeqCst) {
+                return;
+            }
+            changed.await;
         }
     }
 }
@@ -227,12 +217,13 @@ impl Deadline {
     /// Awaits `work` unless the statement is cancelled or out of time first (57014).
     pub async fn guard<T>(&self, work: impl Future<Output = T>) -> Result<T> {
         let mut work = pin!(work);
+        let mut raised = pin!(self.cancel.until(&self.cancel.raised));
         let mut alarm = self.deadline_ns.map(|ns| self.runtime.sleep_until(ns));
         poll_fn(|cx| {
             if let Poll::Ready(output) = work.as_mut().poll(cx) {
                 return Poll::Ready(Ok(output));
             }
-            if self.cancel.poll_raised(cx).is_ready() {
+            if raised.as_mut().poll(cx).is_ready() {
                 return Poll::Ready(Err(self.cancel.why()));
             }
             let late = alarm
