@@ -121,6 +121,8 @@ async fn a_node_stops_if_the_cluster_has_lost_its_commits() {
     nodes[first] = Some(cluster.start(first, None));
     let update = "UPDATE t SET n = 1; SELECT sum(n) FROM t";
     until(running(&nodes, leader), update, "100").await;
+    // A commit is acknowledged before the leader applies it. A later read waits for that.
+    until(running(&nodes, leader), "SELECT sum(n) FROM t", "100").await;
     nodes[leader] = None;
     let lost_term = term(running(&nodes, first)).await;
     nodes[first] = None;
