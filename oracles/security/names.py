@@ -8,7 +8,7 @@ A case chooses a role, a search path, a use of a name and a place for it, such a
 It defines that place, takes another role and path, and runs it. Other cases create or change an object by its bare name.
 Rows and SQLSTATE must be those of PostgreSQL. What NodeDB refuses with 0A000 is counted.
 
-Exit status 1 when there was a difference. The last line says "names: N passed N failed". Both servers get the database
+Every difference is printed, and makes the exit status 1. The last line says "names: N passed N failed". Both servers get the database
 `names` and roles whose names start with nm_, and lose them at the end. Needs psycopg.
 """
 
@@ -348,7 +348,7 @@ class Side:
             session.execute("ROLLBACK; DEALLOCATE ALL")
 
 
-def run_round(sides, gen, options, count, shown):
+def run_round(sides, gen, options, count):
     permanent, temporary = list(gen.objects(OBJECTS, SCHEMAS)), list(gen.objects(TEMPORARY, ["pg_temp"]))
     for side in sides:
         side.begin(permanent, temporary)
@@ -365,12 +365,9 @@ def run_round(sides, gen, options, count, shown):
             count["known"] += 1
         else:
             count["failed"] += 1
-            key = subject.split(": ")[-1]
-            shown[key] += 1
-            if shown[key] <= options.each:
-                print("\nwith" if has_temporary else "\nwithout", "temporary objects:")
-                print("  " + "; ".join(own for own in statements if own not in SUPERUSER))
-                print(f"  PostgreSQL: {wanted} {why}\n  NodeDB:     {found} {text}", flush=True)
+            print(f"\n{subject}, {'with' if has_temporary else 'without'} temporary objects:")
+            print("  " + "; ".join(statements).replace("; ".join(SUPERUSER) + ";", "\n ").lstrip())
+            print(f"  PostgreSQL: {wanted} {why}\n  NodeDB:     {found} {text}", flush=True)
 
 
 def main():
@@ -381,15 +378,14 @@ def main():
     parser.add_argument("--rounds", type=int, default=20)
     parser.add_argument("--cases", type=int, default=400, help="in a round")
     parser.add_argument("--seconds", type=float, default=float("inf"), help="start no round after this time")
-    parser.add_argument("--each", type=int, default=1, help="differences of one kind that are printed")
     options = parser.parse_args()
     sides, started = [Side(options.ref), Side(options.dut)], time.monotonic()
-    count, shown = collections.Counter(), collections.Counter()
+    count = collections.Counter()
     try:
         for n in range(options.rounds):
             if time.monotonic() - started > options.seconds:
                 break
-            run_round(sides, Gen(random.Random(options.seed * 1_000_003 + n)), options, count, shown)
+            run_round(sides, Gen(random.Random(options.seed * 1_000_003 + n)), options, count)
     finally:
         for side in sides:
             side.clean()

@@ -27,7 +27,7 @@ use super::stop::Stop;
 use super::table::definition::free_key_name;
 use super::table::partition;
 use super::table::{array, constraint, create, like, materialized, rename, rewrite, serial, topic};
-use super::table::{embedding, exclusion, history, period, property, typed};
+use super::table::{embedding, exclusion, history, period, property, self_reference, typed};
 use super::{comment, drop, grant, namespace, policy, role, sequence};
 
 /// Runs a schema statement other than `CREATE TABLE AS`. That one runs through [`rewrite::create_as`], because the session
@@ -200,7 +200,8 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
             skip,
         );
     }
-    let of_type = table.of_type.as_ref();
+    let (table, later) = budget::scope(|| self_reference::split(table, &catalog))?;
+    let (table, of_type) = (&table, table.of_type.as_ref());
     let mut expanded = match &table.partition_of {
         Some(of) => Box::pin(partition::definition(ddl, table, of, stop)).await?,
         None if let Some(of) = of_type => {
@@ -242,6 +243,9 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
     let made = change::create_collection(ddl, collection, indexes, skip, stop).await?;
     if made == Outcome::Done {
         sequence::make_owned(ddl, ddl.catalog().require(&name)?, sequences, stop).await?;
+        for operation in later {
+            Box::pin(partition::alter(ddl, (&name, false), operation, stop)).await?;
+        }
         for (index, comments) in copied {
             computed::create_index(ddl, &index, comments, stop).await?;
         }

@@ -26,6 +26,7 @@ pub mod readers;
 pub mod rename;
 pub mod revalidate;
 pub mod rewrite;
+pub mod self_reference;
 pub mod serial;
 pub mod sharding;
 pub mod statistics;

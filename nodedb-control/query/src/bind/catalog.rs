@@ -82,12 +82,18 @@ fn looked_up(
                 || binder.definition.is_view()
                 || binder.definition.is_resolving()
                 || binder.is_in_resolved_body();
-            if is_stored && type_of(&bound).is_none() {
-                super::end_user::check_registry(binder, registry)?;
-                return registry::looked_up_later(binder, bound, registry.data_type(), false)
-                    .map(Some);
+            if type_of(&bound).is_some() {
+                return registry::looked_up_as(binder, bound, registry, false).map(Some);
             }
-            registry::looked_up_as(binder, bound, registry, false).map(Some)
+            super::end_user::check_registry(binder, registry)?;
+            if !is_stored {
+                match registry::looked_up_as(binder, bound.clone(), registry, false) {
+                    // The call fails only if it runs, and a prepared statement may run as another role.
+                    Err(failure) if failure.code() == SqlState::InsufficientPrivilege => {}
+                    found => return found.map(Some),
+                }
+            }
+            registry::looked_up_later(binder, bound, registry.data_type(), false).map(Some)
         }
         _ => Ok(None),
     }

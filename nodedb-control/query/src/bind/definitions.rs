@@ -40,6 +40,11 @@ impl BindContext<'_> {
         literal.oid(&self.snapshot(), &Arc::default())
     }
 
+    /// Fails if the session's search path does not find the object that a literal would name in a stored definition.
+    pub fn check_literal(&self, literal: &ObjectLiteral) -> Result<()> {
+        literal.check_found(&self.snapshot())
+    }
+
     /// Returns a literal of the type of `old` that names the object `oid` with its schema. `None` if there is none.
     pub fn literal_naming(&self, old: &ObjectLiteral, oid: i64) -> Option<ObjectLiteral> {
         old.naming(oid, &self.snapshot())

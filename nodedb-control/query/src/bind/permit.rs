@@ -373,20 +373,22 @@ impl Binder<'_> {
             || self.is_in_resolved_body()
     }
 
-    /// Fails with 42501 for a name in a schema that the role may not use.
+    /// Fails with 42501 for a name in a schema that the role may not use. The schemas in an unquoted body were checked when its
+    /// routine was created.
     pub(super) fn may_use(&self, schema: &str) -> Result<()> {
-        if self.uses(schema) {
+        if self.is_in_resolved_body() || self.uses(schema) {
             Ok(())
         } else {
             Err(denied("schema", schema))
         }
     }
 
-    /// The names of a view, and of any stored definition that is resolved again, were looked up when it was created.
+    /// The names of a view or a policy, and of any stored definition that is resolved again, were looked up when it was created.
     fn uses(&self, schema: &str) -> bool {
         let who = self.context.catalog.who();
         let mut unrestricted = who.unrestricted_tables.iter();
         if self.source.view.is_some()
+            || self.source.policy_reads.is_some()
             || self.source.path.is_of_definitions() && self.definition.is_resolving()
             || self.statement.routines.is_unchecked_body()
             || who.is_superuser

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::NameLookup;
-use nodedb_expr::name::{qualified, relation_name};
+use nodedb_expr::name::{no_relation, qualified, relation_name};
 use nodedb_expr::type_name;
 use nodedb_sql::build::Sql;
 use nodedb_sql::{parse, sql};
-use nodedb_types::name::SearchPath;
+use nodedb_types::name::{OWN_TEMPORARY, PG_CATALOG, SearchPath};
 use nodedb_types::{RelationName, Result};
 use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
@@ -86,6 +86,23 @@ impl ObjectLiteral {
         found.ok().flatten()
     }
 
+    /// Fails if the literal names an object along the path of stored definitions, but none along that of the session.
+    pub(crate) fn check_found(&self, snapshot: &Snapshot) -> Result<()> {
+        if self.registry != Registry::Relation {
+            if self.oid(snapshot, &Arc::default()).is_some() {
+                Lookup::new(snapshot.clone()).find_oid(self.registry, &self.text, true)?;
+            }
+        } else if let Ok((None, name)) = relation_name(&self.text) {
+            let exists = |name: &RelationName| snapshot.catalog.has_relation(name);
+            let found = find_relation(&snapshot.names(), None, &name, exists);
+            let is_found = exists(&found) || found.schema() == PG_CATALOG;
+            if !is_found && exists(&RelationName::from(&*name)) {
+                return Err(no_relation(&self.text));
+            }
+        }
+        Ok(())
+    }
+
     /// Returns a literal of this type that names the object `oid` under any search path. `None` if there is none.
     pub(crate) fn naming(&self, oid: i64, snapshot: &Snapshot) -> Option<ObjectLiteral> {
         let lookup = Lookup::new(snapshot.along(&Arc::new(SearchPath::of(Vec::new()))));
@@ -105,12 +122,14 @@ impl ObjectLiteral {
     ) -> Option<Expr> {
         let name = if self.registry == Registry::Relation {
             // A lookup would list the whole catalog, and each serial column has such a literal.
-            let (None, name) = relation_name(&self.text).ok()? else {
+            let (schema, name) = relation_name(&self.text).ok()?;
+            let schema = schema.as_deref();
+            if schema.is_some_and(|own| own != OWN_TEMPORARY) {
                 return None;
-            };
+            }
             let exists = |name: &RelationName| snapshot.catalog.has_relation(name);
             let [meant, other] = [from, to]
-                .map(|path| find_relation(&snapshot.along(path).names(), None, &name, exists));
+                .map(|path| find_relation(&snapshot.along(path).names(), schema, &name, exists));
             (exists(&meant) && meant != other).then(|| qualified(&meant))?
         } else {
             let oid = self.oid(snapshot, from)?;

@@ -278,7 +278,7 @@ impl Lookup {
         // The input of a value also takes the form that a dump writes. `to_regproc` does not.
         if let Some(exact) = with_signature(registry).filter(|_| must_exist && text.ends_with(')'))
         {
-            return self.oid_of(exact, text, must_exist);
+            return self.find_oid(exact, text, must_exist);
         }
         if let Some(oid) = registry.built_in_oid(text) {
             return Ok(Some(oid));

@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use nodedb_expr::catalog::{SessionInfo, VirtualTable};
+use nodedb_expr::catalog::{Registry, SessionInfo, VirtualTable};
 use nodedb_expr::extension::Package;
-use nodedb_expr::function::registry::written_schema;
+use nodedb_expr::function::registry::{missing, written_schema};
+use nodedb_expr::name::denied;
 use nodedb_expr::routine::{Form, Routine};
-use nodedb_expr::user_type::UserType;
-use nodedb_query::{BindContext, CallSite, Operands, schema_of_call};
+use nodedb_expr::user_type::{UserType, is_built_in};
+use nodedb_query::{BindContext, CallSite, ObjectLiteral, Operands, schema_of_call};
 use nodedb_sql::name::{ident, lowered};
 use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};
 use nodedb_types::access::Authority;
 use nodedb_types::datetime::TimeZone;
-use nodedb_types::name::{PG_CATALOG, PUBLIC, Sought};
+use nodedb_types::name::{OWN_TEMPORARY, PG_CATALOG, PUBLIC, Sought};
 use nodedb_types::{Collection, CollectionId, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{Expr, Ident, ObjectNamePart};
 
@@ -94,10 +95,9 @@ impl Snapshot {
                 Expr::Collate { collation, .. } => collations.push(collation.clone()),
                 _ => {}
             }
-            if let Some((_, literal)) = nodedb_query::ObjectLiteral::of(part) {
+            if let Some(literal) = literal_in(part) {
                 schemas.extend(written_schema(literal.registry, &literal.text));
             }
-            schemas.extend(super::serial::schema_in_call(part));
             None
         });
         for collation in &collations {
@@ -121,12 +121,68 @@ impl Snapshot {
     /// checked only now, and not when the stored expression runs.
     pub fn with_routine_schemas(&self, expression: &Expr, operands: Operands<'_>) -> Result<Expr> {
         self.check_schemas_in(expression)?;
+        self.check_found(expression)?;
         let expression = with_call_schemas(expression, |call| self.stored_schema(call, operands))?;
+        let expression = self.with_temporary_schema(expression)?;
         self.with_stored_literals(self.with_collation_schemas(expression)?)
     }
 
+    /// Fails if an expression names a type, or the object of a literal, that the search path does not find. Its stored text is
+    /// bound along another path, which could find one (S3).
+    fn check_found(&self, expression: &Expr) -> Result<()> {
+        let (mut literals, mut types) = (Vec::new(), Vec::new());
+        Edits::default().text_with(expression, &mut |part| {
+            literals.extend(literal_in(part));
+            None
+        });
+        for literal in &literals {
+            self.bind_as_role(|context| context.check_literal(literal))?;
+        }
+        print::with_type_names(expression, &mut |name| {
+            types.extend((name.0.len() == 1).then(|| name.clone()));
+            None
+        });
+        for written in &types {
+            let found = self.type_name(written)?;
+            let is_elsewhere = || self.all_types().any(|own| *own.name == *found);
+            if !is_built_in(&found) && self.named_type(&found)?.is_none() && is_elsewhere() {
+                return Err(missing(Registry::Type, &found));
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces `pg_temp` in the calls of an expression by the session's temporary schema, which stored text cannot ask for.
+    /// Fails with 42501 for a call in that of another session.
+    fn with_temporary_schema(&self, expression: Expr) -> Result<Expr> {
+        let (mut is_changed, mut foreign) = (false, None);
+        let text = Edits::default().text_with(&expression, &mut |part| {
+            let Expr::Function(call) = part else {
+                return None;
+            };
+            let [.., ObjectNamePart::Identifier(schema), name] = &call.name.0[..] else {
+                return None;
+            };
+            let (schema, path) = (&*lowered(schema), self.path());
+            if path.is_foreign(schema) && !path.is_of_definitions() {
+                foreign = Some(denied("schema", schema));
+            }
+            let own = path.temporary().filter(|_| schema == OWN_TEMPORARY)?;
+            let mut changed = call.clone();
+            changed.name.0 = vec![ObjectNamePart::Identifier(ident(own)), name.clone()];
+            is_changed = true;
+            Some(Expr::Function(changed))
+        });
+        match foreign {
+            Some(failure) => Err(failure),
+            None if is_changed => parse::expression(&text),
+            None => Ok(expression),
+        }
+    }
+
     /// The schema that a call needs in a stored expression, where a name alone means a built-in function or a routine of
-    /// `public`. Fails with 42883 if only `public` has the name, and the search path lacks that schema.
+    /// `public`. Fails with 42883 if only `public` has the name, and the search path lacks that schema. Fails with 42725 if
+    /// the call is ambiguous along the search path.
     fn stored_schema(&self, call: BareCall<'_>, operands: Operands<'_>) -> Result<Option<String>> {
         let name = &*lowered(call.1);
         let (found, public) = (self.routines_called(None, name)?, RelationName::from(name));
@@ -145,6 +201,7 @@ impl Snapshot {
             }
             Ok(_) if !is_taken || Package::of_function(name).is_some() => return Ok(None),
             Ok(_) => true,
+            Err(failure) if failure.code() == SqlState::AmbiguousFunction => return Err(failure),
             Err(failure) if found.is_empty() && !is_taken => {
                 return match failure.code() {
                     SqlState::UndefinedFunction => Err(failure),
@@ -192,6 +249,12 @@ impl Snapshot {
             Ok(schema.or_else(|| is_core.then(|| PG_CATALOG.to_owned())))
         })
     }
+}
+
+/// The literal by which an expression names an object, as in `'t'::regclass` or `nextval('s')`.
+fn literal_in(e: &Expr) -> Option<ObjectLiteral> {
+    let cast = ObjectLiteral::of(e).map(|(_, literal)| literal);
+    cast.or_else(|| super::serial::literal_in_call(e))
 }
 
 /// A call without a schema, and the name in it.

@@ -1,6 +1,8 @@
 //! Sequences as column defaults name them, and the definition of a sequence without options.
 
+use nodedb_expr::catalog::Registry;
 use nodedb_expr::name::qualified;
+use nodedb_query::ObjectLiteral;
 use nodedb_sql::build::Sql;
 use nodedb_sql::print::Edits;
 use nodedb_sql::{name, parse, sql};
@@ -46,17 +48,18 @@ pub fn kept(schema: Option<&str>, name: &str) -> RelationName {
     RelationName::new(schema.unwrap_or(PUBLIC), name)
 }
 
-/// Returns the schema in the literal of a call such as `nextval('s.q')`. Returns `None` for any other expression.
-pub(super) fn schema_in_call(e: &Expr) -> Option<String> {
+/// Returns the literal of a call such as `nextval('s.q')`. Returns `None` for any other expression.
+pub(super) fn literal_in_call(e: &Expr) -> Option<ObjectLiteral> {
     let FunctionArguments::List(list) = &sequence_call(e)?.args else {
         return None;
     };
     let FunctionArg::Unnamed(FunctionArgExpr::Expr(first)) = list.args.first()? else {
         return None;
     };
-    nodedb_expr::name::relation_name(sequence_text(first)?)
-        .ok()?
-        .0
+    Some(ObjectLiteral {
+        registry: Registry::Relation,
+        text: sequence_text(first)?.to_owned(),
+    })
 }
 
 /// Finds the sequences that a column default names in calls such as `nextval('s')`. The callback `meant` resolves each
@@ -97,7 +100,7 @@ fn sequence_call(part: &Expr) -> Option<&ast::Function> {
         .then_some(call)
 }
 
-/// The name in `'name'` or `'name'::regclass`.
+/// The name in `'name'` or `'name'::regclass`. A value of type `text` is looked up at each call instead.
 fn sequence_text(argument: &Expr) -> Option<&str> {
     match argument {
         Expr::Value(ast::ValueWithSpan {
@@ -106,7 +109,7 @@ fn sequence_text(argument: &Expr) -> Option<&str> {
         }) => Some(text),
         Expr::Cast {
             expr,
-            data_type: ast::DataType::Regclass | ast::DataType::Text,
+            data_type: ast::DataType::Regclass,
             ..
         }
         | Expr::Nested(expr) => sequence_text(expr),
@@ -140,5 +143,6 @@ mod tests {
         );
         let other = "'nextval(''s'')' || 'é'";
         assert_eq!(called(other, kept), (Vec::new(), other.to_owned()));
+        assert!(called("nextval('s'::text)", kept).0.is_empty());
     }
 }

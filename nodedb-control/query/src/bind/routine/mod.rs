@@ -490,7 +490,8 @@ impl Binder<'_> {
         if let Some(resolver) = self.definition.resolver_mut() {
             resolver.follow_routine(&name_parts(written)?, routine.id);
         }
-        if routine.name.is_temporary() && self.definition.is_resolving() {
+        let is_new = self.definition.is_resolving() && !self.source.path.is_of_definitions();
+        if routine.name.is_temporary() && is_new {
             return Err(Failure::unsupported("a temporary routine in a definition"));
         }
         Ok(())
