@@ -348,6 +348,11 @@ class Side:
             session.execute("ROLLBACK; DEALLOCATE ALL")
 
 
+def without_plans(statements):
+    """The same statements, of which the last one looks up its names again."""
+    return [*statements[:-1], f"DISCARD PLANS; {statements[-1]}"]
+
+
 def run_round(sides, gen, options, count):
     permanent, temporary = list(gen.objects(OBJECTS, SCHEMAS)), list(gen.objects(TEMPORARY, ["pg_temp"]))
     for side in sides:
@@ -362,6 +367,9 @@ def run_round(sides, gen, options, count):
             count["refused"] += 1
         elif "cached plan" in why:
             # NodeDB binds a prepared statement again.
+            count["known"] += 1
+        elif "denied for schema" in text and found == sides[0].run(has_temporary, without_plans(statements))[0]:
+            # PostgreSQL lets a role run a plan that another role has made, with names that it could not look up itself.
             count["known"] += 1
         else:
             count["failed"] += 1

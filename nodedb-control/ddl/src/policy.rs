@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_transaction::catalog::dependency::{Address, Part};
-use nodedb_types::access::{Policy, PolicyCommand};
+use nodedb_types::access::{Condition, Policy, PolicyCommand};
 use nodedb_types::comment::Described;
 use nodedb_types::{Collection, Failure, RelationName, Result, RoleId, SqlState};
 use sqlparser::ast::{Expr, Ident};
@@ -116,22 +116,23 @@ fn apply(
         let message = "WITH CHECK cannot be applied to SELECT or DELETE";
         return Err(Failure::new(SqlState::SyntaxError, message));
     }
-    let condition = |written: &Expr| {
-        // The names of a stored condition are not checked again, so they are looked up with the rights of its author.
-        ddl.catalog().check_schemas_in(written)?;
-        let mut who = ddl.who();
-        who.bypasses_policies = true;
-        ddl.bind_with(who, None, |context| {
-            nodedb_query::policy_condition(of, written, context)
-        })
-    };
     if let Some(using) = &clauses.using {
-        policy.using = Some(condition(using)?);
+        policy.using = Some(condition(ddl, of, using)?);
     }
     if let Some(check) = &clauses.check {
-        policy.check = Some(condition(check)?);
+        policy.check = Some(condition(ddl, of, check)?);
     }
     Ok(())
+}
+
+/// Binds a new condition. Its names are not checked again, so they are looked up with the rights of its author.
+fn condition(ddl: &DdlContext, of: &Arc<Collection>, written: &Expr) -> Result<Condition> {
+    ddl.catalog().check_schemas_in(written)?;
+    let mut who = ddl.who();
+    who.bypasses_policies = true;
+    ddl.bind_with(who, None, |context| {
+        nodedb_query::policy_condition(of, written, context)
+    })
 }
 
 /// The relations that the subqueries of a policy read.
@@ -142,9 +143,8 @@ fn reads(
 ) -> Result<Vec<RelationName>> {
     let mut all = Vec::new();
     for written in [&clauses.using, &clauses.check].into_iter().flatten() {
-        ddl.catalog().check_schemas_in(written)?;
-        let condition = ddl.bind(|context| nodedb_query::policy_condition(of, written, context))?;
-        all.extend(condition.reads.into_iter().map(|(name, _)| name));
+        let read = condition(ddl, of, written)?.reads;
+        all.extend(read.into_iter().map(|(name, _)| name));
     }
     Ok(all)
 }

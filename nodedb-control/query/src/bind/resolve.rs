@@ -530,7 +530,10 @@ fn stored_spelling(binder: &Binder<'_>, literal: ObjectLiteral) -> Option<Expr> 
     let name = match resolver.rename.as_ref().filter(is_renamed) {
         Some(rename) => rename.relation(),
         None if resolver.qualifies_public => name,
-        None => return None,
+        None => {
+            let snapshot = binder.context.snapshot();
+            return literal.respelled(&snapshot, &binder.source.path, &Arc::default());
+        }
     };
     Some(string(&qualified(&name)))
 }
