@@ -63,28 +63,57 @@ fn refused(message: &str) -> Failure {
     Failure::new(SqlState::InsufficientPrivilege, message)
 }
 
-/// Fails with 42501 unless the changer's role may make, change or drop this one. `options`: what is to change;
-/// `None` for everything else than that.
-fn check_may(ddl: &DdlContext, role: &Role, options: Option<&Options>, what: &str) -> Result<()> {
+/// What a statement does to a role.
+#[derive(Clone, Copy)]
+enum Action<'a> {
+    Create(&'a Options),
+    Alter(&'a Options),
+    Set,
+    Rename,
+    Comment,
+    Drop,
+}
+
+/// Returns the message of the refusal if only a superuser may do `action` to `role`. The rules are those of PostgreSQL 15:
+/// `CREATE ROLE` may name an attribute in its negative form, such as `NOSUPERUSER`, but `ALTER ROLE` may not.
+fn needs_superuser(role: &Role, action: Action<'_>) -> Option<&'static str> {
+    let is_superuser = role.has(Right::Superuser);
+    match action {
+        Action::Create(options) => {
+            let gives = |right: Right| options.rights.contains(&(right, true));
+            if gives(Right::Superuser) {
+                Some("must be superuser to create superusers")
+            } else if gives(Right::Replication) {
+                Some("must be superuser to create replication users")
+            } else {
+                gives(Right::BypassRls).then_some("must be superuser to create bypassrls users")
+            }
+        }
+        Action::Alter(options) => {
+            let names = |right: Right| options.rights.iter().any(|(known, _)| *known == right);
+            if is_superuser || names(Right::Superuser) {
+                Some("must be superuser to alter superuser roles or change superuser attribute")
+            } else if role.has(Right::Replication) || names(Right::Replication) {
+                Some("must be superuser to alter replication roles or change replication attribute")
+            } else {
+                names(Right::BypassRls).then_some("must be superuser to change bypassrls attribute")
+            }
+        }
+        Action::Set => is_superuser.then_some("must be superuser to alter superusers"),
+        Action::Rename => is_superuser.then_some("must be superuser to rename superusers"),
+        Action::Comment => is_superuser.then_some("must be superuser"),
+        Action::Drop => is_superuser.then_some("must be superuser to drop superusers"),
+    }
+}
+
+/// Fails with 42501 unless the current role may do `action` to `role`.
+fn check_may(ddl: &DdlContext, role: &Role, action: Action<'_>) -> Result<()> {
     let who = ddl.who();
     if who.is_superuser {
         return Ok(());
     }
-    let changes = |right: Right| {
-        let mut given = options.into_iter().flat_map(|options| &options.rights);
-        role.has(right) || given.any(|(known, _)| *known == right)
-    };
-    if changes(Right::Superuser) {
-        let message = "must be superuser to alter superuser roles or change superuser attribute";
+    if let Some(message) = needs_superuser(role, action) {
         return Err(refused(message));
-    }
-    if changes(Right::Replication) {
-        let message =
-            "must be superuser to alter replication roles or change replication attribute";
-        return Err(refused(message));
-    }
-    if changes(Right::BypassRls) {
-        return Err(refused("must be superuser to change bypassrls attribute"));
     }
     if role.id != who.role && ddl.catalog().runs_scripts(role.id) {
         return Err(refused(
@@ -92,13 +121,20 @@ fn check_may(ddl: &DdlContext, role: &Role, options: Option<&Options>, what: &st
         ));
     }
     let own = ddl.catalog().role_by_id(who.role);
-    let is_password_only = options.is_some_and(Options::is_password_only);
-    if own.is_some_and(|own| own.has(Right::CreateRole)) || role.id == who.role && is_password_only
-    {
-        Ok(())
-    } else {
-        Err(refused(what))
+    if own.is_some_and(|own| own.has(Right::CreateRole)) {
+        return Ok(());
     }
+    let message = match action {
+        Action::Alter(options) if role.id == who.role && options.is_password_only() => {
+            return Ok(());
+        }
+        Action::Create(_) => "permission denied to create role",
+        Action::Alter(_) | Action::Set => "permission denied",
+        Action::Rename => "permission denied to rename role",
+        Action::Comment => "must have CREATEROLE privilege",
+        Action::Drop => "permission denied to drop role",
+    };
+    Err(refused(message))
 }
 
 /// Sets what a statement says; gives notices.
@@ -324,12 +360,7 @@ pub async fn create(
         budget: Default::default(),
         comment: None,
     };
-    check_may(
-        ddl,
-        &role,
-        Some(&options),
-        "permission denied to create role",
-    )?;
+    check_may(ddl, &role, Action::Create(&options))?;
     let claimant = ddl.catalog().claimant(ddl.who().role);
     if let Claimant::Role(payer) = claimant {
         keep_payer(ddl, payer, stop).await?;
@@ -363,7 +394,7 @@ pub async fn alter(
     options: Options,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let may = |role: &Role| check_may(ddl, role, Some(&options), "permission denied");
+    let may = |role: &Role| check_may(ddl, role, Action::Alter(&options));
     let mut role = held(ddl, name, may, stop).await?;
     let notices = apply(ddl, &mut role, options).await?;
     write(ddl, role).await?;
@@ -382,7 +413,7 @@ pub async fn set(
         if role.id == ddl.context.info.role {
             Ok(())
         } else {
-            check_may(ddl, role, None, "permission denied")
+            check_may(ddl, role, Action::Set)
         }
     };
     let mut role = held(ddl, name, may, stop).await?;
@@ -411,7 +442,7 @@ pub(super) async fn describe(
     text: Option<String>,
     stop: &mut Stop,
 ) -> Result<()> {
-    let may = |role: &Role| check_may(ddl, role, None, "must have CREATEROLE privilege");
+    let may = |role: &Role| check_may(ddl, role, Action::Comment);
     let mut role = held(ddl, name, may, stop).await?;
     role.comment = text;
     write(ddl, role).await
@@ -419,7 +450,7 @@ pub(super) async fn describe(
 
 pub async fn rename(ddl: &DdlContext, name: &str, to: String, stop: &mut Stop) -> Result<Outcome> {
     check_name(&to)?;
-    let may = |role: &Role| check_may(ddl, role, None, "permission denied to rename role");
+    let may = |role: &Role| check_may(ddl, role, Action::Rename);
     let mut role = held(ddl, name, may, stop).await?;
     if role.id == RoleId::OWNER {
         return Err(Failure::unsupported(format!(
@@ -469,7 +500,7 @@ pub async fn drop_roles(
 ) -> Result<Outcome> {
     let mut notices = Vec::new();
     for name in names {
-        let may = |role: &Role| check_may(ddl, role, None, "permission denied to drop role");
+        let may = |role: &Role| check_may(ddl, role, Action::Drop);
         if let Some(role) = ddl
             .catalog()
             .role(name)
