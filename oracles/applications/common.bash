@@ -1,12 +1,14 @@
 # Sourced by every script. Usage of each: NAME.sh HOST PORT USER DB, on an empty database.
 # APPS_CACHE is where packages are installed; APPS_INSTALL_ONLY=1 stops after that.
 # With APPS_KEEP=1 a script does not undo its migrations at the end.
+# APPS_ADMIN is the superuser for the steps that need one in PostgreSQL too. The default is USER.
 set -euo pipefail
 [ $# -eq 4 ] || { echo "usage: $0 HOST PORT USER DB" >&2; exit 2; }
 export PGHOST=$1 PGPORT=$2 PGUSER=$3 PGDATABASE=$4 PGSSLMODE=disable
 unset PYTHONDONTWRITEBYTECODE
 export AT="$3@$1:$2/$4"
 export URL="postgresql://$AT"
+export ADMIN_URL="postgresql://${APPS_ADMIN:-$3}@$1:$2/$4"
 HOME_OF_APP="${APPS_CACHE:?name a cache directory}/$(basename "$0" .sh)"
 WORK=$(mktemp -d)
 trap 'kill $(jobs -p) 2>/dev/null || true; rm -rf "$WORK"' EXIT
@@ -32,6 +34,7 @@ from_conda() { once _conda "$@"; PATH="$HOME_OF_APP/env/bin:$PATH"; }
 from_debian() { once _debian "$@"; PATH="$HOME_OF_APP/usr/bin:$PATH"; }
 
 sql() { psql -XAtq -v ON_ERROR_STOP=1 "$@"; }
+admin() { sql -d "$ADMIN_URL" "$@"; }
 free_port() { python3 -c 'import socket; s = socket.socket(); s.bind(("127.0.0.1", 0)); print(s.getsockname()[1])'; }
 # await URL: waits until the server that was started last answers; fails when it has ended.
 await() { for _ in $(seq 240); do curl -fso /dev/null "$1" && return; kill -0 $! || return; sleep 1; done; false; }

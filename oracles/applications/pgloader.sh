@@ -28,11 +28,13 @@ load --with 'data only' --with truncate sqlite://shop.db "$URL?sslmode=disable";
 same 1500 "$(sql -c 'SELECT count(*) FROM albums')"
 
 printf 'day,album,units\n2024-01-01,1,5\n2024-01-02,2,many\n2024-01-03,3,7\n' >sales.csv
+# "disable triggers" switches the foreign key off, which takes a superuser.
 cat >sales.load <<LOAD
-LOAD CSV FROM 'sales.csv' (day, album, units) INTO $URL?sslmode=disable TARGET TABLE sales
+LOAD CSV FROM 'sales.csv' (day, album, units) INTO $ADMIN_URL?sslmode=disable TARGET TABLE sales
   WITH truncate, skip header = 1, fields terminated by ',', drop indexes, disable triggers
   SET work_mem to '32 MB', maintenance_work_mem to '64 MB'
-  BEFORE LOAD DO \$\$ CREATE TABLE sales (day date PRIMARY KEY, album bigint REFERENCES albums, units int); \$\$
+  BEFORE LOAD DO \$\$ CREATE TABLE sales (day date PRIMARY KEY, album bigint REFERENCES albums, units int); \$\$,
+    \$\$ ALTER TABLE sales OWNER TO $PGUSER; \$\$
   AFTER LOAD DO \$\$ ANALYZE sales; \$\$;
 LOAD
 load sales.load
