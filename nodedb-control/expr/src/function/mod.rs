@@ -458,6 +458,31 @@ pub fn overloads(name: &str) -> &'static [&'static Function] {
     BY_NAME.get(name).map_or(&[], |v| v.as_slice())
 }
 
+/// The tables with functions that PostgreSQL gets from extensions, besides those of shapes.
+static TABLES_OF_EXTENSIONS: &[&[Function]] = &[
+    citext::FUNCTIONS,
+    crypto::FUNCTIONS,
+    fuzzy::FUNCTIONS,
+    sketch::FUNCTIONS,
+    tile::FUNCTIONS,
+    time_bucket::FUNCTIONS,
+    trigram::FUNCTIONS,
+    uuid::FUNCTIONS,
+    vector::VECTOR_DISTANCES,
+    vector::HALFVEC_DISTANCES,
+    vector::SPARSEVEC_DISTANCES,
+    vector::FUNCTIONS,
+];
+
+/// Whether `name` is a built-in function that no extension has, so that its only schema is `pg_catalog`.
+pub fn is_only_in_catalog(name: &str) -> bool {
+    let tables = TABLES_OF_EXTENSIONS.iter().copied().flatten();
+    let mut of_extensions = tables.chain(&*spatial::FUNCTIONS);
+    !overloads(name).is_empty()
+        && crate::extension::Package::of_function(name).is_none()
+        && of_extensions.all(|own| own.name != name)
+}
+
 /// Iterates over the names of all built-in functions, for the hints in error messages.
 pub(crate) fn names() -> impl Iterator<Item = &'static str> {
     BY_NAME.keys().copied()

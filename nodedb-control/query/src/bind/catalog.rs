@@ -14,7 +14,7 @@ use nodedb_expr::name::{PG_CATALOG, check_database, no_relation, qualified, rela
 use nodedb_expr::routine::Callee;
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::table::string::NAME;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC};
+use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath, temporary_schema};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
@@ -258,12 +258,24 @@ pub(super) fn named_relation(
 }
 
 /// The existing schemas that the session searches. `implicit`: also those that the setting does not name.
-fn searched_schemas(context: &BindContext<'_>, implicit: bool) -> Vec<String> {
+fn searched_schemas(binder: &mut Binder<'_>, implicit: bool) -> Vec<String> {
+    let context = binder.context;
     let (known, snapshot) = (
         tables::namespace_names(&context.catalog),
         context.snapshot(),
     );
     let exists = |schema: &str| known.iter().any(|(_, name)| name == schema);
+    let path = &context.session.inputs.path;
+    // A temporary schema that would get the next new object is shown before it has one.
+    let is_next = snapshot.names().named_schemas(exists).first() == Some(&OWN_TEMPORARY);
+    // Its name differs between sessions, so they cannot share the plan.
+    binder.statement.reads_catalog |= is_next;
+    let snapshot = if is_next {
+        let own = temporary_schema(context.session.process_id as u64);
+        snapshot.along(&Arc::new(SearchPath::clone(path).with_temporary(Some(own))))
+    } else {
+        snapshot
+    };
     let all = snapshot.names().current_schemas(implicit, exists);
     all.into_iter().map(str::to_owned).collect()
 }
@@ -271,7 +283,7 @@ fn searched_schemas(context: &BindContext<'_>, implicit: bool) -> Vec<String> {
 /// The first schema of the search path that exists.
 pub(super) fn current_schema(binder: &mut Binder<'_>) -> Expr {
     binder.statement.has_passing_constants = true;
-    let first = searched_schemas(binder.context, false).into_iter().next();
+    let first = searched_schemas(binder, false).into_iter().next();
     Expr::Constant(first.map_or(Value::Null, Value::Text), NAME)
 }
 
@@ -282,8 +294,8 @@ fn current_schemas(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
     let implicit = binder.expr(implicit)?;
     let implicit = binder.coerce(implicit, DataType::Bool)?;
     let data_type = Element::of(NAME).map_or(array::TEXTS, DataType::Array);
-    let schemas = |implicit| {
-        let names = Value::from(searched_schemas(binder.context, implicit)).coerce(&data_type);
+    let mut schemas = |implicit| {
+        let names = Value::from(searched_schemas(binder, implicit)).coerce(&data_type);
         names.map(|names| Expr::Constant(names, data_type))
     };
     Ok(Some(Expr::Case {

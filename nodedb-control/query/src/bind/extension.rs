@@ -4,6 +4,7 @@
 //! without one. Among routines of the same name it has the place of its extension's schema in the search path.
 
 use nodedb_expr::extension::Package;
+use nodedb_expr::function::is_only_in_catalog;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_types::name::PUBLIC;
@@ -16,6 +17,9 @@ use crate::context::BindContext;
 pub(super) fn is_in_schema(context: &BindContext<'_>, schema: &str, name: &str) -> bool {
     if name.starts_with("_pg_") {
         return schema == nodedb_expr::name::INFORMATION_SCHEMA;
+    }
+    if schema != PG_CATALOG && is_only_in_catalog(name) {
+        return false;
     }
     let needed = Package::of_function(name);
     if needed.is_none() && [PG_CATALOG, PUBLIC].contains(&schema) {

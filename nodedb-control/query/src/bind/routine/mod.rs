@@ -30,7 +30,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::extension::Package;
 use nodedb_expr::function::resolve::resolve;
 use nodedb_expr::function::set::{is_set_function, record};
-use nodedb_expr::function::{Argument, absent, highlight, overloads};
+use nodedb_expr::function::{Argument, absent, highlight, is_only_in_catalog, overloads};
 use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
 use nodedb_expr::rel::{SetCall, SetCallKind};
 use nodedb_expr::routine::{Callee, Compiled, Declared, Routine, RoutineKind, internal_routines};
@@ -268,8 +268,10 @@ impl Binder<'_> {
             let state = &self.statement.routines;
             let is_quoted = !state.inlining.is_empty() && !state.is_resolved;
             // Some built-in functions are written with a schema that need not be usable.
-            let is_routine =
-                || !found.is_empty() || schema != "auth" && !has_built_in_meaning(&name);
+            let is_core = || schema != PG_CATALOG && is_only_in_catalog(&name);
+            let is_routine = || {
+                !found.is_empty() || schema != "auth" && (!has_built_in_meaning(&name) || is_core())
+            };
             if (!is_stored() || is_quoted && !state.is_unchecked) && is_routine() {
                 self.may_use(&schema)?;
             }
