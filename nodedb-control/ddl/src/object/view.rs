@@ -26,6 +26,16 @@ use crate::stop::Stop;
 use crate::table::readers::Readers;
 use crate::table::rename;
 
+/// The error for a view in a permanent schema that depends on a temporary relation, of which it reads `width` columns.
+/// PostgreSQL accepts a relation that is only named, as in `nextval('pg_temp.s')`, and drops the view with the session.
+fn not_temporary(width: usize) -> Failure {
+    if width == 0 {
+        return Failure::unsupported("a permanent view that names a temporary relation");
+    }
+    let message = "cannot create temporary relation in non-temporary schema";
+    Failure::new(SqlState::InvalidTableDefinition, message)
+}
+
 pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -> Result<Outcome> {
     let mut name = ddl.catalog().new_relation(&statement.name)?;
     let names = statement.columns.iter().map(nodedb_sql::name::fold);
@@ -53,11 +63,11 @@ pub async fn create(ddl: &DdlContext, statement: &CreateView, stop: &mut Stop) -
     set_options(&mut new, &statement.options)?;
     check_updatable(ddl, &new)?;
     let mut notices = Vec::new();
-    let mut temporary = new.reads.iter().filter(|(read, _)| read.is_temporary());
-    if let Some((read, _)) = temporary.next().filter(|_| !name.is_temporary()) {
+    let temporary = new.reads.iter().filter(|(read, _)| read.is_temporary());
+    let widest = temporary.max_by_key(|(_, width)| *width);
+    if let Some((read, width)) = widest.filter(|_| !name.is_temporary()) {
         if statement.name.0.len() > 1 {
-            let message = "cannot create temporary relation in non-temporary schema";
-            return Err(Failure::new(SqlState::InvalidTableDefinition, message));
+            return Err(not_temporary(*width));
         }
         let notice = format!("view \"{name}\" will be a temporary view");
         notices.push(Failure::new(SqlState::SuccessfulCompletion, notice));
