@@ -2,6 +2,8 @@
 # Supabase's postgres-meta, the REST API behind its table editor: builds a schema, reads it, changes it, generates types, and drops it.
 . "$(dirname "$0")/common.bash"
 from_npm @supabase/postgres-meta@0.91.6
+# It reads the privileges on columns with the help of pg_authid, which a plain role may not read.
+admin -c "GRANT pg_read_all_data TO $PGUSER"
 port=$(free_port)
 PG_META_DB_URL=$URL PG_META_HOST=127.0.0.1 PG_META_PORT=$port node node_modules/@supabase/postgres-meta/dist/server/server.js >server.log &
 await "http://127.0.0.1:$port/health"
