@@ -4,18 +4,26 @@
 from_npm @supabase/postgres-meta@0.91.6
 # It reads the privileges on columns with the help of pg_authid, which a plain role may not read.
 admin -c "GRANT pg_read_all_data TO $PGUSER"
-port=$(free_port)
-PG_META_DB_URL=$URL PG_META_HOST=127.0.0.1 PG_META_PORT=$port node node_modules/@supabase/postgres-meta/dist/server/server.js >server.log &
-await "http://127.0.0.1:$port/health"
-API=http://127.0.0.1:$port node --input-type=module <<'JS'
+# serve NAME URL: starts postgres-meta on that connection, and exports its address as NAME.
+serve() {
+  local port; port=$(free_port)
+  PG_META_DB_URL=$2 PG_META_HOST=127.0.0.1 PG_META_PORT=$port node node_modules/@supabase/postgres-meta/dist/server/server.js >"$1.log" &
+  await "http://127.0.0.1:$port/health"
+  export "$1=http://127.0.0.1:$port"
+}
+serve API "$URL"
+# Its list of table privileges asks for MAINTAIN on the tables of other owners. PostgreSQL 15 does not know that privilege,
+# so only a superuser can read the list.
+serve ADMIN_API "$ADMIN_URL"
+node --input-type=module <<'JS'
 import assert from 'assert'
-const call = method => async (path, body) => {
-  const answer = await fetch(process.env.API + path, { method, ...(body && { headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) }) })
+const call = (method, api = process.env.API) => async (path, body) => {
+  const answer = await fetch(api + path, { method, ...(body && { headers: { 'content-type': 'application/json' }, body: JSON.stringify(body) }) })
   const text = await answer.text()
   assert(answer.ok, `${method} ${path}: ${text}`)
   return path.startsWith('/generators') ? text : JSON.parse(text)
 }
-const [get, post, patch, remove] = ['GET', 'POST', 'PATCH', 'DELETE'].map(call)
+const [get, post, patch, remove] = ['GET', 'POST', 'PATCH', 'DELETE'].map(method => call(method))
 const query = query => post('/query', { query }), names = (list, key = 'name') => list.map(item => item[key]).sort()
 const listed = kind => get(`/${kind}?included_schemas=public`)
 
@@ -54,7 +62,7 @@ for (const [kind, expected] of Object.entries({ tables: ['customers', 'orders'],
   assert.deepEqual(names(await listed(kind)), expected)
 assert(names(await listed('indexes'), 'index_definition').includes('CREATE UNIQUE INDEX orders_pkey ON public.orders USING btree (id)'))
 const granted = list => list.flatMap(item => item.privileges).filter(p => p.grantee == role.name).map(p => p.privilege_type)
-assert.deepEqual(granted(await listed('table-privileges')), ['SELECT'])
+assert.deepEqual(granted(await call('GET', process.env.ADMIN_API)('/table-privileges?included_schemas=public')), ['SELECT'])
 assert(granted(await listed('column-privileges')).includes('UPDATE'))
 assert(names(await get('/config')).includes('search_path') && names(await get('/roles')).includes(role.name))
 assert.deepEqual(await get('/publications'), []); await get('/config/version')
