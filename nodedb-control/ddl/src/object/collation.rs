@@ -44,13 +44,15 @@ pub(super) async fn run(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     let catalog = ddl.catalog();
-    let name = catalog.object_name(KIND, &statement.name)?;
+    let name = match statement.action {
+        Action::Create { .. } => catalog.new_relation(&statement.name)?,
+        _ => catalog.object_name(KIND, &statement.name)?,
+    };
     match statement.action {
         Action::Create {
             source,
             if_not_exists,
         } => {
-            let name = catalog.new_relation(&statement.name)?;
             if catalog.object(KIND, &name).is_some() {
                 return exists(
                     duplicate(SqlState::DuplicateObject, "collation", &name),
