@@ -216,15 +216,16 @@ async fn files_are_tables() {
         let code = failure.code().map(|code| code.code());
         assert!(matches!(code, Some("0A000" | "42501")), "{failure:?}");
     }
-    // Policies are checked with all rights when they are made.
-    let make = "CREATE TEMP TABLE own (id INT)";
-    ada.simple_query(make).await.expect(make);
+    // No role's policy reads a file.
     let sql = format!(
         "CREATE POLICY p ON own USING (id IN (SELECT id FROM '{}'))",
         at("a-1.csv")
     );
-    let failure = ada.simple_query(&sql).await.expect_err("it reads no files");
-    assert_eq!(failure.code().map(|code| code.code()), Some("0A000"));
+    for (author, code) in [(&ada, "42501"), (&client, "0A000")] {
+        let make = "CREATE TEMP TABLE own (id INT)";
+        author.simple_query(make).await.expect(make);
+        assert_eq!(answer(author, &sql).await, code);
+    }
 }
 
 /// The rows of a query, or its SQLSTATE.
