@@ -261,13 +261,20 @@ pub(super) fn history_of(
     let is_guarded = policy::is_guarded(binder, table);
     // A moment from an outer row is an ordinary condition, which the planner makes a join of. So is one that may be
     // evaluated late, because its error would show that a hidden row has reached it (S1).
-    let (ordinary, mut allowed): (Vec<_>, Vec<_>) = in_time.into_iter().partition(|e| {
+    let (ordinary, early): (Vec<_>, Vec<_>) = in_time.into_iter().partition(|e| {
         e.any(|e| matches!(e, Expr::Column { outer: true, .. }))
             || is_guarded && e.any(is_dependent_subquery)
     });
+    // A moment that is too old must fail also if no version matches: the versions that did match may be erased.
+    let early = early.into_iter().map(|e| {
+        if e.any(is_dependent_subquery) {
+            Ok(e)
+        } else {
+            before_rows(binder, e)
+        }
+    });
+    let mut allowed = early.collect::<Result<Vec<_>>>()?;
     if is_guarded {
-        let early = allowed.into_iter().map(|e| before_rows(binder, e));
-        allowed = early.collect::<Result<_>>()?;
         let policies =
             policy::using_condition(binder, table, &scan.columns, PolicyCommand::Select)?;
         super::end_user::check_past(binder, table, &policies)?;
