@@ -9,6 +9,8 @@ use nodedb_types::wall_time::WallTimes;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value, text};
 
 use super::{Argument, Function, INT8, Kernel, Returns, row, wrong_arguments};
+use crate::expr::Expr;
+use crate::rel::Rel;
 
 pub const KEPT_MOMENT: &str = "ndb_kept_moment";
 pub const CHANGED_FIELDS: &str = "ndb_changed_fields";
@@ -149,6 +151,22 @@ pub static SUBQUERY_BEFORE_ROWS: Function = Function::new(
     "a subquery that is evaluated before the statement reads rows",
 )
 .sees_null();
+
+/// Evaluates a moment of `AS OF` only for its error, and returns 0. It is the end of an empty series, which is the right side
+/// of an anti join with the history. Planners must run that side first. SQL cannot call it: it is in no table.
+pub static CHECK_MOMENT: Function = Function::new(
+    "check_moment",
+    &[Argument::Any],
+    Returns::Is(DataType::Int8),
+    Kernel::Row(|_| Ok(Value::Int8(0))),
+    "zero, after a moment has been evaluated",
+);
+
+/// Whether the operator `rel` itself calls [`CHECK_MOMENT`].
+pub fn checks_moment(rel: &Rel) -> bool {
+    let is_check = |e: &Expr| matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &CHECK_MOMENT));
+    rel.expressions().into_iter().any(|e| e.any(is_check))
+}
 
 pub(super) static FUNCTIONS: &[Function] = &[
     row(

@@ -3,6 +3,7 @@
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::history::checks_moment;
 use nodedb_expr::rel::{JoinKind, Rel};
 
 use super::Graph;
@@ -38,11 +39,13 @@ impl Graph {
         if kind == JoinKind::Semi && is_found_by_index(sides[1]) {
             right = right.sqrt();
         }
+        // The check of an `AS OF` moment must run also if the left side is empty.
+        let is_check = kind == JoinKind::Anti && sides[1].any_operator(&checks_moment);
         // Swapped, a guard would visit all pairs of rows with equal keys.
         let can_swap = kind != JoinKind::Single && !self.is_guard(kind, sides[1]);
         Sides {
             rows: [left, right],
-            swapped: can_swap && left * 2.0 < right,
+            swapped: can_swap && !is_check && left * 2.0 < right,
         }
     }
 

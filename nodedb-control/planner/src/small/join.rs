@@ -83,6 +83,22 @@ impl<'r> Member<'r> {
     }
 }
 
+impl Planner<'_> {
+    /// Plans `rows` after the check of an `AS OF` moment, which fails or returns no row.
+    pub(super) fn after_check(
+        &mut self,
+        rows: &Rel,
+        check: &Rel,
+        demand: Demand,
+    ) -> Option<Planned> {
+        let nothing = self.rel(check, Demand::of(Ids::new()))?;
+        let mut first = Planned::one_row().join(nothing, free(check), true);
+        first.rows = 1.0;
+        let uses = Member::new(rows).uses(&demand.terms);
+        Some(self.rel(rows, demand)?.after(first, uses))
+    }
+}
+
 /// Collects the inputs and conditions of neighbouring inner joins. An outer join counts if `all` rejects its NULL rows.
 fn gather<'r>(rel: &'r Rel, members: &mut Vec<Member<'r>>, all: &mut Vec<Term>) {
     if let Rel::Join {

@@ -2,7 +2,8 @@
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::is_its_key;
-use nodedb_expr::rel::{Rel, SetCall, SetCallKind, SetKind, SortKey};
+use nodedb_expr::function::history::checks_moment;
+use nodedb_expr::rel::{JoinKind, Rel, SetCall, SetCallKind, SetKind, SortKey};
 use nodedb_types::{DataType, Value};
 
 use super::term::{self, Ids, Term, add_uses, common_prefix, free, ids, keys_without};
@@ -100,6 +101,12 @@ impl Planner<'_> {
             }
             Rel::Project { input, expressions } => self.project(input, expressions, &demand),
             Rel::Walk(walk) => self.walk(walk, demand),
+            Rel::Join {
+                kind: JoinKind::Anti,
+                left,
+                right,
+                ..
+            } if checks_moment(right) => self.after_check(left, right, demand),
             Rel::Join { .. } => self.join(rel, demand),
             Rel::Sort { input, keys } => self.sort(input, keys, demand),
             Rel::Limit { input, .. } if rel.is_barrier() => {

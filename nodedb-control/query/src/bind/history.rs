@@ -9,11 +9,12 @@ use std::sync::Arc;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::history::{
-    BEFORE_ROWS, CLOCK_PERIODS, COMMIT_TIME, KEPT_MOMENT, KEPT_SINCE, SUBQUERY_BEFORE_ROWS,
+    BEFORE_ROWS, CHECK_MOMENT, CLOCK_PERIODS, COMMIT_TIME, KEPT_MOMENT, KEPT_SINCE,
+    SUBQUERY_BEFORE_ROWS,
 };
 use nodedb_expr::name::{denied, schema_and_name};
 use nodedb_expr::rel::recursion::is_in_recursion;
-use nodedb_expr::rel::{Rel, Scan, Subquery, SubqueryKind};
+use nodedb_expr::rel::{JoinKind, Rel, Scan, Subquery, SubqueryKind};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_sql::temporal::Temporal;
@@ -47,6 +48,8 @@ pub(super) struct Versions {
     except: Option<[Expr; 2]>,
     /// That the ends of a range are in order.
     order: Option<Expr>,
+    /// The moment of `AS OF` once more, if it depends on an outer query.
+    dependent: Option<Expr>,
 }
 
 /// A `FOR SYSTEM_TIME` condition that tables inherit from a graph query or from the session's `system_time` setting.
@@ -120,6 +123,10 @@ pub(super) fn bind_versions(binder: &mut Binder<'_>, temporal: &Temporal) -> Res
         is_moment: matches!(temporal, Temporal::AsOf(_) | Temporal::AsOfExcept(..)),
         ..Versions::default()
     };
+    let is_dependent = |at: &Expr| !at.columns().is_empty() || at.any(is_dependent_subquery);
+    if versions.is_moment && versions.ended_by.as_ref().is_some_and(is_dependent) {
+        versions.dependent = Some(moment(binder, from)?);
+    }
     if let Temporal::AsOfExcept(_, other) = temporal {
         versions.except = Some([moment(binder, other)?, moment(binder, other)?]);
     } else if !versions.is_moment {
@@ -295,7 +302,39 @@ pub(super) fn history_of(
             predicate: Expr::all(ordinary),
         };
     }
+    if let Some(moment) = versions.dependent.clone() {
+        rel = after_check(binder, rel, moment, versioning)?;
+    }
     Ok((super::mask::read(binder, rel, &mut relation)?, relation))
+}
+
+/// Makes `rows` fail for each outer row whose moment is too old, also if no version matches.
+///
+/// The check is the bound of an empty series, on the right side of an anti join. Unlike a condition, it reads no version,
+/// and the statement's conditions cannot move into it.
+fn after_check(
+    binder: &mut Binder<'_>,
+    rows: Rel,
+    moment: Expr,
+    versioning: &Versioning,
+) -> Result<Rel> {
+    let moment = on_commit_clock(binder, moment)?;
+    let zero = Expr::Call {
+        function: &CHECK_MOMENT,
+        arguments: vec![kept(binder, moment, versioning)?],
+        returns: DataType::Int8,
+    };
+    let check = Rel::Series {
+        column: binder.column_id(),
+        data_type: DataType::Int8,
+        arguments: vec![Expr::Constant(Value::Int8(1), DataType::Int8), zero],
+    };
+    Ok(Rel::Join {
+        kind: JoinKind::Anti,
+        left: Box::new(rows),
+        right: Box::new(check),
+        on: Expr::bool(true),
+    })
 }
 
 /// Whether `e` is a subquery that reads an outer row or the working table of an outer recursion.
