@@ -41,7 +41,7 @@ pub use bind::{
 pub use bind::{
     Derived, INTERNAL_CTID, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document,
 };
-pub use bind::{PartitionCheck, is_same_condition, output_name};
+pub use bind::{CREATED_TABLE, PartitionCheck, is_same_condition, output_name};
 pub use bind::{
     Place, check_column_type, check_domain, rebound, resolve_type, with_fixed_literals,
     with_renamed_routine,

@@ -18,6 +18,7 @@ use nodedb_bridge::port::TableEvent;
 use nodedb_expr::name::denied;
 use nodedb_planner::plan::trigger::{Input, RowByRow};
 use nodedb_planner::plan::{Folded, Plan, WriteSource};
+use nodedb_query::CREATED_TABLE;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::catalog::pending::Change;
@@ -401,9 +402,10 @@ pub fn create_as<'a>(
     })
 }
 
-/// Builds an `INSERT` statement that writes the rows of `query` into `table`.
+/// Builds an `INSERT` statement that writes the rows of `query` into `table`, which the statement has just created.
 pub fn insert_of(table: &RelationName, query: Box<ast::Query>) -> Result<ast::Statement> {
-    let mut insert = sql!("INSERT INTO {} SELECT 1", Sql::relation(table)).tree()?;
+    let (table, alias) = (Sql::relation(table), Sql::name(CREATED_TABLE));
+    let mut insert = sql!("INSERT INTO {} AS {} SELECT 1", table, alias).tree()?;
     if let ast::Statement::Insert(insert) = &mut insert
         && let Some(source) = &mut insert.source
     {

@@ -174,8 +174,8 @@ pub use variable::{
 pub use view::{view_of, view_types};
 pub use with::PartKind;
 pub use write::{
-    NewRow, RowFilter, RowMaker, async_trigger, trigger_condition, truncate_triggers,
-    updatable_columns,
+    CREATED_TABLE, NewRow, RowFilter, RowMaker, async_trigger, trigger_condition,
+    truncate_triggers, updatable_columns,
 };
 
 /// A query or write whose names and types have been resolved against the catalog. It can run many times, with different

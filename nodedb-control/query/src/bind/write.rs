@@ -138,6 +138,10 @@ struct Targets<'a> {
     denied: &'a [usize],
 }
 
+/// The alias of the target in the `INSERT` that fills the table of a `CREATE TABLE … AS`. That target needs no `USAGE` on its
+/// schema, because the user named it only to create it. No name of a user has a NUL.
+pub const CREATED_TABLE: &str = "\0the created table";
+
 type BoundWrite = (Command, Template, Vec<ResultColumn>);
 
 impl Binder<'_> {

@@ -328,7 +328,7 @@ impl Binder<'_> {
             return Err(self.at(Failure::unsupported(format!("changing \"{table}\"")), span));
         }
         let is_materialized = |table: Arc<Collection>| table.materialized.is_some();
-        if let Some(schema) = schema {
+        if let Some(schema) = schema.filter(|_| alias.as_deref() != Some(super::CREATED_TABLE)) {
             self.may_use(&schema).map_err(|f| self.at(f, span))?;
         }
         if catalog.collection(&found).is_some_and(is_materialized)
