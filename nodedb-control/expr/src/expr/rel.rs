@@ -26,6 +26,7 @@ use nodedb_types::{DataType, Result, Value, budget};
 use crate::catalog::VirtualTable;
 use crate::expr::Expr;
 use crate::function::compare::CompareOp;
+use crate::function::history::CHECK_MOMENT;
 use crate::function::set::SetFunction;
 use crate::routine::Callee;
 
@@ -434,6 +435,12 @@ impl fmt::Debug for Subquery {
 }
 
 impl Rel {
+    /// Whether this operator itself calls [`CHECK_MOMENT`].
+    pub fn checks_moment(&self) -> bool {
+        let is_check = |e: &Expr| matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &CHECK_MOMENT));
+        self.expressions().into_iter().any(|e| e.any(is_check))
+    }
+
     /// Returns the operator's direct inputs (its children in the plan), from left to right.
     pub fn inputs(&self) -> Vec<&Rel> {
         budget::tick();

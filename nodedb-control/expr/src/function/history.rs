@@ -9,8 +9,6 @@ use nodedb_types::wall_time::WallTimes;
 use nodedb_types::{CommitTs, DataType, Failure, Result, SqlState, Value, text};
 
 use super::{Argument, Function, INT8, Kernel, Returns, row, wrong_arguments};
-use crate::expr::Expr;
-use crate::rel::Rel;
 
 pub const KEPT_MOMENT: &str = "ndb_kept_moment";
 pub const CHANGED_FIELDS: &str = "ndb_changed_fields";
@@ -161,12 +159,6 @@ pub static CHECK_MOMENT: Function = Function::new(
     Kernel::Row(|_| Ok(Value::Int8(0))),
     "zero, after a moment has been evaluated",
 );
-
-/// Whether the operator `rel` itself calls [`CHECK_MOMENT`].
-pub fn checks_moment(rel: &Rel) -> bool {
-    let is_check = |e: &Expr| matches!(e, Expr::Call { function, .. } if std::ptr::eq(*function, &CHECK_MOMENT));
-    rel.expressions().into_iter().any(|e| e.any(is_check))
-}
 
 pub(super) static FUNCTIONS: &[Function] = &[
     row(

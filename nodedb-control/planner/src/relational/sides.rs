@@ -3,7 +3,6 @@
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::history::checks_moment;
 use nodedb_expr::rel::{JoinKind, Rel};
 
 use super::Graph;
@@ -40,7 +39,7 @@ impl Graph {
             right = right.sqrt();
         }
         // The check of an `AS OF` moment must run also if the left side is empty.
-        let is_check = kind == JoinKind::Anti && sides[1].any_operator(&checks_moment);
+        let is_check = kind == JoinKind::Anti && sides[1].any_operator(&Rel::checks_moment);
         // Swapped, a guard would visit all pairs of rows with equal keys.
         let can_swap = kind != JoinKind::Single && !self.is_guard(kind, sides[1]);
         Sides {

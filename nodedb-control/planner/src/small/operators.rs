@@ -2,7 +2,6 @@
 
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::is_its_key;
-use nodedb_expr::function::history::checks_moment;
 use nodedb_expr::rel::{JoinKind, Rel, SetCall, SetCallKind, SetKind, SortKey};
 use nodedb_types::{DataType, Value};
 
@@ -106,7 +105,7 @@ impl Planner<'_> {
                 left,
                 right,
                 ..
-            } if checks_moment(right) => self.after_check(left, right, demand),
+            } if right.checks_moment() => self.after_check(left, right, demand),
             Rel::Join { .. } => self.join(rel, demand),
             Rel::Sort { input, keys } => self.sort(input, keys, demand),
             Rel::Limit { input, .. } if rel.is_barrier() => {
