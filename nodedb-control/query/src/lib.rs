@@ -30,6 +30,7 @@ pub use bind::{
     view_types,
 };
 pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
+pub use bind::{CREATED_TABLE, PartitionCheck, is_same_condition, output_name};
 pub use bind::{
     CallSite, Operands, check_body, declared_type, has_built_in_meaning, is_built_in, result_of,
     routine_of, schema_of_call,
@@ -41,7 +42,6 @@ pub use bind::{
 pub use bind::{
     Derived, INTERNAL_CTID, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document,
 };
-pub use bind::{CREATED_TABLE, PartitionCheck, is_same_condition, output_name};
 pub use bind::{
     Place, check_column_type, check_domain, rebound, resolve_type, with_fixed_literals,
     with_renamed_routine,
