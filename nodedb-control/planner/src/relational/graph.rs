@@ -29,6 +29,8 @@ pub struct Graph {
     pub(super) is_executing: bool,
     /// The shared subplans that hold the outer values for [`super::guards`].
     pub(super) guard_domains: BTreeSet<usize>,
+    /// The columns of the right side of each anti join that computes an `EXCEPT`.
+    pub(super) subtracted: BTreeSet<ColumnId>,
     next: u32,
 }
 
@@ -51,6 +53,7 @@ impl Graph {
             domains: Domains::default(),
             is_executing: false,
             guard_domains: BTreeSet::new(),
+            subtracted: BTreeSet::new(),
             next: FIRST_ID,
         }
     }
@@ -120,6 +123,12 @@ impl Graph {
     pub(super) fn is_guard(&self, kind: JoinKind, right: &Rel) -> bool {
         kind == JoinKind::Semi
             && matches!(right, Rel::Shared { part, .. } if self.guard_domains.contains(part))
+    }
+
+    /// Whether a join with these conditions computes an `EXCEPT`.
+    pub(super) fn is_except(&self, on: &[Expr]) -> bool {
+        let mut columns = on.iter().flat_map(Expr::columns);
+        columns.any(|(id, _)| self.subtracted.contains(&id))
     }
 
     /// Returns the inputs that the result of an operator depends on. The right side of a guard ([`super::guards`]) is not

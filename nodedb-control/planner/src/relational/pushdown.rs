@@ -4,8 +4,8 @@
 //! same: not into the side of an outer join that may be missing, not below a limit, below a grouping
 //! or window only when it is about their keys. An outer join whose missing rows a condition drops
 //! anyway becomes an inner one. Volatile conditions stay where they are, and only leakproof ones pass a
-//! security barrier. A condition that can raise a data error stays in the join of its subquery, or above a guard
-//! ([`super::guards`]).
+//! security barrier. A condition that can raise a data error stays in the join of its subquery, above a guard
+//! ([`super::guards`]), or above an `EXCEPT`.
 //!
 //! Neighbouring inner joins are taken apart and put together by [`super::join_order`].
 
@@ -307,7 +307,11 @@ fn outer(
             (to_left, to_right, on, here)
         }
         JoinKind::Left | JoinKind::Single | JoinKind::Anti | JoinKind::Semi => {
-            let (mut to_left, here) = sided(graph, conditions, &of_left);
+            let (mut to_left, here) = if graph.is_except(&terms) {
+                safely_sided(graph, conditions, &left)
+            } else {
+                sided(graph, conditions, &of_left)
+            };
             let (mut to_right, mut on) = match kind {
                 JoinKind::Left => sided(graph, terms, &of_right),
                 _ => safely_sided(graph, terms, &right),

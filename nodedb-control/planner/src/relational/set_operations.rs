@@ -152,6 +152,9 @@ fn set_operation(
         SetKind::Except => JoinKind::Anti,
     };
     let others = graph.fresh_for(&columns);
+    if kind == SetKind::Except {
+        graph.subtracted.extend(others.iter().map(|(id, _)| *id));
+    }
     let (left, right) = (renamed(left, &columns), renamed(right, &others));
     let on = same(&columns, &others);
     if !all {
