@@ -47,6 +47,7 @@ mod replies;
 mod resp;
 mod restored;
 mod retention;
+mod rewrite_snapshots;
 mod sdk;
 mod sequences;
 mod server;

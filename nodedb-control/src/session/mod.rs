@@ -618,7 +618,12 @@ impl Session {
 
     /// Fails with 40001 if a schema change has rewritten or populated one of the statement's tables since the transaction
     /// took its snapshot. The snapshot cannot see those rows. A refreshed view is read at a later snapshot instead.
+    ///
+    /// In a `STABLE` or `IMMUTABLE` function, the snapshot is that of the calling statement.
     pub fn check_filled(&self, bound: &Bound) -> Result<()> {
+        if let Some(caller) = self.inner.reads_as() {
+            return caller.admit_reads(bound.schema_versions());
+        }
         match self.transaction() {
             Some(transaction) => transaction.admit_reads(bound.schema_versions()),
             None => Ok(()),

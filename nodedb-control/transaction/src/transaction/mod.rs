@@ -394,13 +394,7 @@ impl Transaction {
         let Some((id, _)) = schema_versions.iter().find(is_late) else {
             return Ok(());
         };
-        let name = catalog.collection_by_id(*id).map_or("", |c| &c.name);
-        let message = format!(
-            "could not serialize access: table \"{name}\" was rewritten by a schema change"
-        );
-        Err(Failure::new(SqlState::SerializationFailure, message)
-            .with_hint("The transaction might succeed if retried.")
-            .without_retry())
+        Err(rewritten(&catalog, *id))
     }
 
     /// Records that the transaction is about to lock rows of this shard.
@@ -801,4 +795,14 @@ pub fn changed_meanwhile() -> Failure {
         "could not serialize access due to concurrent update",
     )
     .without_retry()
+}
+
+/// The error for reading a table at a snapshot from before the schema change that has copied its rows.
+fn rewritten(catalog: &Snapshot, id: CollectionId) -> Failure {
+    let name = catalog.collection_by_id(id).map_or("", |c| &c.name);
+    let message =
+        format!("could not serialize access: table \"{name}\" was rewritten by a schema change");
+    Failure::new(SqlState::SerializationFailure, message)
+        .with_hint("The transaction might succeed if retried.")
+        .without_retry()
 }

@@ -14,7 +14,7 @@ use nodedb_bridge::request::Statement;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_types::{CollectionId, Result, SchemaVersion};
 
-use super::{StatementContext, Transaction};
+use super::{Command, StatementContext, Transaction, rewritten};
 
 /// The materialized views that a transaction has read, by their first ids.
 #[derive(Default)]
@@ -54,6 +54,36 @@ impl Transaction {
             );
             if read.collection != view.id || read.snapshot.is_none() {
                 is_filled?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Command {
+    /// Like [`Transaction::admit_reads`], for a statement of a `STABLE` or `IMMUTABLE` function that this command has called.
+    /// That statement has the newest catalog and this command's snapshot, also at `READ COMMITTED`.
+    pub fn admit_reads(&self, schema_versions: &[(CollectionId, SchemaVersion)]) -> Result<()> {
+        let transaction = &self.transaction;
+        let (Some(guard), Isolation::ReadCommitted) = (&self.snapshot, transaction.isolation())
+        else {
+            return transaction.admit_reads(schema_versions);
+        };
+        let catalog = transaction.catalog();
+        for (id, _) in schema_versions {
+            if !catalog.is_filled_after(*id, guard.snapshot()) {
+                continue;
+            }
+            let view = catalog.collection_by_id(*id);
+            let view = view.filter(|own| own.materialized.is_some() && own.consumer().is_none());
+            let first_id = view.ok_or_else(|| rewritten(&catalog, *id))?.first_id();
+            let mut views = transaction.snapshots.views.0.borrow_mut();
+            if views.get(&first_id).is_none_or(|own| own.collection != *id) {
+                let read = ReadView {
+                    collection: *id,
+                    snapshot: Some(transaction.worker.slot.acquire()),
+                };
+                views.insert(first_id, read);
             }
         }
         Ok(())
