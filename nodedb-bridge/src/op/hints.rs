@@ -15,7 +15,8 @@ pub struct Hints {
     pub shared: Option<SharedSet>,
     /// Whether the core may omit rows that have no score or a text score of 0. The receiver would discard them.
     pub is_scored_only: bool,
-    /// Whether the query's order breaks ties by row id instead of by key.
+    /// Whether the query's order breaks ties by row id instead of by key. A query without an order then does not follow
+    /// the key either.
     pub breaks_ties_by_id: bool,
     /// The only shards that can have matching rows, if the table's option `shard_by` or `shards` tells them.
     pub shards: Option<Vec<ShardId>>,

@@ -128,7 +128,8 @@ pub(super) async fn any<'a>(
         return Ok(None);
     };
     let (index, within) = match &query.sources[*at] {
-        SourcePlan::Keys(op) => (None, op),
+        // Growing limits would list the rows in the order of a key that the role may not read (S1).
+        SourcePlan::Keys(op) if !query.hints.breaks_ties_by_id => (None, op),
         SourcePlan::Index {
             index,
             op: IndexOp::Ordered(op),
