@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions, UInt32Array};
+use arrow::buffer::NullBuffer;
 use arrow::compute;
 use arrow::datatypes::{Schema, SchemaRef};
 use nodedb_types::arrow_map::{array_of_values, value_at};
@@ -87,6 +88,19 @@ impl Evaluated {
         let zeros = UInt32Array::from(vec![0; rows]);
         compute::take(&self.array, &zeros, None).map_err(arrow_failure)
     }
+}
+
+/// Marks those of `rows` rows as NULL in which any argument is NULL. Returns `None` if there is no such row.
+pub(crate) fn nulls_of_any(arguments: &[Evaluated], rows: usize) -> Option<NullBuffer> {
+    let mut all: Option<NullBuffer> = None;
+    for argument in arguments {
+        if !argument.scalar {
+            all = NullBuffer::union(all.as_ref(), argument.array.nulls());
+        } else if argument.array.is_null(0) {
+            return Some(NullBuffer::new_null(rows));
+        }
+    }
+    all.filter(|nulls| nulls.null_count() > 0)
 }
 
 /// Puts `values`, in their order, into the rows that `mask` selects. The other rows are NULL.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use arrow::array::types::{
     ArrowPrimitiveType, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
 };
-use arrow::array::{Array, ArrayRef, AsArray, PrimitiveBuilder};
+use arrow::array::{ArrayRef, AsArray, PrimitiveArray};
 use nodedb_types::numeric::DIGITS_MAX;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
@@ -13,9 +13,10 @@ use super::{
     Argument, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns,
     arguments, array, decimal, row,
 };
-use crate::batch::Evaluated;
+use crate::batch::{Evaluated, nulls_of_any};
 use crate::coercion::digits;
 
+#[cold]
 pub(crate) fn out_of_range(data_type: &str) -> Failure {
     Failure::new(
         SqlState::NumericOutOfRange,
@@ -27,6 +28,7 @@ pub(super) fn underflow() -> Failure {
     Failure::new(SqlState::NumericOutOfRange, "value out of range: underflow")
 }
 
+#[cold]
 pub(crate) fn division_by_zero() -> Failure {
     Failure::new(SqlState::DivisionByZero, "division by zero")
 }
@@ -45,17 +47,36 @@ where
     let [l, r] = arguments else {
         return Err(Failure::internal("an operator takes two operands"));
     };
-    let (left, right) = (l.array.as_primitive::<A>(), r.array.as_primitive::<B>());
-    let mut results = PrimitiveBuilder::<O>::with_capacity(rows);
-    for i in 0..rows {
-        let (a, b) = (l.at(i), r.at(i));
-        if left.is_null(a) || right.is_null(b) {
-            results.append_null();
-        } else {
-            results.append_value(f(left.value(a), right.value(b))?);
+    let left: &[A::Native] = l.array.as_primitive::<A>().values();
+    let right: &[B::Native] = r.array.as_primitive::<B>().values();
+    let nulls = nulls_of_any(arguments, rows);
+    let mut results = vec![O::default_value(); rows];
+    match (&nulls, l.scalar, r.scalar) {
+        // The number behind a NULL is arbitrary, and must not cause an error.
+        (Some(nulls), ..) => {
+            for row in nulls.valid_indices() {
+                results[row] = f(left[l.at(row)], right[r.at(row)])?;
+            }
+        }
+        (None, true, false) => {
+            let x = left[0];
+            for (result, y) in results.iter_mut().zip(right) {
+                *result = f(x, *y)?;
+            }
+        }
+        (None, false, true) => {
+            let y = right[0];
+            for (result, x) in results.iter_mut().zip(left) {
+                *result = f(*x, y)?;
+            }
+        }
+        (None, ..) => {
+            for (result, (x, y)) in results.iter_mut().zip(left.iter().zip(right)) {
+                *result = f(*x, *y)?;
+            }
         }
     }
-    Ok(Arc::new(results.finish()))
+    Ok(Arc::new(PrimitiveArray::<O>::new(results.into(), nulls)))
 }
 
 /// Applies `f` row by row to one operand of a primitive Arrow type.
