@@ -8,7 +8,7 @@ use std::cmp::Ordering;
 use std::sync::{Arc, LazyLock};
 
 use chrono::{DateTime, Offset, TimeZone as _};
-use chrono_tz::{OffsetComponents, OffsetName, TZ_VARIANTS, Tz};
+use chrono_tz::{OffsetComponents, OffsetName, TZ_VARIANTS, Tz, TzOffset};
 
 use super::calendar::{civil_from_days, days_from_civil, days_in_month};
 use super::daylight::Rules;
@@ -191,25 +191,7 @@ impl TimeZone {
                 return (hours * 3600, "MSK".into());
             }
         };
-        let offset = |seconds: i64| {
-            // Within four centuries of 1970, which chrono holds.
-            let moment = DateTime::from_timestamp(seconds, 0).unwrap_or_default();
-            zone.offset_from_utc_datetime(&moment.naive_utc())
-        };
-        let found = if unix_seconds < KNOWN_UNTIL {
-            // Before 1800 there is local mean time only.
-            offset(unix_seconds.max(-5_364_662_400))
-        } else {
-            let (winter, summer) = (
-                offset(KNOWN_UNTIL - 1),
-                offset(KNOWN_UNTIL - DAY_SECONDS * 183),
-            );
-            if winter.fix() == summer.fix() {
-                winter
-            } else {
-                offset(same_calendar(unix_seconds))
-            }
-        };
+        let found = offset_of_named(zone, unix_seconds);
         let seconds = found.fix().local_minus_utc();
         let abbreviation = match found.abbreviation() {
             Some(name) => name.to_owned(),
@@ -223,6 +205,7 @@ impl TimeZone {
         match self {
             TimeZone::Fixed { seconds, .. } => *seconds,
             TimeZone::Named(Tz::UTC | Tz::Etc__UTC) => 0,
+            TimeZone::Named(zone) => offset_of_named(zone, unix_seconds).fix().local_minus_utc(),
             _ => self.at(unix_seconds).0,
         }
     }
@@ -265,6 +248,29 @@ impl TimeZone {
             || *self == TimeZone::MoscowStandard
                 && i64::from(self.offset_at(local - before)) == after;
         shifted(local_micros, -if is_after { after } else { before })
+    }
+}
+
+/// The offset of a zone of the IANA database at a given moment.
+fn offset_of_named(zone: &Tz, unix_seconds: i64) -> TzOffset {
+    let offset = |seconds: i64| {
+        // Within four centuries of 1970, which chrono holds.
+        let moment = DateTime::from_timestamp(seconds, 0).unwrap_or_default();
+        zone.offset_from_utc_datetime(&moment.naive_utc())
+    };
+    if unix_seconds < KNOWN_UNTIL {
+        // Before 1800 there is local mean time only.
+        offset(unix_seconds.max(-5_364_662_400))
+    } else {
+        let (winter, summer) = (
+            offset(KNOWN_UNTIL - 1),
+            offset(KNOWN_UNTIL - DAY_SECONDS * 183),
+        );
+        if winter.fix() == summer.fix() {
+            winter
+        } else {
+            offset(same_calendar(unix_seconds))
+        }
     }
 }
 

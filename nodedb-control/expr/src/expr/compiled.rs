@@ -13,7 +13,7 @@ use super::list::LIST_MAX;
 use super::rel::Scan;
 use super::{ColumnId, Expr, eval};
 use crate::coercion::is_lossless;
-use crate::function::Kernel;
+use crate::function::cast;
 use crate::function::caught::is_caught;
 use crate::function::compare::CompareOp;
 use crate::function::document::FIELD;
@@ -21,6 +21,9 @@ use crate::size::heap_bytes;
 
 /// The most document fields that a core extracts from a row at once. Each is a copy, and all may be the same large value.
 pub const FIELD_INPUTS_MAX: usize = 32;
+
+/// The longest constant of a light expression. Each row of a batch may get a copy.
+const LIGHT_CONSTANT_BYTES_MAX: usize = 256;
 
 /// An expression prepared for evaluation on the cores. It refers to columns by their positions in the input batch.
 #[derive(Clone)]
@@ -158,19 +161,24 @@ fn is_light(expr: &Expr) -> bool {
         is_number
             || matches!(
                 data_type,
-                Bool | Date | Timestamp | TimestampTz | Text(_) | Char(_) | Numeric(Some(_))
+                Bool | Date
+                    | Timestamp
+                    | TimestampTz
+                    | Interval
+                    | Text(_)
+                    | Char(_)
+                    | Numeric(Some(_))
             )
     };
     !expr.any(|part| match part {
+        Expr::Constant(value, _) if heap_bytes(value) > LIGHT_CONSTANT_BYTES_MAX => true,
         Expr::Column { data_type, .. } | Expr::Constant(_, data_type) => !is_quick(*data_type),
         Expr::Compare(..) | Expr::And(_) | Expr::Or(_) | Expr::Not(_) | Expr::IsNull(_) => false,
         Expr::InList(_, list) => list.len() > LIST_MAX,
-        Expr::Call {
-            function,
-            returns: DataType::Numeric(_),
-            ..
-        } => function.fast_path.is_none(),
-        Expr::Call { function, .. } => !matches!(function.kernel, Kernel::Array(_)),
+        Expr::Call { function, .. } => !function.is_quick,
+        Expr::Cast { operand, to, .. } if cast::fast_path(operand.data_type(), *to).is_some() => {
+            false
+        }
         Expr::Cast { operand, to, .. } if is_lossless(operand.data_type(), *to) => false,
         Expr::Cast { operand, to, .. } => [operand.data_type(), *to].into_iter().any(|t| {
             !is_quick(t)

@@ -344,7 +344,11 @@ fn call(
         let array = with_one_nan(kernel(arguments, rows, returns)?);
         return Ok(Evaluated { array, scalar });
     }
-    if let Some(array) = function.fast_path.and_then(|fast| fast(arguments, returns)) {
+    // A fast path sees only arrays, which do not tell a logical type from the type that stores it.
+    if let Some(fast) = function.fast_path
+        && !types.iter().any(|of| matches!(of, DataType::Logical(_)))
+        && let Some(array) = fast(arguments, returns)
+    {
         return Ok(Evaluated { array, scalar });
     }
     let mut results = Vec::with_capacity(rows);
@@ -698,7 +702,8 @@ fn cast_array(
     if from == to {
         return Ok(operand);
     }
-    if let Some(array) = quick_cast(&operand.array, from, to) {
+    let fast = || cast::fast_path(*from, *to)?(&operand, to);
+    if let Some(array) = quick_cast(&operand.array, from, to).or_else(fast) {
         return Ok(Evaluated {
             array,
             scalar: operand.scalar,

@@ -6,12 +6,13 @@ use arrow::array::types::{
     ArrowPrimitiveType, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
 };
 use arrow::array::{ArrayRef, AsArray, PrimitiveArray};
-use nodedb_types::numeric::DIGITS_MAX;
+use nodedb_types::numeric::{DIGITS_MAX, Numeric};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::typed::typed;
 use super::{
     Argument, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns,
-    arguments, array, decimal, row,
+    arguments, array, decimal,
 };
 use crate::batch::{Evaluated, nulls_of_any};
 use crate::coercion::digits;
@@ -297,7 +298,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_add(b).map(Value::Numeric)),
         "sum",
     )
-    .with_fast_path(decimal::add),
+    .with_fast_path(decimal::add)
+    .quick(true),
     array(
         "-",
         &[INT2, INT2],
@@ -340,7 +342,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_sub(b).map(Value::Numeric)),
         "difference",
     )
-    .with_fast_path(decimal::subtract),
+    .with_fast_path(decimal::subtract)
+    .quick(true),
     array(
         "*",
         &[INT2, INT2],
@@ -383,7 +386,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_mul(b).map(Value::Numeric)),
         "product",
     )
-    .with_fast_path(decimal::multiply),
+    .with_fast_path(decimal::multiply)
+    .quick(true),
     array(
         "/",
         &[INT2, INT2],
@@ -419,32 +423,34 @@ pub(super) static FUNCTIONS: &[Function] = &[
         float_divide!(Float64Type),
         "quotient",
     ),
-    row(
+    typed!(
         "/",
         &[NUMERIC, NUMERIC],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_div(b).map(Value::Numeric)),
+        |a: Numeric, b: Numeric| a.checked_div(&b),
         "quotient",
     ),
     array("%", &[INT2, INT2], I2, remainder!(Int16Type), "remainder"),
     array("%", &[INT4, INT4], I4, remainder!(Int32Type), "remainder"),
     array("%", &[INT8, INT8], I8, remainder!(Int64Type), "remainder"),
-    numeric(
+    typed!(
         "%",
         &[NUMERIC, NUMERIC],
-        sum_type,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_rem(b).map(Value::Numeric)),
+        NUMERIC_TYPE,
+        |a: Numeric, b: Numeric| a.checked_rem(&b),
         "remainder",
-    ),
+    )
+    .returning(sum_type),
     array("mod", &[INT4, INT4], I4, remainder!(Int32Type), "remainder"),
     array("mod", &[INT8, INT8], I8, remainder!(Int64Type), "remainder"),
-    numeric(
+    typed!(
         "mod",
         &[NUMERIC, NUMERIC],
-        sum_type,
-        |v| arguments!(v, Value::Numeric(a), Value::Numeric(b) => a.checked_rem(b).map(Value::Numeric)),
+        NUMERIC_TYPE,
+        |a: Numeric, b: Numeric| a.checked_rem(&b),
         "remainder",
-    ),
+    )
+    .returning(sum_type),
     array("-", &[INT2], I2, negate!(Int16Type, "smallint"), "negation"),
     array("-", &[INT4], I4, negate!(Int32Type, "integer"), "negation"),
     array("-", &[INT8], I8, negate!(Int64Type, "bigint"), "negation"),
@@ -462,13 +468,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |a, _, _| unary::<Float64Type, Float64Type>(a, |x| Ok(-x)),
         "negation",
     ),
-    numeric(
+    typed!(
         "-",
         &[NUMERIC],
-        sum_type,
-        |v| arguments!(v, Value::Numeric(a) => Ok(a.negated().into())),
+        NUMERIC_TYPE,
+        |a: Numeric| Ok(a.negated()),
         "negation",
-    ),
+    )
+    .returning(sum_type),
     array(
         "&",
         &[INT4, INT4],

@@ -1,16 +1,22 @@
-//! Casts between types, one value at a time, as PostgreSQL does them.
+//! Casts between types, as PostgreSQL does them: one value at a time, and the common ones over whole arrays.
 
+use std::str::FromStr;
+
+use arrow::array::ArrayRef;
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::datatype::table::bpchar;
 use nodedb_types::datatype::table::json::{JSON, from_written};
 use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
+use nodedb_types::datetime::{date_of_timestamp, timestamp_of_date};
 use nodedb_types::geo::{Geometry, geojson};
 use nodedb_types::numeric::Numeric;
 use nodedb_types::vector::elements;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use crate::batch::Evaluated;
 use crate::coercion::{is_vector, plain};
 use crate::function::record::internal;
+use crate::function::typed::{Operand, Output, each, operand, written};
 use crate::function::{Argument, Function, bit, vector};
 
 /// The cast from `"char"` to `integer`, which gives the byte as a signed number. [`cast`] cannot do this, because the value
@@ -112,6 +118,92 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
         }
         (value, to) => value.coerce(to),
     }
+}
+
+/// Casts a whole array to a type. `None` leaves it to [`cast`], which also reports all failures.
+pub(crate) type FastCast = fn(&Evaluated, &DataType) -> Option<ArrayRef>;
+
+/// Returns the fast path of a cast, if it has one. Such a cast is the same whether it is explicit or not.
+pub(crate) fn fast_path(from: DataType, to: DataType) -> Option<FastCast> {
+    use DataType::{Date, Float8, Int2, Int4, Int8, Text, Timestamp, TimestampTz};
+    let fast: FastCast = match (from, to) {
+        (Int4, Int2) => |a, to| each(a, to, |n: i32| narrowed::<i16>(n.into(), to)),
+        (Int8, Int4) => |a, to| each(a, to, |n: i64| narrowed::<i32>(n.into(), to)),
+        (Float8, Int4) => |a, to| each(a, to, |x: f64| narrowed::<i32>(rounded(x), to)),
+        (Float8, Int8) => |a, to| each(a, to, |x: f64| narrowed::<i64>(rounded(x), to)),
+        (Timestamp | TimestampTz, Date) => |a, to| each(a, to, |at: i64| Ok(date_of_timestamp(at))),
+        (Timestamp | TimestampTz, Timestamp | TimestampTz) => |a, to| each(a, to, |at: i64| Ok(at)),
+        (Date, Timestamp | TimestampTz) => |a, to| each(a, to, timestamp_of_date),
+        (Text(None), Int4) => |a, to| each(a, to, |text: &str| integer::<i32>(text, to)),
+        (Text(None), Int8) => |a, to| each(a, to, |text: &str| integer::<i64>(text, to)),
+        (Text(None), Float8) => |a, to| each(a, to, |text: &str| parsed::<f64>(text, to)),
+        (Int4, Text(None)) => |a, to| each(a, to, |n: i32| shown(Value::Int4(n))),
+        (Int8, Text(None)) => |a, to| each(a, to, |n: i64| shown(Value::Int8(n))),
+        (Float8, Text(None)) => |a, to| each(a, to, |x: f64| shown(Value::Float8(x))),
+        (Date, Text(None)) => |a, to| each(a, to, |date: i32| shown(Value::Date(date))),
+        (Timestamp, Text(None)) => |a, to| each(a, to, |at: i64| shown(Value::Timestamp(at))),
+        (DataType::Numeric(_), Int4) => |a, to| {
+            each(a, to, |n: Numeric| {
+                narrowed::<i32>(n.round_to_integer(), to)
+            })
+        },
+        (DataType::Numeric(_), Int8) => |a, to| {
+            each(a, to, |n: Numeric| {
+                narrowed::<i64>(n.round_to_integer(), to)
+            })
+        },
+        (DataType::Numeric(_), Float8) => |a, to| each(a, to, float_of),
+        (DataType::Numeric(_), Text(None)) => {
+            |a, to| each(a, to, |n: Numeric| shown(Value::Numeric(n)))
+        }
+        (DataType::Numeric(_), DataType::Numeric(_)) => |a, to| each(a, to, |n: Numeric| Ok(n)),
+        (Int4, DataType::Numeric(_)) => {
+            |a, to| each(a, to, |n: i32| Ok(Numeric::from_i64(n.into())))
+        }
+        (Int8, DataType::Numeric(_)) => |a, to| each(a, to, |n: i64| Ok(Numeric::from_i64(n))),
+        (Text(None), DataType::Numeric(_)) => {
+            |a, to| each(a, to, |text: &str| Numeric::parse(text))
+        }
+        _ => return None,
+    };
+    Some(fast)
+}
+
+#[inline]
+fn narrowed<T: TryFrom<i128>>(number: i128, to: &DataType) -> Result<T> {
+    T::try_from(number).map_err(|_| super::arithmetic::out_of_range(&to.plain_name()))
+}
+
+/// Rounds halves to even. NaN becomes a number that no integer type holds.
+#[inline]
+fn rounded(x: f64) -> i128 {
+    if x.is_nan() {
+        i128::MAX
+    } else {
+        x.round_ties_even() as i128
+    }
+}
+
+fn float_of(number: Numeric) -> Result<f64> {
+    if number.narrow().is_some() {
+        return Ok(number.to_f64());
+    }
+    let float = Value::Numeric(number).coerce(&DataType::Float8)?;
+    operand(&float)
+}
+
+fn parsed<T: for<'a> Operand<'a>>(text: &str, to: &DataType) -> Result<T> {
+    let value = nodedb_types::text::parse(text, to)?;
+    operand(&value)
+}
+
+/// Rust reads an integer as PostgreSQL does, unless it has blanks around it.
+fn integer<T: FromStr + for<'a> Operand<'a>>(text: &str, to: &DataType) -> Result<T> {
+    text.parse::<T>().or_else(|_| parsed(text, to))
+}
+
+fn shown(value: Value) -> Result<impl Output> {
+    Ok(written(move |out| nodedb_types::text::format(&value, out)))
 }
 
 /// `'5'::jsonb::int`: the JSON number or bool itself, nothing else.

@@ -261,7 +261,8 @@ pub fn order(a: &Value, b: &Value) -> Result<Ordering> {
     })
 }
 
-fn floats(a: f64, b: f64) -> Ordering {
+/// Compares two floats in SQL sort order.
+pub(super) fn floats(a: f64, b: f64) -> Ordering {
     a.partial_cmp(&b)
         .unwrap_or_else(|| a.is_nan().cmp(&b.is_nan()))
 }

@@ -1,11 +1,7 @@
 //! Dates, timestamps and intervals. These functions compute in UTC; [`super::zone`] has those that
 //! depend on the session's time zone.
 
-use std::sync::Arc;
-
-use arrow::array::types::TimestampMicrosecondType;
-use arrow::array::{Array, ArrayRef, AsArray, PrimitiveArray};
-use nodedb_types::arrow_map::arrow_type;
+use arrow::array::ArrayRef;
 use nodedb_types::datetime::{
     DATE_MAX, DATE_MIN, Interval, TimeZone, check_timestamp, civil_from_days, date_of_timestamp,
     days_from_civil, days_in_month, is_finite, is_finite_date, timestamp_of_date,
@@ -13,9 +9,10 @@ use nodedb_types::datetime::{
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::typed::{Operand, constant, each, typed};
 use super::{
     DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
-    array, row, stable, wrong_arguments,
+    row, stable, wrong_arguments,
 };
 use crate::batch::Evaluated;
 
@@ -34,13 +31,15 @@ pub fn add_interval(micros: i64, interval: Interval, sign: i64) -> Result<i64> {
     if !is_finite(micros) {
         return Ok(micros);
     }
-    let days = micros.div_euclid(DAY_US);
+    let mut days = micros.div_euclid(DAY_US);
     let time = micros.rem_euclid(DAY_US);
-    let (year, month, day) = civil_from_days(days);
-    let months = year * 12 + i64::from(month) - 1 + sign * i64::from(interval.months);
-    let (year, month) = (months.div_euclid(12), months.rem_euclid(12) as u32 + 1);
-    let day = day.min(days_in_month(year, month));
-    let days = days_from_civil(year, month, day) + sign * i64::from(interval.days);
+    if interval.months != 0 {
+        let (year, month, day) = civil_from_days(days);
+        let months = year * 12 + i64::from(month) - 1 + sign * i64::from(interval.months);
+        let (year, month) = (months.div_euclid(12), months.rem_euclid(12) as u32 + 1);
+        days = days_from_civil(year, month, day.min(days_in_month(year, month)));
+    }
+    days += sign * i64::from(interval.days);
     let start = timestamp_at(days, time)?;
     (interval.micros.checked_mul(sign))
         .and_then(|us| us.checked_add(start))
@@ -55,12 +54,12 @@ pub(super) fn timestamp_at(days: i64, time: i64) -> Result<i64> {
     check_timestamp(micros.ok_or_else(|| overflow("timestamp"))?)
 }
 
-fn add_days(date: i32, days: i64) -> Result<Value> {
+fn add_days(date: i32, days: i64) -> Result<i32> {
     if !is_finite_date(date) {
-        return Ok(Value::Date(date));
+        return Ok(date);
     }
     match i32::try_from(i64::from(date) + days) {
-        Ok(date @ DATE_MIN..=DATE_MAX) => Ok(Value::Date(date)),
+        Ok(date @ DATE_MIN..=DATE_MAX) => Ok(date),
         _ => Err(overflow("date")),
     }
 }
@@ -70,24 +69,23 @@ fn infinite_operand(what: &str) -> Failure {
     Failure::new(SqlState::DatetimeOverflow, message)
 }
 
-fn days_between(a: i32, b: i32) -> Result<Value> {
+fn days_between(a: i32, b: i32) -> Result<i32> {
     if !is_finite_date(a) || !is_finite_date(b) {
         return Err(infinite_operand("dates"));
     }
-    let days = a.checked_sub(b).ok_or_else(|| overflow("date"))?;
-    Ok(Value::Int4(days))
+    a.checked_sub(b).ok_or_else(|| overflow("date"))
 }
 
-fn difference(a: i64, b: i64) -> Result<Value> {
+fn difference(a: i64, b: i64) -> Result<Interval> {
     if !is_finite(a) || !is_finite(b) {
         return Err(infinite_operand("timestamps"));
     }
     let us = a.checked_sub(b).ok_or_else(|| overflow("interval"))?;
-    Ok(Value::Interval(Interval {
+    Ok(Interval {
         months: 0,
         days: (us / DAY_US) as i32,
         micros: us % DAY_US,
-    }))
+    })
 }
 
 /// Adds two intervals if `sign` is 1, or subtracts `b` from `a` if `sign` is -1.
@@ -260,6 +258,35 @@ fn date_part(values: &[Value]) -> Result<Value> {
     field(values)?.coerce(&DataType::Float8)
 }
 
+/// The fast path of `extract` and `date_part` with a constant unit. `field` computes the field of one value.
+pub(super) fn extract_all<'a, T: Operand<'a>>(
+    arguments: &'a [Evaluated],
+    returns: &DataType,
+    field: impl Fn(&str, T) -> Result<Value>,
+) -> Option<ArrayRef> {
+    let (unit, values) = (known_unit(constant(arguments, 0)?)?, arguments.get(1)?);
+    if *returns == DataType::Float8 {
+        return each(values, returns, |value: T| {
+            Ok(match field(unit, value)? {
+                Value::Numeric(number) => Some(number.to_f64()),
+                Value::Float8(infinite) => Some(infinite),
+                _ => None,
+            })
+        });
+    }
+    each(values, returns, |value: T| {
+        Ok(match exact_field(field(unit, value)?)? {
+            Value::Numeric(number) => Some(number),
+            _ => None,
+        })
+    })
+}
+
+/// A field of midnight of a date. Unlike `extract`, `date_part` gives a date a time of day.
+fn part_of_date(unit: &str, date: i32) -> Result<Value> {
+    extract_timestamp(unit, timestamp_of_date(date)?, "date")
+}
+
 fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
     if !is_finite(micros) {
         return extract_infinite(unit, micros, of);
@@ -337,7 +364,7 @@ fn extract_date(unit: &str, date: i32) -> Result<Value> {
     match unit {
         "epoch" if is_finite_date(date) => whole(i64::from(date) * (DAY_US / SECOND_US)),
         "julian" if is_finite_date(date) => whole(i64::from(date) + JULIAN_DAY_OF_1970),
-        _ => extract_timestamp(unit, timestamp_of_date(date)?, "date"),
+        _ => part_of_date(unit, date),
     }
 }
 
@@ -366,6 +393,7 @@ pub(super) fn extract_interval(unit: &str, i: Interval) -> Result<Value> {
     }
 }
 
+#[inline]
 pub(super) fn truncate(unit: &str, micros: i64) -> Result<i64> {
     if !is_finite(micros) {
         return Ok(micros);
@@ -399,82 +427,24 @@ fn truncate_date(unit: &str, days: i64) -> Result<i64> {
     })
 }
 
-/// `date_trunc` of many times.
-fn truncate_all(arguments: &[Evaluated], rows: usize, returns: &DataType) -> Result<ArrayRef> {
-    truncate_by(arguments, rows, returns, |_| Ok(truncate))
-}
-
-/// Truncates each timestamp of an array to the start of a unit, such as a day. `arguments` are the units, the timestamps
-/// and an optional time zone name.
-///
-/// `cut` receives the zone name and returns the function that truncates. If the unit and the zone are the same for all
-/// rows, `cut` is called only once.
-pub(super) fn truncate_by<C: Fn(&str, i64) -> Result<i64>>(
-    arguments: &[Evaluated],
-    rows: usize,
-    returns: &DataType,
-    cut: impl Fn(Option<&str>) -> Result<C>,
-) -> Result<ArrayRef> {
-    let text = |argument: &Evaluated, row: usize| -> Result<Option<String>> {
-        let value = argument.value(row, &DataType::Text(None))?;
-        Ok(match value {
-            Value::Text(text) => Some(text),
-            _ => None,
-        })
-    };
-    let with = |row: usize| -> Result<Option<(String, C)>> {
-        let unit = text(&arguments[0], row)?.map(|unit| unit_name(&unit).to_owned());
-        let more = arguments
-            .get(2)
-            .map(|argument| text(argument, row))
-            .transpose()?;
-        match (unit, more) {
-            (None, _) | (_, Some(None)) => Ok(None),
-            (Some(unit), more) => Ok(Some((unit, cut(more.flatten().as_deref())?))),
-        }
-    };
-    let times = arguments[1]
-        .array
-        .as_primitive::<TimestampMicrosecondType>();
-    let time = |row: usize| {
-        let row = if arguments[1].scalar { 0 } else { row };
-        times.is_valid(row).then(|| times.value(row))
-    };
-    let mut starts = Vec::with_capacity(rows);
-    let is_same = arguments
-        .iter()
-        .enumerate()
-        .all(|(at, a)| at == 1 || a.scalar);
-    let mut known = None;
-    for row in 0..rows {
-        let Some(at) = time(row) else {
-            starts.push(None);
-            continue;
-        };
-        if known.is_none() || !is_same {
-            known = Some(with(row)?);
-        }
-        let start = known.as_ref().and_then(|known| known.as_ref());
-        starts.push(start.map(|(unit, cut)| cut(unit, at)).transpose()?);
-    }
-    let starts: PrimitiveArray<TimestampMicrosecondType> = starts.into_iter().collect();
-    Ok(Arc::new(starts.with_data_type(arrow_type(returns))))
+/// The fast path of `date_trunc` with a constant unit.
+fn truncate_all(arguments: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
+    let unit = known_unit(constant(arguments, 0)?)?;
+    each(arguments.get(1)?, returns, |at: i64| truncate(unit, at))
 }
 
 /// Years, months and days between two timestamps, as a person counts them.
-fn age(later: i64, earlier: i64) -> Result<Value> {
+fn age(later: i64, earlier: i64) -> Result<Interval> {
     if !is_finite(later) || !is_finite(earlier) {
         return Err(overflow("timestamp"));
     }
     if later < earlier {
-        let Value::Interval(i) = age(earlier, later)? else {
-            return Ok(Value::Null);
-        };
-        return Ok(Value::Interval(Interval {
+        let i = age(earlier, later)?;
+        return Ok(Interval {
             months: -i.months,
             days: -i.days,
             micros: -i.micros,
-        }));
+        });
     }
     let (y1, m1, d1) = civil_from_days(later.div_euclid(DAY_US));
     let (y2, m2, d2) = civil_from_days(earlier.div_euclid(DAY_US));
@@ -490,14 +460,14 @@ fn age(later: i64, earlier: i64) -> Result<Value> {
         days += i64::from(days_in_month(y2, m2));
         months -= 1;
     }
-    Ok(Value::Interval(Interval {
+    Ok(Interval {
         months: i32::try_from(months).map_err(|_| overflow("interval"))?,
         days: days as i32,
         micros,
-    }))
+    })
 }
 
-fn make_date(year: i32, month: i32, day: i32) -> Result<Value> {
+fn make_date(year: i32, month: i32, day: i32) -> Result<i32> {
     let bad = || {
         Failure::new(
             SqlState::DatetimeOverflow,
@@ -513,19 +483,15 @@ fn make_date(year: i32, month: i32, day: i32) -> Result<Value> {
     add_days(0, days_from_civil(y, m, d))
 }
 
-fn of_epoch(seconds: f64) -> Result<Value> {
+fn of_epoch(seconds: f64) -> Result<i64> {
     if seconds.is_infinite() {
-        return Ok(Value::TimestampTz(if seconds < 0.0 {
-            i64::MIN
-        } else {
-            i64::MAX
-        }));
+        return Ok(if seconds < 0.0 { i64::MIN } else { i64::MAX });
     }
     let micros = seconds * SECOND_US as f64;
     if !micros.is_finite() || micros.abs() > 9.2e18 {
         return Err(overflow("timestamp"));
     }
-    check_timestamp(micros.round() as i64).map(Value::TimestampTz)
+    check_timestamp(micros.round() as i64)
 }
 
 const TS: DataType = DataType::Timestamp;
@@ -537,123 +503,75 @@ const WITHOUT: &str = "timestamp without time zone";
 const WITH: &str = "timestamp with time zone";
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    row(
-        "+",
-        &[DATE, INT4],
-        D,
-        |v| arguments!(v, Value::Date(d), Value::Int4(n) => add_days(*d, i64::from(*n))),
-        "days later",
-    ),
-    row(
-        "+",
-        &[INT4, DATE],
-        D,
-        |v| arguments!(v, Value::Int4(n), Value::Date(d) => add_days(*d, i64::from(*n))),
-        "days later",
-    ),
-    row(
+    typed!("+", &[DATE, INT4], D, |date: i32, n: i32| add_days(date, i64::from(n)), "days later"),
+    typed!("+", &[INT4, DATE], D, |n: i32, date: i32| add_days(date, i64::from(n)), "days later"),
+    typed!(
         "-",
         &[DATE, INT4],
         D,
-        |v| arguments!(v, Value::Date(d), Value::Int4(n) => add_days(*d, -i64::from(*n))),
+        |date: i32, n: i32| add_days(date, -i64::from(n)),
         "days earlier",
     ),
-    row(
-        "-",
-        &[DATE, DATE],
-        DataType::Int4,
-        |v| arguments!(v, Value::Date(a), Value::Date(b) => days_between(*a, *b)),
-        "days between",
-    ),
-    row(
+    typed!("-", &[DATE, DATE], DataType::Int4, |a: i32, b: i32| days_between(a, b), "days between"),
+    typed!(
         "+",
         &[DATE, INTERVAL],
         TS,
-        |v| arguments!(v, Value::Date(d), Value::Interval(i) => add_interval(timestamp_of_date(*d)?, *i, 1).map(Value::Timestamp)),
+        |date: i32, i: Interval| add_interval(timestamp_of_date(date)?, i, 1),
         "later",
     ),
-    row(
+    typed!(
         "-",
         &[DATE, INTERVAL],
         TS,
-        |v| arguments!(v, Value::Date(d), Value::Interval(i) => add_interval(timestamp_of_date(*d)?, *i, -1).map(Value::Timestamp)),
+        |date: i32, i: Interval| add_interval(timestamp_of_date(date)?, i, -1),
         "earlier",
     ),
-    row(
+    typed!(
         "+",
         &[INTERVAL, DATE],
         TS,
-        |v| arguments!(v, Value::Interval(i), Value::Date(d) => add_interval(timestamp_of_date(*d)?, *i, 1).map(Value::Timestamp)),
+        |i: Interval, date: i32| add_interval(timestamp_of_date(date)?, i, 1),
         "later",
     ),
-    row(
-        "+",
-        &[TIMESTAMP, INTERVAL],
-        TS,
-        |v| arguments!(v, Value::Timestamp(t), Value::Interval(i) => add_interval(*t, *i, 1).map(Value::Timestamp)),
-        "later",
-    ),
-    row(
-        "+",
-        &[INTERVAL, TIMESTAMP],
-        TS,
-        |v| arguments!(v, Value::Interval(i), Value::Timestamp(t) => add_interval(*t, *i, 1).map(Value::Timestamp)),
-        "later",
-    ),
-    row(
+    typed!("+", &[TIMESTAMP, INTERVAL], TS, |at: i64, i: Interval| add_interval(at, i, 1), "later"),
+    typed!("+", &[INTERVAL, TIMESTAMP], TS, |i: Interval, at: i64| add_interval(at, i, 1), "later"),
+    typed!(
         "-",
         &[TIMESTAMP, INTERVAL],
         TS,
-        |v| arguments!(v, Value::Timestamp(t), Value::Interval(i) => add_interval(*t, *i, -1).map(Value::Timestamp)),
+        |at: i64, i: Interval| add_interval(at, i, -1),
         "earlier",
     ),
-    row(
+    typed!(
         "+",
         &[TIMESTAMPTZ, INTERVAL],
         TZ,
-        |v| arguments!(v, Value::TimestampTz(t), Value::Interval(i) => add_interval(*t, *i, 1).map(Value::TimestampTz)),
+        |at: i64, i: Interval| add_interval(at, i, 1),
         "later",
     ),
-    row(
+    typed!(
         "+",
         &[INTERVAL, TIMESTAMPTZ],
         TZ,
-        |v| arguments!(v, Value::Interval(i), Value::TimestampTz(t) => add_interval(*t, *i, 1).map(Value::TimestampTz)),
+        |i: Interval, at: i64| add_interval(at, i, 1),
         "later",
     ),
-    row(
+    typed!(
         "-",
         &[TIMESTAMPTZ, INTERVAL],
         TZ,
-        |v| arguments!(v, Value::TimestampTz(t), Value::Interval(i) => add_interval(*t, *i, -1).map(Value::TimestampTz)),
+        |at: i64, i: Interval| add_interval(at, i, -1),
         "earlier",
     ),
-    row(
-        "-",
-        &[TIMESTAMP, TIMESTAMP],
-        IV,
-        |v| arguments!(v, Value::Timestamp(a), Value::Timestamp(b) => difference(*a, *b)),
-        "time between",
-    ),
-    row(
-        "-",
-        &[TIMESTAMPTZ, TIMESTAMPTZ],
-        IV,
-        |v| arguments!(v, Value::TimestampTz(a), Value::TimestampTz(b) => difference(*a, *b)),
-        "time between",
-    ),
-    row(
-        "+",
-        &[INTERVAL, INTERVAL],
-        IV,
-        |v| arguments!(v, Value::Interval(a), Value::Interval(b) => combine(*a, *b, 1).map(Value::Interval)),
-        "sum",
-    ),
-    row(
+    typed!("-", &[TIMESTAMP, TIMESTAMP], IV, |a: i64, b: i64| difference(a, b), "time between"),
+    typed!("-", &[TIMESTAMPTZ, TIMESTAMPTZ], IV, |a: i64, b: i64| difference(a, b), "time between"),
+    typed!("+", &[INTERVAL, INTERVAL], IV, |a: Interval, b: Interval| combine(a, b, 1), "sum"),
+    typed!(
         "-",
         &[INTERVAL, INTERVAL],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Interval(b) => combine(*a, *b, -1).map(Value::Interval)),
+        |a: Interval, b: Interval| combine(a, b, -1),
         "difference",
     ),
     row(
@@ -663,18 +581,18 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Interval(a) => combine(Interval::default(), *a, -1).map(Value::Interval)),
         "negation",
     ),
-    row(
+    typed!(
         "*",
         &[INTERVAL, FLOAT8],
         IV,
-        |v| arguments!(v, Value::Interval(a), Value::Float8(x) => scaled(*a, |part| part * x).map(Value::Interval)),
+        |a: Interval, x: f64| scaled(a, |part| part * x),
         "multiple",
     ),
-    row(
+    typed!(
         "*",
         &[FLOAT8, INTERVAL],
         IV,
-        |v| arguments!(v, Value::Float8(x), Value::Interval(a) => scaled(*a, |part| part * x).map(Value::Interval)),
+        |x: f64, a: Interval| scaled(a, |part| part * x),
         "multiple",
     ),
     row(
@@ -690,82 +608,102 @@ pub(super) static FUNCTIONS: &[Function] = &[
         NUMERIC_TYPE,
         extract,
         "a field of a timestamp",
-    ),
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITHOUT)))
+    .quick(true),
     row(
         "extract",
         &[TEXT, TIMESTAMPTZ],
         NUMERIC_TYPE,
         extract,
         "a field of a timestamp",
-    ),
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITH)))
+    .quick(true),
     row(
         "extract",
         &[TEXT, DATE],
         NUMERIC_TYPE,
         extract,
         "a field of a date",
-    ),
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, extract_date))
+    .quick(true),
     row(
         "extract",
         &[TEXT, INTERVAL],
         NUMERIC_TYPE,
         extract,
         "a field of an interval",
-    ),
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, extract_interval))
+    .quick(true),
     row(
         "date_part",
         &[TEXT, TIMESTAMP],
         DataType::Float8,
         date_part,
         "a field of a timestamp",
-    ),
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITHOUT)))
+    .quick(true),
     row(
         "date_part",
         &[TEXT, TIMESTAMPTZ],
         DataType::Float8,
         date_part,
         "a field of a timestamp",
-    ),
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITH)))
+    .quick(true),
     row(
         "date_part",
         &[TEXT, DATE],
         DataType::Float8,
-        |v| arguments!(v, Value::Text(u), Value::Date(d) => extract_timestamp(unit_name(u), timestamp_of_date(*d)?, "date")?.coerce(&DataType::Float8)),
+        |v| arguments!(v, Value::Text(u), Value::Date(d) => part_of_date(unit_name(u), *d)?.coerce(&DataType::Float8)),
         "a field of a date",
-    ),
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, part_of_date))
+    .quick(true),
     row(
         "date_part",
         &[TEXT, INTERVAL],
         DataType::Float8,
         date_part,
         "a field of an interval",
-    ),
-    array(
+    )
+    .with_fast_path(|a, returns| extract_all(a, returns, extract_interval))
+    .quick(true),
+    row(
         "date_trunc",
         &[TEXT, TIMESTAMP],
         TS,
-        truncate_all,
+        |v| arguments!(v, Value::Text(u), Value::Timestamp(t) => truncate(unit_name(u), *t).map(Value::Timestamp)),
         "start of the unit",
-    ),
-    array(
+    )
+    .with_fast_path(truncate_all)
+    .quick(true),
+    row(
         "date_trunc",
         &[TEXT, TIMESTAMPTZ],
         TZ,
-        truncate_all,
+        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t) => truncate(unit_name(u), *t).map(Value::TimestampTz)),
         "start of the unit",
-    ),
-    row(
+    )
+    .with_fast_path(truncate_all)
+    .quick(true),
+    typed!(
         "age",
         &[TIMESTAMP, TIMESTAMP],
         IV,
-        |v| arguments!(v, Value::Timestamp(a), Value::Timestamp(b) => age(*a, *b)),
+        |a: i64, b: i64| age(a, b),
         "years, months and days between",
     ),
-    row(
+    typed!(
         "age",
         &[TIMESTAMPTZ, TIMESTAMPTZ],
         IV,
-        |v| arguments!(v, Value::TimestampTz(a), Value::TimestampTz(b) => age(*a, *b)),
+        |a: i64, b: i64| age(a, b),
         "years, months and days between",
     ),
     // The binder adds the first argument.
@@ -783,32 +721,20 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v, _| Err(wrong_arguments(v)),
         SINCE,
     ),
-    row(
+    typed!(
         "make_date",
         &[INT4, INT4, INT4],
         D,
-        |v| arguments!(v, Value::Int4(y), Value::Int4(m), Value::Int4(d) => make_date(*y, *m, *d)),
+        |year: i32, month: i32, day: i32| make_date(year, month, day),
         "a date from its parts",
     ),
-    row(
+    typed!(
         "to_timestamp",
         &[FLOAT8],
         TZ,
-        |v| arguments!(v, Value::Float8(s) => of_epoch(*s)),
+        |seconds: f64| of_epoch(seconds),
         "a timestamp from seconds since 1970",
     ),
-    row(
-        "date",
-        &[TIMESTAMP],
-        D,
-        |v| arguments!(v, Value::Timestamp(t) => Ok(Value::Date(date_of_timestamp(*t)))),
-        "the day",
-    ),
-    row(
-        "date",
-        &[TIMESTAMPTZ],
-        D,
-        |v| arguments!(v, Value::TimestampTz(t) => Ok(Value::Date(date_of_timestamp(*t)))),
-        "the day",
-    ),
+    typed!("date", &[TIMESTAMP], D, |at: i64| Ok(date_of_timestamp(at)), "the day"),
+    typed!("date", &[TIMESTAMPTZ], D, |at: i64| Ok(date_of_timestamp(at)), "the day"),
 ];

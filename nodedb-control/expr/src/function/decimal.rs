@@ -8,10 +8,11 @@ use std::sync::Arc;
 use arrow::array::types::{Decimal128Type, Int16Type, Int32Type, Int64Type};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::buffer::NullBuffer;
-use nodedb_types::arrow_map::{arrow_type, open_numerics};
+use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
 use nodedb_types::{DataType, Result};
 
+use super::typed::{Column, strict};
 use crate::batch::Evaluated;
 use crate::coercion::{digits, is_widening};
 
@@ -63,7 +64,7 @@ fn decimals(e: &Evaluated) -> Option<&Decimal128Array> {
     (!all.values().contains(&DECIMAL_NAN)).then_some(all)
 }
 
-/// An operation on numerics of a known scale whose result may need more than 38 digits.
+/// An operation whose result has no fixed scale, or may need more than 38 digits.
 fn open(
     operands: &[Evaluated],
     f: impl Fn(&Numeric, &Numeric) -> Result<Numeric>,
@@ -71,19 +72,10 @@ fn open(
     let [l, r] = operands else {
         return None;
     };
-    let (left, right) = (decimals(l)?, decimals(r)?);
-    let (rows, nulls) = match (l.scalar, r.scalar) {
-        (true, false) => left
-            .is_valid(0)
-            .then(|| (right.len(), right.nulls().cloned()))?,
-        (false, true) => right
-            .is_valid(0)
-            .then(|| (left.len(), left.nulls().cloned()))?,
-        _ => (left.len(), NullBuffer::union(left.nulls(), right.nulls())),
-    };
-    let number = |all: &Decimal128Array, at| Numeric::new(all.value(at), all.scale() as u8);
-    let result = |row| f(&number(left, l.at(row))?, &number(right, r.at(row))?);
-    open_numerics(rows, nulls, result).ok()
+    let (left, right) = (Column::<Numeric>::new(l)?, Column::<Numeric>::new(r)?);
+    strict(operands, &DataType::Numeric(None), |row| {
+        f(&left.at(row)?, &right.at(row)?)
+    })
 }
 
 /// The operands with the scale of the result.

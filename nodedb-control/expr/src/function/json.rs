@@ -1,12 +1,15 @@
 //! Functions of `jsonb`: members, elements, containment.
 
+use arrow::array::ArrayRef;
 use nodedb_types::datatype::table::json::jsonb_from_written;
-use nodedb_types::json::{Json, write_jsonb};
+use nodedb_types::json::{Json, Path, write_jsonb};
 use nodedb_types::value::Array;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::json_lookup::{self as lookup, as_jsonb, as_text, contains, element, has_key, member};
+use super::typed::{Output, constant, each, typed};
 use super::{Argument, Function, INT4, JSONB, TEXT, TEXT_TYPE, TEXTS, arguments, row};
+use crate::batch::Evaluated;
 
 /// Converts a JSON document to a `jsonb` value without checking its nesting depth. If the calling function may have
 /// deepened the nesting of its input, use `jsonb_from_written` instead.
@@ -198,6 +201,19 @@ fn build_array(values: &[Value]) -> Result<Value> {
     nodedb_types::json::canonical(&out).map(Value::Jsonb)
 }
 
+/// The fast path of `->` and `->>` with a constant key. `convert` makes the result of the member that was found.
+fn members<'a, O: Output>(
+    arguments: &'a [Evaluated],
+    returns: &DataType,
+    convert: impl Fn(Option<&'a str>) -> Result<O>,
+) -> Option<ArrayRef> {
+    let path = Path::new([constant(arguments, 1)?]).for_many();
+    each(&arguments[0], returns, |text: &'a str| {
+        let object = Some(text).filter(|text| text.starts_with('{'));
+        convert(object.and_then(|object| path.find(object)))
+    })
+}
+
 fn contains_second(v: &[Value]) -> Result<Value> {
     arguments!(v, Value::Jsonb(a), Value::Jsonb(b) => contains(a, b).map(Value::Bool))
 }
@@ -225,28 +241,32 @@ pub(super) static FUNCTIONS: &[Function] = &[
         J,
         |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => as_jsonb(member(j, k))),
         "member",
-    ),
-    row(
+    )
+    .with_fast_path(|a, returns| members(a, returns, Ok)),
+    typed!(
         "->",
         &[JSONB, INT4],
         J,
-        |v| arguments!(v, Value::Jsonb(j), Value::Int4(i) => as_jsonb(element(j, *i))),
-        "element",
-    ),
+        |json: &str, index: i32| Ok(element(json, index)),
+        "element"
+    )
+    .quick(false),
     row(
         "->>",
         &[JSONB, TEXT],
         T,
         |v| arguments!(v, Value::Jsonb(j), Value::Text(k) => as_text(member(j, k))),
         "member as text",
-    ),
-    row(
+    )
+    .with_fast_path(|a, returns| members(a, returns, lookup::text_of)),
+    typed!(
         "->>",
         &[JSONB, INT4],
         T,
-        |v| arguments!(v, Value::Jsonb(j), Value::Int4(i) => as_text(element(j, *i))),
-        "element as text",
-    ),
+        |json: &str, index: i32| lookup::text_of(element(json, index)),
+        "element as text"
+    )
+    .quick(false),
     row(
         "#>",
         &[JSONB, TEXTS],
@@ -310,19 +330,19 @@ pub(super) static FUNCTIONS: &[Function] = &[
         concat,
         "the operator `||`",
     ),
-    row(
+    typed!(
         "jsonb_typeof",
         &[JSONB],
         T,
-        |v| arguments!(v, Value::Jsonb(j) => Ok(Value::Text(lookup::kind(j).to_owned()))),
-        "kind of value",
+        |json: &str| Ok(lookup::kind(json)),
+        "kind of value"
     ),
-    row(
+    typed!(
         "jsonb_array_length",
         &[JSONB],
         DataType::Int4,
-        |v| arguments!(v, Value::Jsonb(j) => lookup::array_length(j)),
-        "number of elements",
+        |json: &str| lookup::array_length(json),
+        "number of elements"
     ),
     row(
         "to_jsonb",

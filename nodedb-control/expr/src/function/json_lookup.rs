@@ -3,11 +3,12 @@
 //! The tree of a document can take 70 times the memory of its text. Row policies and stream filters use these operators on
 //! the documents of other clients, so they parse only the scalars that they compare (B2).
 
+use std::borrow::Cow;
+
 use nodedb_types::json::{Json, Path, canonical_event, elements, quote};
 use nodedb_types::{Failure, Result, SqlState, Value, budget};
 
 use super::equality_key;
-use super::json::plain;
 
 /// Each wanted key or element is searched for in the whole text. For more of them, a tree is faster.
 const SEARCHES_MAX: usize = 16;
@@ -54,10 +55,24 @@ pub(super) fn as_jsonb(part: Option<&str>) -> Result<Value> {
 
 /// Converts a part to text, as `->>` does.
 pub(super) fn as_text(part: Option<&str>) -> Result<Value> {
-    Ok(match part {
-        None => Value::Null,
-        Some(text) if is_container(text) => Value::Text(text.to_owned()),
-        Some(text) => plain(&Json::parse(text)?),
+    Ok(text_of(part)?.map(Cow::into_owned).into())
+}
+
+/// The text that `->>` returns for a part: a string loses its quotes, and JSON `null` becomes NULL.
+pub(super) fn text_of(part: Option<&str>) -> Result<Option<Cow<'_, str>>> {
+    let Some(text) = part.filter(|text| *text != "null") else {
+        return Ok(None);
+    };
+    let inner = text
+        .strip_prefix('"')
+        .and_then(|rest| rest.strip_suffix('"'));
+    Ok(match inner {
+        None => Some(Cow::Borrowed(text)),
+        Some(inner) if !inner.contains('\\') => Some(Cow::Borrowed(inner)),
+        Some(_) => match Json::parse(text)? {
+            Json::String(string) => Some(Cow::Owned(string)),
+            _ => None,
+        },
     })
 }
 
@@ -72,10 +87,10 @@ pub(super) fn kind(text: &str) -> &'static str {
     }
 }
 
-pub(super) fn array_length(text: &str) -> Result<Value> {
+pub(super) fn array_length(text: &str) -> Result<i32> {
     budget::scan(text.len());
     let other = match kind(text) {
-        "array" => return Ok(Value::Int4(elements(text).count() as i32)),
+        "array" => return Ok(elements(text).count() as i32),
         "object" => "a non-array",
         _ => "a scalar",
     };

@@ -5,6 +5,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use num_bigint::BigInt;
 
 use super::arithmetic::{out_of_range, sized, underflow};
+use super::typed::typed;
 use super::{
     FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns, arguments,
     row,
@@ -16,23 +17,36 @@ fn no_power(message: &str) -> Failure {
 }
 
 /// Returns a float result that was computed from finite operands. Fails with 22003 if it has overflowed to infinity.
-pub(super) fn finite(value: f64) -> Result<Value> {
+fn finite(value: f64) -> Result<f64> {
     if value.is_infinite() {
         return Err(Failure::new(
             SqlState::NumericOutOfRange,
             "value out of range: overflow",
         ));
     }
-    Ok(Value::Float8(value))
+    Ok(value)
+}
+
+/// Applies a function that may be infinite only for an infinite operand.
+#[inline]
+pub(super) fn without_overflow(x: f64, f: impl Fn(f64) -> f64) -> Result<f64> {
+    if x.is_infinite() {
+        Ok(f(x))
+    } else {
+        finite(f(x))
+    }
 }
 
 /// A function of one float.
 macro_rules! float {
     ($name:literal, $f:expr, $summary:literal) => {
-        row($name, &[FLOAT8], DataType::Float8, |v| arguments!(v, Value::Float8(x) => {
-            let f: fn(f64) -> f64 = $f;
-            if x.is_infinite() { Ok(Value::Float8(f(*x))) } else { finite(f(*x)) }
-        }), $summary)
+        typed!(
+            $name,
+            &[FLOAT8],
+            F8,
+            |x: f64| without_overflow(x, $f),
+            $summary
+        )
     };
 }
 
@@ -83,27 +97,27 @@ pub(super) fn check_power(base: f64, exponent: f64, is_whole: bool) -> Result<()
 }
 
 /// The result of finite operands, which can be neither infinite nor zero.
-fn finite_nonzero(value: f64) -> Result<Value> {
+fn finite_nonzero(value: f64) -> Result<f64> {
     if value == 0.0 {
         return Err(underflow());
     }
     finite(value)
 }
 
-fn power(x: f64, y: f64) -> Result<Value> {
+fn power(x: f64, y: f64) -> Result<f64> {
     check_power(x, y, y.is_nan() || y.floor() == y)?;
     if x != 0.0 && x.is_finite() && y.is_finite() {
         finite_nonzero(x.powf(y))
     } else {
-        Ok(Value::Float8(x.powf(y)))
+        Ok(x.powf(y))
     }
 }
 
-fn exponential(x: f64) -> Result<Value> {
+fn exponential(x: f64) -> Result<f64> {
     if x.is_finite() {
         finite_nonzero(x.exp())
     } else {
-        Ok(Value::Float8(x.exp()))
+        Ok(x.exp())
     }
 }
 
@@ -124,15 +138,15 @@ pub(super) fn check_logarithm(x: f64) -> Result<()> {
     Ok(())
 }
 
-fn logarithm(x: f64, f: fn(f64) -> f64) -> Result<Value> {
-    check_logarithm(x).map(|()| Value::Float8(f(x)))
+fn logarithm(x: f64, f: fn(f64) -> f64) -> Result<f64> {
+    check_logarithm(x).map(|()| f(x))
 }
 
-fn square_root(x: f64) -> Result<Value> {
+fn square_root(x: f64) -> Result<f64> {
     if x < 0.0 {
         return Err(no_power("cannot take square root of a negative number"));
     }
-    Ok(Value::Float8(x.sqrt()))
+    Ok(x.sqrt())
 }
 
 /// Euclid's algorithm; the result may not fit the type when an operand is the least number of it.
@@ -151,14 +165,14 @@ fn lcm(a: i128, b: i128) -> Option<i128> {
     }
 }
 
-fn as_int4(n: Option<i128>) -> Result<Value> {
+fn as_int4(n: Option<i128>) -> Result<i32> {
     let n = n.and_then(|n| i32::try_from(n).ok());
-    n.map(Value::Int4).ok_or_else(|| out_of_range("integer"))
+    n.ok_or_else(|| out_of_range("integer"))
 }
 
-fn as_int8(n: Option<i128>) -> Result<Value> {
+fn as_int8(n: Option<i128>) -> Result<i64> {
     let n = n.and_then(|n| i64::try_from(n).ok());
-    n.map(Value::Int8).ok_or_else(|| out_of_range("bigint"))
+    n.ok_or_else(|| out_of_range("bigint"))
 }
 
 fn big_gcd(mut a: BigInt, mut b: BigInt) -> BigInt {
@@ -220,99 +234,105 @@ fn mixed(counter: u64) -> u64 {
 const F8: DataType = DataType::Float8;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    row(
+    typed!(
         "abs",
         &[INT2],
         DataType::Int2,
-        |v| arguments!(v, Value::Int2(x) => x.checked_abs().map(Value::Int2).ok_or_else(|| out_of_range("smallint"))),
-        "absolute value",
+        |x: i16| x.checked_abs().ok_or_else(|| out_of_range("smallint")),
+        "absolute value"
     ),
-    row(
+    typed!(
         "abs",
         &[INT4],
         DataType::Int4,
-        |v| arguments!(v, Value::Int4(x) => x.checked_abs().map(Value::Int4).ok_or_else(|| out_of_range("integer"))),
-        "absolute value",
+        |x: i32| x.checked_abs().ok_or_else(|| out_of_range("integer")),
+        "absolute value"
     ),
-    row(
+    typed!(
         "abs",
         &[INT8],
         DataType::Int8,
-        |v| arguments!(v, Value::Int8(x) => x.checked_abs().map(Value::Int8).ok_or_else(|| out_of_range("bigint"))),
-        "absolute value",
+        |x: i64| x.checked_abs().ok_or_else(|| out_of_range("bigint")),
+        "absolute value"
     ),
-    Function::new(
+    typed!(
         "abs",
         &[NUMERIC],
-        Returns::Of(same_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => Ok(x.abs().into()))),
-        "absolute value",
-    ),
-    row(
+        NUMERIC_TYPE,
+        |x: Numeric| Ok(x.abs()),
+        "absolute value"
+    )
+    .returning(same_numeric),
+    typed!(
         "abs",
         &[FLOAT4],
         DataType::Float4,
-        |v| arguments!(v, Value::Float4(x) => Ok(Value::Float4(x.abs()))),
-        "absolute value",
+        |x: f32| Ok(x.abs()),
+        "absolute value"
     ),
     float!("abs", f64::abs, "absolute value"),
-    Function::new(
+    typed!(
         "round",
         &[NUMERIC],
-        Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => x.round(0).map(Value::Numeric))),
-        "nearest whole number, halves away from zero",
-    ),
-    row(
+        NUMERIC_TYPE,
+        |x: Numeric| x.round(0),
+        "nearest whole number, halves away from zero"
+    )
+    .returning(whole_numeric),
+    typed!(
         "round",
         &[NUMERIC, INT4],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => x.round(*s).map(Value::Numeric)),
-        "rounded to so many digits behind the point",
+        |x: Numeric, scale: i32| x.round(scale),
+        "rounded to so many digits behind the point"
     ),
     float!(
         "round",
         f64::round_ties_even,
         "nearest whole number, halves to even"
     ),
-    Function::new(
+    typed!(
         "trunc",
         &[NUMERIC],
-        Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => x.truncate(0).map(Value::Numeric))),
-        "towards zero",
-    ),
-    row(
+        NUMERIC_TYPE,
+        |x: Numeric| x.truncate(0),
+        "towards zero"
+    )
+    .returning(whole_numeric),
+    typed!(
         "trunc",
         &[NUMERIC, INT4],
         NUMERIC_TYPE,
-        |v| arguments!(v, Value::Numeric(x), Value::Int4(s) => x.truncate(*s).map(Value::Numeric)),
-        "cut to so many digits behind the point",
+        |x: Numeric, scale: i32| x.truncate(scale),
+        "cut to so many digits behind the point"
     ),
     float!("trunc", f64::trunc, "towards zero"),
-    Function::new(
+    typed!(
         "floor",
         &[NUMERIC],
-        Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => floor(x).map(Value::Numeric))),
-        "nearest whole number not above",
-    ),
+        NUMERIC_TYPE,
+        |x: Numeric| floor(&x),
+        "nearest whole number not above"
+    )
+    .returning(whole_numeric),
     float!("floor", f64::floor, "nearest whole number not above"),
-    Function::new(
+    typed!(
         "ceil",
         &[NUMERIC],
-        Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(x).map(Value::Numeric))),
-        "nearest whole number not below",
-    ),
+        NUMERIC_TYPE,
+        |x: Numeric| ceiling(&x),
+        "nearest whole number not below"
+    )
+    .returning(whole_numeric),
     float!("ceil", f64::ceil, "nearest whole number not below"),
-    Function::new(
+    typed!(
         "ceiling",
         &[NUMERIC],
-        Returns::Of(whole_numeric),
-        Kernel::Row(|v| arguments!(v, Value::Numeric(x) => ceiling(x).map(Value::Numeric))),
-        "nearest whole number not below",
-    ),
+        NUMERIC_TYPE,
+        |x: Numeric| ceiling(&x),
+        "nearest whole number not below"
+    )
+    .returning(whole_numeric),
     float!("ceiling", f64::ceil, "nearest whole number not below"),
     float!(
         "sign",
@@ -323,62 +343,62 @@ pub(super) static FUNCTIONS: &[Function] = &[
         },
         "-1, 0 or 1"
     ),
-    row(
+    typed!(
         "sqrt",
         &[FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x) => square_root(*x)),
-        "square root",
+        |x: f64| square_root(x),
+        "square root"
     ),
     float!("cbrt", f64::cbrt, "cube root"),
-    row(
+    typed!(
         "exp",
         &[FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x) => exponential(*x)),
-        "e to a power",
+        |x: f64| exponential(x),
+        "e to a power"
     ),
-    row(
+    typed!(
         "ln",
         &[FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x) => logarithm(*x, f64::ln)),
-        "natural logarithm",
+        |x: f64| logarithm(x, f64::ln),
+        "natural logarithm"
     ),
-    row(
+    typed!(
         "log",
         &[FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x) => logarithm(*x, f64::log10)),
-        "logarithm to base 10",
+        |x: f64| logarithm(x, f64::log10),
+        "logarithm to base 10"
     ),
-    row(
+    typed!(
         "log10",
         &[FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x) => logarithm(*x, f64::log10)),
-        "logarithm to base 10",
+        |x: f64| logarithm(x, f64::log10),
+        "logarithm to base 10"
     ),
-    row(
+    typed!(
         "^",
         &[FLOAT8, FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x), Value::Float8(y) => power(*x, *y)),
-        "power",
+        |x: f64, y: f64| power(x, y),
+        "power"
     ),
-    row(
+    typed!(
         "power",
         &[FLOAT8, FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x), Value::Float8(y) => power(*x, *y)),
-        "power",
+        |x: f64, y: f64| power(x, y),
+        "power"
     ),
-    row(
+    typed!(
         "pow",
         &[FLOAT8, FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x), Value::Float8(y) => power(*x, *y)),
-        "power",
+        |x: f64, y: f64| power(x, y),
+        "power"
     ),
     row(
         "div",
@@ -387,20 +407,22 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => x.whole_quotient(y).map(Value::Numeric)),
         "whole part of a quotient",
     ),
-    row(
+    typed!(
         "gcd",
         &[INT4, INT4],
         DataType::Int4,
-        |v| arguments!(v, Value::Int4(x), Value::Int4(y) => as_int4(Some(gcd((*x).into(), (*y).into())))),
-        "greatest common divisor",
-    ),
-    row(
+        |x: i32, y: i32| as_int4(Some(gcd(x.into(), y.into()))),
+        "greatest common divisor"
+    )
+    .quick(false),
+    typed!(
         "gcd",
         &[INT8, INT8],
         DataType::Int8,
-        |v| arguments!(v, Value::Int8(x), Value::Int8(y) => as_int8(Some(gcd((*x).into(), (*y).into())))),
-        "greatest common divisor",
-    ),
+        |x: i64, y: i64| as_int8(Some(gcd(x.into(), y.into()))),
+        "greatest common divisor"
+    )
+    .quick(false),
     row(
         "gcd",
         &[NUMERIC, NUMERIC],
@@ -408,20 +430,22 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Numeric(x), Value::Numeric(y) => of_numerics(x, y, big_gcd)),
         "greatest common divisor",
     ),
-    row(
+    typed!(
         "lcm",
         &[INT4, INT4],
         DataType::Int4,
-        |v| arguments!(v, Value::Int4(x), Value::Int4(y) => as_int4(lcm((*x).into(), (*y).into()))),
-        "least common multiple",
-    ),
-    row(
+        |x: i32, y: i32| as_int4(lcm(x.into(), y.into())),
+        "least common multiple"
+    )
+    .quick(false),
+    typed!(
         "lcm",
         &[INT8, INT8],
         DataType::Int8,
-        |v| arguments!(v, Value::Int8(x), Value::Int8(y) => as_int8(lcm((*x).into(), (*y).into()))),
-        "least common multiple",
-    ),
+        |x: i64, y: i64| as_int8(lcm(x.into(), y.into())),
+        "least common multiple"
+    )
+    .quick(false),
     row(
         "lcm",
         &[NUMERIC, NUMERIC],
@@ -473,20 +497,21 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |_| Ok(Value::Float8(std::f64::consts::PI)),
         "π",
     ),
-    row(
+    typed!(
         "width_bucket",
         &[FLOAT8, FLOAT8, FLOAT8, INT4],
         DataType::Int4,
-        |v| arguments!(v, Value::Float8(x), Value::Float8(low), Value::Float8(high), Value::Int4(n) => float_bucket(*x, *low, *high, *n)),
-        "number of the equal bucket",
+        |x: f64, low: f64, high: f64, n: i32| float_bucket(x, low, high, n),
+        "number of the equal bucket"
     ),
-    row(
+    typed!(
         "width_bucket",
         &[NUMERIC, NUMERIC, NUMERIC, INT4],
         DataType::Int4,
-        |v| arguments!(v, Value::Numeric(x), Value::Numeric(low), Value::Numeric(high), Value::Int4(n) => exact_bucket(x, low, high, *n)),
-        "number of the equal bucket",
-    ),
+        |x: Numeric, low: Numeric, high: Numeric, n: i32| exact_bucket(&x, &low, &high, n),
+        "number of the equal bucket"
+    )
+    .quick(false),
     Function::new(
         "random",
         &[],
@@ -510,7 +535,7 @@ fn check_bounds(has_nan: bool, has_infinite_bound: bool) -> Result<()> {
     }
 }
 
-fn float_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<Value> {
+fn float_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<i32> {
     check_bounds(
         x.is_nan() || low.is_nan() || high.is_nan(),
         low.is_infinite() || high.is_infinite(),
@@ -519,7 +544,7 @@ fn float_bucket(x: f64, low: f64, high: f64, count: i32) -> Result<Value> {
     bucket([x, low, high], count, || Ok(place as i32))
 }
 
-fn exact_bucket(x: &Numeric, low: &Numeric, high: &Numeric, count: i32) -> Result<Value> {
+fn exact_bucket(x: &Numeric, low: &Numeric, high: &Numeric, count: i32) -> Result<i32> {
     check_bounds(
         x.is_nan() || low.is_nan() || high.is_nan(),
         low.is_infinite() || high.is_infinite(),
@@ -535,7 +560,7 @@ fn bucket<T: PartialOrd>(
     [x, low, high]: [T; 3],
     count: i32,
     place: impl Fn() -> Result<i32>,
-) -> Result<Value> {
+) -> Result<i32> {
     if count <= 0 {
         return Err(no_bucket("count must be greater than zero"));
     }

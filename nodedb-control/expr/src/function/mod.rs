@@ -80,6 +80,7 @@ pub mod time_bucket;
 mod transaction;
 mod trigonometry;
 pub mod trigram;
+mod typed;
 pub mod user_type;
 mod uuid;
 pub mod vector;
@@ -184,6 +185,9 @@ pub struct Function {
     pub summary: &'static str,
     pub kernel: Kernel,
     pub(crate) fast_path: Option<FastPath>,
+    /// Whether a row of a batch takes only some nanoseconds, and the result is not much longer than the arguments. Cores
+    /// then use larger batches.
+    pub(crate) is_quick: bool,
 }
 
 impl Function {
@@ -213,11 +217,23 @@ impl Function {
             summary,
             kernel,
             fast_path: None,
+            is_quick: matches!(kernel, Kernel::Array(_)),
         }
     }
 
     const fn with_fast_path(mut self, fast_path: FastPath) -> Function {
         self.fast_path = Some(fast_path);
+        self
+    }
+
+    const fn quick(mut self, is_quick: bool) -> Function {
+        self.is_quick = is_quick;
+        self
+    }
+
+    /// Makes the result type depend on the argument types.
+    const fn returning(mut self, of: fn(&[DataType]) -> DataType) -> Function {
+        self.returns = Returns::Of(of);
         self
     }
 

@@ -10,6 +10,7 @@ use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::posix::{Options, Pattern};
+use super::typed::typed;
 use super::{BYTEA, Function, TEXT, arguments, row};
 use crate::batch::Evaluated;
 use crate::case::Case;
@@ -239,9 +240,9 @@ fn like_all(arguments: &[Evaluated], fold: bool) -> Option<ArrayRef> {
     Some(Arc::new(found.ok()?))
 }
 
-fn matches(values: &[Value], fold: bool) -> Result<Value> {
-    arguments!(values, Value::Text(text), Value::Text(pattern) => {
-        with(Dialect::Regex, pattern, Options::with_case(fold), |r| Value::Bool(r.is_match(text)))
+fn matches(text: &str, pattern: &str, fold: bool) -> Result<bool> {
+    with(Dialect::Regex, pattern, Options::with_case(fold), |r| {
+        r.is_match(text)
     })
 }
 
@@ -281,18 +282,20 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| like(v, true),
         "ILIKE with an escape character",
     ),
-    row(
+    typed!(
         "~",
         &[TEXT, TEXT],
         B,
-        |v| matches(v, false),
-        "matches a regular expression",
-    ),
-    row(
+        |text: &str, pattern: &str| matches(text, pattern, false),
+        "matches a regular expression"
+    )
+    .quick(false),
+    typed!(
         "~*",
         &[TEXT, TEXT],
         B,
-        |v| matches(v, true),
-        "matches a regular expression in any case",
-    ),
+        |text: &str, pattern: &str| matches(text, pattern, true),
+        "matches a regular expression in any case"
+    )
+    .quick(false),
 ];

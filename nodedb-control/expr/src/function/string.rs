@@ -2,12 +2,15 @@
 
 use std::collections::{HashMap, HashSet};
 
+use arrow::array::ArrayRef;
 use md5::{Digest, Md5};
 use nodedb_types::budget::{self, ticking};
 use nodedb_types::datatype::table::bpchar;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::typed::{Column, Output, compute, typed, written};
 use super::{Argument, BYTEA, Function, INT4, INT8, TEXT, TEXT_TYPE, arguments, row};
+use crate::batch::Evaluated;
 use crate::case::Case;
 use crate::size::check_size;
 
@@ -31,10 +34,21 @@ pub(super) fn as_text(value: &Value) -> String {
     }
 }
 
+/// Splits a text behind its first `count` characters, or at its end.
+#[inline]
+fn split_after(s: &str, count: usize) -> (&str, &str) {
+    let bytes = count.min(s.len());
+    if s.as_bytes()[..bytes].is_ascii() {
+        return s.split_at(bytes);
+    }
+    s.split_at(s.char_indices().nth(count).map_or(s.len(), |(at, _)| at))
+}
+
 /// `substring(s, from, count)`: positions before the first character use the count up.
-fn substring(s: &str, from: i32, count: Option<i32>) -> Result<Value> {
+fn substring(s: &str, from: i32, count: Option<i32>) -> Result<&str> {
     let (skipped, taken) = span(from, count)?;
-    text(s.chars().skip(skipped).take(taken).collect::<String>())
+    let rest = split_after(s, skipped).1;
+    Ok(count.map_or(rest, |_| split_after(rest, taken).0))
 }
 
 /// Converts the start and count arguments of `substring` into the number of characters to skip and the number to take.
@@ -67,37 +81,86 @@ fn kept(count: i32, length: usize) -> usize {
     }
 }
 
-fn pad(s: &str, length: i32, fill: &str, left: bool) -> Result<Value> {
-    let length = usize::try_from(length).unwrap_or(0);
-    check_size(length)?;
-    let have = s.chars().count();
-    if have >= length {
-        return text(s.chars().take(length).collect::<String>());
-    }
-    let padding: String = ticking(fill.chars().cycle())
-        .take(if fill.is_empty() { 0 } else { length - have })
-        .collect();
-    text(if left {
-        padding + s
-    } else {
-        s.to_owned() + &padding
+fn left(s: &str, count: i32) -> &str {
+    let count = usize::try_from(count).unwrap_or_else(|_| kept(count, s.chars().count()));
+    split_after(s, count).0
+}
+
+fn right(s: &str, count: i32) -> &str {
+    let length = s.chars().count();
+    split_after(s, length - kept(count, length)).1
+}
+
+/// Maps each character of a text. `of_ascii` does the same in place, for a text that is all ASCII.
+fn recased(
+    s: &str,
+    of_ascii: impl Fn(&mut str),
+    of_char: impl Fn(Case, char) -> char,
+) -> impl Output {
+    written(move |out| {
+        if s.is_ascii() {
+            let start = out.len();
+            out.push_str(s);
+            of_ascii(&mut out[start..]);
+        } else {
+            out.extend(ticking(s.chars()).map(|c| of_char(Case::Simple, c)));
+        }
     })
 }
 
-fn replace(s: &str, part: &str, with: &str) -> Result<Value> {
-    if part.is_empty() {
-        return text(s);
-    }
-    if with.len() > part.len() {
+fn joined_pair(first: &str, second: &str) -> impl Output {
+    written(move |out| {
+        out.reserve(first.len() + second.len());
+        out.push_str(first);
+        out.push_str(second);
+    })
+}
+
+fn pad(s: &str, length: i32, fill: &str, is_left: bool) -> Result<impl Output> {
+    let length = usize::try_from(length).unwrap_or(0);
+    check_size(length)?;
+    let s = split_after(s, length).0;
+    let missing = length - s.chars().count();
+    let (before, after) = if is_left { ("", s) } else { (s, "") };
+    Ok(written(move |out| {
+        out.push_str(before);
+        out.extend(ticking(fill.chars().cycle().take(missing)));
+        out.push_str(after);
+    }))
+}
+
+fn replace(s: &str, part: &str, with: &str) -> Result<impl Output> {
+    if !part.is_empty() && with.len() > part.len() {
         let grown = ticking(s.matches(part))
             .count()
             .saturating_mul(with.len() - part.len());
         check_size(s.len().saturating_add(grown))?;
     }
-    text(s.replace(part, with))
+    Ok(written(move |out| {
+        let mut end = 0;
+        if !part.is_empty() {
+            for (at, _) in s.match_indices(part) {
+                out.push_str(&s[end..at]);
+                out.push_str(with);
+                end = at + part.len();
+            }
+        }
+        out.push_str(&s[end..]);
+    }))
 }
 
-fn split_part(s: &str, separator: &str, n: i32) -> Result<Value> {
+fn repeat(s: &str, count: i32) -> Result<String> {
+    let count = usize::try_from(count).unwrap_or(0);
+    check_size(count.saturating_mul(s.len()))?;
+    Ok(s.repeat(count))
+}
+
+fn position(s: &str, part: &str) -> i32 {
+    s.find(part)
+        .map_or(0, |at| s[..at].chars().count() as i32 + 1)
+}
+
+fn split_part<'s>(s: &'s str, separator: &str, n: i32) -> Result<&'s str> {
     if n == 0 {
         return Err(Failure::new(
             SqlState::InvalidParameterValue,
@@ -105,7 +168,7 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Value> {
         ));
     }
     if separator.is_empty() {
-        return text(if n.unsigned_abs() == 1 { s } else { "" });
+        return Ok(if n.unsigned_abs() == 1 { s } else { "" });
     }
     let mut parts = ticking(s.split(separator));
     let index = if n > 0 {
@@ -113,10 +176,20 @@ fn split_part(s: &str, separator: &str, n: i32) -> Result<Value> {
     } else {
         (ticking(s.split(separator)).count()).checked_sub(n.unsigned_abs() as usize)
     };
-    text(index.and_then(|index| parts.nth(index)).unwrap_or(""))
+    Ok(index.and_then(|index| parts.nth(index)).unwrap_or(""))
 }
 
+/// A set of characters that has at most this many bytes is searched, and a longer one is hashed.
+const SEARCHED_BYTES_MAX: usize = 32;
+
 fn translate(s: &str, from: &str, to: &str) -> String {
+    if from.len() <= SEARCHED_BYTES_MAX {
+        let changed = |c: char| match from.chars().position(|own| own == c) {
+            Some(at) => to.chars().nth(at),
+            None => Some(c),
+        };
+        return ticking(s.chars()).filter_map(changed).collect();
+    }
     let (mut table, mut to) = (HashMap::new(), to.chars());
     for c in ticking(from.chars()) {
         table.entry(c).or_insert(to.next());
@@ -127,7 +200,6 @@ fn translate(s: &str, from: &str, to: &str) -> String {
 
 /// Tells whether a character is one of `set`, in constant time.
 fn is_in(set: &str) -> impl Fn(char) -> bool + '_ {
-    const SEARCHED_BYTES_MAX: usize = 32;
     let is_long = set.len() > SEARCHED_BYTES_MAX;
     let hashed: Option<HashSet<char>> = is_long.then(|| ticking(set.chars()).collect());
     move |c| {
@@ -162,6 +234,33 @@ fn concat_ws(values: &[Value]) -> Result<Value> {
     }
 }
 
+/// The fast path of `concat`, or of `concat_ws` if the first argument is a separator. It takes only texts.
+fn join_all(arguments: &[Evaluated], returns: &DataType, has_separator: bool) -> Option<ArrayRef> {
+    /// Each argument repeats the separator.
+    const ARGUMENTS_MAX: usize = 16;
+    if arguments.len() > ARGUMENTS_MAX {
+        return None;
+    }
+    let columns = arguments.iter().map(Column::<&str>::new);
+    let columns = columns.collect::<Option<Vec<_>>>()?;
+    let (separators, parts) = columns.split_at(usize::from(has_separator));
+    compute(arguments, None, returns, |row| {
+        let separator = match separators.first() {
+            Some(separators) => separators.get(row)?,
+            None => Some(""),
+        };
+        let texts = parts.iter().filter_map(move |part| part.get(row).ok()?);
+        Ok(separator.map(|separator| {
+            written(move |out| {
+                for (at, part) in texts.enumerate() {
+                    out.push_str(if at > 0 { separator } else { "" });
+                    out.push_str(part);
+                }
+            })
+        }))
+    })
+}
+
 /// Kept for compatibility; it protects nothing.
 fn md5(input: &[u8]) -> String {
     hex::encode(Md5::digest(input))
@@ -171,12 +270,12 @@ const T: DataType = TEXT_TYPE;
 const I4: DataType = DataType::Int4;
 
 pub(super) static FUNCTIONS: &[Function] = &[
-    row(
+    typed!(
         "||",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(a), Value::Text(b) => text(format!("{a}{b}"))),
-        "concatenation",
+        |a: &str, b: &str| Ok(joined_pair(a, b)),
+        "concatenation"
     ),
     row(
         "||",
@@ -199,33 +298,34 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Bytea(a), Value::Bytea(b) => Ok(Value::Bytea([a.as_slice(), b].concat()))),
         "concatenation",
     ),
-    row(
+    typed!(
         "lower",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(Case::Simple.lower(s))),
-        "in lower case",
+        |s: &str| Ok(recased(s, str::make_ascii_lowercase, Case::lower_char)),
+        "in lower case"
     ),
-    row(
+    typed!(
         "upper",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(Case::Simple.upper(s))),
-        "in upper case",
+        |s: &str| Ok(recased(s, str::make_ascii_uppercase, Case::upper_char)),
+        "in upper case"
     ),
-    row(
+    typed!(
         "initcap",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(Case::Simple.capitalized(s))),
-        "each word's first letter in upper case",
-    ),
-    row(
+        |s: &str| Ok(Case::Simple.capitalized(s)),
+        "each word's first letter in upper case"
+    )
+    .quick(false),
+    typed!(
         "length",
         &[TEXT],
         I4,
-        |v| arguments!(v, Value::Text(s) => Ok(Value::Int4(s.chars().count() as i32))),
-        "number of characters",
+        |s: &str| Ok(s.chars().count() as i32),
+        "number of characters"
     ),
     row(
         "length",
@@ -234,33 +334,33 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Bytea(s) => Ok(Value::Int4(s.len() as i32))),
         "number of bytes",
     ),
-    row(
+    typed!(
         "char_length",
         &[TEXT],
         I4,
-        |v| arguments!(v, Value::Text(s) => Ok(Value::Int4(s.chars().count() as i32))),
-        "number of characters",
+        |s: &str| Ok(s.chars().count() as i32),
+        "number of characters"
     ),
-    row(
+    typed!(
         "character_length",
         &[TEXT],
         I4,
-        |v| arguments!(v, Value::Text(s) => Ok(Value::Int4(s.chars().count() as i32))),
-        "number of characters",
+        |s: &str| Ok(s.chars().count() as i32),
+        "number of characters"
     ),
-    row(
+    typed!(
         "octet_length",
         &[TEXT],
         I4,
-        |v| arguments!(v, Value::Text(s) => Ok(Value::Int4(s.len() as i32))),
-        "number of bytes",
+        |s: &str| Ok(s.len() as i32),
+        "number of bytes"
     ),
-    row(
+    typed!(
         "bit_length",
         &[TEXT],
         I4,
-        |v| arguments!(v, Value::Text(s) => Ok(Value::Int4(s.len() as i32 * 8))),
-        "number of bits",
+        |s: &str| Ok(s.len() as i32 * 8),
+        "number of bits"
     ),
     row(
         "octet_length",
@@ -269,19 +369,19 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Bytea(s) => Ok(Value::Int4(s.len() as i32))),
         "number of bytes",
     ),
-    row(
+    typed!(
         "substring",
         &[TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(from) => substring(s, *from, None)),
-        "from a position on",
+        |s: &str, from: i32| substring(s, from, None),
+        "from a position on"
     ),
-    row(
+    typed!(
         "substring",
         &[TEXT, INT4, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(from), Value::Int4(n) => substring(s, *from, Some(*n))),
-        "so many characters from a position on",
+        |s: &str, from: i32, n: i32| substring(s, from, Some(n)),
+        "so many characters from a position on"
     ),
     row(
         "substring",
@@ -290,125 +390,130 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Text(s), Value::Text(p) => super::regexp::first_match(s, p)),
         "what a regular expression matches first",
     ),
-    row(
+    typed!(
         "substr",
         &[TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(from) => substring(s, *from, None)),
-        "from a position on",
+        |s: &str, from: i32| substring(s, from, None),
+        "from a position on"
     ),
-    row(
+    typed!(
         "substr",
         &[TEXT, INT4, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(from), Value::Int4(n) => substring(s, *from, Some(*n))),
-        "so many characters from a position on",
+        |s: &str, from: i32, n: i32| substring(s, from, Some(n)),
+        "so many characters from a position on"
     ),
-    row(
+    typed!(
         "left",
         &[TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(n) => text(s.chars().take(kept(*n, s.chars().count())).collect::<String>())),
-        "the first characters",
+        |s: &str, n: i32| Ok(left(s, n)),
+        "the first characters"
     ),
-    row(
+    typed!(
         "right",
         &[TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(n) => { let all = s.chars().count(); text(s.chars().skip(all - kept(*n, all)).collect::<String>()) }),
-        "the last characters",
+        |s: &str, n: i32| Ok(right(s, n)),
+        "the last characters"
     ),
-    row(
+    typed!(
         "lpad",
         &[TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(n) => pad(s, *n, " ", true)),
-        "filled up on the left",
-    ),
-    row(
+        |s: &str, n: i32| pad(s, n, " ", true),
+        "filled up on the left"
+    )
+    .quick(false),
+    typed!(
         "lpad",
         &[TEXT, INT4, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(n), Value::Text(f) => pad(s, *n, f, true)),
-        "filled up on the left",
-    ),
-    row(
+        |s: &str, n: i32, fill: &str| pad(s, n, fill, true),
+        "filled up on the left"
+    )
+    .quick(false),
+    typed!(
         "rpad",
         &[TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(n) => pad(s, *n, " ", false)),
-        "filled up on the right",
-    ),
-    row(
+        |s: &str, n: i32| pad(s, n, " ", false),
+        "filled up on the right"
+    )
+    .quick(false),
+    typed!(
         "rpad",
         &[TEXT, INT4, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(n), Value::Text(f) => pad(s, *n, f, false)),
-        "filled up on the right",
-    ),
-    row(
+        |s: &str, n: i32, fill: &str| pad(s, n, fill, false),
+        "filled up on the right"
+    )
+    .quick(false),
+    typed!(
         "btrim",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(s.trim_matches(' '))),
-        "without blanks at both ends",
+        |s: &str| Ok(s.trim_matches(' ')),
+        "without blanks at both ends"
     ),
-    row(
+    typed!(
         "btrim",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_matches(is_in(c)))),
-        "without these characters at both ends",
+        |s: &str, set: &str| Ok(s.trim_matches(is_in(set))),
+        "without these characters at both ends"
     ),
-    row(
+    typed!(
         "ltrim",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(s.trim_start_matches(' '))),
-        "without blanks at the start",
+        |s: &str| Ok(s.trim_start_matches(' ')),
+        "without blanks at the start"
     ),
-    row(
+    typed!(
         "ltrim",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_start_matches(is_in(c)))),
-        "without these characters at the start",
+        |s: &str, set: &str| Ok(s.trim_start_matches(is_in(set))),
+        "without these characters at the start"
     ),
-    row(
+    typed!(
         "rtrim",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(s.trim_end_matches(' '))),
-        "without blanks at the end",
+        |s: &str| Ok(s.trim_end_matches(' ')),
+        "without blanks at the end"
     ),
-    row(
+    typed!(
         "rtrim",
         &[TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(c) => text(s.trim_end_matches(is_in(c)))),
-        "without these characters at the end",
+        |s: &str, set: &str| Ok(s.trim_end_matches(is_in(set))),
+        "without these characters at the end"
     ),
-    row(
+    typed!(
         "strpos",
         &[TEXT, TEXT],
         I4,
-        |v| arguments!(v, Value::Text(s), Value::Text(p) => Ok(Value::Int4(s.find(p.as_str()).map_or(0, |at| s[..at].chars().count() as i32 + 1)))),
-        "position of a part, 0 when there is none",
+        |s: &str, part: &str| Ok(position(s, part)),
+        "position of a part, 0 when there is none"
     ),
-    row(
+    typed!(
         "replace",
         &[TEXT, TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(a), Value::Text(b) => replace(s, a, b)),
-        "every part replaced",
+        |s: &str, part: &str, with: &str| replace(s, part, with),
+        "every part replaced"
     ),
-    row(
+    typed!(
         "translate",
         &[TEXT, TEXT, TEXT],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(a), Value::Text(b) => text(translate(s, a, b))),
-        "characters replaced one by one",
-    ),
+        |s: &str, from: &str, to: &str| Ok(translate(s, from, to)),
+        "characters replaced one by one"
+    )
+    .quick(false),
     row(
         "overlay",
         &[TEXT, TEXT, INT4],
@@ -423,47 +528,48 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Text(s), Value::Text(n), Value::Int4(from), Value::Int4(count) => overlay(s, n, *from, *count)),
         "a part replaced by position",
     ),
-    row(
+    typed!(
         "split_part",
         &[TEXT, TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Text(d), Value::Int4(n) => split_part(s, d, *n)),
-        "the n-th part between separators",
+        |s: &str, separator: &str, n: i32| split_part(s, separator, n),
+        "the n-th part between separators"
     ),
-    row(
+    typed!(
         "repeat",
         &[TEXT, INT4],
         T,
-        |v| arguments!(v, Value::Text(s), Value::Int4(n) => { let n = (*n).max(0) as usize; check_size(n.saturating_mul(s.len()))?; text(s.repeat(n)) }),
-        "repeated",
-    ),
-    row(
+        |s: &str, n: i32| repeat(s, n),
+        "repeated"
+    )
+    .quick(false),
+    typed!(
         "reverse",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(s.chars().rev().collect::<String>())),
-        "backwards",
+        |s: &str| Ok(written(move |out| out.extend(s.chars().rev()))),
+        "backwards"
     ),
-    row(
+    typed!(
         "starts_with",
         &[TEXT, TEXT],
         DataType::Bool,
-        |v| arguments!(v, Value::Text(s), Value::Text(p) => Ok(Value::Bool(s.starts_with(p.as_str())))),
-        "begins so",
+        |s: &str, start: &str| Ok(s.starts_with(start)),
+        "begins so"
     ),
-    row(
+    typed!(
         "^@",
         &[TEXT, TEXT],
         DataType::Bool,
-        |v| arguments!(v, Value::Text(s), Value::Text(p) => Ok(Value::Bool(s.starts_with(p.as_str())))),
-        "begins so",
+        |s: &str, start: &str| Ok(s.starts_with(start)),
+        "begins so"
     ),
-    row(
+    typed!(
         "ascii",
         &[TEXT],
         I4,
-        |v| arguments!(v, Value::Text(s) => Ok(Value::Int4(s.chars().next().map_or(0, |c| c as i32)))),
-        "code point of the first character",
+        |s: &str| Ok(s.chars().next().map_or(0, |c| c as i32)),
+        "code point of the first character"
     ),
     row(
         "chr",
@@ -472,13 +578,14 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Int4(n) => character(*n)),
         "the character of a code point",
     ),
-    row(
+    typed!(
         "md5",
         &[TEXT],
         T,
-        |v| arguments!(v, Value::Text(s) => text(md5(s.as_bytes()))),
-        "MD5 as hexadecimal digits",
-    ),
+        |s: &str| Ok(md5(s.as_bytes())),
+        "MD5 as hexadecimal digits"
+    )
+    .quick(false),
     row(
         "md5",
         &[BYTEA],
@@ -486,19 +593,19 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Bytea(s) => text(md5(s))),
         "MD5 as hexadecimal digits",
     ),
-    row(
+    typed!(
         "to_hex",
         &[INT4],
         T,
-        |v| arguments!(v, Value::Int4(n) => text(format!("{n:x}"))),
-        "hexadecimal digits",
+        |n: i32| Ok(format!("{n:x}")),
+        "hexadecimal digits"
     ),
-    row(
+    typed!(
         "to_hex",
         &[INT8],
         T,
-        |v| arguments!(v, Value::Int8(n) => text(format!("{n:x}"))),
-        "hexadecimal digits",
+        |n: i64| Ok(format!("{n:x}")),
+        "hexadecimal digits"
     ),
     row(
         "concat",
@@ -507,6 +614,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         concat,
         "values' texts, NULLs left out",
     )
+    .with_fast_path(|a, returns| join_all(a, returns, false))
     .variadic()
     .sees_null(),
     row(
@@ -516,6 +624,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         concat_ws,
         "values' texts with a separator, NULLs left out",
     )
+    .with_fast_path(|a, returns| join_all(a, returns, true))
     .variadic()
     .sees_null(),
 ];
@@ -570,13 +679,10 @@ mod tests {
     #[test]
     fn substrings_count_as_postgres_does() {
         let sub = |from, count| substring("hällo", from, count).unwrap();
-        assert_eq!(sub(2, Some(3)), Value::Text("äll".into()));
-        assert_eq!(sub(-1, Some(3)), Value::Text("h".into()));
-        assert_eq!(sub(0, None), Value::Text("hällo".into()));
+        assert_eq!(sub(2, Some(3)), "äll");
+        assert_eq!(sub(-1, Some(3)), "h");
+        assert_eq!(sub(0, None), "hällo");
         assert!(substring("x", 1, Some(-1)).is_err());
-        assert_eq!(
-            split_part("a,b,c", ",", -1).unwrap(),
-            Value::Text("c".into())
-        );
+        assert_eq!(split_part("a,b,c", ",", -1).unwrap(), "c");
     }
 }

@@ -7,6 +7,7 @@
 
 pub(super) mod input;
 
+use arrow::array::ArrayRef;
 use nodedb_types::budget;
 use nodedb_types::datetime::{
     DAY_US, Interval, TimeZone, civil_from_days, days_from_civil, is_finite,
@@ -14,9 +15,11 @@ use nodedb_types::datetime::{
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::datetime::JULIAN_DAY_OF_1970;
+use super::typed::{constant, each};
 use super::{
     Argument, Function, INTERVAL, TEXT, TEXT_TYPE, TIMESTAMP, TIMESTAMPTZ, arguments, row,
 };
+use crate::batch::Evaluated;
 use input::read;
 
 const HOUR_US: i64 = 3_600_000_000;
@@ -212,6 +215,16 @@ impl Moment {
             date: Some(days),
             zone,
         }
+    }
+
+    /// The local time of a finite `timestamptz`.
+    fn in_zone(zone: &TimeZone, moment: i64) -> Result<Moment> {
+        let (seconds, abbreviation) = zone.at(moment.div_euclid(SECOND_US));
+        let shown = Zone {
+            seconds,
+            abbreviation: abbreviation.into_owned(),
+        };
+        Ok(Moment::of_timestamp(zone.local(moment)?, Some(shown)))
     }
 
     fn of_interval(interval: Interval) -> Moment {
@@ -429,9 +442,32 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
         return Ok(Value::Null);
     }
     check_template(template)?;
+    printed(&parts(template), moment).map(Value::Text)
+}
+
+/// The fast path of `to_char` for timestamps with a constant template. With a `zone` they are of the type `timestamptz`.
+pub(super) fn print_all(
+    arguments: &[Evaluated],
+    returns: &DataType,
+    zone: Option<&TimeZone>,
+) -> Option<ArrayRef> {
+    let template = constant(arguments, 1).filter(|template| !template.is_empty())?;
+    check_template(template).ok()?;
+    let parts = parts(template);
+    each(&arguments[0], returns, |micros: i64| {
+        let moment = match zone {
+            _ if !is_finite(micros) => return Ok(None),
+            Some(zone) => Moment::in_zone(zone, micros)?,
+            None => Moment::of_timestamp(micros, None),
+        };
+        printed(&parts, &moment).map(Some)
+    })
+}
+
+fn printed(parts: &[Part<'_>], moment: &Moment) -> Result<String> {
     let mut out = String::new();
-    for part in parts(template) {
-        match part {
+    for part in parts {
+        match *part {
             Part::Text(text) => out.push_str(text),
             Part::Separator(c) => out.push(c),
             Part::Field {
@@ -442,7 +478,9 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
             } => {
                 let shown = field(moment, keyword, written, is_filled)?;
                 out.push_str(&shown);
-                if let (Some(th), Ok(n)) = (ordinal, shown.replace(',', "").parse::<i64>()) {
+                if let Some(th) = ordinal
+                    && let Ok(n) = shown.replace(',', "").parse::<i64>()
+                {
                     let ending = ordinal_ending(n.abs());
                     if th.starts_with('T') {
                         out.push_str(&ending.to_uppercase())
@@ -453,7 +491,7 @@ fn print(template: &str, moment: &Moment) -> Result<Value> {
             }
         }
     }
-    Ok(Value::Text(out))
+    Ok(out)
 }
 
 /// Formats a `timestamptz` with a `to_char` template, in the given time zone.
@@ -461,13 +499,7 @@ pub(super) fn print_in(zone: &TimeZone, moment: i64, template: &str) -> Result<V
     if !is_finite(moment) {
         return Ok(Value::Null);
     }
-    let (seconds, abbreviation) = zone.at(moment.div_euclid(SECOND_US));
-    let shown = Zone {
-        seconds,
-        abbreviation: abbreviation.into_owned(),
-    };
-    let local = zone.local(moment)?;
-    print(template, &Moment::of_timestamp(local, Some(shown)))
+    print(template, &Moment::in_zone(zone, moment)?)
 }
 
 fn print_timestamp(micros: i64, template: &str) -> Result<Value> {
@@ -495,14 +527,16 @@ pub(super) static FUNCTIONS: &[Function] = &[
         T,
         |v| arguments!(v, Value::Timestamp(t), Value::Text(p) => print_timestamp(*t, p)),
         "printed by a template",
-    ),
+    )
+    .with_fast_path(|a, returns| print_all(a, returns, None)),
     row(
         "to_char",
         &[TIMESTAMPTZ, TEXT],
         T,
         |v| arguments!(v, Value::TimestampTz(t), Value::Text(p) => print_in(&TimeZone::default(), *t, p)),
         "printed by a template",
-    ),
+    )
+    .with_fast_path(|a, returns| print_all(a, returns, Some(&TimeZone::default()))),
     row(
         "to_char",
         &[INTERVAL, TEXT],

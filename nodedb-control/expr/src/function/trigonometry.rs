@@ -1,9 +1,10 @@
 //! Angles: trigonometric and hyperbolic functions, in radians and in degrees.
 
-use nodedb_types::{DataType, Failure, Result, SqlState, Value};
+use nodedb_types::{DataType, Failure, Result, SqlState};
 
-use super::math::{finite, float};
-use super::{FLOAT8, Function, arguments, row};
+use super::math::{float, without_overflow};
+use super::typed::typed;
+use super::{FLOAT8, Function};
 
 const F8: DataType = DataType::Float8;
 
@@ -12,14 +13,14 @@ fn out_of_domain() -> Failure {
 }
 
 /// A function that exists where `within` holds; NaN stays NaN.
-fn inside(x: f64, within: fn(f64) -> bool, f: fn(f64) -> f64) -> Result<Value> {
+fn inside(x: f64, within: fn(f64) -> bool, f: fn(f64) -> f64) -> Result<f64> {
     if x.is_nan() {
-        return Ok(Value::Float8(x));
+        return Ok(x);
     }
     if !within(x) {
         return Err(out_of_domain());
     }
-    Ok(Value::Float8(f(x)))
+    Ok(f(x))
 }
 
 fn up_to_one(x: f64) -> bool {
@@ -100,12 +101,12 @@ fn in_degrees(radians: f64) -> f64 {
 
 macro_rules! inside {
     ($name:literal, $within:expr, $f:expr, $summary:literal) => {
-        row(
+        typed!(
             $name,
             &[FLOAT8],
             F8,
-            |v| arguments!(v, Value::Float8(x) => inside(*x, $within, $f)),
-            $summary,
+            |x: f64| inside(x, $within, $f),
+            $summary
         )
     };
 }
@@ -152,26 +153,26 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |x| in_degrees(x.atan()),
         "inverse tangent in degrees"
     ),
-    row(
+    typed!(
         "atan2d",
         &[FLOAT8, FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(y), Value::Float8(x) => Ok(Value::Float8(in_degrees(y.atan2(*x))))),
-        "angle of a point in degrees",
+        |y: f64, x: f64| Ok(in_degrees(y.atan2(x))),
+        "angle of a point in degrees"
     ),
-    row(
+    typed!(
         "sinh",
         &[FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x) => Ok(Value::Float8(x.sinh()))),
-        "hyperbolic sine",
+        |x: f64| Ok(x.sinh()),
+        "hyperbolic sine"
     ),
-    row(
+    typed!(
         "cosh",
         &[FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(x) => Ok(Value::Float8(x.cosh()))),
-        "hyperbolic cosine",
+        |x: f64| Ok(x.cosh()),
+        "hyperbolic cosine"
     ),
     float!("tanh", f64::tanh, "hyperbolic tangent"),
     float!("asinh", f64::asinh, "inverse hyperbolic sine"),
@@ -182,11 +183,11 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "inverse hyperbolic cosine"
     ),
     inside!("atanh", up_to_one, f64::atanh, "inverse hyperbolic tangent"),
-    row(
+    typed!(
         "atan2",
         &[FLOAT8, FLOAT8],
         F8,
-        |v| arguments!(v, Value::Float8(y), Value::Float8(x) => Ok(Value::Float8(y.atan2(*x)))),
-        "angle of a point",
+        |y: f64, x: f64| Ok(y.atan2(x)),
+        "angle of a point"
     ),
 ];

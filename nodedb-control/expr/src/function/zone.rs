@@ -4,17 +4,20 @@
 //! this table whose names begin with `session_`, and gives them the zone as their last argument
 //! ([`counterpart`]). They are immutable like that.
 
+use arrow::array::ArrayRef;
 use nodedb_types::datetime::{DAY_US, Interval, TimeZone};
 use nodedb_types::json::moment_in;
 use nodedb_types::text::Style;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{add_interval, exact_field, extract_in, truncate, truncate_by, unit_name};
+use super::datetime::{add_interval, exact_field, extract_all, extract_in, truncate, unit_name};
+use super::typed::{constant, each};
 use super::{
     Argument, Function, INTERVAL, NUMERIC_TYPE, TEXT, TEXT_TYPE, TIMESTAMP, TIMESTAMPTZ, arguments,
-    array, row, template,
+    row, template,
 };
+use crate::batch::Evaluated;
 
 const TS: DataType = DataType::Timestamp;
 const TZ: DataType = DataType::TimestampTz;
@@ -95,7 +98,6 @@ pub fn add_in(zone: &TimeZone, moment: i64, interval: Interval, sign: i64) -> Re
 
 /// Units of less than a day are cut off the moment, since the local time of the result may come twice.
 fn truncate_in(zone: &TimeZone, unit: &str, moment: i64) -> Result<i64> {
-    let unit = unit_name(unit);
     let local = zone.local(moment)?;
     let cut = truncate(unit, local)?;
     let is_of_time = ["microsecond", "millisecond", "second", "minute", "hour"].contains(&unit);
@@ -106,8 +108,53 @@ fn truncate_in(zone: &TimeZone, unit: &str, moment: i64) -> Result<i64> {
     }
 }
 
+/// Returns the session's zone, if the argument at the position `at` is a constant that names it.
+fn constant_zone(arguments: &[Evaluated], at: usize) -> Option<TimeZone> {
+    TimeZone::named(constant(arguments, at)?)
+}
+
+/// The fast path of a conversion between local times and moments.
+fn convert_all(
+    times: &Evaluated,
+    returns: &DataType,
+    zone: &TimeZone,
+    convert: fn(&TimeZone, i64) -> Result<i64>,
+) -> Option<ArrayRef> {
+    each(times, returns, |at: i64| convert(zone, at))
+}
+
+/// The fast path of `AT TIME ZONE` with a constant zone.
+fn at_zone_all(
+    arguments: &[Evaluated],
+    returns: &DataType,
+    convert: fn(&TimeZone, i64) -> Result<i64>,
+) -> Option<ArrayRef> {
+    let zone = TimeZone::of_operand(constant(arguments, 0)?).ok()?;
+    convert_all(&arguments[1], returns, &zone, convert)
+}
+
+/// The fast path of `extract` and `date_part` in the session's zone.
+fn extract_all_in(arguments: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
+    let zone = constant_zone(arguments, 2)?;
+    extract_all(arguments, returns, |unit, at: i64| {
+        extract_in(&zone, unit, at)
+    })
+}
+
+/// The fast path of `date_trunc` with a constant unit, in a zone.
+fn truncate_all_in(
+    arguments: &[Evaluated],
+    returns: &DataType,
+    zone: &TimeZone,
+) -> Option<ArrayRef> {
+    let unit = unit_name(constant(arguments, 0)?);
+    each(&arguments[1], returns, |at: i64| {
+        truncate_in(zone, unit, at)
+    })
+}
+
 /// An array of texts for one of moments.
-fn each(moments: &Array, show: impl Fn(&Value) -> Result<String>) -> Result<Value> {
+fn texts_of(moments: &Array, show: impl Fn(&Value) -> Result<String>) -> Result<Value> {
     let show = |item: Value| match item {
         Value::Null => Ok(Value::Null),
         moment => show(&moment).map(Value::Text),
@@ -134,14 +181,16 @@ pub(super) static FUNCTIONS: &[Function] = &[
         TZ,
         |v| arguments!(v, Value::Text(z), Value::Timestamp(t) => TimeZone::of_operand(z)?.moment(*t).map(Value::TimestampTz)),
         "the moment of a local time",
-    ),
+    )
+    .with_fast_path(|a, returns| at_zone_all(a, returns, TimeZone::moment)),
     row(
         "timezone",
         &[TEXT, TIMESTAMPTZ],
         TS,
         |v| arguments!(v, Value::Text(z), Value::TimestampTz(t) => TimeZone::of_operand(z)?.local(*t).map(Value::Timestamp)),
         "the local time of a moment",
-    ),
+    )
+    .with_fast_path(|a, returns| at_zone_all(a, returns, TimeZone::local)),
     row(
         "timezone",
         &[INTERVAL, TIMESTAMP],
@@ -160,23 +209,26 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "date_trunc",
         &[TEXT, TIMESTAMPTZ, TEXT],
         TZ,
-        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => truncate_in(&TimeZone::of_operand(z)?, u, *t).map(Value::TimestampTz)),
+        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => truncate_in(&TimeZone::of_operand(z)?, unit_name(u), *t).map(Value::TimestampTz)),
         "start of the unit in a time zone",
-    ),
+    )
+    .with_fast_path(|a, returns| truncate_all_in(a, returns, &TimeZone::of_operand(constant(a, 2)?).ok()?)),
     row(
         "session_local",
         &[TIMESTAMPTZ, TEXT],
         TS,
         |v| arguments!(v, Value::TimestampTz(t), Value::Text(z) => session(z)?.local(*t).map(Value::Timestamp)),
         "the cast to timestamp in the session's zone",
-    ),
+    )
+    .with_fast_path(|a, returns| convert_all(&a[0], returns, &constant_zone(a, 1)?, TimeZone::local)),
     row(
         "session_moment",
         &[TIMESTAMP, TEXT],
         TZ,
         |v| arguments!(v, Value::Timestamp(t), Value::Text(z) => session(z)?.moment(*t).map(Value::TimestampTz)),
         "the cast to timestamptz in the session's zone",
-    ),
+    )
+    .with_fast_path(|a, returns| convert_all(&a[0], returns, &constant_zone(a, 1)?, TimeZone::moment)),
     row(
         "session_text",
         &[TIMESTAMPTZ, TEXT],
@@ -195,7 +247,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "session_texts",
         &[MOMENTS, TEXT],
         super::array::TEXTS,
-        |v| arguments!(v, Value::Array(a), Value::Text(z) => { let zone = session(z)?; each(a, |moment| Ok(shown(moment, &zone))) }),
+        |v| arguments!(v, Value::Array(a), Value::Text(z) => { let zone = session(z)?; texts_of(a, |moment| Ok(shown(moment, &zone))) }),
         "the texts of moments in the session's zone",
     ),
     row(
@@ -212,7 +264,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| {
             arguments!(v, Value::Array(a), Value::Text(z) => {
                 let zone = session(z)?;
-                each(a, |moment| match moment {
+                texts_of(a, |moment| match moment {
                     Value::TimestampTz(t) => moment_in(*t, &zone),
                     other => Ok(shown(other, &zone)),
                 })
@@ -254,33 +306,33 @@ pub(super) static FUNCTIONS: &[Function] = &[
         NUMERIC_TYPE,
         |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, unit_name(u), *t).and_then(exact_field)),
         "a field of a timestamp in the session's zone",
-    ),
+    )
+    .with_fast_path(extract_all_in),
     row(
         "session_part",
         &[TEXT, TIMESTAMPTZ, TEXT],
         DataType::Float8,
         |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => extract_in(&session(z)?, unit_name(u), *t)?.coerce(&DataType::Float8)),
         "a field of a timestamp in the session's zone",
-    ),
-    array(
+    )
+    .with_fast_path(extract_all_in),
+    row(
         "session_trunc",
         &[TEXT, TIMESTAMPTZ, TEXT],
         TZ,
-        |arguments, rows, returns| {
-            truncate_by(arguments, rows, returns, |zone| {
-                let zone = session(zone.unwrap_or_default())?;
-                Ok(move |unit: &str, at| truncate_in(&zone, unit, at))
-            })
-        },
+        |v| arguments!(v, Value::Text(u), Value::TimestampTz(t), Value::Text(z) => truncate_in(&session(z)?, unit_name(u), *t).map(Value::TimestampTz)),
         "start of the unit in the session's zone",
-    ),
+    )
+    .with_fast_path(|a, returns| truncate_all_in(a, returns, &constant_zone(a, 2)?))
+    .quick(true),
     row(
         "session_char",
         &[TIMESTAMPTZ, TEXT, TEXT],
         TEXT_TYPE,
         |v| arguments!(v, Value::TimestampTz(t), Value::Text(p), Value::Text(z) => template::print_in(&session(z)?, *t, p)),
         "printed by a template in the session's zone",
-    ),
+    )
+    .with_fast_path(|a, returns| template::print_all(a, returns, Some(&constant_zone(a, 2)?))),
 ];
 
 /// Returns the name of the function that converts `timestamptz` arguments of `function` to the session's time zone:
