@@ -174,6 +174,7 @@ fn is_light(expr: &Expr) -> bool {
         Expr::Constant(value, _) if heap_bytes(value) > LIGHT_CONSTANT_BYTES_MAX => true,
         Expr::Column { data_type, .. } | Expr::Constant(_, data_type) => !is_quick(*data_type),
         Expr::Compare(..) | Expr::And(_) | Expr::Or(_) | Expr::Not(_) | Expr::IsNull(_) => false,
+        Expr::Same(..) | Expr::Case { .. } | Expr::Coalesce(..) => false,
         Expr::InList(_, list) => list.len() > LIST_MAX,
         Expr::Call { function, .. } => !function.is_quick,
         Expr::Cast { operand, to, .. } if cast::fast_path(operand.data_type(), *to).is_some() => {

@@ -1,15 +1,16 @@
 //! Evaluates a compiled expression over a batch.
 //!
 //! Columns are positions in the batch; there are no parameters, subqueries or unknown literals
-//! left. A constant stays one row until it meets a column. CASE and COALESCE evaluate a branch only
-//! for the rows that reach it, so that a guard guards; AND and OR do so when a term fails. A call
-//! of constants is not made when there are no rows.
+//! left. A constant stays one row until it meets a column. A branch of CASE or COALESCE, and a term
+//! of AND or OR, can fail only for the rows that reach it, so that a guard guards. A call of
+//! constants is not made when there are no rows.
 
 use std::sync::Arc;
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, RecordBatch, new_empty_array, new_null_array,
 };
+use arrow::buffer::BooleanBuffer;
 use arrow::compute;
 use arrow::compute::kernels::boolean;
 use arrow::datatypes::{Field, Fields, Schema};
@@ -534,6 +535,9 @@ fn where_true(
     batch: &RecordBatch,
     f: &mut dyn FnMut(&RecordBatch) -> Result<ArrayRef>,
 ) -> Result<ArrayRef> {
+    if mask.true_count() == mask.len() {
+        return f(batch);
+    }
     let part = compute::filter_record_batch(batch, mask).map_err(arrow_failure)?;
     spread(&f(&part)?, mask)
 }
@@ -621,17 +625,16 @@ fn case(
     batch: &RecordBatch,
 ) -> Result<Evaluated> {
     let rows = batch.num_rows();
-    let mut open = BooleanArray::from(vec![true; rows]);
+    let mut open = BooleanBuffer::new_set(rows);
     let mut parts = Parts::new(rows, data_type);
     for (condition, result) in branches {
-        if open.true_count() == 0 {
+        if open.count_set_bits() == 0 {
             break;
         }
-        let taken = where_true(&open, batch, &mut |part| evaluate(condition, part))?;
-        let taken = true_only(taken.as_boolean());
+        let met = at_least_where(&open, condition, batch)?;
+        let taken = true_only(met.as_boolean()).values() & &open;
         parts.fill(&taken, batch, result)?;
-        open = boolean::and(&open, &compute::not(&taken).map_err(arrow_failure)?)
-            .map_err(arrow_failure)?;
+        open = &open & &!&taken;
     }
     parts.fill(&open, batch, otherwise)?;
     Ok(Evaluated::per_row(parts.finish()?))
@@ -639,19 +642,32 @@ fn case(
 
 fn coalesce(items: &[Expr], data_type: &DataType, batch: &RecordBatch) -> Result<Evaluated> {
     let rows = batch.num_rows();
-    let mut open = BooleanArray::from(vec![true; rows]);
+    let mut open = BooleanBuffer::new_set(rows);
     let mut parts = Parts::new(rows, data_type);
-    for item in items {
-        if open.true_count() == 0 {
+    for (at, item) in items.iter().enumerate() {
+        if at + 1 == items.len() || open.count_set_bits() == 0 {
+            parts.fill(&open, batch, item)?;
             break;
         }
-        let values = where_true(&open, batch, &mut |part| evaluate(item, part))?;
+        let values = at_least_where(&open, item, batch)?;
         let found = compute::is_not_null(&values).map_err(arrow_failure)?;
-        parts.put(&found, values);
-        open = boolean::and(&open, &compute::not(&found).map_err(arrow_failure)?)
-            .map_err(arrow_failure)?;
+        let found = found.values() & &open;
+        parts.put(&found, values, |_, row| row);
+        open = &open & &!&found;
     }
     Ok(Evaluated::per_row(parts.finish()?))
+}
+
+/// Evaluates an expression for the rows of a mask. Only these can make it fail, but the others may have values too.
+fn at_least_where(mask: &BooleanBuffer, expr: &Expr, batch: &RecordBatch) -> Result<ArrayRef> {
+    if !matches!(expr, Expr::Constant(..))
+        && is_harmless(expr)
+        && let Ok(all) = evaluate(expr, batch)
+    {
+        return Ok(all);
+    }
+    let mask = BooleanArray::new(mask.clone(), None);
+    where_true(&mask, batch, &mut |part| evaluate(expr, part))
 }
 
 /// Puts rows together from several arrays; rows that no array fills are NULL.
@@ -668,21 +684,37 @@ impl Parts {
         }
     }
 
-    fn fill(&mut self, mask: &BooleanArray, batch: &RecordBatch, expr: &Expr) -> Result<()> {
-        if mask.true_count() > 0 {
-            let values = where_true(mask, batch, &mut |part| evaluate(expr, part))?;
-            self.put(mask, values);
+    /// Fills the rows of a mask with the values of an expression, which is evaluated only for them.
+    fn fill(&mut self, mask: &BooleanBuffer, batch: &RecordBatch, expr: &Expr) -> Result<()> {
+        match (expr, mask.count_set_bits()) {
+            (_, 0) => {}
+            (Expr::Constant(value, data_type), count) => {
+                budget::reserve(heap_bytes(value).saturating_mul(count));
+                self.put(mask, array_of(data_type, [value])?, |_, _| 0);
+            }
+            (_, count) if count == mask.len() || matches!(expr, Expr::Column { .. }) => {
+                self.put(mask, evaluate(expr, batch)?, |_, row| row);
+            }
+            _ => {
+                let selected = BooleanArray::new(mask.clone(), None);
+                let part = compute::filter_record_batch(batch, &selected).map_err(arrow_failure)?;
+                self.put(mask, evaluate(expr, &part)?, |number, _| number);
+            }
         }
         Ok(())
     }
 
-    fn put(&mut self, mask: &BooleanArray, values: ArrayRef) {
-        let number = self.arrays.len();
+    /// Fills the rows of a mask from `values`. `position` gets a row's number among these rows and among all.
+    fn put(
+        &mut self,
+        mask: &BooleanBuffer,
+        values: ArrayRef,
+        position: impl Fn(usize, usize) -> usize,
+    ) {
+        let part = self.arrays.len();
         self.arrays.push(values);
-        for (row, choice) in self.choice.iter_mut().enumerate() {
-            if mask.value(row) {
-                *choice = (number, row);
-            }
+        for (number, row) in mask.set_indices().enumerate() {
+            self.choice[row] = (part, position(number, row));
         }
     }
 
