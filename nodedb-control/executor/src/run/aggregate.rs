@@ -27,6 +27,7 @@ use nodedb_types::{DataType, Value, budget};
 
 use super::distinct::Distinct;
 use super::error::wrap;
+use super::groups::{self, RowAccumulator, passes};
 
 /// `sum(bigint | numeric)` and `avg(bigint | numeric)`.
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -101,11 +102,15 @@ impl AggregateUDFImpl for Extreme {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Best {
-            greatest: self.greatest,
-            of: self.of,
-            value: Value::Null,
-        }))
+        Ok(Box::new(Best::new(self)))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(groups::of(Best::new(self)))
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -116,27 +121,46 @@ impl AggregateUDFImpl for Extreme {
 }
 
 /// The best of the values so far.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Best {
     greatest: bool,
     of: DataType,
     value: Value,
 }
 
-impl Accumulator for Best {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for row in (0..values[0].len()).filter(|row| values[0].is_valid(*row)) {
-            let value = value_at(&values[0], row, &self.of).map_err(wrap)?;
-            let is_better = self.value.is_null()
+impl Best {
+    fn new(extreme: &Extreme) -> Best {
+        Best {
+            greatest: extreme.greatest,
+            of: extreme.of,
+            value: Value::Null,
+        }
+    }
+}
+
+impl RowAccumulator for Best {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        let value = value_at(&values[0], row, &self.of).map_err(wrap)?;
+        let is_better = !value.is_null()
+            && (self.value.is_null()
                 || match order(&value, &self.value).map_err(wrap)? {
                     Ordering::Equal => false,
                     other => other.is_gt() == self.greatest,
-                };
-            if is_better {
-                self.value = value;
-            }
+                });
+        if is_better {
+            self.value = value;
         }
         Ok(())
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        self.add_row(states, row)
+    }
+}
+
+impl Accumulator for Best {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add_rows(values)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -152,7 +176,7 @@ impl Accumulator for Best {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.update_batch(states)
+        self.merge_rows(states)
     }
 }
 
@@ -186,10 +210,22 @@ impl AggregateUDFImpl for First {
     }
 
     fn accumulator(&self, arguments: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(FirstValue {
-            value: ScalarValue::try_from(arguments.return_field.data_type())?,
-            is_known: false,
-        }))
+        Ok(Box::new(FirstValue::new(
+            arguments.return_field.data_type(),
+        )?))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(
+        &self,
+        arguments: AccumulatorArgs,
+    ) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(groups::of(FirstValue::new(
+            arguments.return_field.data_type(),
+        )?))
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -202,19 +238,46 @@ impl AggregateUDFImpl for First {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct FirstValue {
     value: ScalarValue,
     is_known: bool,
+    /// The size of `value`, which takes long to compute for a list.
+    bytes: usize,
+}
+
+impl FirstValue {
+    fn new(of: &Arrow) -> Result<FirstValue> {
+        let value = ScalarValue::try_from(of)?;
+        Ok(FirstValue {
+            bytes: value.size(),
+            value,
+            is_known: false,
+        })
+    }
+}
+
+impl RowAccumulator for FirstValue {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        if !self.is_known {
+            // A vector would keep its whole batch in memory.
+            self.value = ScalarValue::try_from_array(&values[0], row)?.compacted();
+            (self.is_known, self.bytes) = (true, self.value.size());
+        }
+        Ok(())
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        if passes(Some(states[1].as_boolean()), row) {
+            self.add_row(states, row)?;
+        }
+        Ok(())
+    }
 }
 
 impl Accumulator for FirstValue {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        if !self.is_known && !values[0].is_empty() {
-            self.value = ScalarValue::try_from_array(&values[0], 0)?;
-            self.is_known = true;
-        }
-        Ok(())
+        self.add_rows(values)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -222,7 +285,7 @@ impl Accumulator for FirstValue {
     }
 
     fn size(&self) -> usize {
-        size_of::<FirstValue>() + self.value.size()
+        size_of::<FirstValue>() + self.bytes
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
@@ -233,16 +296,7 @@ impl Accumulator for FirstValue {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let known = states[1].as_boolean();
-        let first = (0..known.len()).find(|row| known.is_valid(*row) && known.value(*row));
-        match first {
-            Some(row) if !self.is_known => {
-                self.value = ScalarValue::try_from_array(&states[0], row)?;
-                self.is_known = true;
-                Ok(())
-            }
-            _ => Ok(()),
-        }
+        self.merge_rows(states)
     }
 }
 
@@ -526,10 +580,6 @@ fn states(sums: &[ExactSum], of: &Arrow) -> Result<Vec<ArrayRef>> {
     Ok(vec![totals, Arc::new(counts)])
 }
 
-fn counts(filter: Option<&BooleanArray>, row: usize) -> bool {
-    filter.is_none_or(|filter| filter.is_valid(row) && filter.value(row))
-}
-
 impl GroupsAccumulator for RunningGroups {
     fn update_batch(
         &mut self,
@@ -539,7 +589,7 @@ impl GroupsAccumulator for RunningGroups {
         count: usize,
     ) -> Result<()> {
         self.add_rows(groups, count, |sum, row| {
-            if counts(filter, row) {
+            if passes(filter, row) {
                 sum.add(&values[0], row)
             } else {
                 Ok(())
@@ -577,7 +627,7 @@ impl GroupsAccumulator for RunningGroups {
     ) -> Result<Vec<ArrayRef>> {
         let mut sums = vec![ExactSum::default(); values[0].len()];
         for (row, sum) in sums.iter_mut().enumerate() {
-            if counts(filter, row) {
+            if passes(filter, row) {
                 sum.add(&values[0], row)?;
             }
         }

@@ -6,13 +6,14 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use arrow::array::types::{Float64Type, Int64Type};
+use arrow::array::types::{Float64Type, TimestampMicrosecondType};
 use arrow::array::{Array, ArrayRef, AsArray};
-use arrow::compute::cast;
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
+};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare;
@@ -22,6 +23,7 @@ use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::{DataType, Failure, Value};
 
 use super::error::wrap;
+use super::groups::{self, RowAccumulator};
 use super::stop;
 
 #[derive(Debug, PartialEq, Eq, Hash)]
@@ -42,6 +44,23 @@ pub(super) fn of(call: &AggregateCall) -> Arc<AggregateUDF> {
     }))
 }
 
+impl AtTime {
+    fn extreme(&self) -> Extreme {
+        Extreme {
+            is_last: self.kind == AggregateKind::Last,
+            types: (self.value, self.time),
+            best: None,
+        }
+    }
+
+    fn counter(&self) -> Counter {
+        Counter {
+            per_second: self.kind == AggregateKind::Rate,
+            samples: Vec::new(),
+        }
+    }
+}
+
 impl AggregateUDFImpl for AtTime {
     fn name(&self) -> &str {
         self.kind.definition().name
@@ -60,15 +79,19 @@ impl AggregateUDFImpl for AtTime {
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         Ok(match self.kind {
-            AggregateKind::First | AggregateKind::Last => Box::new(Extreme {
-                is_last: self.kind == AggregateKind::Last,
-                types: (self.value, self.time),
-                best: None,
-            }),
-            _ => Box::new(Counter {
-                per_second: self.kind == AggregateKind::Rate,
-                samples: Vec::new(),
-            }),
+            AggregateKind::First | AggregateKind::Last => Box::new(self.extreme()),
+            _ => Box::new(self.counter()),
+        })
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(match self.kind {
+            AggregateKind::First | AggregateKind::Last => groups::of(self.extreme()),
+            _ => groups::of(self.counter()),
         })
     }
 
@@ -91,7 +114,7 @@ impl AggregateUDFImpl for AtTime {
 }
 
 /// The value with the first or the last time.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Extreme {
     is_last: bool,
     types: (DataType, DataType),
@@ -107,35 +130,46 @@ fn order_of(a: &Value, b: &Value) -> Ordering {
     }
 }
 
-impl Accumulator for Extreme {
-    fn update_batch(&mut self, columns: &[ArrayRef]) -> Result<()> {
+impl RowAccumulator for Extreme {
+    fn add_row(&mut self, columns: &[ArrayRef], row: usize) -> Result<()> {
         let (values, times) = (&columns[0], &columns[1]);
-        for row in (0..times.len()).filter(|row| times.is_valid(*row)) {
-            let time = value_at(times, row, &self.types.1).map_err(wrap)?;
-            let order = match &self.best {
-                None => Ordering::Less,
-                Some((best, _)) if self.is_last => order_of(best, &time),
-                Some((best, _)) => order_of(&time, best),
-            };
-            if order.is_gt() {
-                continue;
-            }
-            let value = value_at(values, row, &self.types.0).map_err(wrap)?;
-            // A value goes before NULL at the same time.
-            let is_better = match &self.best {
-                Some((_, known)) if order.is_eq() => match (known.is_null(), value.is_null()) {
-                    (_, true) => false,
-                    (true, false) => true,
-                    (false, false) if self.is_last => order_of(known, &value).is_lt(),
-                    (false, false) => order_of(&value, known).is_lt(),
-                },
-                _ => true,
-            };
-            if is_better {
-                self.best = Some((time, value));
-            }
+        if times.is_null(row) {
+            return Ok(());
+        }
+        let time = value_at(times, row, &self.types.1).map_err(wrap)?;
+        let order = match &self.best {
+            None => Ordering::Less,
+            Some((best, _)) if self.is_last => order_of(best, &time),
+            Some((best, _)) => order_of(&time, best),
+        };
+        if order.is_gt() {
+            return Ok(());
+        }
+        let value = value_at(values, row, &self.types.0).map_err(wrap)?;
+        // A value goes before NULL at the same time.
+        let is_better = match &self.best {
+            Some((_, known)) if order.is_eq() => match (known.is_null(), value.is_null()) {
+                (_, true) => false,
+                (true, false) => true,
+                (false, false) if self.is_last => order_of(known, &value).is_lt(),
+                (false, false) => order_of(&value, known).is_lt(),
+            },
+            _ => true,
+        };
+        if is_better {
+            self.best = Some((time, value));
         }
         Ok(())
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        self.add_row(states, row)
+    }
+}
+
+impl Accumulator for Extreme {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add_rows(values)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -160,7 +194,7 @@ impl Accumulator for Extreme {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.update_batch(states)
+        self.merge_rows(states)
     }
 }
 
@@ -170,7 +204,7 @@ fn scalar(value: &Value, data_type: &DataType) -> Result<ScalarValue> {
 }
 
 /// A counter that only grows, except that it may begin again at 0.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Counter {
     per_second: bool,
     /// Times in microseconds, and values.
@@ -203,15 +237,37 @@ fn growth(samples: &mut [(i64, f64)]) -> nodedb_types::Result<Option<(f64, i64)>
     Ok(Some((steps.sum(), last.0.saturating_sub(first.0))))
 }
 
-impl Accumulator for Counter {
-    fn update_batch(&mut self, columns: &[ArrayRef]) -> Result<()> {
+impl RowAccumulator for Counter {
+    fn add_row(&mut self, columns: &[ArrayRef], row: usize) -> Result<()> {
         let values = columns[0].as_primitive::<Float64Type>();
-        let times = cast(&columns[1], &Arrow::Int64)?;
-        let times = times.as_primitive::<Int64Type>();
-        let rows = (0..values.len()).filter(|row| values.is_valid(*row) && times.is_valid(*row));
-        let samples = rows.map(|row| (times.value(row), values.value(row)));
-        self.samples.extend(samples);
+        let times = columns[1].as_primitive::<TimestampMicrosecondType>();
+        if values.is_valid(row) && times.is_valid(row) {
+            self.samples.push((times.value(row), values.value(row)));
+        }
         Ok(())
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let states = states[0].as_binary::<i32>();
+        if states.is_null(row) {
+            return Ok(());
+        }
+        let (samples, []) = states.value(row).as_chunks::<16>() else {
+            return Err(wrap(Failure::internal("samples of a counter are cut off")));
+        };
+        for sample in samples {
+            let (time, value) = sample.split_at(8);
+            let bits = |part: &[u8]| part.iter().rev().fold(0u64, |n, b| n << 8 | u64::from(*b));
+            self.samples
+                .push((bits(time) as i64, f64::from_bits(bits(value))));
+        }
+        Ok(())
+    }
+}
+
+impl Accumulator for Counter {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add_rows(values)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -236,19 +292,7 @@ impl Accumulator for Counter {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        for bytes in states[0].as_binary::<i32>().iter().flatten() {
-            let (samples, []) = bytes.as_chunks::<16>() else {
-                return Err(wrap(Failure::internal("samples of a counter are cut off")));
-            };
-            for sample in samples {
-                let (time, value) = sample.split_at(8);
-                let bits =
-                    |part: &[u8]| part.iter().rev().fold(0u64, |n, b| n << 8 | u64::from(*b));
-                self.samples
-                    .push((bits(time) as i64, f64::from_bits(bits(value))));
-            }
-        }
-        Ok(())
+        self.merge_rows(states)
     }
 }
 

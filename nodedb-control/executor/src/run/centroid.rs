@@ -7,7 +7,9 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
+};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::function::vector::computed_halfvec;
 use nodedb_types::arrow_map::{arrow_type, value_at};
@@ -15,6 +17,7 @@ use nodedb_types::vector::as_elements;
 use nodedb_types::{DataType, Failure, SqlState, Value};
 
 use super::error::wrap;
+use super::groups::{self, RowAccumulator};
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Centroid {
@@ -55,6 +58,14 @@ impl AggregateUDFImpl for Centroid {
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         Ok(Box::new(Total::new(self.average, self.of)))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(groups::of(Total::new(self.average, self.of)))
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -149,12 +160,25 @@ impl Total {
     }
 }
 
+impl RowAccumulator for Total {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        self.push(&values[0], row)
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let counts = states[1].as_primitive::<arrow::datatypes::Int64Type>();
+        if counts.is_null(row) || counts.value(row) == 0 {
+            return Ok(());
+        }
+        let sums = states[0].as_list::<i32>().value(row);
+        let sums = sums.as_primitive::<arrow::datatypes::Float64Type>();
+        self.add(sums.values().iter().copied(), counts.value(row))
+    }
+}
+
 impl Accumulator for Total {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        for row in 0..values[0].len() {
-            self.push(&values[0], row)?;
-        }
-        Ok(())
+        self.add_rows(values)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -177,14 +201,6 @@ impl Accumulator for Total {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let counts = states[1].as_primitive::<arrow::datatypes::Int64Type>();
-        for row in 0..counts.len() {
-            if counts.is_valid(row) && counts.value(row) > 0 {
-                let sums = states[0].as_list::<i32>().value(row);
-                let sums = sums.as_primitive::<arrow::datatypes::Float64Type>();
-                self.add(sums.values().iter().copied(), counts.value(row))?;
-            }
-        }
-        Ok(())
+        self.merge_rows(states)
     }
 }

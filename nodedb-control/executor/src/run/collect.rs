@@ -13,7 +13,9 @@ use arrow::buffer::OffsetBuffer;
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
+};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::json_text::{aggregated_array, aggregated_object};
@@ -25,6 +27,7 @@ use nodedb_types::json;
 use nodedb_types::{DataType, Failure, SqlState, Value, budget};
 
 use super::error::wrap;
+use super::groups::{self, RowAccumulator};
 use super::stop;
 
 /// How the values of a call are put together.
@@ -121,6 +124,14 @@ impl AggregateUDFImpl for Collect {
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         Ok(Box::new(Collected::new(Arc::new(self.clone()))))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(groups::of(Collected::new(Arc::new(self.clone()))))
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -381,6 +392,17 @@ fn object(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
     json::canonical(&out).map(Value::Jsonb)
 }
 
+impl RowAccumulator for Collected {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        self.push(values, row).map_err(wrap)
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let lists = states.iter().map(|state| state.as_list::<i32>().value(row));
+        self.update_batch(&Vec::from_iter(lists))
+    }
+}
+
 impl Accumulator for Collected {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         let rows = values.first().map_or(0, |v| v.len());
@@ -411,14 +433,6 @@ impl Accumulator for Collected {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let groups = states.first().map_or(0, |s| s.len());
-        for group in 0..groups {
-            let columns: Vec<ArrayRef> = states
-                .iter()
-                .map(|s| s.as_list::<i32>().value(group))
-                .collect();
-            self.update_batch(&columns)?;
-        }
-        Ok(())
+        self.merge_rows(states)
     }
 }

@@ -43,15 +43,18 @@ impl AggregateUDFImpl for ForEachGroup {
 /// the end.
 #[derive(Debug)]
 pub(super) struct Distinct {
-    pub values: HashSet<ScalarValue>,
-    pub data_type: Arrow,
-    pub inner: Box<dyn Accumulator>,
+    values: HashSet<ScalarValue>,
+    /// The sum of the sizes of `values`.
+    bytes: usize,
+    data_type: Arrow,
+    inner: Box<dyn Accumulator>,
 }
 
 impl Distinct {
     pub(super) fn new(data_type: &Arrow, inner: Box<dyn Accumulator>) -> Distinct {
         Distinct {
             values: HashSet::new(),
+            bytes: 0,
             data_type: data_type.clone(),
             inner,
         }
@@ -72,8 +75,11 @@ impl Accumulator for Distinct {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         for row in 0..values[0].len() {
             if values[0].is_valid(row) {
-                self.values
-                    .insert(ScalarValue::try_from_array(&values[0], row)?);
+                let value = ScalarValue::try_from_array(&values[0], row)?;
+                let bytes = value.size();
+                if self.values.insert(value) {
+                    self.bytes += bytes;
+                }
             }
         }
         Ok(())
@@ -82,14 +88,14 @@ impl Accumulator for Distinct {
     fn evaluate(&mut self) -> Result<ScalarValue> {
         if !self.values.is_empty() {
             let all = ScalarValue::iter_to_array(std::mem::take(&mut self.values))?;
+            self.bytes = 0;
             self.inner.update_batch(&[all])?;
         }
         self.inner.evaluate()
     }
 
     fn size(&self) -> usize {
-        let values: usize = self.values.iter().map(ScalarValue::size).sum();
-        size_of::<Distinct>() + self.inner.size() + values
+        size_of::<Distinct>() + self.inner.size() + self.bytes
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

@@ -6,7 +6,9 @@ use arrow::array::ArrayRef;
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
+};
 use nodedb_expr::aggregate::Fold;
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::Expr;
@@ -15,6 +17,7 @@ use nodedb_types::arrow_map::{arrow_type, value_at};
 use nodedb_types::{DataType, Value};
 
 use super::error::wrap;
+use super::groups::{self, RowAccumulator};
 
 /// Creates the DataFusion aggregate that runs `fold` for an aggregate call.
 pub(super) fn of(fold: &'static Fold, call: &AggregateCall) -> Arc<AggregateUDF> {
@@ -54,10 +57,15 @@ impl AggregateUDFImpl for Folding {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Group {
-            definition: self.0.clone(),
-            state: self.0.fold.initial.to_vec(),
-        }))
+        Ok(Box::new(Group::new(&self.0)))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(groups::of(Group::new(&self.0)))
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -70,39 +78,50 @@ impl AggregateUDFImpl for Folding {
 }
 
 /// The state of one group.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Group {
     definition: Arc<Definition>,
     state: Vec<Value>,
+}
+
+impl Group {
+    fn new(definition: &Arc<Definition>) -> Group {
+        Group {
+            definition: definition.clone(),
+            state: definition.fold.initial.to_vec(),
+        }
+    }
 }
 
 fn scalar((value, data_type): (&Value, &DataType)) -> Result<ScalarValue> {
     ScalarValue::try_from_array(&array_of(data_type, [value]).map_err(wrap)?, 0)
 }
 
-impl Accumulator for Group {
-    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+impl RowAccumulator for Group {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
         let Definition {
             fold, arguments, ..
         } = &*self.definition;
-        (0..values[0].len())
-            .try_for_each(|row| fold.add(&mut self.state, values.iter().zip(arguments), row))
-            .map_err(wrap)
+        let columns = values.iter().zip(arguments);
+        fold.add(&mut self.state, columns, row).map_err(wrap)
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let Definition { fold, state, .. } = &*self.definition;
+        let other = states.iter().zip(state);
+        let other = other.map(|(array, of)| value_at(array, row, of).map_err(wrap));
+        let other = other.collect::<Result<Vec<_>>>()?;
+        (fold.combine)(&mut self.state, &other).map_err(wrap)
+    }
+}
+
+impl Accumulator for Group {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add_rows(values)
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let Definition { fold, state, .. } = &*self.definition;
-        let merge = |row| {
-            let other = states
-                .iter()
-                .zip(state)
-                .map(|(array, t)| value_at(array, row, t));
-            (fold.combine)(
-                &mut self.state,
-                &other.collect::<nodedb_types::Result<Vec<_>>>()?,
-            )
-        };
-        (0..states[0].len()).try_for_each(merge).map_err(wrap)
+        self.merge_rows(states)
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {

@@ -27,6 +27,7 @@ mod error;
 mod expand;
 mod fold;
 mod grouping;
+mod groups;
 mod heap;
 mod join;
 mod key;

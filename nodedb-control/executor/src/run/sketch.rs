@@ -11,13 +11,16 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, TimeUnit};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
+};
 use nodedb_expr::rel::AggregateKind;
 use nodedb_expr::sketch::{Distinct, Quantiles, Sketch};
 use nodedb_types::Failure;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::error::wrap;
+use super::groups::{self, RowAccumulator};
 
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct Summary {
@@ -49,10 +52,15 @@ impl AggregateUDFImpl for Summary {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Summarized {
-            kind: self.kind,
-            sketch: None,
-        }))
+        Ok(Box::new(Summarized::new(self.kind)))
+    }
+
+    fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
+        true
+    }
+
+    fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(groups::of(Summarized::new(self.kind)))
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -61,73 +69,76 @@ impl AggregateUDFImpl for Summary {
     }
 }
 
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Summarized {
     kind: AggregateKind,
     /// `None` until there is a value.
     sketch: Option<Sketch>,
 }
 
-/// Adds the hash of each value that is not NULL. Integers of all widths have one hash, so that summaries of columns of
-/// different types can be merged.
-fn hashes(values: &ArrayRef, mut add: impl FnMut(u64)) -> Result<()> {
-    macro_rules! integers {
+/// The hash of a value that is not NULL. Integers of all widths have one hash, so that summaries of columns of different
+/// types can be merged.
+fn hash(values: &ArrayRef, row: usize) -> Result<u64> {
+    macro_rules! integer {
         ($arrow:ty) => {
-            values
-                .as_primitive::<$arrow>()
-                .iter()
-                .flatten()
-                .for_each(|v| add(xxh3_64(&i64::from(v).to_le_bytes())))
+            xxh3_64(&i64::from(values.as_primitive::<$arrow>().value(row)).to_le_bytes())
         };
     }
     macro_rules! bits {
         ($arrow:ty) => {
-            values
-                .as_primitive::<$arrow>()
-                .iter()
-                .flatten()
-                .for_each(|v| add(xxh3_64(&v.to_le_bytes())))
+            xxh3_64(&values.as_primitive::<$arrow>().value(row).to_le_bytes())
         };
     }
-    match values.data_type() {
-        Arrow::Boolean => values
-            .as_boolean()
-            .iter()
-            .flatten()
-            .for_each(|v| add(xxh3_64(&[u8::from(v)]))),
-        Arrow::Int16 => integers!(Int16Type),
-        Arrow::Int32 => integers!(Int32Type),
-        Arrow::Int64 => integers!(Int64Type),
-        Arrow::Date32 => integers!(Date32Type),
-        Arrow::Timestamp(TimeUnit::Microsecond, _) => integers!(TimestampMicrosecondType),
+    Ok(match values.data_type() {
+        Arrow::Boolean => xxh3_64(&[u8::from(values.as_boolean().value(row))]),
+        Arrow::Int16 => integer!(Int16Type),
+        Arrow::Int32 => integer!(Int32Type),
+        Arrow::Date32 => integer!(Date32Type),
+        Arrow::Int64 => bits!(Int64Type),
+        Arrow::Timestamp(TimeUnit::Microsecond, _) => bits!(TimestampMicrosecondType),
         Arrow::Float32 => bits!(Float32Type),
         Arrow::Float64 => bits!(Float64Type),
         Arrow::Decimal128(..) => bits!(Decimal128Type),
-
-        Arrow::Utf8 => values
-            .as_string::<i32>()
-            .iter()
-            .flatten()
-            .for_each(|v| add(xxh3_64(v.as_bytes()))),
-        Arrow::Binary => values
-            .as_binary::<i32>()
-            .iter()
-            .flatten()
-            .for_each(|v| add(xxh3_64(v))),
-        Arrow::FixedSizeBinary(_) => values
-            .as_fixed_size_binary()
-            .iter()
-            .flatten()
-            .for_each(|v| add(xxh3_64(v))),
+        Arrow::Utf8 => xxh3_64(values.as_string::<i32>().value(row).as_bytes()),
+        Arrow::Binary => xxh3_64(values.as_binary::<i32>().value(row)),
+        Arrow::FixedSizeBinary(_) => xxh3_64(values.as_fixed_size_binary().value(row)),
         other => return Err(wrap(Failure::internal(format!("the hash of a {other}")))),
-    }
-    Ok(())
+    })
 }
 
 impl Summarized {
-    fn merge(&mut self, summaries: &ArrayRef) -> Result<()> {
-        for bytes in summaries.as_binary::<i32>().iter().flatten() {
-            let other = Sketch::read(bytes).map_err(wrap)?;
+    fn new(kind: AggregateKind) -> Summarized {
+        Summarized { kind, sketch: None }
+    }
+}
+
+impl RowAccumulator for Summarized {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        if values[0].is_null(row) {
+            return Ok(());
+        }
+        match self.kind {
+            AggregateKind::PercentileAgg => {
+                let new = || Sketch::Quantiles(Quantiles::default());
+                if let Sketch::Quantiles(sketch) = self.sketch.get_or_insert_with(new) {
+                    sketch.add(values[0].as_primitive::<Float64Type>().value(row));
+                }
+            }
+            AggregateKind::Hyperloglog | AggregateKind::ApproxCountDistinct => {
+                let new = || Sketch::Distinct(Distinct::default());
+                if let Sketch::Distinct(sketch) = self.sketch.get_or_insert_with(new) {
+                    sketch.add(hash(&values[0], row)?);
+                }
+            }
+            _ => self.merge_row(values, row)?,
+        }
+        Ok(())
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let sketches = states[0].as_binary::<i32>();
+        if sketches.is_valid(row) {
+            let other = Sketch::read(sketches.value(row)).map_err(wrap)?;
             match &mut self.sketch {
                 Some(own) => own.merge(&other).map_err(wrap)?,
                 none => *none = Some(other),
@@ -139,28 +150,7 @@ impl Summarized {
 
 impl Accumulator for Summarized {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        let values = &values[0];
-        if values.null_count() == values.len() {
-            return Ok(());
-        }
-        match self.kind {
-            AggregateKind::PercentileAgg => {
-                let new = || Sketch::Quantiles(Quantiles::default());
-                if let Sketch::Quantiles(sketch) = self.sketch.get_or_insert_with(new) {
-                    let values = values.as_primitive::<Float64Type>();
-                    values.iter().flatten().for_each(|v| sketch.add(v));
-                }
-                Ok(())
-            }
-            AggregateKind::Hyperloglog | AggregateKind::ApproxCountDistinct => {
-                let new = || Sketch::Distinct(Distinct::default());
-                match self.sketch.get_or_insert_with(new) {
-                    Sketch::Distinct(sketch) => hashes(values, |hash| sketch.add(hash)),
-                    Sketch::Quantiles(_) => Ok(()),
-                }
-            }
-            _ => self.merge(values),
-        }
+        self.add_rows(values)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -183,6 +173,6 @@ impl Accumulator for Summarized {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        self.merge(&states[0])
+        self.merge_rows(states)
     }
 }

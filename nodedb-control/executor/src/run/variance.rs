@@ -13,7 +13,9 @@ use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{DataFusionError, Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
-use datafusion_expr::{Accumulator, AggregateUDF, AggregateUDFImpl, Signature, Volatility};
+use datafusion_expr::{
+    Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
+};
 use nodedb_expr::function::power::square_root;
 use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at};
 use nodedb_types::numeric::Numeric;
@@ -22,6 +24,7 @@ use nodedb_types::{Failure, SqlState};
 use super::aggregate::open_numeric;
 use super::distinct::Distinct;
 use super::error::wrap;
+use super::groups::{self, RowAccumulator};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) enum Statistic {
@@ -109,6 +112,20 @@ impl AggregateUDFImpl for Spread {
             Box::new(Distinct::new(argument, running))
         } else {
             running
+        })
+    }
+
+    fn groups_accumulator_supported(&self, arguments: AccumulatorArgs) -> bool {
+        !arguments.is_distinct
+    }
+
+    fn create_groups_accumulator(
+        &self,
+        arguments: AccumulatorArgs,
+    ) -> Result<Box<dyn GroupsAccumulator>> {
+        Ok(match arguments.expr_fields[0].data_type() {
+            Arrow::Float64 => groups::of(Floats::new(self.statistic)),
+            _ => groups::of(Exact::new(self.statistic)),
         })
     }
 
@@ -211,6 +228,29 @@ impl Floats {
     }
 }
 
+impl RowAccumulator for Floats {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        let values = values[0].as_primitive::<Float64Type>();
+        if values.is_valid(row) {
+            self.add(values.value(row))?;
+        }
+        Ok(())
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let counts = states[0].as_primitive::<Int64Type>();
+        if counts.is_null(row) {
+            return Ok(());
+        }
+        self.merge(&Floats {
+            statistic: self.statistic,
+            count: counts.value(row),
+            sum: states[1].as_primitive::<Float64Type>().value(row),
+            squares: states[2].as_primitive::<Float64Type>().value(row),
+        })
+    }
+}
+
 impl Accumulator for Floats {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
         for value in values[0].as_primitive::<Float64Type>().iter().flatten() {
@@ -236,20 +276,7 @@ impl Accumulator for Floats {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let counts = states[0].as_primitive::<Int64Type>();
-        let sums = states[1].as_primitive::<Float64Type>();
-        let squares = states[2].as_primitive::<Float64Type>();
-        for row in 0..counts.len() {
-            if counts.is_valid(row) {
-                self.merge(&Floats {
-                    statistic: self.statistic,
-                    count: counts.value(row),
-                    sum: sums.value(row),
-                    squares: squares.value(row),
-                })?;
-            }
-        }
-        Ok(())
+        self.merge_rows(states)
     }
 }
 
@@ -336,9 +363,25 @@ impl Exact {
     }
 }
 
+impl RowAccumulator for Exact {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        self.add(&values[0], row)
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let counts = states[0].as_primitive::<Int64Type>();
+        if counts.is_null(row) {
+            return Ok(());
+        }
+        let part = |at: usize| open_numeric_at(&states[at], row).map_err(wrap);
+        self.add_sums(counts.value(row), &part(1)?, &part(2)?)
+            .map_err(wrap)
+    }
+}
+
 impl Accumulator for Exact {
     fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
-        (0..values[0].len()).try_for_each(|row| self.add(&values[0], row))
+        self.add_rows(values)
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
@@ -359,13 +402,7 @@ impl Accumulator for Exact {
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
-        let counts = states[0].as_primitive::<Int64Type>();
-        for row in (0..counts.len()).filter(|row| counts.is_valid(*row)) {
-            let part = |at: usize| open_numeric_at(&states[at], row).map_err(wrap);
-            self.add_sums(counts.value(row), &part(1)?, &part(2)?)
-                .map_err(wrap)?;
-        }
-        Ok(())
+        self.merge_rows(states)
     }
 }
 

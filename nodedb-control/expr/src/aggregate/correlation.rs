@@ -108,6 +108,10 @@ fn add(state: &mut [Value], other: [f64; 6]) -> Result<()> {
         let message = "value out of range: overflow";
         return Err(Failure::new(SqlState::NumericOutOfRange, message));
     }
-    state.clone_from_slice(&sum.map(Value::Float8));
+    for (value, float) in state.iter_mut().zip(sum) {
+        if let Value::Float8(value) = value {
+            *value = float;
+        }
+    }
     Ok(())
 }

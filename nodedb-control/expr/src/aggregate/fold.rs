@@ -8,9 +8,13 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
-use arrow::array::ArrayRef;
+use arrow::array::types::Float64Type;
+use arrow::array::{Array, ArrayRef, AsArray};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{DataType, Result, Value};
+
+/// The most arguments of a fold.
+const ARGUMENTS_MAX: usize = 2;
 
 /// An aggregate implemented as a fold over its input rows. It has an initial state, and functions to add a row to a
 /// state, merge two states, and compute the result.
@@ -39,13 +43,18 @@ impl Fold {
         columns: impl Iterator<Item = (&'a ArrayRef, &'a DataType)>,
         row: usize,
     ) -> Result<()> {
-        let arguments = columns.map(|(array, data_type)| value_at(array, row, data_type));
-        let arguments = arguments.collect::<Result<Vec<Value>>>()?;
-        if arguments.iter().any(Value::is_null) {
-            Ok(())
-        } else {
-            (self.transition)(state, &arguments)
+        let (mut arguments, mut count) = ([const { Value::Null }; ARGUMENTS_MAX], 0);
+        for (array, data_type) in columns {
+            arguments[count] = match array.as_primitive_opt::<Float64Type>() {
+                Some(floats) if floats.is_valid(row) => Value::Float8(floats.value(row)),
+                _ => value_at(array, row, data_type)?,
+            };
+            if arguments[count].is_null() {
+                return Ok(());
+            }
+            count += 1;
         }
+        (self.transition)(state, &arguments[..count])
     }
 }
 

@@ -18,7 +18,7 @@ pub use quantiles::Quantiles;
 use nodedb_types::{Failure, Result, SqlState};
 
 /// A mergeable summary of many values, either for percentiles or for a distinct count.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub enum Sketch {
     Quantiles(Quantiles),
     Distinct(Distinct),
