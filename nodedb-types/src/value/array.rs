@@ -11,6 +11,8 @@
 //!
 //! A *list* has no shape: it is empty, or has one dimension with subscripts from 1.
 
+use std::borrow::Borrow;
+
 use crate::budget;
 use crate::datatype::{LogicalType, RowType};
 use crate::failure::{Failure, Result};
@@ -178,7 +180,15 @@ impl Array {
         element: Element,
         items: impl IntoIterator<Item = &'a Value, IntoIter: ExactSizeIterator>,
     ) -> Result<Array> {
-        let (items, data_type) = (items.into_iter(), DataType::from(element));
+        Array::from_values(element, items.into_iter())
+    }
+
+    /// Creates a one-dimensional array like [`Array::new`], from values that may be made one at a time.
+    pub fn from_values(
+        element: Element,
+        items: impl ExactSizeIterator<Item = impl Borrow<Value>>,
+    ) -> Result<Array> {
+        let data_type = DataType::from(element);
         let too_long = || {
             Failure::new(
                 SqlState::ProgramLimitExceeded,
@@ -191,6 +201,7 @@ impl Array {
         bytes[..WORD].copy_from_slice(&count.to_le_bytes());
         for (at, item) in items.enumerate() {
             budget::tick();
+            let item: &Value = item.borrow();
             if !item.is_null() {
                 row::append(item, &data_type, &mut bytes)?;
             }

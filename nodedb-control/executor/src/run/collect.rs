@@ -4,6 +4,8 @@
 //! ORDER BY and DISTINCT inside the call are done here: the keys of the order come as further
 //! arguments, so that calls of different orders do not meet in one sort of the input.
 
+mod unordered;
+
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -29,6 +31,7 @@ use nodedb_types::{DataType, Failure, SqlState, Value, budget};
 use super::error::wrap;
 use super::groups::{self, RowAccumulator};
 use super::stop;
+use unordered::{Joined, Numbers};
 
 /// How the values of a call are put together.
 #[derive(Debug, Clone)]
@@ -123,7 +126,11 @@ impl AggregateUDFImpl for Collect {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Collected::new(Arc::new(self.clone()))))
+        Ok(match (Numbers::of(self), Joined::of(self)) {
+            (Some(numbers), _) => Box::new(numbers),
+            (_, Some(joined)) => Box::new(joined),
+            _ => Box::new(Collected::new(Arc::new(self.clone()))),
+        })
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -131,7 +138,11 @@ impl AggregateUDFImpl for Collect {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(groups::of(Collected::new(Arc::new(self.clone()))))
+        Ok(match (Numbers::of(self), Joined::of(self)) {
+            (Some(numbers), _) => groups::of(numbers),
+            (_, Some(joined)) => groups::of(joined),
+            _ => groups::of(Collected::new(Arc::new(self.clone()))),
+        })
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -149,6 +160,23 @@ fn item(t: &DataType) -> FieldRef {
 
 fn list_of(t: &DataType) -> Arrow {
     Arrow::List(item(t))
+}
+
+/// Makes the part of a state that has the values of one argument.
+fn state_list<'a>(
+    of: &DataType,
+    values: impl IntoIterator<Item = &'a Value>,
+) -> Result<ScalarValue> {
+    let values = array_of(of, values).map_err(wrap)?;
+    let offsets = OffsetBuffer::from_lengths([values.len()]);
+    let list = ListArray::try_new(item(of), offsets, values, None)?;
+    Ok(ScalarValue::List(Arc::new(list)))
+}
+
+/// Returns the values of each argument in one row of states.
+fn lists_at(states: &[ArrayRef], row: usize) -> Vec<ArrayRef> {
+    let lists = states.iter().map(|state| state.as_list::<i32>().value(row));
+    lists.collect()
 }
 
 #[derive(Clone, Debug)]
@@ -398,8 +426,7 @@ impl RowAccumulator for Collected {
     }
 
     fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
-        let lists = states.iter().map(|state| state.as_list::<i32>().value(row));
-        self.update_batch(&Vec::from_iter(lists))
+        self.update_batch(&lists_at(states, row))
     }
 }
 
@@ -422,14 +449,9 @@ impl Accumulator for Collected {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let mut lists = Vec::new();
-        for (i, t) in self.how.types.iter().enumerate() {
-            let values = array_of(t, self.rows.iter().map(|row| &row[i])).map_err(wrap)?;
-            let offsets = OffsetBuffer::from_lengths([values.len()]);
-            let list = ListArray::try_new(item(t), offsets, values, None)?;
-            lists.push(ScalarValue::List(Arc::new(list)));
-        }
-        Ok(lists)
+        let types = self.how.types.iter().enumerate();
+        let lists = types.map(|(at, of)| state_list(of, self.rows.iter().map(|row| &row[at])));
+        lists.collect()
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {

@@ -3,6 +3,8 @@
 //! The binder collects the values of a group with `array_agg`, and calls one of these functions with that array and
 //! the direct arguments (`bind/aggregate/within_group.rs`).
 
+mod sorted;
+
 use std::cmp::Ordering;
 
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
@@ -11,7 +13,7 @@ use crate::function::compare::order;
 use crate::function::datetime::{combine, scaled};
 use crate::function::record::internal;
 use crate::function::{Argument, Function};
-use crate::size::heap_bytes;
+use sorted::Sorted;
 
 /// The aggregates that are called with `WITHIN GROUP`, such as `percentile_cont`. Each entry is a name and a one-line
 /// description for the reference documentation.
@@ -75,39 +77,30 @@ pub static FINISH: Function = internal("within_group", &[Argument::Any], |values
             "an ordered-set aggregate without its parts",
         ));
     };
-    let mut all = match collected {
-        Value::Array(all) => all.items()?,
-        _ => Vec::new(),
+    let collected = match collected {
+        Value::Array(all) => Some(all),
+        _ => None,
     };
     if name != "mode" && !name.starts_with("percentile") {
-        return hypothetical(name, &all, direct, directions.as_bytes());
+        let rows = collected.map_or(Ok(Vec::new()), |all| all.items())?;
+        return hypothetical(name, &rows, direct, directions.as_bytes());
     }
-    all.retain(|value| !value.is_null());
-    all.sort_by(|a, b| {
-        total(
-            std::slice::from_ref(a),
-            std::slice::from_ref(b),
-            directions.as_bytes(),
-        )
-    });
-    let at = |fraction: &Value| percentile(&all, fraction, name == "percentile_cont");
+    let mut all = Sorted::new(collected, directions.as_bytes())?;
+    let interpolates = name == "percentile_cont";
     match (direct, returns) {
-        ([], _) => {
-            let runs = all.chunk_by(|a, b| order(a, b).is_ok_and(Ordering::is_eq));
-            Ok(runs
-                .min_by_key(|run| !run.len())
-                .map_or(Value::Null, |run| run[0].clone()))
+        ([], _) => Ok(all.most_frequent()),
+        ([Value::Array(fractions)], DataType::Array(element)) if all.count() > 0 => {
+            all.sort();
+            let at = |fraction: Value| percentile(&mut all, &fraction, interpolates);
+            fractions.map(*element, at).map(Value::Array)
         }
-        ([Value::Array(fractions)], DataType::Array(element)) if !all.is_empty() => fractions
-            .map(*element, |fraction| at(&fraction))
-            .map(Value::Array),
-        (_, _) => at(&direct[0]),
+        (_, _) => percentile(&mut all, &direct[0], interpolates),
     }
 })
 .variadic()
 .sees_null();
 
-fn percentile(sorted: &[Value], fraction: &Value, interpolates: bool) -> Result<Value> {
+fn percentile(sorted: &mut Sorted, fraction: &Value, interpolates: bool) -> Result<Value> {
     let Value::Float8(fraction) = *fraction else {
         return Ok(Value::Null);
     };
@@ -115,29 +108,27 @@ fn percentile(sorted: &[Value], fraction: &Value, interpolates: bool) -> Result<
         let message = format!("percentile value {fraction} is not between 0 and 1");
         return Err(Failure::new(SqlState::NumericOutOfRange, message));
     }
-    if sorted.is_empty() {
+    if sorted.count() == 0 {
         return Ok(Value::Null);
     }
     if !interpolates {
-        let count = (fraction * sorted.len() as f64).ceil() as usize;
-        let value = &sorted[count.max(1) - 1];
-        // An array of fractions can choose a large value many times.
-        budget::reserve(heap_bytes(value));
-        return Ok(value.clone());
+        let count = (fraction * sorted.count() as f64).ceil() as usize;
+        return Ok(sorted.value(count.max(1) - 1));
     }
-    let place = fraction * (sorted.len() - 1) as f64;
-    let share = place.fract();
-    Ok(
-        match (&sorted[place as usize], &sorted[place.ceil() as usize]) {
-            (Value::Float8(low), Value::Float8(high)) if share > 0.0 => {
-                Value::Float8(low + share * (high - low))
-            }
-            (Value::Interval(low), Value::Interval(high)) if share > 0.0 => Value::Interval(
-                combine(*low, scaled(combine(*high, *low, -1)?, |x| x * share)?, 1)?,
-            ),
-            (low, _) => low.clone(),
-        },
-    )
+    let place = fraction * (sorted.count() - 1) as f64;
+    let (share, low) = (place.fract(), sorted.value(place as usize));
+    if share == 0.0 {
+        return Ok(low);
+    }
+    Ok(match (low, sorted.value(place.ceil() as usize)) {
+        (Value::Float8(low), Value::Float8(high)) => Value::Float8(low + share * (high - low)),
+        (Value::Interval(low), Value::Interval(high)) => Value::Interval(combine(
+            low,
+            scaled(combine(high, low, -1)?, |x| x * share)?,
+            1,
+        )?),
+        (low, _) => low,
+    })
 }
 
 fn hypothetical(name: &str, rows: &[Value], further: &[Value], directions: &[u8]) -> Result<Value> {
