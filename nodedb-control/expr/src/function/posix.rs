@@ -2,23 +2,24 @@
 //!
 //! The `regex` crate says whether there is a match and where it begins. It prefers the first alternative
 //! where POSIX prefers the longest, so the end of a match and its groups come from our own automaton.
+//! For most patterns that makes no difference ([`greedy`]), and the crate does all the work.
 //!
 //! The crate cannot be interrupted, and at worst it takes the product of the sizes of pattern and text. So large
 //! patterns, and long texts under patterns that are not simple, are left to our automaton altogether.
 
 mod automaton;
 mod dialect;
+mod greedy;
 mod syntax;
 
 use std::cell::OnceCell;
 use std::ops::Range;
 
-use nodedb_types::Result;
-use nodedb_types::budget;
+use nodedb_types::{Result, budget, threshold};
 use regex::{Regex, RegexBuilder};
 
 pub(super) use automaton::Groups;
-use automaton::{Automaton, Matcher};
+use automaton::{Automaton, Matcher, lost};
 use syntax::{Node, Tree};
 pub(super) use syntax::{Options, director, without_director};
 
@@ -36,6 +37,10 @@ const SIMPLE_MAX: Size = Size {
 };
 /// Atoms times bytes of text up to which the crate searches for any pattern.
 const STEPS_MAX: usize = 1 << 20;
+/// Atoms times bytes of text up to which the crate finds groups too. It has no fast automaton for that.
+const GROUP_STEPS_MAX: usize = 1 << 16;
+/// The most groups that the crate finds. Each state of its automaton needs room for all of them.
+const GROUPS_MAX: usize = 16;
 
 /// The size of a pattern with its bounds written out.
 #[derive(Clone, Copy, Default)]
@@ -85,6 +90,8 @@ pub(super) struct Pattern {
     tree: Tree,
     size: Size,
     search: Option<Regex>,
+    /// Whether `search` has the pattern's groups, and finds the same matches as the automaton.
+    is_posix: bool,
     /// Built when it is first needed.
     automaton: OnceCell<Result<Automaton>>,
 }
@@ -95,10 +102,12 @@ impl Pattern {
     pub(super) fn new(source: &str, options: Options) -> Result<Pattern> {
         let tree = syntax::parse(source, options)?;
         let size = Size::of(&tree.root);
-        let search = (tree.is_regular && size.is_within(COMPILED_MAX)).then(|| {
+        let is_compiled = tree.is_regular && size.is_within(COMPILED_MAX);
+        let is_posix = is_compiled && tree.groups <= GROUPS_MAX && greedy::is_posix(&tree.root);
+        let search = is_compiled.then(|| {
             budget::spend(64 * size.atoms + 4096 * size.choices);
             let mut printed = String::new();
-            tree.root.print(&mut printed);
+            tree.root.print(is_posix, &mut printed);
             let mut builder = RegexBuilder::new(&printed);
             builder.size_limit(PATTERN_BYTES_MAX).build().ok()
         });
@@ -106,6 +115,7 @@ impl Pattern {
             tree,
             size,
             search: search.flatten(),
+            is_posix,
             automaton: OnceCell::new(),
         };
         if pattern.search.is_none() {
@@ -153,18 +163,22 @@ impl Pattern {
     /// Returns the matches that begin at byte `from` or later. Assertions, such as a lookbehind, can still see the text
     /// before `from`.
     pub(super) fn matches<'a>(&'a self, text: &'a str, from: usize) -> Result<Matches<'a>> {
-        let mut matcher = self.automaton()?.over(text);
-        let starts = match self.search(text) {
-            Some(search) => Starts::Searched(search),
-            None if !self.tree.referenced.is_empty() => Starts::Tried(None),
-            None => Starts::Marked(matcher.all_starts()),
+        let steps = text.len().saturating_mul(self.size.atoms);
+        let finder = match self.search(text) {
+            Some(search) if self.is_posix && steps <= threshold(GROUP_STEPS_MAX, 64) => {
+                Finder::Crate(search)
+            }
+            search => {
+                let mut matcher = self.automaton()?.over(text);
+                let starts = match search {
+                    Some(search) => Starts::Searched(search),
+                    None if !self.tree.referenced.is_empty() => Starts::Tried(None),
+                    None => Starts::Marked(matcher.all_starts()),
+                };
+                Finder::Automaton(starts, matcher)
+            }
         };
-        Ok(Matches {
-            starts,
-            matcher,
-            text,
-            from,
-        })
+        Ok(Matches { finder, text, from })
     }
 
     /// Returns the capture groups of the first match in `text`, or `None` if there is no match.
@@ -184,45 +198,81 @@ enum Starts<'a> {
     Tried(Option<Groups>),
 }
 
+impl Starts<'_> {
+    /// Returns the first match that begins at byte `from` or later.
+    fn find(
+        &mut self,
+        matcher: &mut Matcher<'_>,
+        text: &str,
+        from: usize,
+    ) -> Result<Option<Range<usize>>> {
+        let start = match self {
+            Starts::Searched(search) => search.find_at(text, from).map(|m| m.start()),
+            Starts::Marked(marks) => (from..marks.len()).find(|at| marks[*at]),
+            Starts::Tried(groups) => {
+                *groups = matcher.search(from, false);
+                return Ok(groups.as_ref().and_then(|groups| groups[0].clone()));
+            }
+        };
+        let Some(start) = start else {
+            return Ok(None);
+        };
+        Ok(Some(start..matcher.end(start)?))
+    }
+}
+
+/// Finds matches and their groups.
+enum Finder<'a> {
+    Crate(&'a Regex),
+    Automaton(Starts<'a>, Matcher<'a>),
+}
+
 /// The non-overlapping matches of a pattern, from left to right. An empty match may directly follow another match.
 pub(super) struct Matches<'a> {
-    starts: Starts<'a>,
-    matcher: Matcher<'a>,
+    finder: Finder<'a>,
     text: &'a str,
     from: usize,
 }
 
 impl Matches<'_> {
     pub(super) fn next_match(&mut self) -> Result<Option<Range<usize>>> {
-        if self.from > self.text.len() {
+        let (text, from) = (self.text, self.from);
+        if from > text.len() {
             return Ok(None);
         }
-        let mut known_end = None;
-        let start = match &mut self.starts {
-            Starts::Searched(search) => search.find_at(self.text, self.from).map(|m| m.start()),
-            Starts::Marked(marks) => (self.from..marks.len()).find(|at| marks[*at]),
-            Starts::Tried(groups) => {
-                *groups = self.matcher.search(self.from, false);
-                let found = groups.as_ref().and_then(|groups| groups[0].clone());
-                known_end = found.as_ref().map(|found| found.end);
-                found.map(|found| found.start)
+        let found = match &mut self.finder {
+            Finder::Crate(search) => {
+                // Each search may read the rest of the text.
+                budget::scan(text.len() - from);
+                search.find_at(text, from).map(|found| found.range())
             }
+            Finder::Automaton(starts, matcher) => starts.find(matcher, text, from)?,
         };
-        let Some(start) = start else {
-            return Ok(None);
-        };
-        let end = known_end.map_or_else(|| self.matcher.end(start), Ok)?;
-        self.from = end;
-        if start == end {
-            self.from += self.text[end..].chars().next().map_or(1, char::len_utf8);
+        if let Some(found) = &found {
+            self.from = found.end;
+            if found.is_empty() {
+                self.from += text[found.end..].chars().next().map_or(1, char::len_utf8);
+            }
         }
-        Ok(Some(start..end))
+        Ok(found)
     }
 
+    /// Returns the groups of the match that [`Matches::next_match`] has returned last.
     pub(super) fn groups(&mut self, found: Range<usize>) -> Result<Groups> {
-        match &self.starts {
-            Starts::Tried(Some(groups)) => Ok(groups.clone()),
-            _ => self.matcher.groups(found),
+        match &mut self.finder {
+            Finder::Crate(search) if search.captures_len() == 1 => Ok(vec![Some(found)]),
+            Finder::Crate(search) => {
+                budget::spend(found.len());
+                let groups = search
+                    .captures_at(self.text, found.start)
+                    .ok_or_else(lost)?;
+                Ok(groups
+                    .iter()
+                    .map(|own| own.map(|own| own.range()))
+                    .collect())
+            }
+            Finder::Automaton(Starts::Tried(Some(groups)), _) => Ok(groups.clone()),
+            Finder::Automaton(_, matcher) => matcher.groups(found),
         }
     }
 }

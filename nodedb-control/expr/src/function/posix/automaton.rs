@@ -233,7 +233,7 @@ impl Builder {
 
     fn class(&mut self, node: &Node) -> Result<Label> {
         let mut source = String::new();
-        node.print(&mut source);
+        node.print(false, &mut source);
         if let Some(at) = self.known.get(&source) {
             return Ok(Label::Class(*at));
         }
@@ -402,7 +402,7 @@ pub(super) struct Matcher<'a> {
     waiting: Vec<(usize, State)>,
 }
 
-fn lost() -> Failure {
+pub(super) fn lost() -> Failure {
     Failure::internal("a match of a regular expression was not found again")
 }
 

@@ -159,8 +159,8 @@ pub(super) struct Tree {
 }
 
 impl Node {
-    /// Appends a pattern of the `regex` crate that matches the same strings.
-    pub(super) fn print(&self, out: &mut String) {
+    /// Appends a pattern of the `regex` crate that matches the same strings. Its groups capture only if `captures` is set.
+    pub(super) fn print(&self, captures: bool, out: &mut String) {
         match self {
             Node::Char(c) => push_char(*c, out),
             Node::Class(class) => out.push_str(class),
@@ -180,12 +180,17 @@ impl Node {
             Node::Look { .. } | Node::Reference(_) => {
                 unreachable!("only a regular pattern is printed")
             }
-            Node::Capture(_, inner) => inner.print(out),
-            Node::Sequence(items) => items.iter().for_each(|item| item.print(out)),
+            Node::Capture(_, inner) if captures => {
+                out.push('(');
+                inner.print(captures, out);
+                out.push(')');
+            }
+            Node::Capture(_, inner) => inner.print(captures, out),
+            Node::Sequence(items) => items.iter().for_each(|item| item.print(captures, out)),
             Node::Alternatives(branches) => {
                 for (at, branch) in branches.iter().enumerate() {
                     out.push_str(if at == 0 { "(?:" } else { "|" });
-                    branch.print(out);
+                    branch.print(captures, out);
                 }
                 out.push(')');
             }
@@ -196,7 +201,7 @@ impl Node {
                 preference,
             } => {
                 out.push_str("(?:");
-                body.print(out);
+                body.print(captures, out);
                 let max = max.map(|max| max.to_string()).unwrap_or_default();
                 write!(out, "){{{min},{max}}}").expect("writing to a string does not fail");
                 // The same strings match, but the search ends sooner.
