@@ -2,8 +2,9 @@
 //!
 //! A core attempts each evaluation itself. If that takes too long, the task offloads it
 //! ([`nodedb_bridge::offload`]) and polls for the result once a millisecond. The core serves other
-//! requests meanwhile.
+//! requests meanwhile. An expression that was slow is offloaded at once for its next batches ([`SlowExpressions`]).
 
+use std::cell::RefCell;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -19,6 +20,10 @@ use crate::pace::Budget;
 
 /// How often a task checks whether the work that it handed to another thread has finished, in nanoseconds.
 pub const POLL_NS: u64 = 1_000_000;
+/// The most batches of a slow expression that are offloaded between two attempts.
+const SKIPPED_ATTEMPTS_MAX: u32 = 32;
+/// The most slow expressions that a query remembers.
+const SLOW_EXPRESSIONS_MAX: usize = 16;
 
 /// The receiver of a core's reply, as a task on the core sees it. The task can ask whether the receiver is keeping up
 /// with the reply.
@@ -41,6 +46,44 @@ pub struct Task<'a> {
     pub requester: &'a dyn Requester,
 }
 
+/// The expressions of a query whose last attempt was abandoned, which wastes a turn.
+///
+/// Their next batches are offloaded without an attempt. One slow batch says little, and waiting for another thread is slow
+/// too. So the number of such batches begins at one, and doubles with each attempt that fails again.
+#[derive(Default)]
+pub struct SlowExpressions(RefCell<Vec<Slow>>);
+
+struct Slow {
+    /// The address of the expression.
+    address: usize,
+    /// The attempts to skip since the last one, and how many of them are left.
+    skipped: u32,
+    left: u32,
+}
+
+impl SlowExpressions {
+    /// Runs `attempt`, which returns `None` if it was abandoned, unless the expression at `address` was slow recently.
+    fn attempt<T>(&self, address: usize, attempt: impl FnOnce() -> Option<T>) -> Option<T> {
+        let mut all = self.0.borrow_mut();
+        let known = all.iter().position(|slow| slow.address == address);
+        if let Some(at) = known.filter(|at| all[*at].left > 0) {
+            all[at].left -= 1;
+            return None;
+        }
+        let before = known.map_or(0, |at| all.swap_remove(at).skipped);
+        let result = attempt();
+        if result.is_none() && all.len() < SLOW_EXPRESSIONS_MAX {
+            let skipped = (2 * before).clamp(1, SKIPPED_ATTEMPTS_MAX);
+            all.push(Slow {
+                address,
+                skipped,
+                left: skipped,
+            });
+        }
+        result
+    }
+}
+
 impl Task<'_> {
     /// Evaluates an expression for each row of the batch, on another thread if that takes too long for a turn.
     pub async fn evaluate(
@@ -48,10 +91,24 @@ impl Task<'_> {
         expression: &Arc<dyn BatchExpression>,
         batch: &RecordBatch,
     ) -> Result<ArrayRef> {
+        self.evaluate_next(expression, batch, &SlowExpressions::default())
+            .await
+    }
+
+    /// Evaluates like [`Task::evaluate`], for one of many batches. `slow` has what the earlier ones have shown.
+    pub async fn evaluate_next(
+        self,
+        expression: &Arc<dyn BatchExpression>,
+        batch: &RecordBatch,
+        slow: &SlowExpressions,
+    ) -> Result<ArrayRef> {
         if batch.num_rows() == 1 && batch.columns().iter().any(is_large) {
             return Box::pin(self.evaluate_large(expression, batch)).await;
         }
-        if let Some(values) = budget::attempt(|| expression.evaluate(batch)) {
+        let address = Arc::as_ptr(expression).cast::<()>().addr();
+        if let Some(values) =
+            slow.attempt(address, || budget::attempt(|| expression.evaluate(batch)))
+        {
             return values;
         }
         let (expression, batch) = (expression.clone(), batch.clone());
@@ -221,4 +278,29 @@ pub fn timed_out() -> Failure {
         SqlState::QueryCanceled,
         "canceling statement due to statement timeout",
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slow_expression_is_attempted_ever_more_rarely() {
+        let slow = SlowExpressions::default();
+        let attempted = |address: usize, batches: usize, result: Option<()>| {
+            let mut all = Vec::new();
+            for batch in 0..batches {
+                slow.attempt(address, || {
+                    all.push(batch);
+                    result
+                });
+            }
+            all
+        };
+        assert_eq!(attempted(1, 103, None), [0, 2, 5, 10, 19, 36, 69, 102]);
+        assert_eq!(attempted(2, 3, Some(())), [0, 1, 2]);
+        // One quick batch ends the pauses.
+        assert_eq!(attempted(1, 35, Some(())), [32, 33, 34]);
+        assert_eq!(attempted(1, 3, None), [0, 2]);
+    }
 }

@@ -13,7 +13,7 @@ use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::{CommitTs, CoreId, Failure, Result, SqlState};
 
-use crate::offload::{Host, Requester, Task};
+use crate::offload::{Host, Requester, SlowExpressions, Task};
 use crate::pace::{Budget, Turn};
 
 /// The stream through which a query on a core sends its result frames to the control plane.
@@ -46,6 +46,7 @@ pub struct Context {
     piece_began_ns: Cell<Option<u64>>,
     /// Examined rows that the statement's counter does not have yet. All cores share that counter, so it is updated rarely.
     examined: Cell<u64>,
+    slow: SlowExpressions,
 }
 
 impl Drop for Context {
@@ -77,6 +78,7 @@ impl Context {
             cpu_ns: Cell::new(0),
             piece_began_ns: Cell::new(None),
             examined: Cell::new(0),
+            slow: SlowExpressions::default(),
         }
     }
 
@@ -152,7 +154,9 @@ impl Context {
         expression: &Arc<dyn BatchExpression>,
         batch: &RecordBatch,
     ) -> Result<ArrayRef> {
-        self.task().evaluate(expression, batch).await
+        self.task()
+            .evaluate_next(expression, batch, &self.slow)
+            .await
     }
 
     pub(super) fn task(&self) -> Task<'_> {
