@@ -9,6 +9,7 @@ pub const DAY_US: i64 = 86_400_000_000;
 
 /// Converts a date to days since 1970-01-01. `year` is astronomical: 0 is 1 BC. `month` must be 1 to 12 and `day` 1 to 31;
 /// neither is checked.
+#[inline]
 pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
     let year = if month <= 2 { year - 1 } else { year };
     let era = year.div_euclid(400);
@@ -20,6 +21,7 @@ pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
 }
 
 /// Converts days since 1970-01-01 to a year, a month (1 to 12) and a day (1 to 31). The year is astronomical: 0 is 1 BC.
+#[inline]
 pub fn civil_from_days(days: i64) -> (i64, u32, u32) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);

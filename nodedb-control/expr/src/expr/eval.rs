@@ -22,7 +22,7 @@ use nodedb_types::{DataType, Failure, Result, Value, budget};
 use super::Expr;
 use super::fold::may_be_long;
 use super::list::ConstantSet;
-use crate::batch::{Evaluated, array_of, arrow_failure, batch_of, spread};
+use crate::batch::{Evaluated, array_of, arrow_failure, batch_of, nulls_of_any, spread};
 use crate::function::caught::{self, ERROR_OF};
 use crate::function::compare::{CompareOp, with_one_nan};
 use crate::function::mask::MASK;
@@ -444,12 +444,12 @@ fn same(l: &Expr, r: &Expr, batch: &RecordBatch) -> Result<Evaluated> {
     let equal = compared(CompareOp::Eq, &l, &r, &data_type, batch)?;
     let rows = if equal.scalar { 1 } else { batch.num_rows() };
     let known = equal.array.as_boolean();
-    let array: BooleanArray = (0..rows)
-        .map(|row| {
-            let (ln, rn) = (l.array.is_null(l.at(row)), r.array.is_null(r.at(row)));
-            Some(if ln || rn { ln && rn } else { known.value(row) })
-        })
-        .collect();
+    let has_value = |e: &Evaluated| match nulls_of_any(std::slice::from_ref(e), rows) {
+        Some(nulls) => nulls.into_inner(),
+        None => BooleanBuffer::new_set(rows),
+    };
+    let both_null = !&(&has_value(&l) | &has_value(&r));
+    let array = BooleanArray::new(true_only(known).values() | &both_null, None);
     Ok(Evaluated {
         array: Arc::new(array),
         scalar: equal.scalar,
