@@ -674,6 +674,8 @@ fn at_least_where(mask: &BooleanBuffer, expr: &Expr, batch: &RecordBatch) -> Res
 struct Parts {
     arrays: Vec<ArrayRef>,
     choice: Vec<(usize, usize)>,
+    /// The bytes that the copies of all constants will take in the result.
+    repeated_bytes: usize,
 }
 
 impl Parts {
@@ -681,6 +683,7 @@ impl Parts {
         Parts {
             arrays: vec![new_null_array(&arrow_type(data_type), 1)],
             choice: vec![(0, 0); rows],
+            repeated_bytes: 0,
         }
     }
 
@@ -689,7 +692,7 @@ impl Parts {
         match (expr, mask.count_set_bits()) {
             (_, 0) => {}
             (Expr::Constant(value, data_type), count) => {
-                budget::reserve(heap_bytes(value).saturating_mul(count));
+                self.repeated_bytes += heap_bytes(value) * count;
                 self.put(mask, array_of(data_type, [value])?, |_, _| 0);
             }
             (_, count) if count == mask.len() || matches!(expr, Expr::Column { .. }) => {
@@ -720,7 +723,8 @@ impl Parts {
 
     fn finish(self) -> Result<ArrayRef> {
         let arrays: Vec<&dyn Array> = self.arrays.iter().map(|a| a.as_ref()).collect();
-        budget::reserve(null_bytes(arrays[0].data_type()) * self.choice.len());
+        let fixed_bytes = null_bytes(arrays[0].data_type()) * self.choice.len();
+        budget::reserve(fixed_bytes + self.repeated_bytes);
         compute::interleave(&arrays, &self.choice).map_err(arrow_failure)
     }
 }
@@ -811,4 +815,50 @@ fn each_element(arguments: &[Expr], batch: &RecordBatch) -> Result<Evaluated> {
         }
     }
     Ok(arrays)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use super::*;
+    use crate::expr::ColumnId;
+
+    /// Grants at most this many bytes.
+    struct Limit(usize);
+
+    impl budget::Governor for Limit {
+        fn review(&self, demand: budget::Demand) -> Result<usize> {
+            if demand.bytes > self.0 {
+                return Err(Failure::internal("too much memory"));
+            }
+            Ok(self.0)
+        }
+
+        fn release(&self) {}
+    }
+
+    #[test]
+    fn the_constants_of_all_branches_are_reserved_together() {
+        let text = DataType::Text(None);
+        // Each of four branches gives 64 kB to 16 rows.
+        let columns = (0..4).map(|at| {
+            let is_taken = BooleanArray::from(Vec::from_iter((0..64).map(|row| row % 4 == at)));
+            (at.to_string(), Arc::new(is_taken) as ArrayRef)
+        });
+        let batch = RecordBatch::try_from_iter(columns).unwrap();
+        let branches = (0..4).map(|at| {
+            let long = Expr::Constant(Value::Text("x".repeat(64 << 10)), text);
+            (Expr::column(ColumnId(at), DataType::Bool), long)
+        });
+        let expr = Expr::Case {
+            branches: branches.collect(),
+            otherwise: Box::new(Expr::Constant(Value::Null, text)),
+            data_type: text,
+        };
+        for (bytes, fits) in [(3 << 20, false), (5 << 20, true)] {
+            let _governed = budget::govern(Rc::new(Limit(bytes)));
+            assert_eq!(evaluate(&expr, &batch).is_ok(), fits, "{bytes}");
+        }
+    }
 }
