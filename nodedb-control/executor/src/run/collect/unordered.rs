@@ -10,7 +10,7 @@ use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::Accumulator;
 use nodedb_expr::rel::AggregateKind;
 use nodedb_types::value::{self, Element};
-use nodedb_types::{DataType, Value, arrow_map, budget};
+use nodedb_types::{DataType, Failure, SqlState, Value, arrow_map, budget};
 
 use super::{Collect, lists_at, state_list};
 use crate::run::error::wrap;
@@ -163,7 +163,13 @@ impl Accumulator for Joined {
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
         let text = budget::scope(|| {
-            budget::reserve(self.text.as_ref().map_or(0, String::len));
+            let bytes = self.text.as_ref().map_or(0, String::len);
+            // The offsets of an array have 32 bits.
+            if i32::try_from(bytes).is_err() {
+                let message = "requested length too large";
+                return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
+            }
+            budget::reserve(bytes);
             Ok(self.text.clone())
         });
         Ok(ScalarValue::Utf8(text.map_err(wrap)?))

@@ -223,6 +223,15 @@ impl TextBuffer {
         self.offsets.push(self.text.len() as i32);
         (self.text.len() <= BYTES_MAX).then_some(true)
     }
+
+    /// Appends a finished value. One that is too long is not copied.
+    #[inline]
+    fn push_str(&mut self, value: &str) -> Option<bool> {
+        if value.len() > BYTES_MAX {
+            return None;
+        }
+        self.push(|out| out.push_str(value))
+    }
 }
 
 impl Buffer for TextBuffer {
@@ -263,7 +272,7 @@ impl Output for &str {
 
     #[inline]
     fn append_to(self, buffer: &mut TextBuffer) -> Option<bool> {
-        buffer.push(|out| out.push_str(self))
+        buffer.push_str(self)
     }
 }
 
@@ -276,7 +285,7 @@ impl Output for String {
 
     #[inline]
     fn append_to(self, buffer: &mut TextBuffer) -> Option<bool> {
-        buffer.push(|out| out.push_str(&self))
+        buffer.push_str(&self)
     }
 }
 
@@ -289,7 +298,7 @@ impl Output for Cow<'_, str> {
 
     #[inline]
     fn append_to(self, buffer: &mut TextBuffer) -> Option<bool> {
-        buffer.push(|out| out.push_str(&self))
+        buffer.push_str(&self)
     }
 }
 
