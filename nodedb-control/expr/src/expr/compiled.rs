@@ -177,9 +177,7 @@ fn is_light(expr: &Expr) -> bool {
         Expr::Same(..) | Expr::Case { .. } | Expr::Coalesce(..) => false,
         Expr::InList(_, list) => list.len() > LIST_MAX,
         Expr::Call { function, .. } => !function.is_quick,
-        Expr::Cast { operand, to, .. } if cast::fast_path(operand.data_type(), *to).is_some() => {
-            false
-        }
+        Expr::Cast { operand, to, .. } if cast::is_quick(operand.data_type(), *to) => false,
         Expr::Cast { operand, to, .. } if is_lossless(operand.data_type(), *to) => false,
         Expr::Cast { operand, to, .. } => [operand.data_type(), *to].into_iter().any(|t| {
             !is_quick(t)

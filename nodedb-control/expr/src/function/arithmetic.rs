@@ -429,7 +429,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         NUMERIC_TYPE,
         |a: Numeric, b: Numeric| a.checked_div(&b),
         "quotient",
-    ),
+    )
+    .quick(false),
     array("%", &[INT2, INT2], I2, remainder!(Int16Type), "remainder"),
     array("%", &[INT4, INT4], I4, remainder!(Int32Type), "remainder"),
     array("%", &[INT8, INT8], I8, remainder!(Int64Type), "remainder"),
@@ -440,7 +441,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |a: Numeric, b: Numeric| a.checked_rem(&b),
         "remainder",
     )
-    .returning(sum_type),
+    .returning(sum_type)
+    .quick(false),
     array("mod", &[INT4, INT4], I4, remainder!(Int32Type), "remainder"),
     array("mod", &[INT8, INT8], I8, remainder!(Int64Type), "remainder"),
     typed!(
@@ -450,7 +452,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |a: Numeric, b: Numeric| a.checked_rem(&b),
         "remainder",
     )
-    .returning(sum_type),
+    .returning(sum_type)
+    .quick(false),
     array("-", &[INT2], I2, negate!(Int16Type, "smallint"), "negation"),
     array("-", &[INT4], I4, negate!(Int32Type, "integer"), "negation"),
     array("-", &[INT8], I8, negate!(Int64Type, "bigint"), "negation"),

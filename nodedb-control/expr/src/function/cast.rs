@@ -169,6 +169,11 @@ pub(crate) fn fast_path(from: DataType, to: DataType) -> Option<FastCast> {
     Some(fast)
 }
 
+/// Whether a cast has a fast path that takes only some nanoseconds for a row. Parsing and printing take longer.
+pub(crate) fn is_quick(from: DataType, to: DataType) -> bool {
+    ![from, to].contains(&DataType::Text(None)) && fast_path(from, to).is_some()
+}
+
 #[inline]
 fn narrowed<T: TryFrom<i128>>(number: i128, to: &DataType) -> Result<T> {
     T::try_from(number).map_err(|_| super::arithmetic::out_of_range(&to.plain_name()))
