@@ -168,9 +168,10 @@ impl State {
     }
 
     async fn copy(&self, table: &Table, conversion: &mut Conversion) -> Result<()> {
-        let mut spent = 0;
+        // If this advanced between two steps, the first rows of a load would stay behind, too few to be converted later.
+        let (oldest, mut spent) = (self.snapshots.oldest(), 0);
         loop {
-            let step = match table.copy_some(conversion, self.snapshots.oldest()) {
+            let step = match table.copy_some(conversion, oldest) {
                 Ok(step) => step?,
                 Err(miss) => {
                     miss.fetch().await?;

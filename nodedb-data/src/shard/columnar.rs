@@ -56,6 +56,8 @@ pub struct CopiedRow {
     surrogate: Surrogate,
     /// Where its newest version stood.
     from: Location,
+    /// When that version was committed. Unlike its location, this does not change when compaction moves it.
+    commit_ts: CommitTs,
     /// Its key, if it has a hidden one.
     key: Option<i64>,
 }
@@ -327,6 +329,7 @@ impl Table {
             conversion.rows.push(CopiedRow {
                 surrogate: version.surrogate,
                 from,
+                commit_ts: version.commit_ts,
                 key: keys::number(version.key).filter(|_| !has_key),
             });
         }
@@ -384,10 +387,15 @@ impl Table {
         {
             return Ok(None);
         }
-        let first = rows[0];
-        if self.newest_location(first.surrogate) != first.from {
+        let Some(from) = self.copied_version(&rows[0])? else {
             return Ok(Some(1));
-        }
+        };
+        let first = CopiedRow { from, ..rows[0] };
+        let rows = if from == rows[0].from {
+            rows
+        } else {
+            std::slice::from_ref(&first)
+        };
         let _whole = Critical;
         if first.from == Location::COLUMNS {
             if !columns.borrow().has_key_of(first.surrogate) {
@@ -417,6 +425,28 @@ impl Table {
         let mut locations = self.locations.borrow_mut();
         locations.set_all(ids().map(|id| (id, Location::NONE)));
         Ok(Some(rows.len()))
+    }
+
+    /// Returns the current location of the version that was copied, or `None` if it is no longer the row's newest.
+    ///
+    /// A segment that holds the end of one row group and the start of the next is sparse once the first group is admitted.
+    /// So compaction regularly moves rows while they are copied.
+    fn copied_version(&self, row: &CopiedRow) -> Result<Option<Location>, PageMiss> {
+        let now = self.newest_location(row.surrogate);
+        if now == row.from {
+            return Ok(Some(now));
+        }
+        if now.is_none() || now.is_deletion() || [now, row.from].contains(&Location::COLUMNS) {
+            return Ok(None);
+        }
+        let log = self.log.borrow();
+        let stored = log.read(now)?;
+        let version = stored.version();
+        debug_assert_eq!(
+            version.surrogate, row.surrogate,
+            "a location names its own row"
+        );
+        Ok((version.commit_ts == row.commit_ts).then_some(now))
     }
 
     /// Takes the hidden keys of the first rows out of the key index; returns the number of these rows, at least one.

@@ -155,6 +155,29 @@ fn rows_become_columnar_and_stay_what_they_are() {
 }
 
 #[test]
+fn rows_that_compaction_moves_during_their_conversion_become_columnar() {
+    let mut machine = machine(3);
+    let (mut node, mut model) = (with_collection(&mut machine, 1), Model::new());
+    // The snapshot delays the conversion until all rows are there, as the commit of a load does.
+    let slot = node.slot.clone();
+    let guard = slot.acquire();
+    // About 40 rows fit a segment of the log, so segments cross the borders of id ranges.
+    let rows = (0..2 * ROWS).map(|id| (id, Some((None, "x".repeat(1500)))));
+    write(&mut node, &mut model, rows);
+    drop(guard);
+    (0..4).for_each(|_| rest(&mut node));
+    for shard in node.cores[0].state.shards.values() {
+        let table = shard.table(COLLECTION).unwrap();
+        let logged = table.rows() - table.columnar_row_count();
+        // No row has the id 0.
+        let in_last_range = (table.rows() + u64::from(table.shard.0 == 0)) % 128;
+        assert!(logged == 0 || logged == in_last_range, "{logged} rows");
+    }
+    assert_eq!(node.all().unwrap(), model);
+    assert!(node.check().unwrap().is_empty());
+}
+
+#[test]
 fn a_row_that_added_columns_make_too_long_for_the_row_log_stays_in_its_row_group() {
     let mut machine = machine(3);
     let (mut node, mut model) = (with_collection(&mut machine, 1), Model::new());
