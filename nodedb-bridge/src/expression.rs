@@ -43,6 +43,13 @@ pub trait BatchExpression: Send + Sync + Debug {
         &[]
     }
 
+    /// Splits a condition into stages that a columnar scan tests one after another, each on the rows that the earlier
+    /// ones have left. The condition is true if all stages are, and no stage is ever NULL. Returns no stages if the
+    /// condition must be evaluated as a whole.
+    fn stages(&self) -> Vec<Arc<dyn BatchExpression>> {
+        Vec::new()
+    }
+
     /// Evaluates the expression and returns one value per row. Fails with the SQLSTATE of the first row that cannot be
     /// evaluated.
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef>;

@@ -33,6 +33,8 @@ pub(super) struct Columns {
     wanted: Vec<ScanColumn>,
     batch: BatchBuilder,
     purpose: Purpose,
+    /// False if the rows were counted as examined when other columns were read for the same test.
+    pub(super) counts_as_examined: bool,
 }
 
 /// The first of some rows.
@@ -63,6 +65,7 @@ impl Columns {
             has_fields: inputs.iter().any(|input| input.path.is_some()),
             batch: BatchBuilder::new(&named),
             purpose: Purpose::Compute,
+            counts_as_examined: true,
         })
     }
 
@@ -78,6 +81,19 @@ impl Columns {
     /// Allows the wanted text column at position `at` to be returned as a dictionary array.
     pub(super) fn take_by_word(&mut self, at: usize) {
         self.wanted[at].is_by_word = true;
+    }
+
+    /// Tells how many rows are read next, so that no dictionary with more words is copied for them.
+    pub(super) fn expect_rows(&mut self, rows: usize) {
+        for wanted in &mut self.wanted {
+            wanted.rows_expected = rows;
+        }
+    }
+
+    fn examine(&self, cx: &Context, rows: usize) {
+        if self.counts_as_examined {
+            cx.examine(rows as u64);
+        }
     }
 
     fn batch_of(&self, arrays: Vec<ArrayRef>, rows: usize) -> Result<RecordBatch> {
@@ -96,7 +112,7 @@ impl Columns {
     }
 }
 
-fn failure(error: arrow::error::ArrowError) -> Failure {
+pub(super) fn failure(error: arrow::error::ArrowError) -> Failure {
     Failure::internal(format!("columns: {error}"))
 }
 
@@ -198,7 +214,7 @@ impl Part {
         let Some(stretch) = stretch.await? else {
             return self.columns_of_log(cx, ids, columns).await;
         };
-        cx.examine(stretch.rows.saturating_sub(stretch.others.len()) as u64);
+        columns.examine(cx, stretch.rows.saturating_sub(stretch.others.len()));
         if stretch.others.is_empty() {
             return columns
                 .batch_of(stretch.arrays, stretch.rows)
@@ -289,7 +305,7 @@ impl Part {
                 .poll_each(rows, &mut done, snapshot, &mut reading, turn, &mut see)
         })
         .await?;
-        cx.examine(done as u64);
-        Ok((batch.finish()?, stub))
+        columns.examine(cx, done);
+        Ok((columns.batch.finish()?, stub))
     }
 }

@@ -12,6 +12,8 @@ mod context;
 mod count;
 mod cutoff;
 mod evaluate;
+mod evaluator;
+mod filter;
 mod group;
 mod index_only;
 mod keys;

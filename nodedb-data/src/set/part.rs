@@ -17,12 +17,13 @@ use nodedb_types::limits::{EXPRESSION_ROWS_MAX, STATEMENT_DEPTH_MAX};
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Result, ShardId, SqlState, Surrogate};
 
-use super::columns::{Columns, ROWS_MAX, named};
+use super::columns::named;
 use super::context::Context;
+use super::filter::Filter;
 use super::keys::{DESCENT, Keys};
 use crate::index::{Estimate, SharedIndex, Source, Truth};
 use crate::large::Purpose;
-use crate::pace::{EXPRESSION_CALL, EXPRESSION_ROW, ROW_READ, ROWS_PER_UNIT, UNITS_PER_TURN};
+use crate::pace::{EXPRESSION_ROW, ROW_READ, UNITS_PER_TURN};
 use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{Rows, Version};
 use crate::store::buffer_pool::PendingRead;
@@ -512,7 +513,9 @@ impl Part {
         rows: &BlockSet,
     ) -> Result<Truth> {
         let mut found = MatchCollector::default();
-        self.examined.set(self.examined.get() + rows.len() as u64);
+        if !leaf.is_expression() {
+            self.examined.set(self.examined.get() + rows.len() as u64);
+        }
         match &leaf.form {
             Form::Index { method, source } => {
                 let units = leaf.estimate(0).row;
@@ -549,50 +552,13 @@ impl Part {
                 self.read_each(cx, rows.surrogates(block), 1, see).await?;
             }
             Form::Expression(expression) => {
-                self.evaluate(cx, expression, block, rows, &mut found)
-                    .await?;
+                let mut filter = Filter::new(self, &expression.expression, rows.len() as u64)?;
+                let ids = rows.to_surrogates(block);
+                let ids = filter.select(cx, self, ids, &mut found.unknown).await?;
+                found.yes.extend(ids.iter().map(|id| *id as u16));
             }
         }
         Ok(found.truth())
-    }
-
-    async fn evaluate(
-        &self,
-        cx: &Context,
-        expression: &Expression,
-        block: u16,
-        rows: &BlockSet,
-        found: &mut MatchCollector,
-    ) -> Result<()> {
-        let mut columns = Columns::new(&self.collection, &expression.inputs)?;
-        let rows_max = if expression.expression.is_light() {
-            ROWS_MAX
-        } else {
-            EXPRESSION_ROWS_MAX
-        };
-        let rows = rows.to_surrogates(block);
-        let mut left = &rows[..];
-        let bounds = expression.expression.bounds();
-        while !left.is_empty() {
-            let outside = self.count_pruned(cx, left, bounds).await?;
-            if outside > 0 {
-                self.examined.set(self.examined.get() - outside as u64);
-                left = &left[outside..];
-                continue;
-            }
-            let piece = &left[..left.len().min(rows_max)];
-            let Some(batch) = self.columns_to_test(cx, piece, &mut columns).await? else {
-                left = &left[1..];
-                continue;
-            };
-            let values = cx.evaluate(&expression.expression, &batch).await?;
-            let values = Expression::truths(&values, &batch)?;
-            found.add_all(piece, &values);
-            left = &left[values.len()..];
-            cx.spend(EXPRESSION_CALL + values.len() as u32 / ROWS_PER_UNIT)
-                .await?;
-        }
-        Ok(())
     }
 
     /// Adds this shard's statistics for each of the query's predicates to `to`, for `EXPLAIN ANALYZE`.
@@ -740,17 +706,6 @@ impl MatchCollector {
             Some(false) => {}
             None => self.unknown.push(low),
         }
-    }
-
-    /// Adds the values of the first of these rows.
-    fn add_all(&mut self, ids: &[u32], values: &BooleanArray) {
-        let low = |at: usize| ids[at] as u16;
-        let mut yes = values.values().clone();
-        if let Some(known) = values.nulls() {
-            yes = &yes & known.inner();
-            self.unknown.extend((!known.inner()).set_indices().map(low));
-        }
-        self.yes.extend(yes.set_indices().map(low));
     }
 
     fn truth(self) -> Truth {

@@ -15,6 +15,7 @@ use nodedb_types::{Collection, Failure, Result};
 
 use super::columns::ROWS_MAX;
 use super::context::Context;
+use super::filter::Filters;
 use super::group::{Conditions, GroupInputs, Groups};
 use super::part::Part;
 use super::scan::Scan;
@@ -193,7 +194,11 @@ async fn groups(
     let mut totals = Totals::default();
     let is_count = matches!(query.output, Output::Count);
     if let Some(first) = parts.first() {
-        let mut groups = Groups::new(cx, grouping, &conditions, first)?;
+        // Columns are cheap to read apart, but a row should be read only once.
+        let is_columnar = !is_index_only && first.collection.engine.has_columns();
+        let (before, beside) = conditions.split_at(if is_columnar { conditions.len() } else { 0 });
+        let mut filters = Filters::new(first, before)?;
+        let mut groups = Groups::new(cx, grouping, beside, first)?;
         if is_index_only {
             let mut reader =
                 index_only::Reader::new(cx, &parts, &groups.inputs, groups.batch_rows)?;
@@ -206,7 +211,9 @@ async fn groups(
                 let mut scan = Scan::new(part, cx, false);
                 while let Some(piece) = scan.next().await? {
                     let block = piece.block;
-                    groups.add(part, block, &piece.into_rows()).await?;
+                    let ids = piece.into_rows().to_surrogates(block);
+                    let ids = filters.select(cx, part, ids).await?;
+                    groups.add(part, &ids).await?;
                 }
             }
         }
@@ -239,7 +246,7 @@ async fn rows_of_entries(
     });
     let shown = shown.collect::<Result<Vec<_>>>()?;
     let sources = without_expressions(query).1;
-    let conditions = Conditions::new(&sources, &parts[0], &mut inputs)?;
+    let mut conditions = Conditions::new(&sources, &parts[0], &mut inputs)?;
     let limit = query.limit.unwrap_or(u64::MAX);
     let rows_max = if !conditions.is_light() {
         EXPRESSION_ROWS_MAX

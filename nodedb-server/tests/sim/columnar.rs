@@ -8,14 +8,15 @@ use nodedb_data::store::ids::IdSpace;
 use crate::machine::{Machine, Server};
 
 const FILLED: &str = "CREATE TABLE fast (n INT, far BIGINT, day DATE, price NUMERIC(12, 2), rate NUMERIC(3, 2), \
-    huge NUMERIC(30, 1), flag CHAR(2), note TEXT) WITH (engine = 'columnar');
+    huge NUMERIC(30, 1), flag CHAR(2), note TEXT, kind TEXT) WITH (engine = 'columnar');
     INSERT INTO fast SELECT i, nullif(i % 700 - 350, 0) * 26000000000000000, date '2024-01-01' + i / 100, \
     CASE WHEN i % 13 > 0 THEN (i * 7919 % 100003 - 50000) * 0.01 END, nullif(i % 9, 4) * 0.25 - 1, \
-    i * 100000000000000.1, chr(65 + i % 3), 'note ' || i * 31 FROM generate_series(1, 10000) i;
+    i * 100000000000000.1, chr(65 + i % 3), 'note ' || i * 31, 'Kind ' || nullif(i % 7, 5) \
+    FROM generate_series(1, 10000) i;
     CREATE TABLE plain AS SELECT n::numeric, far::numeric, day::timestamp, price::numeric, rate::numeric, \
-    huge::numeric, flag, note FROM fast";
+    huge::numeric, flag, note, kind FROM fast";
 
-const QUERIES: [&str; 9] = [
+const QUERIES: [&str; 14] = [
     "SELECT flag, flag, sum(price * (1 - rate)), sum(huge * rate + n), sum(rate - 0.125) FROM t GROUP BY 1, n > 50",
     "SELECT n, price, rate, huge, note FROM t WHERE n % 97 = 0 OR note LIKE '%77_7'",
     "SELECT n, price FROM t WHERE day >= date '2024-03-09' + interval '1 month'",
@@ -24,6 +25,12 @@ const QUERIES: [&str; 9] = [
     "SELECT n FROM t a WHERE n < 30 AND n > 5 AND price < (SELECT avg(price) FROM t b WHERE a.far = b.far)",
     "SELECT n FROM t a WHERE n BETWEEN 330 AND 360 AND NOT EXISTS (SELECT FROM t b WHERE a.far = b.far AND b.n <> a.n)",
     "SELECT a.n, b.note FROM t a LEFT JOIN t b ON a.n = b.n AND b.rate > 0 WHERE a.n IN (SELECT n FROM t WHERE n > 9980)",
+    // Stages of a condition, and expressions of dictionary words. The word B fails, but its rows never reach the division.
+    "SELECT n, note FROM t WHERE flag <> 'A' AND note LIKE '%31%' AND n > 4000 AND rate < 0 AND n < 9000",
+    "SELECT count(*), sum(price) FROM t WHERE n % 3 <> 1 AND 6 / (ascii(flag) - 66) > 0",
+    "SELECT lower(kind), count(*), sum(length(kind)), min(flag) FROM t WHERE far > 0 GROUP BY 1",
+    "SELECT coalesce(kind, 'none'), kind, count(*) FROM t GROUP BY 1, 2",
+    "SELECT n FROM t WHERE (kind IS NULL OR kind LIKE '%3') AND n < 6000 AND NOT (kind = 'Kind 4' AND n > 9)",
     "WITH RECURSIVE r AS (SELECT n FROM t WHERE n = 2 UNION SELECT t.n + 4000 FROM t JOIN r USING (n)) SELECT * FROM r",
 ];
 

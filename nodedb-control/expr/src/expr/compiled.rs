@@ -21,6 +21,9 @@ use crate::size::heap_bytes;
 
 /// The most document fields that a core extracts from a row at once. Each is a copy, and all may be the same large value.
 pub const FIELD_INPUTS_MAX: usize = 32;
+/// A condition with more terms or more bytes is not split into stages, because a core does that within a turn.
+const STAGED_TERMS_MAX: usize = 16;
+const STAGED_BYTES_MAX: usize = 64 << 10;
 
 /// The longest constant of a light expression. Each row of a batch may get a copy.
 const LIGHT_CONSTANT_BYTES_MAX: usize = 256;
@@ -113,6 +116,31 @@ impl Compiled {
         self
     }
 
+    /// Compiles some terms of this condition as a condition that reads only their inputs.
+    fn stage(&self, terms: Vec<Expr>) -> Compiled {
+        let expr = Expr::all(terms);
+        let read = expr.columns();
+        let expr = expr.replace(&|part| match part {
+            Expr::Column { id, data_type, .. } => {
+                let at = read.iter().position(|(known, _)| known == id)?;
+                Some(Expr::column(ColumnId(at as u32), *data_type))
+            }
+            _ => None,
+        });
+        let inputs = read
+            .iter()
+            .map(|(id, _)| self.inputs[id.0 as usize].clone());
+        Compiled {
+            is_light: is_light(&expr),
+            expr,
+            inputs: inputs.collect(),
+            shown: String::new(),
+            is_condition: true,
+            is_observable: false,
+            bounds: Vec::new(),
+        }
+    }
+
     fn evaluate_all(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         if self.is_condition {
             Ok(Arc::new(eval::holds(&self.expr, batch)?))
@@ -188,6 +216,18 @@ fn is_light(expr: &Expr) -> bool {
         }),
         _ => true,
     })
+}
+
+/// Whether a condition cannot fail, and reads only columns that columnar storage keeps as bit-packed numbers.
+fn is_cheap(term: &Expr) -> bool {
+    use DataType::*;
+    let is_number = |(_, of): &(ColumnId, DataType)| {
+        matches!(
+            of,
+            Bool | Int2 | Int4 | Int8 | Float4 | Float8 | Date | Timestamp | TimestampTz
+        )
+    };
+    term.columns().iter().all(is_number) && term.is_leakproof()
 }
 
 /// A date that is compared with a midnight is compared with that day, without a cast for each row.
@@ -283,6 +323,27 @@ impl BatchExpression for Compiled {
 
     fn bounds(&self) -> &[Bounds] {
         &self.bounds
+    }
+
+    fn stages(&self) -> Vec<Arc<dyn BatchExpression>> {
+        let Expr::And(terms) = &self.expr else {
+            return Vec::new();
+        };
+        if !self.is_condition
+            || self.is_observable
+            || self.inputs.len() < 2
+            || terms.len() > STAGED_TERMS_MAX
+            || self.bytes() > STAGED_BYTES_MAX
+        {
+            return Vec::new();
+        }
+        // Only terms that cannot fail move forward, so each term is still guarded by those that were written before it.
+        let (first, rest): (Vec<Expr>, Vec<Expr>) = terms.iter().cloned().partition(is_cheap);
+        let terms = Vec::from_iter(first.into_iter().chain(rest));
+        let stages = terms.chunk_by(|a, b| a.columns() == b.columns());
+        stages
+            .map(|terms| Arc::new(self.stage(terms.to_vec())) as Arc<dyn BatchExpression>)
+            .collect()
     }
 
     fn is_observable(&self) -> bool {

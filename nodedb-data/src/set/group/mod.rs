@@ -1,7 +1,8 @@
 //! Partial aggregation on a core ([`Grouping`]): it sends groups instead of rows.
 //!
 //! 1. The needed columns of the matching rows are read in batches.
-//! 2. The remaining row-wise conditions are tested, and each value is computed once.
+//! 2. The remaining row-wise conditions are tested, and each value is computed once. A columnar table has none left,
+//!    because [`super::filter`] tests them before the other columns are read.
 //! 3. [`table`] finds the group of each row; [`totals`] adds the values to their groups.
 //! 4. The groups are sent at the end, or earlier when they take too much memory. Control merges
 //!    them.
@@ -17,7 +18,7 @@ use std::sync::Arc;
 use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch};
 use arrow::buffer::BooleanBuffer;
 use arrow::compute::filter_record_batch;
-use nodedb_bridge::expression::{BatchExpression, Bounds, Input};
+use nodedb_bridge::expression::{BatchExpression, Input};
 use nodedb_bridge::plan::{Grouping, Operand};
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
 use nodedb_types::{Failure, Result, threshold};
@@ -25,11 +26,11 @@ use nodedb_types::{Failure, Result, threshold};
 use self::set::GroupingSet;
 use super::columns::{Columns, ROWS_MAX};
 use super::context::Context;
+use super::evaluator::Evaluator;
 use super::part::Part;
 use super::send::MemoryCharge;
 use crate::offload::is_large;
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
-use crate::row_set::BlockSet;
 
 /// What the groups of a statement may take on one core before they are sent, bytes.
 const GROUPS_BYTES_MAX: usize = 16 << 20;
@@ -42,7 +43,7 @@ fn arrow_failure(error: arrow::error::ArrowError) -> Failure {
 
 /// An expression over columns of a batch, by position.
 struct Computed {
-    expression: Arc<dyn BatchExpression>,
+    evaluator: Evaluator,
     columns: Vec<usize>,
 }
 
@@ -69,26 +70,19 @@ impl GroupInputs {
         let inputs = expression.inputs().into_iter();
         Computed {
             columns: inputs.map(|input| self.place(input)).collect(),
-            expression: expression.clone(),
+            evaluator: Evaluator::new(expression.clone()),
         }
     }
 }
 
 impl Computed {
     fn is_light(&self) -> bool {
-        self.expression.is_light()
+        self.evaluator.is_light()
     }
 
-    async fn evaluate(&self, cx: &Context, batch: &RecordBatch) -> Result<ArrayRef> {
+    async fn evaluate(&mut self, cx: &Context, batch: &RecordBatch) -> Result<ArrayRef> {
         let own = batch.project(&self.columns).map_err(arrow_failure)?;
-        let values = cx.evaluate(&self.expression, &own).await?;
-        if values.len() == batch.num_rows() {
-            Ok(values)
-        } else {
-            Err(Failure::internal(
-                "an expression must give one value per row",
-            ))
-        }
+        self.evaluator.evaluate(cx, &own).await
     }
 }
 
@@ -130,12 +124,12 @@ impl Conditions {
 
     /// Filters a batch, and returns the rows that meet all conditions.
     pub(super) async fn test(
-        &self,
+        &mut self,
         cx: &Context,
         part: &Part,
         mut batch: RecordBatch,
     ) -> Result<RecordBatch> {
-        for (at, condition) in &self.0 {
+        for (at, condition) in &mut self.0 {
             if batch.num_rows() == 0 {
                 break;
             }
@@ -160,8 +154,6 @@ pub(super) struct Groups<'a> {
     pub(super) inputs: Vec<Input>,
     columns: Columns,
     conditions: Conditions,
-    /// What they say of columns.
-    bounds: Vec<Bounds>,
     values: Vec<Value>,
     sets: Vec<GroupingSet>,
     pub(super) batch_rows: usize,
@@ -206,7 +198,6 @@ impl<'a> Groups<'a> {
         if sets.is_empty() {
             sets.push((None, &grouping.keys));
         }
-        let keys: Vec<usize> = sets.iter().flat_map(|(_, keys)| *keys).copied().collect();
         let sets = sets
             .into_iter()
             .map(|(number, keys)| GroupingSet::new(number, keys, &grouping.aggregates, &types));
@@ -217,26 +208,25 @@ impl<'a> Groups<'a> {
         });
         let is_light = conditions.is_light() && computed.into_iter().all(Computed::is_light);
         let mut columns = Columns::new(collection, &wanted.0)?;
-        let read = |at: &usize| match &values[*at] {
-            Value::Column(at) => std::slice::from_ref(at),
-            Value::Computed(computed) => &computed.columns[..],
-        };
-        let summed = grouping
-            .aggregates
-            .iter()
-            .flat_map(|aggregate| aggregate.of.into_iter().chain(aggregate.filter));
-        let computed = (0..values.len()).filter(|at| matches!(values[*at], Value::Computed(_)));
-        let by_value: Vec<usize> = summed.chain(computed).collect();
-        let by_value = by_value.iter().flat_map(read).copied();
-        let tested = conditions
-            .0
-            .iter()
-            .flat_map(|(_, c)| c.columns.iter().copied());
-        let by_value: Vec<usize> = by_value.chain(tested).collect();
-        for at in keys.iter().flat_map(read) {
-            if !by_value.contains(at) {
-                columns.take_by_word(*at);
+        // Keys, and the only input of an expression, can stay dictionary codes.
+        let mut by_value: Vec<usize> = Vec::new();
+        for aggregate in &grouping.aggregates {
+            if let Some(Value::Column(at)) = aggregate.of.map(|of| &values[of]) {
+                by_value.push(*at);
             }
+        }
+        for value in &values {
+            if let Value::Computed(computed) = value
+                && (computed.columns.len() > 1 || !part.evaluates_words())
+            {
+                by_value.extend(&computed.columns);
+            }
+        }
+        for (_, condition) in &conditions.0 {
+            by_value.extend(&condition.columns);
+        }
+        for at in (0..wanted.0.len()).filter(|at| !by_value.contains(at)) {
+            columns.take_by_word(at);
         }
         Ok(Groups {
             cx,
@@ -247,11 +237,6 @@ impl<'a> Groups<'a> {
             } else {
                 EXPRESSION_ROWS_MAX
             },
-            bounds: conditions
-                .0
-                .iter()
-                .flat_map(|(_, condition)| condition.expression.bounds().iter().copied())
-                .collect(),
             conditions,
             values,
             sets,
@@ -261,18 +246,19 @@ impl<'a> Groups<'a> {
         })
     }
 
-    /// Reads the given rows of a block and adds them to their groups.
-    pub(super) async fn add(&mut self, part: &Part, block: u16, rows: &BlockSet) -> Result<()> {
-        let rows = rows.to_surrogates(block);
-        let mut left = &rows[..];
+    /// Reads rows and adds them to their groups. The ids must ascend, and each row must be visible.
+    pub(super) async fn add(&mut self, part: &Part, ids: &[u32]) -> Result<()> {
+        self.columns.expect_rows(ids.len());
+        let mut left = ids;
         while !left.is_empty() {
-            let outside = part.count_pruned(self.cx, left, &self.bounds).await?;
-            if outside > 0 {
-                left = &left[outside..];
-                continue;
-            }
-            let piece = &left[..left.len().min(self.batch_rows)];
-            let Some(batch) = part
+            // A columnar scan decodes whole vectors, however few of their rows are wanted.
+            let rows_max = if part.collection.engine.has_columns() {
+                ROWS_MAX
+            } else {
+                self.batch_rows
+            };
+            let piece = &left[..left.len().min(rows_max)];
+            let Some(mut batch) = part
                 .columns_to_test(self.cx, piece, &mut self.columns)
                 .await?
             else {
@@ -281,6 +267,11 @@ impl<'a> Groups<'a> {
             };
             left = &left[batch.num_rows()..];
             self.fetched += batch.num_rows() as u64;
+            while batch.num_rows() > self.batch_rows {
+                let rows = self.batch_rows;
+                self.add_batch(part, batch.slice(0, rows)).await?;
+                batch = batch.slice(rows, batch.num_rows() - rows);
+            }
             self.add_batch(part, batch).await?;
         }
         Ok(())
@@ -302,7 +293,7 @@ impl<'a> Groups<'a> {
     async fn group(&mut self, batch: &RecordBatch) -> Result<()> {
         let mut values = Vec::with_capacity(self.values.len());
         let mut computed_bytes = 0;
-        for value in &self.values {
+        for value in &mut self.values {
             values.push(match value {
                 Value::Column(at) => batch.column(*at).clone(),
                 Value::Computed(computed) => {

@@ -36,6 +36,8 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Words of a dictionary that is copied as a whole.
 const WORDS_MAX: usize = 1 << 15;
+/// The most bytes of the texts that a dictionary array stands for, because a reader may expand it.
+const EXPANDED_BYTES_MAX: usize = 1 << 20;
 
 /// A selection of rows within a row group. The rows are given by their positions, in ascending order.
 #[derive(Clone, Debug)]
@@ -129,6 +131,8 @@ pub struct ScanColumn {
     /// Whether the scan may return this text column as an Arrow dictionary array, if it is stored dictionary-encoded.
     /// Otherwise the scan expands it to one string per row.
     pub is_by_word: bool,
+    /// The number of rows that the caller is about to read. A dictionary with more words is not returned.
+    pub rows_expected: usize,
     /// The dictionary that was read last, with its shard, page and offset.
     words: Option<((ShardId, u32, usize), ArrayRef)>,
 }
@@ -139,6 +143,7 @@ impl ScanColumn {
             column,
             data_type,
             is_by_word: false,
+            rows_expected: usize::MAX,
             words: None,
         }
     }
@@ -217,6 +222,9 @@ impl Columns {
             .iter()
             .filter(|wanted| !arrow_type(&wanted.data_type).is_primitive());
         let bytes_max = TEXT_BYTES_MAX / texts.count().max(1);
+        // The rest of the row group is probably read as densely as this part.
+        let span = neighbours.row(end - 1, &directory) + 1 - first_row;
+        let rows_likely = picked.count() * neighbours.row_group.row_count as usize / span;
         for (wanted, page) in wanted.iter_mut().zip(&pages) {
             let data_type = wanted.data_type;
             let array = if OWN + wanted.column >= directory.len() {
@@ -224,10 +232,11 @@ impl Columns {
             } else {
                 let (number, at) = directory.entry(OWN + wanted.column);
                 let column = Column::new(&page.as_ref().unwrap_or(&root).0[at..]);
-                if wanted.is_by_word && column.has_dictionary(&data_type) {
+                let words_max = rows_likely.min(wanted.rows_expected);
+                if wanted.is_by_word && column.has_dictionary(&data_type, words_max) {
                     let page = neighbours.row_group.page + number as u32;
                     let words = wanted.words_of((self.share.shard, page, at), &column);
-                    words.and_then(|words| column.by_word(&picked, words))
+                    words.and_then(|words| column.by_word(&mut picked, words))
                 } else {
                     column.array(&mut picked, &data_type, bytes_max)
                 }
@@ -237,17 +246,8 @@ impl Columns {
                 Err(failure) => return Ok(Err(failure)),
             }
         }
-        let (len, mut rows) = (picked.count(), end);
-        if len + others.len() < rows {
-            // The first row here that was left out ends the stretch.
-            let mut here = 0;
-            let is_left_out = |at: &usize| {
-                here += usize::from(others.binary_search(at).is_err());
-                here > len
-            };
-            rows = (0..rows).find(is_left_out).unwrap_or(rows);
-            others.retain(|at| *at < rows);
-        }
+        let len = picked.count();
+        let rows = shortened(end, len, &mut others);
         debug_assert_eq!(
             len + others.len(),
             rows,
@@ -373,6 +373,22 @@ impl Columns {
     }
 }
 
+/// Returns how many of `rows` requested rows a batch covers whose arrays have `len` values, and removes the later ones from
+/// `others`. The first columnar row that was left out ends the batch.
+fn shortened(rows: usize, len: usize, others: &mut Vec<usize>) -> usize {
+    if len + others.len() >= rows {
+        return rows;
+    }
+    let mut here = 0;
+    let is_left_out = |at: &usize| {
+        here += usize::from(others.binary_search(at).is_err());
+        here > len
+    };
+    let rows = (0..rows).find(is_left_out).unwrap_or(rows);
+    others.retain(|at| *at < rows);
+    rows
+}
+
 /// What rows from before a column was added have in it.
 fn constant(
     added: Option<&[u8]>,
@@ -453,9 +469,11 @@ impl Column<'_> {
     }
 
     /// Whether [`Column::dictionary`] is of use.
-    fn has_dictionary(&self, data_type: &DataType) -> bool {
+    fn has_dictionary(&self, data_type: &DataType, words_max: usize) -> bool {
         let is_text = matches!(data_type, DataType::Text(_) | DataType::Char(_));
-        is_text && self.form() == Form::Dictionary && (1..=WORDS_MAX).contains(&self.words())
+        is_text
+            && self.form() == Form::Dictionary
+            && (1..=WORDS_MAX.min(words_max)).contains(&self.words())
     }
 
     /// The words of a column of texts, in the order of their numbers.
@@ -473,9 +491,23 @@ impl Column<'_> {
         })?))
     }
 
-    fn by_word(&self, rows: &RowSelection, words: ArrayRef) -> Result<ArrayRef> {
-        let numbers = self.integers_of(rows).into_iter();
-        let numbers = primitive::<Int32Type>(numbers.map(|n| n as i32), self.validity(rows));
+    /// Returns the selected rows as a dictionary array. `rows` is shortened if their texts are too long together.
+    fn by_word(&self, rows: &mut RowSelection, words: ArrayRef) -> Result<ArrayRef> {
+        let mut numbers = self.integers_of(rows);
+        debug_assert_eq!(numbers.len(), rows.count(), "each row has a number");
+        // A width of 1 means that all words are short.
+        if self.width() != 1 {
+            let (all, mut bytes) = (self.all_words(), 0);
+            let fits = |number: &&i64| {
+                bytes += all.get(**number as usize).len();
+                bytes <= EXPANDED_BYTES_MAX
+            };
+            let len = numbers.iter().take_while(fits).count().max(1);
+            numbers.truncate(len);
+            rows.truncate(len);
+        }
+        let numbers = numbers.into_iter().map(|n| n as i32);
+        let numbers = primitive::<Int32Type>(numbers, self.validity(rows));
         let texts = DictionaryArray::try_new(numbers, words);
         Ok(Arc::new(texts.map_err(|error| {
             malformed(&format!("dictionary of a row group: {error}"))
