@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use arrow::array::types::Int64Type;
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, RecordBatchOptions};
 use arrow::compute::{interleave, take};
 use arrow::datatypes::{DataType as Arrow, Schema};
@@ -22,6 +23,8 @@ use crate::store::columns::scan::ScanColumn;
 pub(super) const ROWS_MAX: usize = 4096;
 /// Cells of one batch, bytes: what one step may work on.
 const BATCH_BYTES_MAX: usize = 64 << 10;
+/// Rows whose keys are read from the row log before columnar storage is tried again.
+const LOGGED_KEYS_MAX: usize = 256;
 /// Bytes of a document that are searched for a unit.
 const SEARCHED_PER_UNIT: usize = 512;
 
@@ -175,6 +178,54 @@ impl Part {
             Leading::Rows(batch) => Ok(Some(batch)),
             Leading::Stub(stub) if Box::pin(self.is_hidden(cx, &stub)).await? => Ok(None),
             Leading::Stub(stub) => self.columns_of_stub(cx, &stub, columns).await.map(Some),
+        }
+    }
+
+    /// Reads the hidden keys of rows as numbers, which sort as the keys do. The table must have no primary key. The ids must
+    /// ascend, and each row must be visible.
+    pub(super) async fn hidden_keys(&self, cx: &Context, ids: &[u32]) -> Result<Vec<u64>> {
+        let mut keys: Vec<u64> = Vec::with_capacity(ids.len());
+        let mut wanted = [ScanColumn::hidden_key()];
+        while keys.len() < ids.len() {
+            let (left, mut reading) = (&ids[keys.len()..], PendingRead::default());
+            let stretch = cx.drive(|turn| {
+                self.rows
+                    .poll_columns(left, &mut wanted, cx.snapshot(), &mut reading, turn)
+            });
+            let Some(stretch) = stretch.await? else {
+                let some = &left[..left.len().min(LOGGED_KEYS_MAX)];
+                keys.extend(self.keys_by_row(cx, some).await?);
+                continue;
+            };
+            let others = Vec::from_iter(stretch.others.iter().map(|at| left[*at]));
+            let logged = self.keys_by_row(cx, &others).await?;
+            let stored = stretch.arrays[0].as_primitive::<Int64Type>().values();
+            let (begun, mut stored) = (keys.len(), stored.iter().map(|key| *key as u64));
+            for (at, key) in stretch.others.iter().zip(logged) {
+                let before = begun + at - keys.len();
+                keys.extend(stored.by_ref().take(before));
+                keys.push(key);
+            }
+            keys.extend(stored);
+        }
+        Ok(keys)
+    }
+
+    async fn keys_by_row(&self, cx: &Context, ids: &[u32]) -> Result<Vec<u64>> {
+        let mut keys = Vec::with_capacity(ids.len());
+        self.read_each(cx, ids.iter().copied(), 0, |version, _| {
+            keys.extend(
+                <[u8; 8]>::try_from(version.key)
+                    .ok()
+                    .map(u64::from_be_bytes),
+            );
+            Ok(())
+        })
+        .await?;
+        if keys.len() == ids.len() {
+            Ok(keys)
+        } else {
+            Err(Failure::internal("a row has no visible hidden key"))
         }
     }
 

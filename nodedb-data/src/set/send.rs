@@ -1,13 +1,18 @@
 //! Reads the rows that a query has found and sends them, in the order in which they are given.
 
+use std::sync::Arc;
+
+use arrow::array::{BinaryArray, RecordBatch};
+use arrow::datatypes::Schema;
 use nodedb_bridge::expression::Input;
 use nodedb_bridge::plan::OutputColumn;
 use nodedb_bridge::reply::Frame;
+use nodedb_types::arrow_map::field;
 use nodedb_types::limits::FRAME_BYTES_MAX;
 use nodedb_types::row::RowView;
-use nodedb_types::{Failure, Result, Surrogate};
+use nodedb_types::{DataType, Failure, Result, Surrogate};
 
-use super::columns::{Columns, ROWS_MAX};
+use super::columns::{Columns, ROWS_MAX, failure};
 use super::context::Context;
 use super::output::Batcher;
 use super::part::{Form, Part};
@@ -21,7 +26,7 @@ const BATCH_ROWS_MIN: usize = 256;
 pub(super) struct Sender<'a> {
     cx: &'a Context,
     output: &'a [OutputColumn],
-    /// Reads many rows at once, if the output has only columns. Most queries find too few rows to need it.
+    /// Reads many rows at once, if the output has only columns and a hidden key. Most queries find too few rows to need it.
     columns: Option<Columns>,
     /// Made for the first row, because most cores find none for a lookup.
     batcher: Option<Batcher>,
@@ -66,9 +71,12 @@ impl<'a> Sender<'a> {
             .len()
             .min(usize::try_from(self.left).unwrap_or(usize::MAX))];
         let is_batch = left.len() >= BATCH_ROWS_MIN || part.collection.engine.has_columns();
+        let stores_keys = part.collection.engine.has_columns() && !part.collection.has_key();
+        let is_key = |column: &OutputColumn| stores_keys && *column == OutputColumn::Key;
+        let key_at = self.output.iter().position(is_key);
         if is_batch
             && self.columns.is_none()
-            && let Some(inputs) = plain_columns(self.output)
+            && let Some(inputs) = plain_columns(self.output, key_at)
         {
             self.columns = Some(Columns::to_send(&part.collection, &inputs)?);
         }
@@ -88,8 +96,12 @@ impl<'a> Sender<'a> {
         let rows_max = (FRAME_BYTES_MAX / 32 / self.output.len()).clamp(1, ROWS_MAX);
         while !left.is_empty() {
             let piece = &left[..left.len().min(rows_max)];
-            let batch = part.columns(self.cx, piece, columns).await?;
+            let mut batch = part.columns(self.cx, piece, columns).await?;
             let rows = batch.num_rows();
+            if let Some(at) = key_at {
+                let keys = Box::pin(part.hidden_keys(self.cx, &piece[..rows])).await?;
+                batch = with_keys(batch, at, &keys)?;
+            }
             left = &left[rows..];
             self.left -= rows as u64;
             self.fetched += rows as u64;
@@ -172,15 +184,29 @@ fn batcher_of(part: &Part, output: &[OutputColumn]) -> Result<Batcher> {
     })
 }
 
-/// The table columns of an output that has some, and nothing else.
-fn plain_columns(output: &[OutputColumn]) -> Option<Vec<Input>> {
-    let plain = output.iter().map(|column| match column {
+/// The table columns of an output that is not empty, and has nothing else but the key at `key_at`.
+fn plain_columns(output: &[OutputColumn], key_at: Option<usize>) -> Option<Vec<Input>> {
+    let others = output
+        .iter()
+        .enumerate()
+        .filter(|(at, _)| Some(*at) != key_at);
+    let plain = others.map(|(_, column)| match column {
         OutputColumn::Column(at) => Some(Input::column(*at)),
         _ => None,
     });
     plain
         .collect::<Option<Vec<_>>>()
-        .filter(|all| !all.is_empty())
+        .filter(|_| !output.is_empty())
+}
+
+/// Inserts hidden keys into a batch, as its column `at`.
+fn with_keys(batch: RecordBatch, at: usize, keys: &[u64]) -> Result<RecordBatch> {
+    let (schema, mut arrays, _) = batch.into_parts();
+    let mut fields = schema.fields().to_vec();
+    fields.insert(at, Arc::new(field("key", &DataType::Bytea, true)));
+    let keys = BinaryArray::from_iter_values(keys.iter().map(|key| key.to_be_bytes()));
+    arrays.insert(at, Arc::new(keys));
+    RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).map_err(failure)
 }
 
 /// Rounds a charge up. All cores share the account, so it must not change for each row.

@@ -22,7 +22,7 @@ use nodedb_types::{DataType, Failure, Result, ShardId, Surrogate};
 
 use super::column::{Column, Form, float_of};
 use super::integers::{Integers, VECTOR};
-use super::{ColumnPage, Columns, Directory, OWN, RowGroup};
+use super::{ColumnPage, Columns, Directory, KEY, OWN, RowGroup};
 use crate::fields::malformed;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::location::{Finder, LocationTable};
@@ -125,8 +125,8 @@ impl GroupRows<'_> {
 
 /// A column that a columnar scan reads.
 pub struct ScanColumn {
-    /// The position of the column in the table.
-    pub column: usize,
+    /// The position of the column in a row group's directory.
+    position: usize,
     pub data_type: DataType,
     /// Whether the scan may return this text column as an Arrow dictionary array, if it is stored dictionary-encoded.
     /// Otherwise the scan expands it to one string per row.
@@ -140,11 +140,19 @@ pub struct ScanColumn {
 impl ScanColumn {
     pub fn new(column: usize, data_type: DataType) -> ScanColumn {
         ScanColumn {
-            column,
+            position: OWN + column,
             data_type,
             is_by_word: false,
             rows_expected: usize::MAX,
             words: None,
+        }
+    }
+
+    /// Reads the numbers of the hidden keys. The table must have no primary key.
+    pub fn hidden_key() -> ScanColumn {
+        ScanColumn {
+            position: KEY,
+            ..ScanColumn::new(0, DataType::Int8)
         }
     }
 
@@ -215,7 +223,7 @@ impl Columns {
             }
             RowSelection::Each(rows)
         };
-        let columns = wanted.iter().map(|wanted| wanted.column);
+        let columns = wanted.iter().map(|wanted| wanted.position);
         let pages = self.pages_of(&neighbours.row_group, &directory, columns)?;
         let mut arrays = Vec::with_capacity(wanted.len());
         let texts = wanted
@@ -227,10 +235,11 @@ impl Columns {
         let rows_likely = picked.count() * neighbours.row_group.row_count as usize / span;
         for (wanted, page) in wanted.iter_mut().zip(&pages) {
             let data_type = wanted.data_type;
-            let array = if OWN + wanted.column >= directory.len() {
-                constant(added, wanted.column, &data_type, picked.count())
+            let array = if wanted.position >= directory.len() {
+                constant(added, wanted.position - OWN, &data_type, picked.count())
             } else {
-                let (number, at) = directory.entry(OWN + wanted.column);
+                let (number, at) = directory.entry(wanted.position);
+                assert!(number > 0 || at > 0, "the column is stored");
                 let column = Column::new(&page.as_ref().unwrap_or(&root).0[at..]);
                 let words_max = rows_likely.min(wanted.rows_expected);
                 if wanted.is_by_word && column.has_dictionary(&data_type, words_max) {
@@ -280,7 +289,7 @@ impl Columns {
         let directory = Directory(&root.0);
         let has_column = |bounds: &&Bounds| OWN + bounds.column < directory.len();
         let bounds: Vec<&Bounds> = bounds.iter().filter(has_column).collect();
-        let columns = bounds.iter().map(|bounds| bounds.column);
+        let columns = bounds.iter().map(|bounds| OWN + bounds.column);
         let pages = self.pages_of(&neighbours.row_group, &directory, columns)?;
         let columns = bounds.iter().zip(&pages).map(|(bounds, page)| {
             let (_, at) = directory.entry(OWN + bounds.column);
@@ -341,7 +350,7 @@ impl Columns {
         })
     }
 
-    /// The pages of the wanted columns that are not in the row group's first one.
+    /// The pages of the wanted columns that are not in the row group's first one. `wanted` has positions in the directory.
     fn pages_of(
         &self,
         row_group: &RowGroup,
@@ -349,9 +358,9 @@ impl Columns {
         wanted: impl Iterator<Item = usize>,
     ) -> Result<Vec<Option<Ref<'_, ColumnPage>>>, PageMiss> {
         let (mut pages, mut miss) = (Vec::new(), None);
-        for column in wanted {
-            let page = if OWN + column < directory.len() {
-                directory.entry(OWN + column).0
+        for position in wanted {
+            let page = if position < directory.len() {
+                directory.entry(position).0
             } else {
                 0
             };
