@@ -26,7 +26,7 @@ use crate::index::SharedIndex;
 use crate::pace::{ROW_SCANNED, Turn};
 use crate::row_set::BlockSet;
 use crate::store::buffer_pool::PendingRead;
-use crate::store::columns::scan::{ColumnBatch, ScanColumn};
+use crate::store::columns::scan::{ColumnBatch, ScanColumn, Zone};
 use crate::store::row_log::RowLog;
 
 /// The number of rows to pass to [`Rows::prefetch`] at a time.
@@ -227,6 +227,20 @@ pub trait Rows {
     ) -> Poll<Result<usize>> {
         let _ = (ids, bounds, snapshot, reading, turn);
         Poll::Ready(Ok(0))
+    }
+
+    /// Divides a prefix of `ids`, at least one row, into zones by the zone maps of a column of integers, dates or
+    /// timestamps. The ids must ascend, and each row must be visible at `snapshot`. This method charges the work budget.
+    fn poll_zones(
+        &self,
+        ids: &[u32],
+        column: usize,
+        snapshot: CommitTs,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<Vec<Zone>>> {
+        let _ = (column, snapshot, reading, turn);
+        Poll::Ready(Ok(vec![Zone::unknown(ids.len())]))
     }
 
     /// Returns the id of the row with this primary key, as of the latest applied commit. `reading` tracks the disk read:

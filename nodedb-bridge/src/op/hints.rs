@@ -4,8 +4,10 @@ use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{IndexId, ShardId};
 
+use super::set_query::Operand;
 use crate::expression::BatchExpression;
 
 #[derive(Debug, Clone, Default)]
@@ -27,6 +29,20 @@ pub struct Hints {
     pub policy: Option<Arc<dyn BatchExpression>>,
     /// Whether estimates must not decide which rows the query returns, or in which order. They count hidden rows too (S1).
     pub is_oblivious: bool,
+    /// Set if the receiver sorts the rows of a query without an order, and keeps only the first.
+    pub top: Option<Arc<Top>>,
+}
+
+/// The order and the limit that the receiver applies to the rows of a set query. A core may omit each row for which it
+/// sends `rows` others that do not come later. The rows that it sends are in no order.
+#[derive(Debug)]
+pub struct Top {
+    /// The values that the rows are sorted by. Except for floats, Arrow's order of their arrays must be SQL's order. Only
+    /// columns may have values of varying length.
+    pub terms: Vec<(Operand, ColumnOrder)>,
+    /// Whether the ascending hidden key breaks ties. The table must then have no primary key.
+    pub ends_with_hidden_key: bool,
+    pub rows: usize,
 }
 
 /// The set of rows that passed a query's filter on one shard. It is `dyn Any` because only the data plane knows the

@@ -4,7 +4,7 @@ mod row_list;
 mod schema_step;
 mod write;
 
-pub use crate::op::hints::{Hints, SharedSet};
+pub use crate::op::hints::{Hints, SharedSet, Top};
 pub use crate::op::set_query::{
     Direction, Grouping, KeyList, Measure, Operand, Order, Output, OutputColumn, PartialAggregate,
     RankSpec, ScanReport, SetExpr, SetQuery, Source, SourceReport, TextStatistics, Ties,

@@ -31,8 +31,10 @@ mod sorter;
 mod statistics;
 #[cfg(test)]
 mod tests;
+mod top;
 mod unread;
 mod walk;
+mod zones;
 
 pub use context::{Context, Sink};
 pub use run::{has_changed, run};

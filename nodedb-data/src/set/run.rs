@@ -7,7 +7,7 @@ use nodedb_bridge::op::IndexRank;
 use nodedb_bridge::op::vector::{RecallSample, Search};
 use nodedb_bridge::plan::{
     Grouping, Order, Output, OutputColumn, RankSpec, ScanReport, SetExpr, SetQuery, Source,
-    SourceReport,
+    SourceReport, Top,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
@@ -20,7 +20,7 @@ use super::group::{Conditions, GroupInputs, Groups};
 use super::part::Part;
 use super::scan::Scan;
 use super::send::Sender;
-use super::{index_only, ordered, rank, recall, walk};
+use super::{index_only, ordered, rank, recall, top, walk};
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 use crate::rows::Rows;
 
@@ -85,6 +85,9 @@ async fn answer(
                 return Ok(query
                     .explain
                     .then(|| Box::new(report(query, &parts, cx, totals))));
+            }
+            if let Some(wanted) = top::of(query, &shards) {
+                return Box::pin(best_rows(query, columns, wanted, shards, cx)).await;
             }
         }
     }
@@ -227,6 +230,32 @@ async fn groups(
     } else if is_count {
         cx.send(Frame::Count(0)).await?;
     }
+    Ok(query
+        .explain
+        .then(|| Box::new(report(query, &parts, cx, totals))))
+}
+
+/// Sends only the rows that can be among the first of the receiver's order.
+async fn best_rows(
+    query: &SetQuery,
+    columns: &[OutputColumn],
+    wanted: &Top,
+    shards: Vec<Rc<dyn Rows>>,
+    cx: &Context,
+) -> Result<Option<Box<ScanReport>>> {
+    let (set, conditions) = without_expressions(query);
+    let candidates = SetQuery {
+        set,
+        ..query.clone()
+    };
+    let parts = parts_of(&candidates, shards, cx).await?;
+    let mut sender = Sender::new(cx, columns, None);
+    top::send(cx, &parts, &conditions, wanted, &mut sender).await?;
+    sender.flush().await?;
+    let totals = Totals {
+        fetched: sender.fetched,
+        ..Totals::default()
+    };
     Ok(query
         .explain
         .then(|| Box::new(report(query, &parts, cx, totals))))

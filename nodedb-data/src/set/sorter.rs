@@ -56,6 +56,14 @@ impl<T: Ord> Sorter<T> {
         }
     }
 
+    /// Returns the greatest item that is kept, if the sorter has as many items as its limit.
+    pub(super) fn last_if_full(&self) -> Option<&T> {
+        match &self.keep {
+            SortBuffer::Best { limit, heap } if heap.len() >= *limit => heap.peek(),
+            SortBuffer::Best { .. } | SortBuffer::Runs { .. } => None,
+        }
+    }
+
     /// Adds an item. Returns the cost in work units, and the item that was dropped to stay within the limit, if any.
     pub(super) fn push(&mut self, item: T) -> (u32, Option<T>) {
         match &mut self.keep {

@@ -15,7 +15,7 @@ use crate::pace::{BLOCK_OPERATION, CELLS_PER_UNIT, INDEX_STEP, ROW_SCANNED, Turn
 use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{KeyCursor, Mark, PREFETCHED_ROWS, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
-use crate::store::columns::scan::{ColumnBatch, ScanColumn};
+use crate::store::columns::scan::{ColumnBatch, ScanColumn, Zone};
 use crate::store::row_log::{Location, RowLog};
 
 impl Rows for Table {
@@ -204,6 +204,34 @@ impl Rows for Table {
                 Ok(rows) => {
                     turn.budget.spend(BLOCK_OPERATION);
                     return Poll::Ready(Ok(rows));
+                }
+                Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
+            }
+        }
+    }
+
+    fn poll_zones(
+        &self,
+        ids: &[u32],
+        column: usize,
+        snapshot: CommitTs,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<Vec<Zone>>> {
+        let Some(columns) = &self.columns else {
+            return Poll::Ready(Ok(vec![Zone::unknown(ids.len())]));
+        };
+        ready!(reading.poll(turn.waker))?;
+        loop {
+            self.check_snapshot(snapshot)?;
+            let found = columns
+                .borrow()
+                .zones(ids, column, &self.locations.borrow());
+            match found {
+                Ok(zones) => {
+                    debug_assert!(!zones.is_empty(), "the first row is in a zone");
+                    turn.budget.spend(BLOCK_OPERATION * zones.len() as u32);
+                    return Poll::Ready(Ok(zones));
                 }
                 Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
             }

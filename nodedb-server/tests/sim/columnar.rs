@@ -16,7 +16,7 @@ const FILLED: &str = "CREATE TABLE fast (n INT, far BIGINT, day DATE, price NUME
     CREATE TABLE plain AS SELECT n::numeric, far::numeric, day::timestamp, price::numeric, rate::numeric, \
     huge::numeric, flag, note, kind FROM fast";
 
-const QUERIES: [&str; 14] = [
+const QUERIES: [&str; 24] = [
     "SELECT flag, flag, sum(price * (1 - rate)), sum(huge * rate + n), sum(rate - 0.125) FROM t GROUP BY 1, n > 50",
     "SELECT n, price, rate, huge, note FROM t WHERE n % 97 = 0 OR note LIKE '%77_7'",
     "SELECT n, price FROM t WHERE day >= date '2024-03-09' + interval '1 month'",
@@ -31,6 +31,17 @@ const QUERIES: [&str; 14] = [
     "SELECT lower(kind), count(*), sum(length(kind)), min(flag) FROM t WHERE far > 0 GROUP BY 1",
     "SELECT coalesce(kind, 'none'), kind, count(*) FROM t GROUP BY 1, 2",
     "SELECT n FROM t WHERE (kind IS NULL OR kind LIKE '%3') AND n < 6000 AND NOT (kind = 'Kind 4' AND n > 9)",
+    // The first rows of an order. Open numerics are sorted only by the executor.
+    "SELECT n, note FROM t ORDER BY n DESC LIMIT 7",
+    "SELECT n, note FROM t WHERE note LIKE '%77%' ORDER BY day DESC, n LIMIT 30 OFFSET 5",
+    "SELECT n, far FROM t ORDER BY far DESC, n DESC LIMIT 20",
+    "SELECT n, far FROM t WHERE n > 100 ORDER BY far NULLS FIRST, n LIMIT 3",
+    "SELECT n, far FROM t WHERE n % 350 = 0 ORDER BY far, n LIMIT 20",
+    "SELECT n, kind FROM t ORDER BY kind DESC NULLS LAST, price, n LIMIT 1500",
+    "SELECT n FROM t WHERE n <> 5000 ORDER BY 100000 % (n - 5000), n LIMIT 40",
+    "SELECT n FROM t ORDER BY (rate * 0)::float8 * (n % 2 - 0.5), n DESC LIMIT 9",
+    "SELECT n FROM (SELECT n FROM t WHERE n < 9000 UNION ALL SELECT -n FROM t) u ORDER BY n DESC LIMIT 4",
+    "SELECT day::date FROM t ORDER BY day DESC LIMIT 150",
     "WITH RECURSIVE r AS (SELECT n FROM t WHERE n = 2 UNION SELECT t.n + 4000 FROM t JOIN r USING (n)) SELECT * FROM r",
 ];
 
@@ -45,6 +56,18 @@ fn compare(server: &mut Server) {
         });
         assert!(!fast.is_empty(), "{query}");
         assert_eq!(fast, plain, "{query}");
+    }
+}
+
+/// A query on a table breaks ties by the hidden key. The cores must keep the rows that a sort of all rows would, as for
+/// a limit that is too large for them.
+fn compare_ties(server: &mut Server) {
+    for order in ["flag", "day DESC", "kind DESC, rate"] {
+        let [first, all] = [25, 20_000].map(|limit| {
+            let sql = format!("SELECT n FROM fast ORDER BY {order} LIMIT {limit}");
+            server.rows(&sql).expect("power")
+        });
+        assert_eq!(first[..], all[..25], "{order}");
     }
 }
 
@@ -78,7 +101,10 @@ fn columnar_rows_are_skipped_and_give_the_same_answers() {
     assert!(is_packed, "rows outside of the bounds are read");
     let join = "SELECT a.note FROM fast a JOIN fast b ON a.n = b.n WHERE b.note = 'note 62'";
     assert_eq!(figure(&mut server, "fetched=", join), 2);
+    let latest = "SELECT * FROM fast WHERE note <> '' ORDER BY n DESC LIMIT 5";
+    assert!(figure(&mut server, "fetched=", latest) < 1100);
     compare(&mut server);
+    compare_ties(&mut server);
     for table in ["fast", "plain"] {
         let changes = format!(
             "DELETE FROM {table} WHERE n % 101 = 0;\n\
@@ -87,4 +113,5 @@ fn columnar_rows_are_skipped_and_give_the_same_answers() {
         server.rows(&changes).expect("power");
     }
     compare(&mut server);
+    compare_ties(&mut server);
 }

@@ -60,6 +60,7 @@ mod stream;
 mod subplan;
 mod temporary;
 mod threads;
+mod top;
 mod unneeded;
 mod variance;
 mod visible_rows;

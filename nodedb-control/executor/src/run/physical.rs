@@ -283,8 +283,8 @@ impl Physical {
                 let inner = &of_inputs(rel, wanted)[0];
                 let mut input = match &**input {
                     Rel::Sort { input: below, keys } => {
-                        let below = self.rel(below, &of_inputs(input, inner)[0])?;
-                        ordered(below, keys, limit.map(|n| n.saturating_add(offset)))?
+                        let first = limit.map(|n| n.saturating_add(offset));
+                        self.first_rows(below, keys, first, &of_inputs(input, inner)[0])?
                     }
                     _ => self.input(rel, wanted, filters)?,
                 };
@@ -393,6 +393,22 @@ impl Physical {
                 Ok(Built { rows, columns })
             }
         }
+    }
+
+    /// Sorts a relation, and keeps only `first` rows if that is set. Its scans may then leave out the others.
+    fn first_rows(
+        &mut self,
+        rel: &Rel,
+        keys: &[SortKey],
+        first: Option<usize>,
+        wanted: &Wanted,
+    ) -> Result<Built> {
+        let hinted = first.and_then(|rows| super::top::hinted(rel, keys, rows));
+        ordered(
+            self.rel(hinted.as_ref().unwrap_or(rel), wanted)?,
+            keys,
+            first,
+        )
     }
 
     /// The operator of a relation on whose rows the caller tests `condition`. A catalog table takes its keys from it.

@@ -34,7 +34,7 @@ pub(super) fn schema_of(columns: &[(ColumnId, DataType)]) -> SchemaRef {
 }
 
 /// Whether the cores can test a condition over a scan.
-fn is_for_cores(scan: &Scan, e: &Expr) -> bool {
+pub(super) fn is_for_cores(scan: &Scan, e: &Expr) -> bool {
     let known = |id: &ColumnId| {
         scan.position(*id).is_some() || scan.extras.iter().any(|extra| extra.column == *id)
     };
@@ -133,7 +133,8 @@ impl Read {
             ranked: None,
             limit: None,
         };
-        let planned = request.plan(expressions)?;
+        let mut planned = request.plan(expressions)?;
+        planned.query.hints.top.clone_from(&scan.hints.top);
         Ok(Read {
             source: ReadSource::Query(planned.query),
             expressions: planned.expressions,

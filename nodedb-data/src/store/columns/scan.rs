@@ -77,6 +77,29 @@ pub struct ColumnBatch {
     pub arrays: Vec<ArrayRef>,
 }
 
+/// Neighbouring rows of a list, and what a zone map says of their values in one column.
+#[derive(Clone, Copy, Debug)]
+pub struct Zone {
+    pub rows: usize,
+    /// No value is less, and no row need have this one.
+    pub least: i64,
+    pub largest: i64,
+    /// Whether a value may be NULL.
+    pub has_nulls: bool,
+}
+
+impl Zone {
+    /// Creates a zone of rows that may have any values.
+    pub fn unknown(rows: usize) -> Zone {
+        Zone {
+            rows,
+            least: i64::MIN,
+            largest: i64::MAX,
+            has_nulls: true,
+        }
+    }
+}
+
 /// Rows that may be in one row group.
 struct GroupRows<'a> {
     ids: &'a [u32],
@@ -114,10 +137,11 @@ impl GroupRows<'_> {
         self.row_group.contains(self.ordinal(at)) && id.is_some_and(|id| finder.get(id).is_none())
     }
 
-    /// Whether the rows up to an end and those between them are all in the row group, as is nearly
+    /// Whether the rows at some places of the list, and those between them, are all in the row group, as is nearly
     /// always so.
-    fn are_all_here(&self, end: usize) -> bool {
-        let ordinals = self.ordinal(self.begun)..self.ordinal(end - 1) + 1;
+    fn are_all_here(&self, places: Range<usize>) -> bool {
+        debug_assert!(!places.is_empty(), "there is a row to ask about");
+        let ordinals = self.ordinal(places.start)..self.ordinal(places.end - 1) + 1;
         let logged = self.before + u64::from(ordinals.start)..self.before + u64::from(ordinals.end);
         self.row_group.contains_all(ordinals) && self.locations.used_in(logged) == 0
     }
@@ -199,7 +223,7 @@ impl Columns {
             _ => end_after(VECTORS_MAX),
         };
         let mut others: Vec<usize> = (0..neighbours.begun).collect();
-        let mut picked = if neighbours.are_all_here(end) {
+        let mut picked = if neighbours.are_all_here(neighbours.begun..end) {
             let run = first_row..neighbours.row(end - 1, &directory) + 1;
             let ids = &ids[neighbours.begun..end];
             if run.len() == ids.len() {
@@ -310,12 +334,58 @@ impl Columns {
             return Ok(0);
         }
         let end = neighbours.end_below((first + outside) * VECTOR, &directory);
-        if neighbours.are_all_here(end) {
+        if neighbours.are_all_here(0..end) {
             return Ok(end);
         }
         let mut finder = locations.finder();
         let here = (0..end).take_while(|at| neighbours.is_here(*at, &mut finder));
         Ok(here.count())
+    }
+
+    /// Divides the first rows of `ids`, at least one, into zones. `column` is the position of a column of integers, dates
+    /// or timestamps in the table.
+    pub fn zones(
+        &self,
+        ids: &[u32],
+        column: usize,
+        locations: &LocationTable,
+    ) -> Result<Vec<Zone>, PageMiss> {
+        debug_assert!(ids.is_sorted(), "ids ascend");
+        let Some(neighbours) = self.neighbours(ids, locations) else {
+            return Ok(vec![Zone::unknown(ids.len())]);
+        };
+        if neighbours.begun > 0 {
+            return Ok(vec![Zone::unknown(neighbours.begun)]);
+        }
+        let root = self.state.parts.read(neighbours.row_group.page)?;
+        let (directory, position) = (Directory(&root.0), OWN + column);
+        if position >= directory.len() {
+            return Ok(vec![Zone::unknown(neighbours.ids.len())]);
+        }
+        let pages = self.pages_of(&neighbours.row_group, &directory, std::iter::once(position))?;
+        let (_, at) = directory.entry(position);
+        let values = Column::new(&pages[0].as_ref().unwrap_or(&root).0[at..]);
+        debug_assert_eq!(values.form(), Form::Numbers, "only numbers have zone maps");
+        let (mut zones, mut from, mut finder) = (Vec::new(), 0, locations.finder());
+        while from < neighbours.ids.len() {
+            let vector = neighbours.row(from, &directory) / VECTOR;
+            let end = neighbours.end_below((vector + 1) * VECTOR, &directory);
+            let mut zone = Zone::unknown(end - from);
+            if neighbours.are_all_here(from..end)
+                || (from..end).all(|at| neighbours.is_here(at, &mut finder))
+            {
+                (zone.least, zone.largest) = values.integers().zone_map(vector);
+                let nulls = values
+                    .nulls()
+                    .unwrap_or_default()
+                    .chunks(VECTOR / 8)
+                    .nth(vector);
+                zone.has_nulls = nulls.is_some_and(|bits| bits.iter().any(|byte| *byte != 0));
+            }
+            zones.push(zone);
+            from = end;
+        }
+        Ok(zones)
     }
 
     /// The first of these rows whose newest version is here, with those behind it that may be in

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use nodedb_bridge::plan::SharedSet;
+use nodedb_bridge::plan::{SharedSet, Top};
 use nodedb_types::DataType;
 
 use crate::expr::rel::Scan;
@@ -72,6 +72,8 @@ pub struct ScanHints {
     /// A cache of the rows that match the scan's conditions. The binder duplicates scans for `rrf` and facets, and the
     /// copies share this cache. It is created for each execution, and is `None` for a scan without copies.
     pub sets: Option<SharedSets>,
+    /// The sort with a limit that reads the scan's rows. See [`nodedb_bridge::plan::Hints::top`].
+    pub top: Option<Arc<Top>>,
     /// The table's statistics, as far as the statement's role may know them.
     pub statistics: Option<ScanStatistics>,
     /// If the scan reads a vertex of a graph pattern: the edges and walks whose foreign keys prove that it exists.
