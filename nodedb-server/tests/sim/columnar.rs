@@ -16,7 +16,7 @@ const FILLED: &str = "CREATE TABLE fast (n INT, far BIGINT, day DATE, price NUME
     CREATE TABLE plain AS SELECT n::numeric, far::numeric, day::timestamp, price::numeric, rate::numeric, \
     huge::numeric, flag, note, kind FROM fast";
 
-const QUERIES: [&str; 24] = [
+const QUERIES: [&str; 28] = [
     "SELECT flag, flag, sum(price * (1 - rate)), sum(huge * rate + n), sum(rate - 0.125) FROM t GROUP BY 1, n > 50",
     "SELECT n, price, rate, huge, note FROM t WHERE n % 97 = 0 OR note LIKE '%77_7'",
     "SELECT n, price FROM t WHERE day >= date '2024-03-09' + interval '1 month'",
@@ -42,6 +42,11 @@ const QUERIES: [&str; 24] = [
     "SELECT n FROM t ORDER BY (rate * 0)::float8 * (n % 2 - 0.5), n DESC LIMIT 9",
     "SELECT n FROM (SELECT n FROM t WHERE n < 9000 UNION ALL SELECT -n FROM t) u ORDER BY n DESC LIMIT 4",
     "SELECT day::date FROM t ORDER BY day DESC LIMIT 150",
+    // Extremes by zone maps. The row with n = 9999 is deleted later, and stays in its zone map.
+    "SELECT min(n), max(n), min(far), max(far), max(day)::date, count(*) FROM t",
+    "SELECT max(n), min(far), count(*) FROM t WHERE n < 10000 AND flag <> 'B'",
+    "SELECT min(far), max(far), count(*) FROM t WHERE far IS NULL",
+    "SELECT max(n), count(*) FROM t WHERE note = 'none'",
     "WITH RECURSIVE r AS (SELECT n FROM t WHERE n = 2 UNION SELECT t.n + 4000 FROM t JOIN r USING (n)) SELECT * FROM r",
 ];
 
@@ -103,6 +108,7 @@ fn columnar_rows_are_skipped_and_give_the_same_answers() {
     assert_eq!(figure(&mut server, "fetched=", join), 2);
     let latest = "SELECT * FROM fast WHERE note <> '' ORDER BY n DESC LIMIT 5";
     assert!(figure(&mut server, "fetched=", latest) < 1100);
+    assert!(figure(&mut server, "fetched=", "SELECT min(n) FROM fast") < 10_000);
     compare(&mut server);
     compare_ties(&mut server);
     for table in ["fast", "plain"] {

@@ -9,6 +9,7 @@
 //!
 //! With grouping sets, steps 3 and 4 are done for each set ([`set`]), and the rows are read once.
 
+mod extremes;
 mod set;
 mod table;
 mod totals;
@@ -23,6 +24,7 @@ use nodedb_bridge::plan::{Grouping, Operand};
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
 use nodedb_types::{Failure, Result, threshold};
 
+use self::extremes::Extremes;
 use self::set::GroupingSet;
 use super::columns::{Columns, ROWS_MAX};
 use super::context::Context;
@@ -156,6 +158,8 @@ pub(super) struct Groups<'a> {
     conditions: Conditions,
     values: Vec<Value>,
     sets: Vec<GroupingSet>,
+    /// Set if [`Groups::add`] can skip most rows by their zone maps.
+    extremes: Option<Extremes>,
     pub(super) batch_rows: usize,
     held: MemoryCharge<'a>,
     /// The number of rows that were added to groups.
@@ -240,6 +244,7 @@ impl<'a> Groups<'a> {
             conditions,
             values,
             sets,
+            extremes: Extremes::of(grouping, collection)?.filter(|_| tested.is_empty()),
             held: MemoryCharge::new(cx),
             rows: 0,
             fetched: 0,
@@ -248,6 +253,13 @@ impl<'a> Groups<'a> {
 
     /// Reads rows and adds them to their groups. The ids must ascend, and each row must be visible.
     pub(super) async fn add(&mut self, part: &Part, ids: &[u32]) -> Result<()> {
+        if let Some(extremes) = &mut self.extremes
+            && !ids.is_empty()
+        {
+            self.rows += ids.len() as u64;
+            self.fetched += extremes.add(self.cx, part, ids, &mut self.sets[0]).await?;
+            return Ok(());
+        }
         self.columns.expect_rows(ids.len());
         let mut left = ids;
         while !left.is_empty() {

@@ -152,6 +152,18 @@ impl GroupingSet {
         cx.send(Frame::Batch(batch.map_err(arrow_failure)?)).await
     }
 
+    /// Begins the only group of a set without keys, and returns its aggregates.
+    pub(super) fn only_group(&mut self) -> Vec<&mut Totals> {
+        debug_assert!(self.keys.is_empty(), "there is one group");
+        self.is_begun = true;
+        let mut all = Vec::with_capacity(self.aggregates.len());
+        for (_, totals) in &mut self.aggregates {
+            totals.grow(1);
+            all.push(totals);
+        }
+        all
+    }
+
     /// Groups held.
     fn len(&self) -> usize {
         if self.keys.is_empty() {

@@ -171,6 +171,7 @@ impl Totals {
         };
         let greatest = self.measure == Measure::Greatest;
         match (&mut self.state, values) {
+            (State::Counts(counts), _) if counts.len() == 1 => counts[0] += rows.count() as i64,
             (State::Counts(counts), _) => {
                 each(groups.len(), rows.counted, |row| {
                     counts[groups[row] as usize] += 1;
@@ -244,6 +245,21 @@ impl Totals {
             }
         }
         Ok(())
+    }
+
+    /// Adds to the count of the only group.
+    pub(super) fn count_rows(&mut self, rows: usize) {
+        if let State::Counts(counts) = &mut self.state {
+            counts[0] += rows as i64;
+        }
+    }
+
+    /// Returns the extreme of the only group so far. The values must be integers, dates or timestamps.
+    pub(super) fn extreme(&self) -> Option<i64> {
+        match &self.state {
+            State::Words(best) if self.known[0] => Some(best[0]),
+            _ => None,
+        }
     }
 
     /// Estimates the size in bytes of one group's partial aggregate in an output batch.
@@ -330,11 +346,26 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
+    fn count(&self) -> usize {
+        self.counted
+            .map_or(self.groups.len(), BooleanBuffer::count_set_bits)
+    }
+
     fn sum<S, V>(self, sums: &mut [S], values: &[V])
     where
-        S: std::ops::AddAssign + From<V>,
+        S: std::ops::AddAssign + From<V> + Copy,
         V: Copy,
     {
+        // A single sum stays in a register, so that no row waits for the store of the one before.
+        if sums.len() == 1 {
+            let (mut sum, has_rows) = (sums[0], self.count() > 0);
+            each(values.len(), self.counted, |row| {
+                sum += S::from(values[row])
+            });
+            sums[0] = sum;
+            self.known[0] |= has_rows;
+            return;
+        }
         each(self.groups.len(), self.counted, |row| {
             let group = self.groups[row] as usize;
             sums[group] += S::from(values[row]);
@@ -359,6 +390,19 @@ impl Rows<'_> {
         greatest: bool,
         mut value: impl FnMut(usize) -> V,
     ) {
+        // A single extreme rarely changes, so its branch is predicted well.
+        if best.len() == 1 && self.known[0] {
+            let mut kept = best[0];
+            each(self.groups.len(), self.counted, |row| {
+                let value = value(row);
+                let is_better = if greatest { value > kept } else { value < kept };
+                if is_better {
+                    kept = value;
+                }
+            });
+            best[0] = kept;
+            return;
+        }
         each(
             self.groups.len(),
             self.counted,
