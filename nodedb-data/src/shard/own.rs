@@ -14,8 +14,11 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
+use arrow::array::new_empty_array;
 use nodedb_bridge::budget::account::MemoryAccount;
+use nodedb_bridge::expression::Bounds;
 use nodedb_bridge::plan::{CommandNumber, TransactionRef};
+use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::row::RowView;
 use nodedb_types::{Collection, CommitTs, IndexId, Result, ShardId, Surrogate};
 
@@ -27,8 +30,12 @@ use crate::pace::{ROW_SCANNED, Turn};
 use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{KeyCursor, Mark, OwnIndex, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
+use crate::store::columns::scan::{ColumnBatch, ScanColumn, Zone};
 use crate::store::row_log::RowLog;
 
+/// With fewer rows before the next row of the transaction, a columnar scan reads [`MIXED_ROWS`] rows one by one.
+const UNCHANGED_ROWS_MIN: usize = 16;
+const MIXED_ROWS: usize = 64;
 /// A row with more versions is left out of an [`OwnIndex`], because each write would index all of them again.
 const INDEXED_VERSIONS_MAX: usize = 4;
 /// Units for indexing one row.
@@ -426,6 +433,15 @@ impl View {
             command,
         }
     }
+
+    /// Returns the leading rows of `ids` that lie below the next row that the transaction has changed.
+    fn unchanged<'a>(&self, ids: &'a [u32]) -> &'a [u32] {
+        debug_assert!(ids.is_sorted(), "ids ascend");
+        let next = ids
+            .first()
+            .and_then(|first| self.changed.next_after(first.checked_sub(1)));
+        &ids[..ids.partition_point(|id| next.is_none_or(|next| *id < next))]
+    }
 }
 
 impl Rows for View {
@@ -607,6 +623,64 @@ impl Rows for View {
             }
         }
         Poll::Ready(Ok(()))
+    }
+
+    fn poll_columns(
+        &self,
+        ids: &[u32],
+        wanted: &mut [ScanColumn],
+        snapshot: CommitTs,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<Option<ColumnBatch>>> {
+        if !self.table.has_columns() || ids.is_empty() {
+            return Poll::Ready(Ok(None));
+        }
+        let unchanged = self.unchanged(ids);
+        let rows = if unchanged.len() < UNCHANGED_ROWS_MIN.min(ids.len()) {
+            MIXED_ROWS.min(ids.len())
+        } else {
+            let table = &self.table;
+            let found = ready!(table.poll_columns(unchanged, wanted, snapshot, reading, turn))?;
+            if found.is_some() || unchanged.len() == ids.len() {
+                return Poll::Ready(Ok(found));
+            }
+            unchanged.len()
+        };
+        debug_assert!(rows > 0, "a scan advances");
+        // The caller reads these one by one. Columnar rows may follow them.
+        let empty = |wanted: &ScanColumn| new_empty_array(&arrow_type(&wanted.data_type));
+        Poll::Ready(Ok(Some(ColumnBatch {
+            rows,
+            others: (0..rows).collect(),
+            arrays: wanted.iter().map(empty).collect(),
+        })))
+    }
+
+    fn poll_pruned(
+        &self,
+        ids: &[u32],
+        bounds: &[Bounds],
+        snapshot: CommitTs,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<usize>> {
+        self.table
+            .poll_pruned(self.unchanged(ids), bounds, snapshot, reading, turn)
+    }
+
+    fn poll_zones(
+        &self,
+        ids: &[u32],
+        column: usize,
+        snapshot: CommitTs,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<Vec<Zone>>> {
+        if self.unchanged(ids).len() < ids.len() {
+            return Poll::Ready(Ok(vec![Zone::unknown(ids.len())]));
+        }
+        self.table.poll_zones(ids, column, snapshot, reading, turn)
     }
 
     fn poll_find(

@@ -76,6 +76,39 @@ fn compare_ties(server: &mut Server) {
     }
 }
 
+/// A transaction reads its own rows between the columnar ones.
+fn compare_in_transaction(server: &mut Server) {
+    let mut client = Some(server.connect());
+    let mut ask = |sql: String| {
+        let mut own = client.take().expect("a client");
+        let asked = server.run(async move {
+            let rows = own.sql(&sql).await;
+            (own, rows.unwrap_or_else(|e| panic!("{sql}: {e:?}")))
+        });
+        let (own, mut rows) = asked.expect("power");
+        client = Some(own);
+        rows.sort();
+        rows
+    };
+    ask("BEGIN".to_owned());
+    for table in ["fast", "plain"] {
+        ask(format!(
+            "DELETE FROM {table} WHERE n % 103 = 0;\n\
+             UPDATE {table} SET day = '2023-01-01', kind = 'own' WHERE n % 293 < 2;\n\
+             INSERT INTO {table} (n, day, note) VALUES (10001, '2026-01-01', 'new')"
+        ));
+    }
+    for query in QUERIES {
+        let [fast, plain] = ["fast", "plain"].map(|table| {
+            let rows = ask(format!("CREATE VIEW t AS SELECT * FROM {table};\n{query}"));
+            ask("DROP VIEW t".to_owned());
+            rows
+        });
+        assert_eq!(fast, plain, "{query}");
+    }
+    ask("ROLLBACK".to_owned());
+}
+
 /// The sum over all cores and scans of a figure that `EXPLAIN ANALYZE` shows.
 fn figure(server: &mut Server, name: &str, query: &str) -> u64 {
     let lines = server
@@ -120,4 +153,5 @@ fn columnar_rows_are_skipped_and_give_the_same_answers() {
     }
     compare(&mut server);
     compare_ties(&mut server);
+    compare_in_transaction(&mut server);
 }
