@@ -15,7 +15,7 @@ use crate::pace::UNITS_PER_TURN;
 use crate::shard::Shard;
 use crate::shard::columnar::{Conversion, RangeAction};
 use crate::shard::table::Table;
-use crate::store::columns::build::{Encoder, ROW_GROUP_BYTES_MAX};
+use crate::store::columns::build::Encoder;
 
 /// Units of a turn after which the rest is left to others.
 const STEP_UNITS: u32 = UNITS_PER_TURN / 2;
@@ -138,20 +138,18 @@ impl State {
         erased: &[usize],
         make_room: impl AsyncFn() -> Result<bool>,
     ) -> Result<bool> {
-        let (mut from, mut rows_max, mut is_held_back) = (from, usize::MAX, false);
+        let (mut from, mut is_held_back) = (from, false);
         loop {
             if !make_room().await? {
                 return Ok(true);
             }
-            let mut conversion = table.begin_conversion(id_range, from, rows_max);
+            let mut conversion = table.begin_conversion(id_range, from);
             conversion.erase(erased);
             self.copy(table, &mut conversion).await?;
             let Some(encoded) = self.encode_row_group(&mut conversion).await else {
                 return Ok(is_held_back | conversion.is_held_back);
             };
-            let rows = conversion.rows().len();
-            if encoded.bytes() > ROW_GROUP_BYTES_MAX && rows > 1 {
-                rows_max = rows / 2;
+            if !table.check_row_group_size(&encoded) {
                 from = Some(conversion.first());
                 continue;
             }

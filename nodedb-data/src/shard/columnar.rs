@@ -210,12 +210,7 @@ impl Table {
 
     /// Starts to convert rows of an id range into a columnar row group. `from` is the first row to convert, given as an
     /// ordinal (the shard's own row number). If it is `None`, the conversion begins after the existing row groups.
-    pub fn begin_conversion(
-        &self,
-        id_range: u32,
-        from: Option<u64>,
-        rows_max: usize,
-    ) -> Conversion {
+    pub fn begin_conversion(&self, id_range: u32, from: Option<u64>) -> Conversion {
         let ids_per_range = self.ids.borrow().share.ids_per_range();
         let first_of_id_range = u64::from(id_range) * ids_per_range;
         let columns = self.columns.as_ref().expect("a table that stores columns");
@@ -228,6 +223,7 @@ impl Table {
             "a conversion stays in its id range"
         );
         let rows = self.locations.borrow().used_in(first..end);
+        let rows_max = columns.borrow().rows_fitting();
         Conversion {
             id_range,
             first,
@@ -356,6 +352,12 @@ impl Table {
     /// altered after the conversion began.
     pub fn is_convertible(&self, conversion: &Conversion) -> bool {
         !self.is_dropped() && Arc::ptr_eq(&conversion.collection, &self.collection.borrow())
+    }
+
+    /// Whether an encoded row group is small enough to be stored. If not, the next conversion takes fewer rows.
+    pub fn check_row_group_size(&self, encoded: &Encoder) -> bool {
+        let columns = self.columns.as_ref().expect("a table that stores columns");
+        columns.borrow_mut().check_size(encoded)
     }
 
     /// Adds an encoded row group to the table and returns its number. Readers keep using the old copies of the rows until

@@ -51,7 +51,7 @@ use nodedb_types::{Collection, CommitTs, Surrogate, Value, key};
 use super::buffer_pool::{BufferPool, PageKind, PageMiss};
 use super::ids::ShardIds;
 use super::page_table::{PageTable, Pageable};
-use build::Encoder;
+use build::{Encoder, ROW_GROUP_BYTES_MAX};
 use column::Column;
 
 /// Columns that are not the table's.
@@ -325,6 +325,8 @@ pub struct Columns {
     touched: BTreeSet<u32>,
     /// Changes of rows.
     changes: u64,
+    /// The number of rows that probably fit a row group, judged by those that were encoded since the start.
+    rows_fitting: usize,
 }
 
 impl Columns {
@@ -346,6 +348,7 @@ impl Columns {
             newest: 0,
             touched: BTreeSet::new(),
             changes: 0,
+            rows_fitting: usize::MAX,
         };
         let id_ranges: Vec<u32> = columns.state.heads.numbers().collect();
         for id_range in id_ranges {
@@ -560,6 +563,25 @@ impl Columns {
         if is_last {
             self.drop_row_group(id_range, page);
         }
+    }
+
+    /// The number of rows that probably fit the next row group.
+    pub fn rows_fitting(&self) -> usize {
+        self.rows_fitting
+    }
+
+    /// Learns from an encoded row group how many rows fit one. Returns whether it is small enough to be stored. If not,
+    /// the next one gets fewer rows.
+    pub fn check_size(&mut self, encoded: &Encoder) -> bool {
+        let (rows, bytes) = (encoded.rows as usize, encoded.bytes());
+        let fits = bytes <= ROW_GROUP_BYTES_MAX || rows == 1;
+        let estimate = (rows * (ROW_GROUP_BYTES_MAX / 8 * 7) / bytes).max(1);
+        assert!(fits || estimate < rows, "another attempt has fewer rows");
+        // The headers of a small row group make its rows seem large, so one that fits never lowers the number.
+        if !fits || estimate > self.rows_fitting {
+            self.rows_fitting = estimate;
+        }
+        fits
     }
 
     /// Stores a new columnar row group for the range of row ids `id_range`. Returns the number of its first page, which
