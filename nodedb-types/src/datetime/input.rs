@@ -295,8 +295,10 @@ impl<'a> Fields<'a> {
         if time > DAY_US {
             return Err(self.overflow());
         }
-        let failure = self.invalid();
-        Fields::set(&mut self.time, time, failure)
+        match self.time.replace(time) {
+            Some(_) => Err(self.invalid()),
+            None => Ok(()),
+        }
     }
 
     fn digits(&self, scan: &mut Scan) -> Result<Number> {
@@ -525,9 +527,11 @@ impl<'a> Fields<'a> {
         if seconds > ZONE_SECONDS_MAX {
             return Err(self.zone_overflow());
         }
-        let failure = self.invalid();
         let seconds = if negative { -seconds } else { seconds };
-        Fields::set(&mut self.zone, Zone::Offset(seconds), failure)
+        match self.zone.replace(Zone::Offset(seconds)) {
+            Some(_) => Err(self.invalid()),
+            None => Ok(()),
+        }
     }
 
     fn zone_overflow(&self) -> Failure {

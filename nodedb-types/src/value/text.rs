@@ -206,17 +206,17 @@ fn parse_bool(text: &str) -> Result<bool> {
 }
 
 fn parse_integer<T: TryFrom<i64>>(text: &str, data_type: &DataType) -> Result<T> {
-    let name = data_type.plain_name();
+    let name = || data_type.plain_name();
     let trimmed = trim(text);
     let digits = trimmed.strip_prefix(['+', '-']).unwrap_or(trimmed);
     if digits.is_empty() || !digits.bytes().all(|b| b.is_ascii_digit()) {
-        return Err(invalid(&name, text));
+        return Err(invalid(&name(), text));
     }
     // Only the size can be wrong now.
     let wide = trimmed
         .parse::<i64>()
-        .map_err(|_| out_of_range(&name, text))?;
-    T::try_from(wide).map_err(|_| out_of_range(&name, text))
+        .map_err(|_| out_of_range(&name(), text))?;
+    T::try_from(wide).map_err(|_| out_of_range(&name(), text))
 }
 
 #[cfg(test)]
