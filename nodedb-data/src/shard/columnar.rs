@@ -56,8 +56,9 @@ pub struct CopiedRow {
     surrogate: Surrogate,
     /// Where its newest version stood.
     from: Location,
-    /// When that version was committed. Unlike its location, this does not change when compaction moves it.
-    commit_ts: CommitTs,
+    /// The commit timestamp of that version, and the location of its predecessor. Compaction changes neither. The
+    /// predecessor tells two versions of one commit apart.
+    identity: (CommitTs, Location),
     /// Its key, if it has a hidden one.
     key: Option<i64>,
 }
@@ -325,7 +326,7 @@ impl Table {
             conversion.rows.push(CopiedRow {
                 surrogate: version.surrogate,
                 from,
-                commit_ts: version.commit_ts,
+                identity: (version.commit_ts, version.older),
                 key: keys::number(version.key).filter(|_| !has_key),
             });
         }
@@ -448,7 +449,7 @@ impl Table {
             version.surrogate, row.surrogate,
             "a location names its own row"
         );
-        Ok((version.commit_ts == row.commit_ts).then_some(now))
+        Ok(((version.commit_ts, version.older) == row.identity).then_some(now))
     }
 
     /// Takes the hidden keys of the first rows out of the key index; returns the number of these rows, at least one.

@@ -166,8 +166,8 @@ fn rows_that_compaction_moves_during_their_conversion_become_columnar() {
     write(&mut node, &mut model, rows);
     drop(guard);
     (0..4).for_each(|_| rest(&mut node));
-    for shard in node.cores[0].state.shards.values() {
-        let table = shard.table(COLLECTION).unwrap();
+    let shards = node.cores[0].state.shards.values();
+    for table in shards.filter_map(|shard| shard.table(COLLECTION)) {
         let logged = table.rows() - table.columnar_row_count();
         // No row has the id 0.
         let in_last_range = (table.rows() + u64::from(table.shard.0 == 0)) % 128;
