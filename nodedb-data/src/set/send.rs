@@ -238,6 +238,10 @@ impl<'a> MemoryCharge<'a> {
         Ok(())
     }
 
+    pub(super) fn bytes(&self) -> usize {
+        self.bytes
+    }
+
     pub(super) fn add(&mut self, bytes: usize) -> Result<()> {
         self.set(self.bytes + bytes)
     }

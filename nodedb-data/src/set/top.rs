@@ -5,6 +5,9 @@
 //! 2. Only the values of the order are read, and are compared with the cutoff a batch at a time.
 //! 3. The rows that pass go into a heap, in Arrow's row format.
 //! 4. At the end the best rows are read and sent, in no order. The receiver sorts the rows of all cores.
+//!
+//! A row whose value is too large to compare in a turn is sent at once. So is each row that passes the cutoff after the
+//! heap has reached its size limit.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -41,6 +44,8 @@ use crate::rows::Rows;
 
 /// A core that has fewer rows of the table sends all that match, which saves reading the best ones twice.
 const TABLE_ROWS_MIN: u64 = 1024;
+/// A larger heap takes no more rows. Each core has its own, so long texts would take many times the memory of the sort.
+const HEAP_BYTES_MAX: usize = 2 << 20;
 
 /// The values of a row's terms in Arrow's row format, the position of the row's part, and its id.
 type Entry = (Box<[u8]>, usize, u32);
@@ -78,18 +83,18 @@ pub(super) async fn send(
             let ids = piece.into_rows().to_surrogates(block);
             let Some((column, order)) = zoned else {
                 let ids = filters.select(cx, part, ids).await?;
-                best.add(at, part, &ids).await?;
+                best.add(at, part, &ids, sender).await?;
                 continue;
             };
             let mut zones = Zones::new(cx, part, &ids, column, order).await?;
             while let Some(ids) = zones.next_up_to(best.last_position()) {
                 let ids = filters.select(cx, part, ids).await?;
-                best.add(at, part, &ids).await?;
+                best.add(at, part, &ids, sender).await?;
             }
         }
     }
-    let mut rows = best.unranked;
-    rows.extend(finish(cx, best.sorter).await?.map(|(_, at, id)| (at, id)));
+    let entries = finish(cx, best.sorter).await?;
+    let mut rows = Vec::from_iter(entries.map(|(_, at, id)| (at, id)));
     rows.sort_unstable();
     for own in rows.chunk_by(|a, b| a.0 == b.0) {
         let ids = Vec::from_iter(own.iter().map(|row| row.1));
@@ -117,8 +122,6 @@ struct Best<'a> {
     sorter: Sorter<Entry>,
     /// The values of the last row in a full `sorter`, each as an array of one. Empty before it is full.
     cutoff: Vec<ArrayRef>,
-    /// Rows with a value that is too large to compare in a turn. They are all sent.
-    unranked: Vec<(usize, u32)>,
     held: MemoryCharge<'a>,
 }
 
@@ -145,7 +148,6 @@ impl<'a> Best<'a> {
             converter: None,
             sorter: Sorter::new(Some(top.rows as u64)),
             cutoff: Vec::new(),
-            unranked: Vec::new(),
             held: MemoryCharge::new(cx),
         })
     }
@@ -165,8 +167,14 @@ impl<'a> Best<'a> {
         position_of(value.is_valid(0).then_some(number), self.orders[0])
     }
 
-    /// Reads the order's values of rows of the part at position `at`, and keeps the best rows.
-    async fn add(&mut self, at: usize, part: &Part, ids: &[u32]) -> Result<()> {
+    /// Reads the order's values of rows of the part at position `at`, and keeps the best rows or sends them.
+    async fn add(
+        &mut self,
+        at: usize,
+        part: &Part,
+        ids: &[u32],
+        sender: &mut Sender<'_>,
+    ) -> Result<()> {
         let mut left = ids;
         let rows_max = (4 * ROWS_MAX / self.terms.len()).clamp(1, ROWS_MAX);
         while !left.is_empty() {
@@ -177,9 +185,8 @@ impl<'a> Best<'a> {
             part.examined.set(part.examined.get() + read.len() as u64);
             let mut values = self.values(&batch).await?;
             if read.len() == 1 && values.iter().any(is_large) {
-                self.held.add(size_of::<Entry>())?;
-                self.unranked.push((at, read[0]));
                 self.cx.task().discard((batch, values));
+                sender.rows(part, read).await?;
                 continue;
             }
             let units = (read.len() * values.len() / CELLS_PER_UNIT) as u32;
@@ -190,7 +197,12 @@ impl<'a> Best<'a> {
                 values.push(Arc::new(UInt64Array::from(keys)));
                 ids = self.retain_better(&mut values, &ids)?;
             }
-            if !ids.is_empty() {
+            if ids.is_empty() {
+                continue;
+            }
+            if self.held.bytes() > threshold(HEAP_BYTES_MAX, 1024) {
+                sender.rows(part, &ids).await?;
+            } else {
                 self.insert(at, &values, &ids).await?;
             }
         }
