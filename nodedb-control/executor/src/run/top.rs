@@ -21,6 +21,9 @@ const TERMS_MAX: usize = 16;
 /// Returns a copy of `rel` whose scans know that only its first `rows` rows in the order `keys` are wanted. Returns
 /// `None` if no scan can know that.
 pub(super) fn hinted(rel: &Rel, keys: &[SortKey], rows: usize) -> Option<Rel> {
+    if keys.len() > TERMS_MAX {
+        return None;
+    }
     match rel {
         Rel::Scan(scan) => {
             let top = top_of(scan, keys, rows)?;
@@ -48,7 +51,7 @@ pub(super) fn hinted(rel: &Rel, keys: &[SortKey], rows: usize) -> Option<Rel> {
             if expressions.iter().all(|(_, e)| e.runs_on_cores()) =>
         {
             Some(Rel::Project {
-                input: Box::new(hinted(input, &keys_below(keys, expressions), rows)?),
+                input: Box::new(hinted(input, &keys_below(keys, expressions)?, rows)?),
                 expressions: expressions.clone(),
             })
         }
@@ -65,7 +68,7 @@ pub(super) fn hinted(rel: &Rel, keys: &[SortKey], rows: usize) -> Option<Rel> {
                     (*of == own_type).then(|| (*id, Expr::column(own, own_type)))
                 });
                 let meaning = meaning.collect::<Option<Vec<_>>>()?;
-                hinted(side, &keys_below(keys, &meaning), rows)
+                hinted(side, &keys_below(keys, &meaning)?, rows)
             };
             let (first, second) = (side(left), side(right));
             (first.is_some() || second.is_some()).then(|| Rel::SetOperation {
@@ -80,24 +83,32 @@ pub(super) fn hinted(rel: &Rel, keys: &[SortKey], rows: usize) -> Option<Rel> {
     }
 }
 
-/// Replaces the columns in `keys` with the expressions that compute them.
-fn keys_below(keys: &[SortKey], meaning: &[(ColumnId, Expr)]) -> Vec<SortKey> {
+/// Replaces the columns in `keys` with the expressions that compute them. Returns `None` if that would put a computation
+/// inside another, because nested projections could then double the size of a key with each level.
+fn keys_below(keys: &[SortKey], meaning: &[(ColumnId, Expr)]) -> Option<Vec<SortKey>> {
+    let meaning_of = |part: &Expr| match part {
+        Expr::Column { id, .. } => {
+            let found = meaning.iter().find(|(known, _)| known == id);
+            found.map(|(_, e)| e)
+        }
+        _ => None,
+    };
+    let is_column = |e: &Expr| matches!(e, Expr::Column { .. });
+    let is_computed = |part: &Expr| meaning_of(part).is_some_and(|e| !is_column(e));
+    let is_nested = |key: &SortKey| !is_column(&key.expr) && key.expr.any(is_computed);
+    if keys.iter().any(is_nested) {
+        return None;
+    }
     let below = |key: &SortKey| SortKey {
-        expr: key.expr.clone().replace(&|part| match part {
-            Expr::Column { id, .. } => {
-                let found = meaning.iter().find(|(known, _)| known == id);
-                found.map(|(_, e)| e.clone())
-            }
-            _ => None,
-        }),
+        expr: key.expr.clone().replace(&|part| meaning_of(part).cloned()),
         ..*key
     };
-    keys.iter().map(below).collect()
+    Some(keys.iter().map(below).collect())
 }
 
 fn top_of(scan: &Scan, keys: &[SortKey], rows: usize) -> Option<Top> {
     // Hidden rows would decide for which rows an expression is evaluated, and so which errors occur (S1).
-    if scan.hints.is_oblivious || keys.len() > TERMS_MAX {
+    if scan.hints.is_oblivious {
         return None;
     }
     let (mut terms, mut ends_with_hidden_key) = (Vec::new(), false);
