@@ -33,7 +33,7 @@ use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn, Zone};
 use crate::store::row_log::RowLog;
 
-/// With fewer rows before the next row of the transaction, a columnar scan reads [`MIXED_ROWS`] rows one by one.
+/// With fewer rows before the next row of the transaction, a columnar scan reads the next [`MIXED_ROWS`] one by one.
 const UNCHANGED_ROWS_MIN: usize = 16;
 const MIXED_ROWS: usize = 64;
 /// A row with more versions is left out of an [`OwnIndex`], because each write would index all of them again.
@@ -442,6 +442,16 @@ impl View {
             .and_then(|first| self.changed.next_after(first.checked_sub(1)));
         &ids[..ids.partition_point(|id| next.is_none_or(|next| *id < next))]
     }
+
+    /// Returns how many leading rows of `ids` are cheaper to read one by one, because the transaction has changed many.
+    fn mixed_rows(&self, ids: &[u32]) -> usize {
+        let is_mixed =
+            |some: &&[u32]| self.unchanged(some).len() < UNCHANGED_ROWS_MIN.min(some.len());
+        ids.chunks(MIXED_ROWS)
+            .take_while(is_mixed)
+            .map(<[u32]>::len)
+            .sum()
+    }
 }
 
 impl Rows for View {
@@ -633,20 +643,21 @@ impl Rows for View {
         reading: &mut PendingRead,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<ColumnBatch>>> {
-        if !self.table.has_columns() || ids.is_empty() {
+        if !self.table.has_columns() {
             return Poll::Ready(Ok(None));
         }
-        let unchanged = self.unchanged(ids);
-        let rows = if unchanged.len() < UNCHANGED_ROWS_MIN.min(ids.len()) {
-            MIXED_ROWS.min(ids.len())
-        } else {
-            let table = &self.table;
+        let mut rows = self.mixed_rows(ids);
+        if rows == 0 {
+            let (table, unchanged) = (&self.table, self.unchanged(ids));
             let found = ready!(table.poll_columns(unchanged, wanted, snapshot, reading, turn))?;
-            if found.is_some() || unchanged.len() == ids.len() {
+            if found.is_some() {
                 return Poll::Ready(Ok(found));
             }
-            unchanged.len()
-        };
+            rows = unchanged.len();
+        }
+        if rows == ids.len() {
+            return Poll::Ready(Ok(None));
+        }
         debug_assert!(rows > 0, "a scan advances");
         // The caller reads these one by one. Columnar rows may follow them.
         let empty = |wanted: &ScanColumn| new_empty_array(&arrow_type(&wanted.data_type));
