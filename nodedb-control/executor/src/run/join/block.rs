@@ -4,7 +4,7 @@ use arrow::array::{Array, ArrayRef};
 use arrow::buffer::NullBuffer;
 use nodedb_types::Result;
 
-use super::column::{Column, SEED};
+use super::column::{Column, SEED, mixed};
 use super::input::Rows;
 use super::program::{Program, Side};
 
@@ -19,6 +19,8 @@ pub(super) struct Block {
     /// and `nulls` has its NULL mask.
     pub operands: Vec<Column>,
     pub nulls: Vec<Option<NullBuffer>>,
+    /// Whether rows are hashed by one key alone, and all its values fit into 32 bits. Such keys are equal if their tags are.
+    pub has_exact_tags: bool,
 }
 
 impl Block {
@@ -43,7 +45,14 @@ impl Block {
             operands.push(Column::new(array, comparison.operands.data_type)?);
             nulls.push(array.logical_nulls());
         }
+        let has_exact_tags = match (&keys[..], &operands[..]) {
+            ([Column::Word(values)], []) => {
+                values.iter().fold(0, |all, v| all | high_bits(*v)) == 0
+            }
+            _ => false,
+        };
         Ok(Block {
+            has_exact_tags,
             rows,
             keys,
             joinable,
@@ -78,9 +87,42 @@ pub(super) fn is_null(nulls: &Option<NullBuffer>, row: usize) -> bool {
     nulls.as_ref().is_some_and(|nulls| nulls.is_null(row))
 }
 
+/// Is 0 exactly for the values of an `i32`.
+fn high_bits(value: i64) -> u32 {
+    (value.wrapping_add(1 << 31) >> 32) as u32
+}
+
+/// Hashes a single key. The low 32 bits are its tag in a hash table. They differ for all values of an `i32`.
+fn hash_of_word(value: i64) -> u64 {
+    let tag = value as u32 ^ high_bits(value).wrapping_mul(0x9e37_79b1);
+    (mixed(SEED, value as u64) & !u64::from(u32::MAX)) | u64::from(tag)
+}
+
 /// Hashes each of `rows` rows over the given columns. Without columns, all rows get the same hash.
 pub(super) fn hashes<'a>(columns: impl Iterator<Item = &'a Column>, rows: usize) -> Vec<u64> {
+    let columns = Vec::from_iter(columns);
+    if let [Column::Word(values)] = columns[..] {
+        return values.iter().map(|value| hash_of_word(*value)).collect();
+    }
     let mut hashes = vec![SEED; rows];
-    columns.for_each(|column| column.mix_into(&mut hashes));
+    for column in columns {
+        column.mix_into(&mut hashes);
+    }
     hashes
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tag_of_a_narrow_key_is_the_key() {
+        for value in [i32::MIN, -1, 0, 1, i32::MAX] {
+            assert_eq!(high_bits(value.into()), 0);
+            assert_eq!(hash_of_word(value.into()) as i32, value);
+        }
+        for value in [i64::MIN, -(1 << 31) - 1, 1 << 31, 1 << 32, i64::MAX] {
+            assert_ne!(high_bits(value), 0);
+        }
+    }
 }

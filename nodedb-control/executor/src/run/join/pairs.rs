@@ -28,6 +28,11 @@ impl Pairs {
         self.right.push(right);
     }
 
+    pub(super) fn extend(&mut self, more: &Pairs) {
+        self.left.extend_from_slice(&more.left);
+        self.right.extend_from_slice(&more.right);
+    }
+
     pub(super) fn clear(&mut self) {
         self.left.clear();
         self.right.clear();

@@ -154,6 +154,11 @@ impl<'a> Probe<'a> {
             self.around.examine(&pairs);
             self.keep_equal_keys(block, &mut pairs);
             self.keep_filtered(block, &mut pairs).await?;
+            if mode == JoinMode::Inner {
+                // Nothing needs to be noted for a pair.
+                shown.extend(&pairs);
+                pairs.clear();
+            }
             for (left, right) in pairs.iter() {
                 if shows_unmatched {
                     push_unmatched(&mut shown, found, &mut passed, left as usize);
@@ -193,7 +198,9 @@ impl<'a> Probe<'a> {
                 NONE
             }
         };
-        hashes.iter().enumerate().map(first).collect()
+        let firsts: Vec<u32> = hashes.iter().enumerate().map(first).collect();
+        self.table.prefetch(&firsts);
+        firsts
     }
 
     /// Goes on until so many right rows were met as are examined in one step.
@@ -227,7 +234,11 @@ impl<'a> Probe<'a> {
         }
     }
 
+    /// Keeps the pairs whose keys are equal. If there are keys, the tags of each pair must be equal.
     pub(super) fn keep_equal_keys(&self, block: &Block, pairs: &mut Pairs) {
+        if block.has_exact_tags && self.store.has_exact_tags {
+            return;
+        }
         for (left, right) in block.keys.iter().zip(&self.store.keys) {
             pairs.retain(|_, l, r| {
                 let (block, row) = place(r);

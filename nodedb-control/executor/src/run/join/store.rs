@@ -47,6 +47,8 @@ pub(super) struct Store {
     pub joinable: Vec<Option<NullBuffer>>,
     /// For each stored column of the join's right input, the size in bytes of its longest value.
     pub widest: Vec<usize>,
+    /// Whether [`Block::has_exact_tags`] holds for all stored blocks.
+    pub has_exact_tags: bool,
     memory: MemoryReservation,
     /// For each row, beside its block.
     bytes_per_row: usize,
@@ -78,6 +80,7 @@ impl Store {
             nulls: vec![Vec::new(); program.comparisons.len()],
             joinable: Vec::new(),
             widest: vec![0; lists],
+            has_exact_tags: true,
             memory,
             bytes_per_row: bytes_per_row(program),
             shapes: program
@@ -102,6 +105,7 @@ impl Store {
 
     pub(super) fn push(&mut self, block: Block) {
         self.counts.push(block.rows.count);
+        self.has_exact_tags &= block.has_exact_tags;
         for (at, array) in block.rows.columns.into_iter().enumerate() {
             self.widest[at] = self.widest[at].max(size::of_widest(&array));
             self.columns[at].push(array);

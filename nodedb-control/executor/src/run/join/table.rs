@@ -5,6 +5,8 @@
 //! filter, so that most rows without a match are done with it. The table is made of pieces that
 //! are filled one at a time, which keeps every step short.
 
+use nodedb_types::simd::cache::prefetch;
+
 use super::block::hashes;
 use super::column::Column;
 use super::emitter::Emitter;
@@ -14,6 +16,8 @@ use super::store::{NONE, Store, id, place};
 pub(super) const BYTES_PER_ROW: usize = size_of::<Node>() + 2 * size_of::<Head>();
 
 const HEADS_PER_PIECE_BITS: u32 = 15;
+/// The nodes of a table with fewer bits stay in the processor's cache.
+const PREFETCHED_BITS_MIN: u32 = 16;
 
 #[derive(Clone, Copy)]
 struct Head {
@@ -41,8 +45,9 @@ pub(super) struct Table {
 pub(super) trait Members: Fn(usize, usize) -> bool + Send + Sync {}
 impl<F: Fn(usize, usize) -> bool + Send + Sync> Members for F {}
 
+/// Chosen by the bits above the tag, because the tag of a single integer is not mixed.
 fn bit(hash: u64) -> u32 {
-    1 << (hash as u32 >> 27)
+    1 << ((hash >> 32) & 31)
 }
 
 impl Table {
@@ -135,6 +140,16 @@ impl Table {
             return NONE;
         }
         head.first
+    }
+
+    /// Begins to load the nodes of `ids`, which may contain [`NONE`]. The walk along a chain would wait for each of them.
+    pub(super) fn prefetch(&self, ids: &[u32]) {
+        if self.bits >= PREFETCHED_BITS_MIN {
+            for id in ids.iter().filter(|id| **id != NONE) {
+                let (block, row) = place(*id);
+                prefetch(&self.nodes[block][row..=row]);
+            }
+        }
     }
 
     pub(super) fn node(&self, id: u32) -> Node {

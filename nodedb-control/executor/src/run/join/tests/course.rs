@@ -68,6 +68,23 @@ fn a_second_row_of_a_single_join_fails() {
 }
 
 #[test]
+fn a_wide_key_does_not_match_the_narrow_key_with_its_tag() {
+    let relation = |key| Relation::new(vec![DataType::Int8], vec![vec![Value::Int8(key)]]);
+    // The filter of a chain lets one of 32 other keys pass.
+    for low in 0..200i32 {
+        let narrow = i64::from(low ^ 0x9e37_79b1_u32.cast_signed());
+        let wide = (1 << 32) + i64::from(low);
+        for (left, right) in [(wide, narrow), (narrow, wide)] {
+            let mut spec = by_first(JoinMode::Inner);
+            spec.keys[0].left = column(0, DataType::Int8);
+            spec.keys[0].right = column(0, DataType::Int8);
+            let case = Case::new(relation(left), relation(right), spec);
+            assert!(case.run(&Means::memory(AMPLE)).expect("rows").is_empty());
+        }
+    }
+}
+
+#[test]
 fn without_files_the_right_rows_must_fit_into_memory() {
     let case = Case::new(
         Relation::numbers(0..10),
