@@ -215,6 +215,16 @@ impl<S: Send + 'static> Threads<S> {
         Some(Ticket(Some((pool.clone(), claimant, number))))
     }
 
+    /// Returns how many optional jobs the claimant may start. They stay within its share, and within `running_max` jobs of
+    /// all claimants and half of the places. `None` means that optional jobs must end, because others need their places.
+    pub fn spare_places(&self, claimant: Claimant, running_max: usize) -> Option<usize> {
+        let (state, places) = (lock(&self.0.state), self.0.config.places);
+        let running_max = running_max.min(places / 2);
+        let free = running_max.checked_sub(state.places.total())?;
+        let own = free.min(state.places.room(claimant, places));
+        state.waiting.is_empty().then_some(own)
+    }
+
     /// Drops `value` on one of the pool's threads, so that the caller does not spend time freeing it. If the pool cannot
     /// take the job, the value is dropped on the calling thread.
     pub fn discard(&self, value: impl Send + 'static) {
@@ -312,5 +322,42 @@ impl<S> Scheduler for Pool<S> {
 
     fn occupy(&self, claimant: Claimant) {
         lock(&self.state).places.add(claimant);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc::{Sender, channel};
+
+    use nodedb_types::RoleId;
+
+    use super::*;
+
+    #[test]
+    fn optional_jobs_get_only_places_that_nobody_needs() {
+        let config = Config {
+            name: "test",
+            places: 8,
+            idle_max: 1,
+            local: || Ok(()),
+        };
+        let (threads, role) = (
+            Threads::new(config).expect("threads"),
+            Claimant::Role(RoleId(7)),
+        );
+        let start = || -> Sender<()> {
+            let (end, ended) = channel();
+            let job = move |_: &(), _: Place| while ended.recv().is_ok() {};
+            threads.submit(role, job).expect("a place");
+            end
+        };
+        let mut running = vec![start()];
+        assert_eq!(threads.spare_places(role, 2), Some(1));
+        assert_eq!(threads.spare_places(role, usize::MAX), Some(3));
+        running.push(start());
+        assert_eq!(threads.spare_places(role, 2), Some(0));
+        running.push(start());
+        assert_eq!(threads.spare_places(role, 2), None);
+        drop(running);
     }
 }

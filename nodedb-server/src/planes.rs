@@ -492,6 +492,7 @@ fn executor(config: &Config, cores: u16) -> Result<Executor> {
     let config = ExecutorConfig {
         threads: usize::from((processors::count() / 2).clamp(1, 16)),
         queries_max: QUERIES_MAX,
+        processors: usize::from(processors::count()),
         temporary_files: files,
     };
     Executor::new(config).map_err(|e| cannot("cannot start the executor", &e))

@@ -109,6 +109,7 @@ const TABLE: &[Definition] = &[
     
     setting("extra_float_digits", "1", false, Some(|v| number_in(v, -15..=3)), "Digits of floats; above 0 means the shortest exact form."),
     setting(FOLLOWER_READS, "off", false, None, "Given when connecting to a cluster: on or stale for a read-only session that a follower serves itself."),
+    setting(executor::FORCE_PARALLEL, "off", false, Some(|v| on_or_off(v).or_else(|_| only(v, &["regress"], &[]))), "Whether joins and groups use further threads even for a few rows; for tests."),
     setting(EF_SEARCH, "auto", false, Some(ef_search), "Candidates of a search in a vector graph, 1 to 1000; a number overrides vector_recall."),
     setting("hnsw.iterative_scan", "off", false, Some(|v| only(v, &["off", "relaxed_order", "strict_order"], &[])), "Has no effect: a filter never reduces the number of results."),
     setting("hnsw.max_scan_tuples", "20000", false, Some(|v| number_in(v, 1..=i32::MAX)), "Has no effect: a long search ends in an exact scan."),
@@ -127,6 +128,7 @@ const TABLE: &[Definition] = &[
     setting("max_function_args", "100", false, None, "PostgreSQL's limit, for clients that size buffers by it."),
     setting("max_identifier_length", "63", false, None, "Maximum length of a name, in bytes."),
     setting("max_index_keys", "32", false, None, "PostgreSQL's limit, for clients that enumerate the columns of keys."),
+    setting(executor::WORKERS, executor::WORKERS_DEFAULT, false, Some(|v| number_in(v, 0..=1024)), "Maximum number of further threads for the joins and groups of a query; only idle processors are used."),
     setting("max_prepared_transactions", "0", false, None, "There are no prepared transactions."),
     setting("password_encryption", "scram-sha-256", false, Some(|v| only(v, &["scram-sha-256"], &["md5"])), "Algorithm for hashing passwords."),
     setting(TextSettings::THRESHOLDS[0], "0.3", false, Some(|v| number_in(v, 0.0..=1.0)), "Least similarity for the operator % of pg_trgm."),

@@ -11,7 +11,8 @@ use std::task::Poll;
 
 use arrow::array::RecordBatch;
 use datafusion_common::Result;
-use futures::{FutureExt, Stream, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, TryStreamExt, stream};
 
 /// The work budget of one poll, in units of about 10 ns (0.5 ms in total). The last step of a poll may overrun the budget
 /// by up to another 0.5 ms.
@@ -40,6 +41,17 @@ impl Emitter {
     pub(super) async fn emit(&self, batch: RecordBatch) {
         *self.ready.lock().unwrap_or_else(PoisonError::into_inner) = Some(batch);
         end_poll(false).await;
+    }
+
+    /// Emits all batches of another stream.
+    pub(super) async fn emit_all(
+        &self,
+        mut rows: BoxStream<'static, Result<RecordBatch>>,
+    ) -> Result<()> {
+        while let Some(batch) = rows.try_next().await? {
+            self.emit(batch).await;
+        }
+        Ok(())
     }
 
     /// Records `units` of work, of about 10 ns each, and yields if the poll's budget is used up.

@@ -3,11 +3,11 @@
 //! Operators charge what they keep, so that they can spill. This module is the backstop for what they miss. It compares the
 //! allocator's count for the query ([`nodedb_types::heap`]) with the statement's account, and charges the excess.
 //!
-//! The count has only what the query's thread has allocated. An operator that keeps the batches of a scan must charge or
+//! The count has only what the query's threads have allocated. An operator that keeps the batches of a scan must charge or
 //! [`retain`] them.
 
 use std::cell::RefCell;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
 use arrow::array::{ArrayData, RecordBatch};
 use nodedb_bridge::budget::account::MemoryAccount;
@@ -22,7 +22,7 @@ const UNCHARGED_BYTES: usize = 32 << 20;
 const PEAK_FACTOR: usize = 3;
 
 thread_local! {
-    static CURRENT: RefCell<Option<Meter>> = const { RefCell::new(None) };
+    static CURRENT: RefCell<Option<SharedMeter>> = const { RefCell::new(None) };
 }
 
 struct Meter {
@@ -47,11 +47,47 @@ impl Meter {
 }
 
 fn with_meter<T>(work: impl FnOnce(&mut Meter) -> T) -> Option<T> {
-    CURRENT.with_borrow_mut(|meter| {
-        let meter = meter.as_mut()?;
+    CURRENT.with_borrow(|shared| {
+        let meter = shared.as_ref()?.meter.lock();
+        let mut meter = meter.unwrap_or_else(PoisonError::into_inner);
         meter.update();
-        Some(work(meter))
+        Some(work(&mut meter))
     })
+}
+
+/// The meter of a query, which all its threads use.
+#[derive(Clone)]
+pub(super) struct SharedMeter {
+    pub account: Arc<MemoryAccount>,
+    meter: Arc<Mutex<Meter>>,
+}
+
+impl SharedMeter {
+    /// Creates the meter of a query that is charged to `account`.
+    pub(super) fn new(account: Arc<MemoryAccount>) -> SharedMeter {
+        let meter = Arc::new(Mutex::new(Meter {
+            account: account.clone(),
+            counter: Counter::nested(),
+            retained: 0,
+            peak: 0,
+            charged: 0,
+        }));
+        SharedMeter { account, meter }
+    }
+
+    /// The meter of this thread's query, if it has one.
+    pub(super) fn current() -> Option<SharedMeter> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    /// Measures this thread for the meter's query, until the guard is dropped.
+    pub(super) fn enter(self) -> Measured {
+        CURRENT.set(Some(self));
+        let counter = with_meter(|meter| meter.counter.clone());
+        Measured {
+            _counting: heap::count_for(counter),
+        }
+    }
 }
 
 /// The guard that [`measure`] returns.
@@ -61,16 +97,7 @@ pub(super) struct Measured {
 
 /// Measures this thread for the query that is charged to `account`, until the guard is dropped.
 pub(super) fn measure(account: Arc<MemoryAccount>) -> Measured {
-    let counter = Counter::nested();
-    let _counting = heap::count_for(Some(counter.clone()));
-    CURRENT.set(Some(Meter {
-        account,
-        counter,
-        retained: 0,
-        peak: 0,
-        charged: 0,
-    }));
-    Measured { _counting }
+    SharedMeter::new(account).enter()
 }
 
 impl Drop for Measured {

@@ -5,7 +5,8 @@
 //! aggregation are DataFusion's, over columns that are computed before ([`cell`]), so only our
 //! evaluator knows what an expression means. Scans are set queries ([`scan`]) that control opens through
 //! [`Scans`]. Subqueries that refer to nothing around them are evaluated first ([`probe`]). Each query
-//! runs on one of the executor's threads; memory is charged to the statement's account ([`memory`]).
+//! runs on one of the executor's threads, and large joins and groupings use further ones ([`parallel`]).
+//! Memory is charged to the statement's account ([`memory`]).
 //! [`run_inline`] runs a query wherever it is polled, for the simulation.
 
 mod aggregate;
@@ -38,6 +39,7 @@ mod materialized;
 mod memory;
 mod operator;
 pub(crate) mod outline;
+mod parallel;
 mod partial;
 mod physical;
 pub(crate) mod probe;
@@ -76,7 +78,7 @@ use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::plan::{Get, ScanReport, SetQuery};
 use nodedb_expr::expr::call::Routines;
 use nodedb_expr::statistics::ScanStatistics;
-use nodedb_planner::plan::relational::RelationalPlan;
+use nodedb_planner::plan::relational::{Parallelism, RelationalPlan};
 use nodedb_planner::plan::small::Mode;
 use nodedb_types::Result;
 
@@ -123,6 +125,8 @@ pub struct RunContext {
     pub explain: Option<Reports>,
     /// Whether the rows that the statement sees satisfy all non-deferrable foreign keys, so that a plan may rely on them.
     pub foreign_keys_hold: bool,
+    /// How many threads the plan may use.
+    pub parallelism: Parallelism,
 }
 
 /// The statistics that one core reports for one scan, for `EXPLAIN ANALYZE`.

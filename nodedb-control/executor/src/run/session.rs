@@ -22,6 +22,7 @@ use nodedb_types::{Failure, Result, budget};
 use super::call::Port;
 use super::error::unwrap;
 use super::memory::AccountPool;
+use super::parallel::Workers;
 use super::physical::Physical;
 use super::temporary::TemporaryFiles;
 use super::visible_rows::Evaluator;
@@ -36,6 +37,14 @@ pub(super) fn task(
     account: &Arc<MemoryAccount>,
     files: Option<&TemporaryFiles>,
 ) -> datafusion_common::Result<Arc<TaskContext>> {
+    unshared_task(account, files).map(Arc::new)
+}
+
+/// Creates the context of [`task`], which can still get extensions.
+pub(super) fn unshared_task(
+    account: &Arc<MemoryAccount>,
+    files: Option<&TemporaryFiles>,
+) -> datafusion_common::Result<TaskContext> {
     let mut config = SessionConfig::new()
         .with_extension(account.clone())
         .with_sort_spill_reservation_bytes((account.limit() / 8).min(SORT_RESERVATION_BYTES_MAX));
@@ -51,7 +60,19 @@ pub(super) fn task(
         .with_disk_manager_builder(DiskManagerBuilder::default().with_mode(mode))
         .build_arc()?;
     let task = TaskContext::default().with_session_config(config);
-    Ok(Arc::new(task.with_runtime(runtime)))
+    Ok(task.with_runtime(runtime))
+}
+
+/// Adds a value that operators find by its type, if there is one.
+pub(super) fn extended<T: Send + Sync + 'static>(
+    task: TaskContext,
+    value: Option<T>,
+) -> TaskContext {
+    let Some(value) = value else {
+        return task;
+    };
+    let config = task.session_config().clone();
+    task.with_session_config(config.with_extension(Arc::new(value)))
 }
 
 async fn start(
@@ -75,21 +96,15 @@ async fn start(
     let keys = key_subquery::evaluate_all(&mut query.rel, environment, &context, files.as_ref());
     held.extend(keys.await?);
     budget::scope(|| relational::search::prepare(&mut query.rel, environment))?;
-    let mut task = task(&context.account, files.as_ref()).map_err(unwrap)?;
-    if let Some(routines) = context.routines.clone() {
-        let config = task
-            .session_config()
-            .clone()
-            .with_extension(Arc::new(Port(routines)));
-        let with_port = TaskContext::default().with_session_config(config);
-        task = Arc::new(with_port.with_runtime(task.runtime_env()));
-    }
     let shown = plan.query.columns.iter();
     let shown = shown.map(|(id, column)| (*id, column.data_type)).collect();
     count_new_tables(&mut plan.query.rel, &context).await?;
     let rows = budget::scope(|| {
         let mut graph = relational::plan(plan.query.rel, context.foreign_keys_hold)?;
         graph.prepare_execution();
+        let task = unshared_task(&context.account, files.as_ref()).map_err(unwrap)?;
+        let task = extended(task, context.routines.clone().map(Port));
+        let task = Arc::new(extended(task, Workers::of_plan(&graph, &context)));
         let physical = Physical::query(graph, &shown, context, plan.environment).map_err(unwrap)?;
         physical.execute(0, task).map_err(unwrap)
     })?;

@@ -5,6 +5,8 @@
 //! divided among the roles ([`nodedb_bridge::threads`], B2). A query that waits for its reader or for
 //! a routine does not count as running. The threads that wait like this are divided in the same way.
 //!
+//! A query may take further places of its role while processors are idle ([`Spare`], [`super::parallel`]).
+//!
 //! Results return through a small channel. Dropping its receiver cancels the query and its scans.
 //! Computations that are too long for a session's worker run on separate threads with a still lower
 //! priority ([`Executor::compute`]).
@@ -20,6 +22,7 @@ use std::time::Duration;
 use arrow::array::RecordBatch;
 use futures::channel::{mpsc as bounded, oneshot};
 use futures::{SinkExt, Stream, StreamExt};
+use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::budget::share::{self, Claimant, Permit, Shares};
 use nodedb_bridge::schedule;
 use nodedb_bridge::threads::{self, Absence, Place, Threads, Ticket};
@@ -29,6 +32,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 
+use super::heap::SharedMeter;
 use super::stop::{self, Stop};
 use super::temporary::TemporaryFiles;
 use super::{RunContext, heap, session};
@@ -47,6 +51,8 @@ pub struct ExecutorConfig {
     pub threads: usize,
     /// The maximum number of queries that run at the same time.
     pub queries_max: usize,
+    /// The number of processors. A query gets parallel workers only while fewer query threads run.
+    pub processors: usize,
     /// The temporary files to which queries spill. Without them, a query whose rows do not fit into memory fails
     /// with 53200.
     pub temporary_files: Option<TemporaryFiles>,
@@ -70,6 +76,8 @@ struct Job {
 
 /// What the queries of an executor share.
 struct Pool {
+    queries: Threads<Runtime>,
+    processors: usize,
     files: Option<TemporaryFiles>,
     /// Threads that wait for the readers of their queries.
     paused: Shares,
@@ -79,7 +87,13 @@ struct Pool {
 
 thread_local! {
     /// Set while a thread runs a query.
-    static RUNNING: RefCell<Option<(Arc<Pool>, Place)>> = const { RefCell::new(None) };
+    static RUNNING: RefCell<Option<(Arc<Pool>, Place, Stop)>> = const { RefCell::new(None) };
+}
+
+/// Sets [`RUNNING`] until the thread's job ends or panics.
+fn note_running(pool: Arc<Pool>, place: Place, stop: Stop) {
+    RUNNING.set(Some((pool, place, stop)));
+    threads::after_job(|| RUNNING.set(None));
 }
 
 /// Returns the claimant (such as a role) that is charged for the resources of this thread's query. A thread without a query
@@ -88,7 +102,7 @@ pub(super) fn claimant() -> Claimant {
     RUNNING.with_borrow(|running| {
         running
             .as_ref()
-            .map_or(Claimant::Superuser, |(_, place)| place.claimant)
+            .map_or(Claimant::Superuser, |(_, place, _)| place.claimant)
     })
 }
 
@@ -111,7 +125,7 @@ impl Waiting {
 ///
 /// Fails with 53000 if the role exceeds its share of [`CALLING_QUERIES_MAX`].
 pub(super) fn calling() -> Result<Option<Waiting>> {
-    let Some((pool, place)) = RUNNING.with_borrow(Clone::clone) else {
+    let Some((pool, place, _)) = RUNNING.with_borrow(Clone::clone) else {
         return Ok(None);
     };
     let permit = pool.calling.take(place.claimant, CALLING_QUERIES_MAX);
@@ -121,6 +135,69 @@ pub(super) fn calling() -> Result<Option<Waiting>> {
             .with_detail(share::exceeded(CALLING_QUERIES_MAX))
     })?;
     Ok(Some(Waiting::begin(permit, &place)))
+}
+
+/// Starts further threads for a query. They have its cancellation, its budgets and its memory meter.
+#[derive(Clone)]
+pub(super) struct Spare {
+    pool: Arc<Pool>,
+    stop: Stop,
+    meter: SharedMeter,
+}
+
+impl Spare {
+    /// Returns `None` unless the calling thread is an executor's and runs a query.
+    pub(super) fn of_query() -> Option<Spare> {
+        let (pool, _, stop) = RUNNING.with_borrow(Clone::clone)?;
+        let meter = SharedMeter::current()?;
+        Some(Spare { pool, stop, meter })
+    }
+
+    /// Returns threads of an executor that the tests share.
+    #[cfg(test)]
+    pub(super) fn for_tests(account: Arc<MemoryAccount>, stop: Stop) -> Spare {
+        static EXECUTOR: std::sync::LazyLock<Executor> = std::sync::LazyLock::new(|| {
+            let config = ExecutorConfig {
+                threads: 1,
+                queries_max: 1024,
+                processors: 512,
+                temporary_files: None,
+            };
+            Executor::new(config).expect("threads")
+        });
+        let (pool, meter) = (EXECUTOR.pool.clone(), SharedMeter::new(account));
+        Spare { pool, stop, meter }
+    }
+
+    pub(super) fn account(&self) -> &Arc<MemoryAccount> {
+        &self.meter.account
+    }
+
+    /// Returns how many more threads the query may start, or `None` if its further threads must end. With `is_forced`, the
+    /// number of processors is no limit.
+    pub(super) fn places(&self, is_forced: bool) -> Option<usize> {
+        let running_max = if is_forced {
+            usize::MAX
+        } else {
+            self.pool.processors
+        };
+        let claimant = self.account().claimant();
+        self.pool.queries.spare_places(claimant, running_max)
+    }
+
+    /// Runs `work` on a further thread, or drops it if it would have to wait for a place.
+    pub(super) fn start(&self, work: impl FnOnce() + Send + 'static) {
+        let Spare { pool, stop, meter } = self.clone();
+        let claimant = meter.account.claimant();
+        let ticket = self.pool.queries.submit(claimant, move |runtime, place| {
+            let _entered = runtime.enter();
+            let _watched = stop::watch(stop.clone(), meter.account.clone());
+            let _measured = meter.enter();
+            note_running(pool, place, stop);
+            work();
+        });
+        drop(ticket);
+    }
 }
 
 impl Pool {
@@ -168,10 +245,9 @@ impl<T> Worker<T> {
     }
 }
 
-/// The executor, which runs relational plans on its own threads. After it is dropped, each thread exits once its query has
+/// The executor, which runs relational plans on its own threads. After it is dropped, the threads exit once all queries have
 /// ended.
 pub struct Executor {
-    queries: Threads<Runtime>,
     pool: Arc<Pool>,
     computations: Vec<Worker<(Work, Slot)>>,
 }
@@ -187,18 +263,20 @@ impl Executor {
             })?;
             computations.push(Worker::of(jobs));
         }
+        let queries = Threads::new(threads::Config {
+            name: "query",
+            places: config.queries_max.max(1),
+            idle_max: usize::MAX,
+            local: || {
+                tokio::runtime::Builder::new_current_thread()
+                    .enable_time()
+                    .build()
+            },
+        })?;
         Ok(Executor {
-            queries: Threads::new(threads::Config {
-                name: "query",
-                places: config.queries_max.max(1),
-                idle_max: usize::MAX,
-                local: || {
-                    tokio::runtime::Builder::new_current_thread()
-                        .enable_time()
-                        .build()
-                },
-            })?,
             pool: Arc::new(Pool {
+                queries,
+                processors: config.processors,
                 files: config.temporary_files,
                 paused: Shares::default(),
                 calling: Shares::default(),
@@ -229,11 +307,10 @@ impl Executor {
             results,
             stop: rows.stop.clone(),
         };
-        rows.ticket = self.queries.submit(claimant, move |runtime, place| {
+        rows.ticket = self.pool.queries.submit(claimant, move |runtime, place| {
             if !job.results.is_closed() {
-                RUNNING.set(Some((pool.clone(), place.clone())));
+                note_running(pool.clone(), place.clone(), job.stop.clone());
                 runtime.block_on(run(job, &pool, &place));
-                RUNNING.set(None);
             }
         });
         if rows.ticket.is_none() {
@@ -401,6 +478,7 @@ mod tests {
         let config = ExecutorConfig {
             threads: 1,
             queries_max: 2,
+            processors: 1,
             temporary_files: None,
         };
         let executor = Executor::new(config).expect("threads");

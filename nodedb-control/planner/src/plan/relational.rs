@@ -31,6 +31,15 @@ pub struct CachedPlan {
     pub environment: Environment,
 }
 
+/// The settings that say how many threads the relational executor may use for a query. The default is one thread.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Parallelism {
+    /// The most threads beside the query's own: `max_parallel_workers_per_gather`.
+    pub workers_max: usize,
+    /// Whether they are used even for a few rows and on a busy machine: `force_parallel_mode`.
+    pub is_forced: bool,
+}
+
 /// The plan of a query that the relational executor runs. Parameters such as `$1` are already replaced by their values.
 pub struct RelationalPlan {
     pub query: Query,

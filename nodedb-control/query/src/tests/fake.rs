@@ -400,6 +400,7 @@ impl Db {
                     account: Arc::new(MemoryAccount::new(1 << 28)),
                     explain: None,
                     foreign_keys_hold: true,
+                    parallelism: Default::default(),
                 };
                 let rows = run_inline(*plan, context);
                 let rows: Vec<Result<RecordBatch>> =

@@ -505,6 +505,7 @@ fn a_join_runs_on_the_executors_threads() {
     let db = Db::filled();
     let executor = nodedb_executor::Executor::new(nodedb_executor::ExecutorConfig {
         queries_max: 2,
+        processors: 1,
         threads: 1,
         temporary_files: None,
     })
@@ -522,6 +523,7 @@ fn a_join_runs_on_the_executors_threads() {
             )),
             explain: None,
             foreign_keys_hold: true,
+            parallelism: Default::default(),
         };
         let rows = executor.run(*plan, context).unwrap();
         let batches = futures::executor::block_on(rows.collect::<Vec<_>>());

@@ -198,6 +198,7 @@ pub fn relational(
             account: statement.account.clone(),
             explain: explain.clone(),
             foreign_keys_hold: small.foreign_keys_hold,
+            parallelism: statement_context.reading.parallelism,
         };
         if !is_inline
             && is_tried

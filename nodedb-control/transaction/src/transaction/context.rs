@@ -9,6 +9,7 @@ use nodedb_bridge::plan::TransactionRef;
 use nodedb_bridge::request::Statement;
 use nodedb_executor::Reports;
 use nodedb_expr::catalog::{SessionInfo, Setting};
+use nodedb_planner::plan::relational::Parallelism;
 use nodedb_planner::plan::small::Mode;
 use nodedb_query::ReadScope;
 use nodedb_query::settings::Settings;
@@ -41,6 +42,8 @@ pub struct ReadOptions {
     pub accuracy: Accuracy,
     /// When the small executor is tried.
     pub small_executor: Mode,
+    /// How many threads the general executor may use for a query.
+    pub parallelism: Parallelism,
     /// The plan that `EXPLAIN ANALYZE` shows, which records the executor that has run the statement.
     pub explained: Option<Reports>,
     /// The snapshot of all reads, if a query outside of a transaction runs in several pieces.
@@ -54,6 +57,7 @@ impl ReadOptions {
         ReadOptions {
             accuracy: settings.accuracy(),
             small_executor: settings.small_executor(),
+            parallelism: settings.parallelism(),
             explained: None,
             snapshot: None,
             lazy_slots: None,

@@ -43,10 +43,10 @@ pub(super) async fn rows(
         CompareOp::Gt | CompareOp::GtEq => &[Ordering::Less],
         CompareOp::Eq | CompareOp::NotEq => &[Ordering::Less, Ordering::Greater],
     };
-    let mut kept = store.per_row(false, emitter).await;
+    let mut kept = store.per_row(|| false, emitter).await;
     for wanted in extremes {
         // Of each group, by its first row.
-        let mut best = store.per_row(NONE, emitter).await;
+        let mut best = store.per_row(|| NONE, emitter).await;
         for (block, rows) in store.counts.iter().enumerate() {
             let hashes = hashes(store.keys.iter().map(|key| &key[block]), *rows);
             for (row, hash) in hashes.iter().enumerate() {

@@ -8,6 +8,7 @@
 //! * No step takes longer than about a millisecond; after some of them the poll ends ([`emitter`]).
 //! * All memory is charged to the memory pool of the task. When the right rows do not fit, both
 //!   inputs go to temporary files ([`part`], [`rounds`]). A query that may not use any fails with 53200.
+//! * Many left rows are probed on several threads ([`parallel`]).
 //! * The rows come in any order.
 
 mod block;
@@ -15,6 +16,7 @@ mod exists;
 mod extreme;
 mod input;
 mod pairs;
+mod parallel;
 mod part;
 mod probe;
 mod program;

@@ -5,6 +5,7 @@
 //! after the other. The others are in [`super::exists`].
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use arrow::array::{Array, ArrayRef, BooleanArray, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema};
@@ -16,8 +17,9 @@ use nodedb_types::{Failure, SqlState};
 
 use super::block::{Block, hashes};
 use super::emitter::Emitter;
+use super::input::Rows;
 use super::pairs::{Gather, Pairs};
-use super::program::{Filter, Output, Program, Source};
+use super::program::{Filter, Output, Program, Side, Source};
 use super::spatial::{self, Search, Shapes};
 use super::store::{NONE, Store, id, place};
 use super::table::Table;
@@ -59,23 +61,32 @@ impl Surroundings<'_> {
 
     /// Returns the memory in bytes needed to probe the hash table with a block of left rows. This covers the block, a hash
     /// and a hash chain position for each row, and the lists of row pairs.
-    pub(super) fn block_bytes(&self, block: &Block) -> usize {
+    fn block_bytes(&self, block: &Block) -> usize {
         let rows = size::used(&block.rows.columns) + block.bytes_beside_rows();
         rows + block.rows.count * 32 + self.program.pairs_max * 32
+    }
+
+    /// Builds a block from left rows and reserves the memory for probing with it. Returns the block and the number of bytes
+    /// reserved.
+    pub(super) fn left_block(&self, rows: Rows) -> Result<(Block, usize)> {
+        let block = Block::new(self.program, Side::Left, rows).map_err(wrap)?;
+        let bytes = self.block_bytes(&block);
+        self.memory.try_grow(bytes)?;
+        Ok((block, bytes))
     }
 }
 
 pub(super) struct Probe<'a> {
     pub(super) around: Surroundings<'a>,
     pub(super) store: &'a Store,
-    pub(super) table: Table,
+    pub(super) table: Arc<Table>,
     /// The hash table of the right rows that have a NULL operand, in a mark join with comparisons. See [`super::exists`].
     pub(super) with_null: Option<Table>,
     pub(super) all: Option<Table>,
     /// The shapes of the right rows, if the join has a spatial predicate.
     pub(super) shapes: Option<Shapes<'a>>,
     /// Whether each right row had a match, by block and position, where the mode asks for it.
-    matched: Vec<Vec<bool>>,
+    pub(super) matched: Arc<[Vec<AtomicBool>]>,
 }
 
 /// How far the walk through a left block has come.
@@ -90,7 +101,7 @@ impl<'a> Probe<'a> {
     pub(super) async fn new(around: Surroundings<'a>, store: &'a Store) -> Result<Probe<'a>> {
         let (table, with_null) = super::exists::tables(around, store).await?;
         let matched = if around.program.mode.asks_for_right_rows() {
-            store.per_row(false, around.emitter).await
+            store.per_row(AtomicBool::default, around.emitter).await
         } else {
             Vec::new()
         };
@@ -101,18 +112,37 @@ impl<'a> Probe<'a> {
         Ok(Probe {
             around,
             store,
-            table,
+            table: Arc::new(table),
             with_null,
             all: None,
             shapes,
-            matched,
+            matched: matched.into(),
         })
+    }
+
+    /// Emits the rows of the result that some left rows give.
+    pub(super) async fn join_rows(&mut self, rows: Rows) -> Result<()> {
+        let (block, bytes) = self.around.left_block(rows)?;
+        let mut found = vec![Found::Nothing; block.rows.count];
+        if self.around.program.mode.is_by_pair() {
+            self.pairs(&block, &mut found, true).await?;
+        } else {
+            self.exists(&block, &mut found).await?;
+            self.emit_left(&block, &found).await?;
+        }
+        self.around.memory.shrink(bytes);
+        Ok(())
+    }
+
+    fn is_matched(&self, right: u32) -> bool {
+        let (block, row) = place(right);
+        self.matched[block][row].load(Relaxed)
     }
 
     /// Finds the matches of a left block's rows and emits the joined rows. If `in_place` is set and the join mode returns
     /// unmatched left rows, they are emitted too, in input order.
     pub(super) async fn pairs(
-        &mut self,
+        &self,
         block: &Block,
         found: &mut [Found],
         in_place: bool,
@@ -142,7 +172,7 @@ impl<'a> Probe<'a> {
                         .map_err(wrap)?;
                     walk.row = search.row;
                     if !shows_pairs {
-                        pairs.retain(|_, _, right| !self.matched[place(right).0][place(right).1]);
+                        pairs.retain(|_, _, right| !self.is_matched(right));
                     }
                 }
                 None => self.walk(&mut walk, &firsts, &hashes, &mut pairs),
@@ -167,9 +197,10 @@ impl<'a> Probe<'a> {
                 if mode == JoinMode::Single && known == Found::Match {
                     return Err(wrap(second_row()));
                 }
-                if !self.matched.is_empty() {
+                // A store would take the line from the caches of other threads.
+                if !self.matched.is_empty() && !self.is_matched(right) {
                     let (block, row) = place(right);
-                    self.matched[block][row] = true;
+                    self.matched[block][row].store(true, Relaxed);
                 }
                 if shows_pairs {
                     shown.push(left, right);
@@ -204,7 +235,7 @@ impl<'a> Probe<'a> {
     }
 
     /// Goes on until so many right rows were met as are examined in one step.
-    fn walk(&mut self, walk: &mut Walk, firsts: &[u32], hashes: &[u64], pairs: &mut Pairs) {
+    fn walk(&self, walk: &mut Walk, firsts: &[u32], hashes: &[u64], pairs: &mut Pairs) {
         // What only asks which right rows have a match needs to meet a matched one no more.
         let drops_matched = !self.around.program.mode.shows_left();
         let mut rest = self.around.program.pairs_max;
@@ -215,8 +246,7 @@ impl<'a> Probe<'a> {
                 walk.next = node.next;
                 rest -= 1;
                 if drops_matched {
-                    let (block, row) = place(at);
-                    if self.matched[block][row] {
+                    if self.is_matched(at) {
                         self.table.skip(hash, walk.previous, node.next);
                         continue;
                     }
@@ -355,8 +385,8 @@ impl<'a> Probe<'a> {
             _ => return Ok(()),
         };
         for (block, matched) in self.matched.iter().enumerate() {
-            let rows = matched.iter().enumerate().filter(|(_, m)| **m == wanted);
-            let right: Vec<u32> = rows.map(|(row, _)| id(block, row)).collect();
+            let rows = (0..matched.len()).filter(|row| matched[*row].load(Relaxed) == wanted);
+            let right: Vec<u32> = rows.map(|row| id(block, row)).collect();
             let pairs = Pairs {
                 left: vec![0; right.len()],
                 right,

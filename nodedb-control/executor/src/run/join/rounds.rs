@@ -68,7 +68,7 @@ impl Run<'_> {
         let mut rows = self.read(left);
         let mut from = 0;
         while let Some(rows) = rows.next_compact(self.around.memory).await? {
-            let (block, bytes) = self.left_block(rows)?;
+            let (block, bytes) = self.around.left_block(rows)?;
             let to = from + block.rows.count;
             let mut forgotten = Vec::new();
             let found = if found.is_empty() {
@@ -94,7 +94,7 @@ impl Run<'_> {
         let mut rows = self.read(left);
         let mut from = 0;
         while let Some(rows) = rows.next_compact(self.around.memory).await? {
-            let (block, bytes) = self.left_block(rows)?;
+            let (block, bytes) = self.around.left_block(rows)?;
             let to = from + block.rows.count;
             probe.emit_left(&block, &found[from..to]).await?;
             self.around.memory.shrink(bytes);

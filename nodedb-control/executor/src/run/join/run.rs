@@ -19,13 +19,15 @@ use nodedb_bridge::budget::account::MemoryAccount;
 
 use super::block::Block;
 use super::emitter::Emitter;
-use super::input::{Input, Rows};
+use super::input::Input;
+use super::parallel::Progress;
 use super::part::Part;
-use super::probe::{Found, Probe, Surroundings};
+use super::probe::{Probe, Surroundings};
 use super::program::{Program, Side};
 use super::store::Store;
 use crate::run::error::wrap;
 use crate::run::memory::is_exhausted;
+use crate::run::parallel::Workers;
 use crate::run::row_file::RowFile;
 use crate::run::temporary::TemporaryFiles;
 
@@ -39,6 +41,7 @@ pub(super) struct Means {
     pub files: Option<Arc<TemporaryFiles>>,
     /// The statement's account, which counts the pairs of rows that the join examines.
     pub account: Option<Arc<MemoryAccount>>,
+    pub workers: Option<Arc<Workers>>,
 }
 
 /// The two inputs of a join, or one pair of their spilled partitions.
@@ -62,6 +65,7 @@ pub(super) struct Refused {
 /// A join that is running.
 pub(super) struct Run<'a> {
     pub around: Surroundings<'a>,
+    pub program: &'a Arc<Program>,
     pub means: &'a Means,
 }
 
@@ -72,7 +76,7 @@ pub(super) async fn run(
     means: Means,
     emitter: Arc<Emitter>,
 ) -> Result<()> {
-    let (program, emitter) = (&*program, &*emitter);
+    let (program, emitter) = (&program, &*emitter);
     let run = Run {
         around: Surroundings {
             program,
@@ -80,6 +84,7 @@ pub(super) async fn run(
             memory: &means.step,
             account: means.account.as_deref(),
         },
+        program,
         means: &means,
     };
     let inputs = Inputs {
@@ -109,6 +114,7 @@ impl Means {
             step: consumer(false),
             files,
             account: context.session_config().get_extension(),
+            workers: Workers::of(context),
         }
     }
 }
@@ -126,7 +132,7 @@ impl Run<'_> {
         }
         let mut store = self.store();
         let Some(refused) = self.fill(&mut store, &mut inputs.right).await? else {
-            self.probe(&store, inputs.left).await?;
+            self.probe(Arc::new(store), inputs.left).await?;
             return Ok(Vec::new());
         };
         if waits && mode.needs_left_rows() && !inputs.left.has_rows().await? {
@@ -166,28 +172,22 @@ impl Run<'_> {
         Ok(None)
     }
 
-    async fn probe(&self, store: &Store, mut left: Input<'_>) -> Result<()> {
-        let mut probe = Probe::new(self.around, store).await?;
-        while let Some(rows) = left.next_block(self.around.memory).await? {
-            let (block, bytes) = self.left_block(rows)?;
-            let mut found = vec![Found::Nothing; block.rows.count];
-            if self.around.program.mode.is_by_pair() {
-                probe.pairs(&block, &mut found, true).await?;
-            } else {
-                probe.exists(&block, &mut found).await?;
-                probe.emit_left(&block, &found).await?;
+    async fn probe(&self, store: Arc<Store>, mut left: Input<'_>) -> Result<()> {
+        let mut probe = Probe::new(self.around, &store).await?;
+        let mut progress = Progress::new(&store);
+        loop {
+            if let Some(workers) = self.workers_for(&progress) {
+                let right = self.shared_right(&store, &probe);
+                self.probe_in_parallel(workers, right, left, progress)
+                    .await?;
+                break;
             }
-            self.around.memory.shrink(bytes);
+            let Some(rows) = left.next_block(self.around.memory).await? else {
+                break;
+            };
+            progress.add(&rows);
+            probe.join_rows(rows).await?;
         }
         probe.finish().await
-    }
-
-    /// Builds a block from left rows and reserves the memory for probing with it. Returns the block and the number of bytes
-    /// reserved.
-    pub(super) fn left_block(&self, rows: Rows) -> Result<(Block, usize)> {
-        let block = Block::new(self.around.program, Side::Left, rows).map_err(wrap)?;
-        let bytes = self.around.block_bytes(&block);
-        self.around.memory.try_grow(bytes)?;
-        Ok((block, bytes))
     }
 }

@@ -122,11 +122,11 @@ impl Store {
         self.joinable.push(block.joinable);
     }
 
-    /// Creates a copy of `value` for each stored row, indexed by block and position.
-    pub(super) async fn per_row<T: Copy>(&self, value: T, emitter: &Emitter) -> Vec<Vec<T>> {
+    /// Creates a value for each stored row, indexed by block and position.
+    pub(super) async fn per_row<T>(&self, value: fn() -> T, emitter: &Emitter) -> Vec<Vec<T>> {
         let mut values = Vec::with_capacity(self.counts.len());
         for rows in &self.counts {
-            values.push(vec![value; *rows]);
+            values.push((0..*rows).map(|_| value()).collect());
             emitter.worked(rows / 8).await;
         }
         values

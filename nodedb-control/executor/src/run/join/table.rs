@@ -5,6 +5,8 @@
 //! filter, so that most rows without a match are done with it. The table is made of pieces that
 //! are filled one at a time, which keeps every step short.
 
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
+
 use nodedb_types::simd::cache::prefetch;
 
 use super::block::hashes;
@@ -13,15 +15,14 @@ use super::emitter::Emitter;
 use super::store::{NONE, Store, id, place};
 
 /// The maximum number of bytes per row that the join's hash table uses: one node and up to two bucket heads.
-pub(super) const BYTES_PER_ROW: usize = size_of::<Node>() + 2 * size_of::<Head>();
+pub(super) const BYTES_PER_ROW: usize = size_of::<Link>() + 2 * size_of::<Head>();
 
 const HEADS_PER_PIECE_BITS: u32 = 15;
 /// The nodes of a table with fewer bits stay in the processor's cache.
 const PREFETCHED_BITS_MIN: u32 = 16;
 
-#[derive(Clone, Copy)]
 struct Head {
-    first: u32,
+    first: AtomicU32,
     /// A bit for every hash of the chain.
     filter: u32,
 }
@@ -33,12 +34,18 @@ pub(super) struct Node {
     pub next: u32,
 }
 
+/// A [`Node`] as it is stored. Several threads may call [`Table::skip`].
+struct Link {
+    tag: u32,
+    next: AtomicU32,
+}
+
 pub(super) struct Table {
     heads: Vec<Vec<Head>>,
     /// Bits of a hash that choose the chain.
     bits: u32,
     /// By block and position; a block without rows in the table has none.
-    nodes: Vec<Vec<Node>>,
+    nodes: Vec<Vec<Link>>,
 }
 
 /// A predicate that selects the rows to include in a hash table, given their block and position.
@@ -76,13 +83,13 @@ impl Table {
             bits: chains.ilog2(),
             nodes: counts.iter().map(|_| Vec::new()).collect(),
         };
-        let empty = Head {
-            first: NONE,
+        let empty = |_| Head {
+            first: NONE.into(),
             filter: 0,
         };
         for piece in (0..chains).step_by(1 << HEADS_PER_PIECE_BITS) {
             let heads = (chains - piece).min(1 << HEADS_PER_PIECE_BITS);
-            table.heads.push(vec![empty; heads]);
+            table.heads.push((0..heads).map(empty).collect());
             emitter.worked(heads / 8).await;
         }
         // From the last row to the first, since each goes to the front of its chain.
@@ -102,16 +109,15 @@ impl Table {
     }
 
     fn fill(&mut self, block: usize, hashes: &[u64], members: &impl Members) {
-        let none = Node { tag: 0, next: NONE };
-        let mut nodes = vec![none; hashes.len()];
+        let unlinked = |hash: &u64| Link {
+            tag: *hash as u32,
+            next: NONE.into(),
+        };
+        let mut nodes: Vec<Link> = hashes.iter().map(unlinked).collect();
         for (row, hash) in hashes.iter().enumerate().rev() {
             if members(block, row) {
                 let head = self.head_mut(*hash);
-                nodes[row] = Node {
-                    tag: *hash as u32,
-                    next: head.first,
-                };
-                head.first = id(block, row);
+                nodes[row].next = std::mem::replace(&mut head.first, id(block, row).into());
                 head.filter |= bit(*hash);
             }
         }
@@ -127,6 +133,11 @@ impl Table {
         )
     }
 
+    fn head(&self, hash: u64) -> &Head {
+        let (piece, at) = self.chain(hash);
+        &self.heads[piece][at]
+    }
+
     fn head_mut(&mut self, hash: u64) -> &mut Head {
         let (piece, at) = self.chain(hash);
         &mut self.heads[piece][at]
@@ -134,12 +145,11 @@ impl Table {
 
     /// Returns the id of the first row in the hash bucket for `hash`, or [`NONE`] if no stored row can have that hash.
     pub(super) fn first(&self, hash: u64) -> u32 {
-        let (piece, at) = self.chain(hash);
-        let head = self.heads[piece][at];
+        let head = self.head(hash);
         if head.filter & bit(hash) == 0 {
             return NONE;
         }
-        head.first
+        head.first.load(Relaxed)
     }
 
     /// Begins to load the nodes of `ids`, which may contain [`NONE`]. The walk along a chain would wait for each of them.
@@ -154,17 +164,23 @@ impl Table {
 
     pub(super) fn node(&self, id: u32) -> Node {
         let (block, row) = place(id);
-        self.nodes[block][row]
+        let link = &self.nodes[block][row];
+        Node {
+            tag: link.tag,
+            next: link.next.load(Relaxed),
+        }
     }
 
     /// Unlinks the rows between `previous` and `next` from the chain for `hash`. If `previous` is [`NONE`], `next` becomes
     /// the first row of the chain.
-    pub(super) fn skip(&mut self, hash: u64, previous: u32, next: u32) {
+    ///
+    /// No thread may need the unlinked rows again. Concurrent calls may link such rows again, but they lose no other row.
+    pub(super) fn skip(&self, hash: u64, previous: u32, next: u32) {
         if previous == NONE {
-            self.head_mut(hash).first = next;
+            self.head(hash).first.store(next, Relaxed);
         } else {
             let (block, row) = place(previous);
-            self.nodes[block][row].next = next;
+            self.nodes[block][row].next.store(next, Relaxed);
         }
     }
 }

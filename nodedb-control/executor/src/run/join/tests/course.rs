@@ -15,6 +15,7 @@ use super::{Case, Means, Relation, batch, by_first, column, plan_of, schema_of, 
 use crate::run::error::unwrap;
 use crate::run::join::program::Sizes;
 use crate::run::join::{JoinMode, join};
+use crate::run::parallel::tests::started_tasks;
 
 const AMPLE: usize = 256 << 20;
 
@@ -269,4 +270,41 @@ fn an_error_of_an_input_ends_the_stream() {
         assert!(errors.next().is_none());
         means.assert_unused();
     }
+}
+
+#[test]
+fn only_a_large_join_uses_workers() {
+    for (rows, mode) in [
+        (30_000, JoinMode::Inner),
+        (120_000, JoinMode::Inner),
+        (120_000, JoinMode::RightSemi),
+    ] {
+        let left = Relation::numbers((0..rows).map(|n| n / 3));
+        let right = Relation::numbers((0..rows).step_by(7));
+        let case = Case::new(left, right, by_first(mode));
+        let means = Means::with_workers(false);
+        let alone = case.run(&Means::memory(AMPLE)).expect("rows");
+        assert!(case.run(&means).expect("rows") == alone, "{mode:?}");
+        assert_eq!(started_tasks(&means.context) > 0, rows > 30_000);
+    }
+}
+
+#[test]
+fn workers_give_the_rows_before_an_error_of_the_input() {
+    let left = plan_of(&[DataType::Int4], || {
+        let row = |_| Ok(batch(&[DataType::Int4], &[vec![Value::Int4(1)]]));
+        let failure = Failure::new(SqlState::DivisionByZero, "division by zero");
+        stream::iter((0..20).map(row).chain([Err(failure)])).boxed()
+    });
+    let (right, schema) = (
+        Relation::numbers([1]).plan(1),
+        schema_of(&[DataType::Int4; 2]),
+    );
+    let plan = join(left, right, by_first(JoinMode::Inner), schema).expect("a plan");
+    let means = Means::with_workers(true);
+    let batches = plan.execute(0, means.context.clone()).expect("a stream");
+    let batches: Vec<_> = futures::executor::block_on(batches.collect());
+    assert_eq!(batches.len(), 21);
+    assert!(batches[..20].iter().all(Result::is_ok) && batches[20].is_err());
+    means.assert_unused();
 }

@@ -20,6 +20,7 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use super::program::Sizes;
 use super::{JoinKey, JoinMode, JoinSpec, join_in_steps};
 use crate::run::error::unwrap;
+use crate::run::parallel::tests::{AMPLE_BYTES, context_with_workers};
 use crate::run::session::task;
 use crate::run::stream::{Batches, source};
 use crate::run::temporary::TemporaryFiles;
@@ -147,6 +148,15 @@ impl Means {
 
     fn memory(bytes: usize) -> Means {
         Means::new(bytes, None)
+    }
+
+    fn with_workers(is_forced: bool) -> Means {
+        let account = Arc::new(MemoryAccount::new(AMPLE_BYTES));
+        Means {
+            context: context_with_workers(&account, None, is_forced),
+            account,
+            files: None,
+        }
     }
 
     fn written_bytes(&self) -> u64 {

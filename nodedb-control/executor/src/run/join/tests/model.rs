@@ -9,6 +9,7 @@ use nodedb_types::{DataType, Result, SqlState, Value};
 use super::{Case, Means, Relation, Row, column, spec};
 use crate::run::join::program::Sizes;
 use crate::run::join::{JoinKey, JoinMode, JoinSpec};
+use crate::run::parallel::tests::started_tasks;
 
 const MODES: [JoinMode; 10] = [
     JoinMode::Inner,
@@ -366,6 +367,17 @@ fn joins_are_what_they_are_row_by_row() {
         let rows = case.run(&Means::memory(64 << 20));
         assert_eq!(got(rows), wanted(&case), "seed {seed}: {:?}", case.spec);
     }
+}
+
+#[test]
+fn workers_give_the_same_rows_in_the_same_order() {
+    let means = Means::with_workers(true);
+    for seed in 0..nodedb_testing::by_level(125, 1000) {
+        let case = Numbers(seed).case(&[4, 20, 60]);
+        let rows = case.run(&means);
+        assert_eq!(got(rows), wanted(&case), "seed {seed}: {:?}", case.spec);
+    }
+    assert!(started_tasks(&means.context) > 0);
 }
 
 /// With so little memory that a join fails, it gives the same rows when it may use files.
