@@ -26,6 +26,7 @@ use nodedb_types::{DataType, Value};
 use super::cell::{Cell, Computed, Form, compute, parts_to_copy, schema_of_cells};
 use super::copy::nulls;
 use super::operator::{Input, operator};
+use super::parallel::partitioned;
 use super::size::Kept;
 use super::variance::{self, Statistic};
 use super::{aggregate, at_time, caught, centroid, collect, fold, key, sketch};
@@ -163,6 +164,27 @@ pub(super) fn key_form(data_type: DataType) -> Form {
     }
 }
 
+/// Whether the state of a group is about as large as one of its rows, however many it has.
+fn has_small_state(call: &AggregateCall) -> bool {
+    use AggregateKind as Kind;
+    !call.distinct
+        && matches!(
+            call.kind,
+            Kind::CountStar
+                | Kind::Count
+                | Kind::Sum
+                | Kind::Avg
+                | Kind::Min
+                | Kind::Max
+                | Kind::BoolAnd
+                | Kind::BoolOr
+                | Kind::StddevSample
+                | Kind::StddevPopulation
+                | Kind::VarianceSample
+                | Kind::VariancePopulation
+        )
+}
+
 /// Creates the operators that group an input. They output the keys in order, followed by the results of the calls.
 pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result<Input> {
     let Prepared {
@@ -223,7 +245,8 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
             states * STATE_BYTES + groups_per_row * null_row_bytes
         },
     };
-    let input = if kept.copies > 1 || states > UNCOUNTED_STATES_MAX {
+    let is_cut = kept.copies > 1 || states > UNCOUNTED_STATES_MAX;
+    let input = if is_cut {
         parts_to_copy(input, kept)
     } else {
         input
@@ -241,18 +264,14 @@ pub(super) fn group(input: Input, keys: Keys, calls: &[AggregateCall]) -> Result
             PhysicalGroupBy::new(groups, nulls, sets, true)
         }
     };
-    let grouped = AggregateExec::try_new(
-        AggregateMode::Single,
-        by,
-        functions,
-        filters,
-        input.clone(),
-        input.schema(),
-    )?;
+    let is_divisible = !has_sets && !is_cut && calls.iter().all(has_small_state);
+    let grouped = partitioned(input, if is_divisible { count } else { 0 }, |input| {
+        AggregateExec::try_new(AggregateMode::Single, by, functions, filters, input, schema)
+    })?;
     // Beside sets there is a column that tells them apart.
     let first_call = count + usize::from(has_sets);
     let types: Vec<DataType> = keys.keys.iter().map(Expr::data_type).collect();
-    let grouped = results(Arc::new(grouped), &types, &shown, first_call, calls);
+    let grouped = results(grouped, &types, &shown, first_call, calls);
     Ok(match empty_sets {
         0 => grouped,
         rows => or_totals(grouped, rows, count, calls),

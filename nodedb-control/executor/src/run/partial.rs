@@ -26,6 +26,7 @@ use super::cell::{Cell, Computed, Form, compute};
 use super::grouping::{Prepared, key_form, or_totals, output, results};
 use super::key_filter::ScanFilters;
 use super::operator::Input;
+use super::parallel::partitioned;
 use super::stream::source;
 use super::{RunContext, key, scan};
 
@@ -106,21 +107,17 @@ fn merge_by(
             .boxed()
     });
     let count = keys.len();
-    let merged = AggregateExec::try_new(
-        AggregateMode::Final,
-        PhysicalGroupBy::new_single(prepared.groups),
-        prepared.functions,
-        vec![None; prepared.filters.len()],
-        input.clone(),
-        input.schema(),
-    )?;
-    Ok(results(
-        Arc::new(merged),
-        &keys,
-        &prepared.shown,
-        count,
-        calls,
-    ))
+    let merged = partitioned(input, count, |input| {
+        AggregateExec::try_new(
+            AggregateMode::Final,
+            PhysicalGroupBy::new_single(prepared.groups),
+            prepared.functions,
+            vec![None; prepared.filters.len()],
+            input.clone(),
+            input.schema(),
+        )
+    })?;
+    Ok(results(merged, &keys, &prepared.shown, count, calls))
 }
 
 /// How the states of a call look.

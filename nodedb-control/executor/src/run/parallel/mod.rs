@@ -12,6 +12,7 @@
 //! A worker ends after its current poll when other queries need its place. Workers are cancelled, throttled and measured with
 //! their query (P5). A query that is not on an executor's thread, as in the simulation, has none.
 
+mod groups;
 #[cfg(test)]
 pub(super) mod tests;
 
@@ -38,6 +39,8 @@ use super::error::wrap;
 use super::operator::Rows;
 use super::threads::Spare;
 use super::{RunContext, size, stop};
+
+pub(super) use groups::partitioned;
 
 /// The rows of a task. With fewer, waking a thread would cost a noticeable part of the work.
 const TASK_ROWS: usize = 16 * 1024;
