@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use arrow::array::types::{Decimal256Type, Int32Type, Int64Type};
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, RecordBatch, UInt64Array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, UInt64Array};
 use arrow::datatypes::{Field, Schema, SchemaRef};
 use datafusion_common::Result;
 use datafusion_physical_plan::aggregates::{AggregateExec, AggregateMode, PhysicalGroupBy};
@@ -247,8 +247,18 @@ impl Layout {
                 arrays.push(sums.clone());
             }
             Merged::Exact => {
-                arrays.push(column(states.value)?.clone());
-                arrays.push(column(states.count)?.clone());
+                let sums = column(states.value)?;
+                arrays.push(sums.clone());
+                arrays.push(match states.count {
+                    Some(_) => column(states.count)?.clone(),
+                    // The count of a sum only says whether there are values.
+                    None => {
+                        let nulls = sums.nulls();
+                        let is_known = |row| nulls.is_none_or(|nulls| nulls.is_valid(row));
+                        let counts = (0..sums.len()).map(|row| i64::from(is_known(row)));
+                        Arc::new(Int64Array::from_iter_values(counts))
+                    }
+                });
             }
         }
         Ok(())

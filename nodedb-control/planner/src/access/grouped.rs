@@ -279,7 +279,12 @@ impl List<'_> {
         };
 
         Ok(Some(match call.kind {
-            AggregateKind::Sum | AggregateKind::Avg => States {
+            // A sum needs no count, because the sum of no values is NULL.
+            AggregateKind::Sum => States {
+                value: place(Measure::Sum),
+                ..States::default()
+            },
+            AggregateKind::Avg => States {
                 count: place(Measure::Count),
                 value: place(Measure::Sum),
             },
