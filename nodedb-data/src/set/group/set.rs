@@ -1,4 +1,7 @@
 //! The groups of one grouping set: its hash table, the keys of its groups, and their aggregates.
+//!
+//! Control hashes every group again. So if a full table has combined hardly any rows, the next rows are sent as groups of
+//! their own, without hashing. Then the table is tried again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -21,6 +24,10 @@ use crate::set::context::Context;
 
 /// Groups of a frame.
 const FRAME_GROUPS: usize = 1024;
+/// A table is not worth its time unless it saves one of this many rows.
+const ROWS_PER_SAVED_MAX: usize = 8;
+/// The rows that are sent without hashing, for each row of a table that was not worth its time.
+const UNHASHED_PER_ROW: usize = 8;
 
 pub(super) struct GroupingSet {
     /// Its position among the query's sets; `None` for a plain grouping.
@@ -34,6 +41,10 @@ pub(super) struct GroupingSet {
     shown_bytes: usize,
     /// Whether rows were added since groups were sent.
     is_begun: bool,
+    /// The rows that were looked up in `table`.
+    hashed_rows: usize,
+    /// How many more rows are sent without hashing. The set holds no groups meanwhile.
+    unhashed_rows: usize,
 }
 
 impl GroupingSet {
@@ -74,6 +85,8 @@ impl GroupingSet {
             shown: Vec::new(),
             shown_bytes: 0,
             is_begun: false,
+            hashed_rows: 0,
+            unhashed_rows: 0,
         })
     }
 
@@ -88,10 +101,16 @@ impl GroupingSet {
         if self.keys.is_empty() && self.aggregates.is_empty() {
             return Ok(());
         }
-        let mut groups = Vec::with_capacity(rows);
+        let (mut groups, is_unhashed) = (Vec::with_capacity(rows), self.unhashed_rows > 0);
         if self.keys.is_empty() {
             groups.resize(rows, 0);
+        } else if is_unhashed {
+            debug_assert!(self.shown.is_empty(), "all groups were sent");
+            groups.extend(0..rows as u32);
+            let keys = self.keys.iter().map(|at| by_value(&values[*at]));
+            self.shown.push(keys.collect::<Result<_>>()?);
         } else {
+            self.hashed_rows += rows;
             self.table.reserve(rows, cx).await?;
             let keys = self.keys.iter().map(|at| values[*at].clone());
             let keys: Vec<ArrayRef> = keys.collect();
@@ -109,11 +128,15 @@ impl GroupingSet {
                 self.shown.push(begun);
             }
         }
-        let count = self.len();
+        let count = if is_unhashed { rows } else { self.len() };
         for (aggregate, totals) in &mut self.aggregates {
             let filter = aggregate.filter.map(|at| truth(&values[at])).transpose()?;
             totals.grow(count);
             totals.add(&groups, aggregate.of.map(|at| &values[at]), filter.as_ref())?;
+        }
+        if is_unhashed {
+            self.unhashed_rows = self.unhashed_rows.saturating_sub(rows);
+            Box::pin(self.send(cx)).await?;
         }
         // The caller pays for each value once, but each grouping set looks its keys up.
         let calls = self.aggregates.len() + self.number.map_or(0, |_| self.keys.len());
@@ -199,6 +222,10 @@ impl GroupingSet {
                 .await?;
             sent += groups;
             left = &left[taken..];
+        }
+        let rows = std::mem::take(&mut self.hashed_rows);
+        if (rows - self.table.len()) * ROWS_PER_SAVED_MAX < rows {
+            self.unhashed_rows = rows * UNHASHED_PER_ROW;
         }
         self.table = Table::new();
         self.shown_bytes = 0;

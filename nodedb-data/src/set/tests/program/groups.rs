@@ -134,7 +134,7 @@ fn expected(rows: &[Wanted], keys: &[usize]) -> Merged {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(200)))]
 
-    /// With little memory the groups are sent after each batch.
+    /// With little memory the groups are sent after each batch, and rows with unique keys are then sent without hashing.
     #[test]
     fn groups_are_those_of_the_rows(
         program in program(),
