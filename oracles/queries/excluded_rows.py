@@ -159,10 +159,12 @@ def main():
     parser.add_argument("--share", type=float, default=1, help="the part of all statements that is run")
     parser.add_argument("--index", action="store_true", help="index the correlated columns")
     parser.add_argument("--small-executor", choices=["auto", "on", "off"], default="off")
+    parser.add_argument("--parallel", choices=["on", "off"], default="off", help="force_parallel_mode")
     args = parser.parse_args()
     harmless, poisoned = connect(args.ref, HARMLESS), connect(args.ref, POISONED)
     own = connect(args.dut, POISONED, args.index)
     own.execute(f"SET small_executor = {args.small_executor}")
+    own.execute(f"SET force_parallel_mode = {args.parallel}")
     rng, count = random.Random(args.seed), collections.Counter()
     templates = [place.replace("{v}", form) for place, form in itertools.product(PLACES, FORMS)] + STATEMENTS * 8
 

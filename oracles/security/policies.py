@@ -487,6 +487,7 @@ def run_case(proof, case, numbers):
             isolation = ("read committed", "serializable")[n // len(CASES) % 2]
             for connection in site.user, site.admin:
                 connection.execute(f"SET small_executor = {mode}; SET default_transaction_isolation = '{isolation}'")
+                connection.execute(f"SET force_parallel_mode = {('on', 'off')[n // len(CASES) // 2 % 2]}")
         kind = made.r.random()
         if kind < 0.25:
             text = made.write()
