@@ -3,16 +3,19 @@
 //! The query's thread reads the left input, and makes a task of every few blocks. All tasks share the right rows and their
 //! table. Their batches are emitted in the order of the input, so the rows and the first error are those of one thread.
 //!
-//! A join begins on one thread. It reads ahead by about half of what it has read, so a `LIMIT` above it wastes little.
+//! A join begins on one thread. It reads ahead by about half of what it has read, so a `LIMIT` above it wastes little. It
+//! holds no rows back for a slow input, which may never give another row.
 
 use std::collections::VecDeque;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
+use std::task::Poll;
 
 use datafusion_common::Result;
 use datafusion_execution::memory_pool::MemoryReservation;
 use futures::StreamExt;
-use nodedb_bridge::budget::account::MemoryAccount;
+use nodedb_bridge::budget::account::{Charge, MemoryAccount};
 
 use super::emitter::{Emitter, stream_of};
 use super::input::{Input, Rows};
@@ -25,6 +28,8 @@ use crate::run::parallel::{Task, Workers, waiting_bytes};
 
 /// A task ends with the block that brings its left rows to this size.
 const TASK_BYTES: usize = 1 << 20;
+/// How often the left input may be pending while the rows of one task are read. Then the join emits all that it has.
+const WAITS_MAX: usize = 128;
 
 /// Counts the work for the left rows that were read.
 pub(super) struct Progress {
@@ -130,41 +135,94 @@ impl Run<'_> {
         mut left: Input<'_>,
         mut progress: Progress,
     ) -> Result<()> {
-        let mut tasks: VecDeque<Task> = VecDeque::new();
+        let (memory, emitter) = (&self.means.step, self.around.emitter);
+        let mut ahead = Ahead {
+            workers,
+            right,
+            memory,
+            tasks: VecDeque::new(),
+            blocks: Vec::new(),
+            charge: workers.charge(),
+        };
+        // Both are for the blocks that have no task yet.
+        let (mut work_before, mut waits) = (progress.work, 0);
         loop {
-            let (mut blocks, mut charge) = (Vec::new(), workers.charge());
-            let work_before = progress.work;
-            let end = loop {
-                let rows = match left.next_block(self.around.memory).await {
-                    Ok(Some(rows)) => rows,
-                    Ok(None) => break Some(Ok(())),
-                    Err(error) => break Some(Err(error)),
-                };
-                let is_full = charge.add(waiting_bytes(&rows.columns)).is_err()
-                    || charge.bytes() >= TASK_BYTES;
-                progress.add(&rows);
-                blocks.push(rows);
-                if is_full || progress.work - work_before >= workers.task_rows() {
-                    break None;
+            let mut next = pin!(left.next_block(memory));
+            let read = match unless_slow(next.as_mut(), &mut waits).await {
+                Some(read) => read,
+                None => {
+                    ahead.advance(0, emitter).await?;
+                    (work_before, waits) = (progress.work, 0);
+                    next.await
                 }
             };
-            if !blocks.is_empty() {
-                let (right, memory) = (right.clone(), self.means.step.new_empty());
-                let rows = stream_of(move |emitter| right.join(blocks, memory, emitter));
-                tasks.push_back(workers.start(rows.boxed(), charge));
-            }
-            let ahead_max = match workers.threads() {
-                threads if threads == 1 || end.is_some() => 0,
-                threads => progress.tasks_ahead(workers).clamp(1, threads + 1),
+            let rows = match read {
+                Ok(Some(rows)) => rows,
+                end => {
+                    ahead.advance(0, emitter).await?;
+                    return end.map(drop);
+                }
             };
-            while (tasks.len() > ahead_max || tasks.front().is_some_and(Task::is_done))
-                && let Some(task) = tasks.pop_front()
-            {
-                task.emit(self.around.emitter).await?;
-            }
-            if let Some(end) = end {
-                return end;
+            let is_full = ahead.charge.add(waiting_bytes(&rows.columns)).is_err()
+                || ahead.charge.bytes() >= TASK_BYTES;
+            progress.add(&rows);
+            ahead.blocks.push(rows);
+            if is_full || progress.work - work_before >= workers.task_rows() {
+                let tasks_max = match workers.threads() {
+                    1 => 0,
+                    threads => progress.tasks_ahead(workers).clamp(1, threads + 1),
+                };
+                ahead.advance(tasks_max, emitter).await?;
+                (work_before, waits) = (progress.work, 0);
             }
         }
     }
+}
+
+/// The left rows that were read, and whose matches were not emitted yet.
+struct Ahead<'a> {
+    workers: &'a Workers,
+    right: SharedRight,
+    memory: &'a MemoryReservation,
+    tasks: VecDeque<Task>,
+    /// The input of the next task.
+    blocks: Vec<Rows>,
+    /// The memory of `blocks`.
+    charge: Charge,
+}
+
+impl Ahead<'_> {
+    /// Makes a task of the blocks. Then emits the oldest tasks while they are done, or more than `tasks_max` are left.
+    async fn advance(&mut self, tasks_max: usize, emitter: &Emitter) -> Result<()> {
+        if !self.blocks.is_empty() {
+            let blocks = std::mem::take(&mut self.blocks);
+            let charge = std::mem::replace(&mut self.charge, self.workers.charge());
+            let (right, memory) = (self.right.clone(), self.memory.new_empty());
+            let rows = stream_of(move |emitter| right.join(blocks, memory, emitter));
+            self.tasks
+                .push_back(self.workers.start(rows.boxed(), charge));
+        }
+        while (self.tasks.len() > tasks_max || self.tasks.front().is_some_and(Task::is_done))
+            && let Some(task) = self.tasks.pop_front()
+        {
+            task.emit(emitter).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Awaits `read`, and adds its pending polls to `waits`. Returns `None` once those exceed [`WAITS_MAX`].
+async fn unless_slow<F: Future>(mut read: Pin<&mut F>, waits: &mut usize) -> Option<F::Output> {
+    std::future::poll_fn(|context| {
+        if let Poll::Ready(output) = read.as_mut().poll(context) {
+            return Poll::Ready(Some(output));
+        }
+        *waits += 1;
+        if *waits > WAITS_MAX {
+            Poll::Ready(None)
+        } else {
+            Poll::Pending
+        }
+    })
+    .await
 }

@@ -4,7 +4,8 @@
 //! owns its input, and waits for nothing.
 //!
 //! 1. [`Workers::start`] queues a task, and starts a worker if a processor is idle and the role has a place (B2).
-//! 2. A worker polls the stream until it ends, has no input left, or has given [`OUTPUT_BYTES_MAX`]. The batches are charged.
+//! 2. A worker polls the stream until it ends, has no input left, has given [`OUTPUT_BYTES_MAX`] or has yielded
+//!    [`YIELDS_MAX`] times. The batches are charged.
 //! 3. The operator takes these batches and the rest of the stream, in the order in which it has started the tasks. So rows and
 //!    errors do not depend on which thread has run a task. While the query's thread waits, it runs queued tasks itself.
 //! 4. Dropping a task waits for the poll that is running. So no worker holds memory of an operator that has ended.
@@ -46,6 +47,8 @@ pub(super) use groups::partitioned;
 const TASK_ROWS: usize = 16 * 1024;
 /// The batches that a task computes ahead of its operator, in bytes.
 const OUTPUT_BYTES_MAX: usize = 4 << 20;
+/// How often a task may yield before it returns to its operator, whose reader may need only the rows that are already there.
+const YIELDS_MAX: usize = 256;
 /// A statement with less free memory does not compute ahead, because it may need that memory to continue at all.
 const FREE_BYTES_MIN: usize = 64 << 20;
 /// The memory of an array beside its values.
@@ -298,7 +301,7 @@ impl Wake for Woken {
 }
 
 impl Job {
-    /// Polls the stream while it makes progress, its batches have room, and `continues` returns true.
+    /// Polls the stream while it makes progress, is within its limits, and `continues` returns true.
     fn run(self, continues: &dyn Fn() -> bool) -> Outcome {
         let Job {
             mut rows,
@@ -308,11 +311,15 @@ impl Job {
         let waker = Waker::from(woken.clone());
         let mut context = Context::from_waker(&waker);
         let (mut ready, bytes_max) = (Vec::new(), charge.bytes() + OUTPUT_BYTES_MAX);
+        let mut yields = 0;
         let rest = loop {
             let polled = stop::supervised(|| rows.poll_next_unpin(&mut context));
             let polled = polled.unwrap_or_else(|failure| Poll::Ready(Some(Err(wrap(failure)))));
             let can_continue = match polled {
-                Poll::Pending => woken.0.swap(false, Ordering::Relaxed),
+                Poll::Pending => {
+                    yields += 1;
+                    woken.0.swap(false, Ordering::Relaxed) && yields < YIELDS_MAX
+                }
                 Poll::Ready(Some(Ok(batch))) => {
                     let is_charged = charge.add(waiting_bytes(batch.columns())).is_ok();
                     ready.push(Ok(batch));

@@ -58,6 +58,16 @@ fn endless() -> Rows {
     stream::poll_fn(poll).boxed()
 }
 
+/// A stream whose first poll lasts until it is interrupted.
+fn endless_poll() -> Rows {
+    let poll = |_: &mut Context<'_>| -> Poll<Option<Result<RecordBatch>>> {
+        loop {
+            nodedb_types::budget::tick();
+        }
+    };
+    stream::poll_fn(poll).boxed()
+}
+
 fn emitted(task: Task) -> std::result::Result<Vec<RecordBatch>, SqlState> {
     let batches = stream_of(|emitter| async move { task.emit(&emitter).await });
     block_on(batches.try_collect()).map_err(|error| unwrap(error).code())
@@ -78,6 +88,14 @@ fn a_task_is_computed_ahead_only_up_to_its_limit() {
 }
 
 #[test]
+fn a_long_task_does_not_hold_back_its_first_batch() {
+    let workers = workers(&ample(), Stop::default(), true);
+    let rows = stream::iter([Ok(batch(1))]).chain(endless());
+    let outcome = workers.start(rows.boxed(), workers.charge()).wait();
+    assert!(outcome.ready.len() == 1 && outcome.rest.is_some());
+}
+
+#[test]
 fn a_panic_of_a_worker_fails_its_task_alone() {
     let workers = workers(&ample(), Stop::default(), true);
     let broken = stream::iter(0..1).map(|_| -> Result<RecordBatch> { panic!("on purpose") });
@@ -91,11 +109,11 @@ fn a_panic_of_a_worker_fails_its_task_alone() {
 fn a_running_task_ends_when_it_is_dropped_or_cancelled() {
     let (account, stop) = (ample(), Stop::default());
     let workers = workers(&account, stop.clone(), true);
-    let running = || {
+    let running = |rows: fn() -> Rows| {
         let (began, has_begun) = std::sync::mpsc::channel();
         let rows = stream::iter(0..1).flat_map(move |_| {
             began.send(()).expect("the test waits");
-            endless()
+            rows()
         });
         let mut charge = workers.charge();
         charge.add(1000).expect("room");
@@ -103,7 +121,7 @@ fn a_running_task_ends_when_it_is_dropped_or_cancelled() {
         has_begun.recv().expect("a worker");
         task
     };
-    let (dropped, cancelled) = (running(), running());
+    let (dropped, cancelled) = (running(endless), running(endless_poll));
     drop(dropped);
     assert_eq!(account.used(), 1000);
     stop.raise();

@@ -308,3 +308,33 @@ fn workers_give_the_rows_before_an_error_of_the_input() {
     assert!(batches[..20].iter().all(Result::is_ok) && batches[20].is_err());
     means.assert_unused();
 }
+
+#[test]
+fn workers_hold_no_rows_back_for_an_input_that_gives_no_more() {
+    // The last rows do not fill a task.
+    const ROWS: usize = 60_000;
+    let left = plan_of(&[DataType::Int4], || {
+        let rows = batch(&[DataType::Int4], &vec![vec![Value::Int4(1)]; 1000]);
+        let endless = stream::poll_fn(|context| {
+            context.waker().wake_by_ref();
+            Poll::Pending
+        });
+        let all = std::iter::repeat_n(rows, ROWS / 1000).map(Ok);
+        stream::iter(all).chain(endless).boxed()
+    });
+    let right = Relation::numbers([1]).plan(1);
+    let schema = schema_of(&[DataType::Int4; 2]);
+    let plan = join(left, right, by_first(JoinMode::Inner), schema).expect("a plan");
+    let means = Means::with_workers(false);
+    let mut batches = plan.execute(0, means.context.clone()).expect("a stream");
+    let (mut context, mut rows) = (Context::from_waker(Waker::noop()), 0);
+    for _ in 0..1000 {
+        if let Poll::Ready(Some(batch)) = batches.poll_next_unpin(&mut context) {
+            rows += batch.expect("rows").num_rows();
+        }
+    }
+    assert_eq!(rows, ROWS);
+    assert!(started_tasks(&means.context) > 0);
+    drop(batches);
+    means.assert_unused();
+}
