@@ -104,7 +104,7 @@ impl State {
                 });
                 continue;
             }
-            if index.built.get() != u32::MAX {
+            if !index.is_complete() {
                 continue;
             }
             let mark = table.mark();

@@ -6,6 +6,9 @@
 //! An index build walks the live rows in ascending order of surrogates. Changes to rows that it has
 //! passed are applied to the index; rows ahead of it are read when it reaches them. So the build
 //! needs no snapshot, and no change is missed or applied twice.
+//!
+//! An ordered index only collects the entries during that walk, and then stores them in sorted order
+//! (`index/ordered/build.rs`).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -28,9 +31,9 @@ use super::state::{State, stale_schema};
 use crate::executor::first_of;
 use crate::index;
 use crate::index::pages::Pages;
-use crate::index::step::{Step, Stop};
+use crate::index::step::{Step, Stop, pay};
 use crate::offload::cancelled;
-use crate::pace::Turn;
+use crate::pace::{Budget, Turn, UNITS_PER_TURN};
 use crate::shard::intent::Phase;
 use crate::shard::schema_codec::{SchemaRecord, encode_step};
 use crate::shard::table::{Table, TableIndex};
@@ -42,6 +45,9 @@ const BUILD_ROWS: usize = 64;
 const CATCH_UP_ROWS: u64 = 4 * BUILD_ROWS as u64;
 /// Bytes of a row that cost a unit to index.
 const INDEX_BYTES_PER_UNIT: usize = 8;
+/// Units for collecting the entry of a row, and bytes of the row that cost another.
+const COLLECT_UNITS: u32 = 2;
+const COLLECT_BYTES_PER_UNIT: usize = 256;
 /// Rows on a core from which on an index is in a checkpoint before it is public.
 const PUBLISH_ROWS: u64 = 1_000;
 /// Rows between two words about the progress.
@@ -61,7 +67,7 @@ impl State {
                 return self.build(index, by.group(), reply).await;
             }
             SchemaStep::PublishIndex(id) => {
-                let complete = |(_, i): &(Rc<Table>, TableIndex)| i.built.get() == u32::MAX;
+                let complete = |(_, i): &(Rc<Table>, TableIndex)| i.is_complete();
                 let parts = self.index_parts(id)?;
                 parts.iter().try_for_each(|(_, part)| part.check_valid())?;
                 if !parts.iter().all(complete) {
@@ -282,7 +288,7 @@ impl State {
         self.await_commits(reply).await?;
         let parts = self.index_parts(id)?;
         let total: u64 = parts.iter().map(|(t, _)| t.rows()).sum();
-        let mut done = 0;
+        let (mut done, mut reported) = (0, 0);
         for (table, index) in &parts {
             table.measured.borrow_mut().writer = Some(builder);
             while self.build_step(table, index, &mut done).await? {
@@ -294,7 +300,8 @@ impl State {
                 if reply.is_cancelled() {
                     return Err(crate::offload::cancelled());
                 }
-                if done % PROGRESS_ROWS < BUILD_ROWS as u64 {
+                if done - reported >= PROGRESS_ROWS {
+                    reported = done;
                     reply
                         .send(Frame::Progress {
                             done,
@@ -363,6 +370,9 @@ impl State {
         if table.is_set_aside() {
             return Ok(false);
         }
+        if index.method.borrow().is_built_by_sorting() {
+            return self.sorted_build_step(table, index, done).await;
+        }
         for _ in 0..BUILD_ROWS {
             self.indexes_ready(table).await;
             index.check_valid()?;
@@ -387,13 +397,30 @@ impl State {
             index.built.set(surrogate.get());
             *done += 1;
             self.spend_large(units).await;
-            if table.find_index(index.definition.id).is_none() {
-                return Err(Failure::new(
-                    SqlState::UndefinedObject,
-                    "the index was dropped while it was being built",
-                ));
-            }
+            check_not_dropped(table, index)?;
         }
+        Ok(true)
+    }
+
+    /// Does one turn of [`State::build_step`] for an index that is built by sorting. All progress is kept in the index, so
+    /// several tasks may take turns.
+    async fn sorted_build_step(
+        &self,
+        table: &Table,
+        index: &TableIndex,
+        done: &mut u64,
+    ) -> Result<bool> {
+        self.indexes_ready(table).await;
+        let stepped = collect_rows(table, index, done, &self.budget)
+            .and_then(|()| index.method.borrow_mut().store_collected(&self.budget));
+        index.check_valid()?;
+        match stepped {
+            Ok(()) => return Ok(false),
+            Err(Stop::Spent) => self.budget.turn().await,
+            Err(Stop::PageMiss(miss)) => miss.fetch().await?,
+            Err(Stop::Failed(failure)) => return Err(failure),
+        }
+        check_not_dropped(table, index)?;
         Ok(true)
     }
 
@@ -413,6 +440,50 @@ impl State {
         }
         known
     }
+}
+
+fn check_not_dropped(table: &Table, index: &TableIndex) -> Result<()> {
+    if table.find_index(index.definition.id).is_some() {
+        return Ok(());
+    }
+    Err(Failure::new(
+        SqlState::UndefinedObject,
+        "the index was dropped while it was being built",
+    ))
+}
+
+/// Passes the rows that its build has not read yet to an index that is built by sorting, and counts them in `done`. No row
+/// changes during a call, so the list of live rows is not kept between calls.
+fn collect_rows(table: &Table, index: &TableIndex, done: &mut u64, budget: &Budget) -> Step<()> {
+    // A columnar row is assembled from all its columns.
+    let (row_units, bytes_per_unit) = if table.has_columns() {
+        (10, INDEX_BYTES_PER_UNIT)
+    } else {
+        (COLLECT_UNITS, COLLECT_BYTES_PER_UNIT)
+    };
+    let collect = |surrogate: Surrogate, row: &[u8]| -> Result<u32> {
+        let view = RowView::new(row)?;
+        if view.is_stub() {
+            index.check_row(&view)?;
+        }
+        let mut method = index.method.borrow_mut();
+        method.collect(surrogate, &view, budget)?;
+        Ok(row_units + (row.len() / bytes_per_unit) as u32)
+    };
+    while let Some(from) = index.built.get().checked_add(1) {
+        let rows = table.alive_from(from, BUILD_ROWS);
+        if rows.is_empty() {
+            index.built.set(u32::MAX);
+        }
+        for surrogate in rows {
+            let collected = table.latest(surrogate, |version| collect(surrogate, version.row))?;
+            let units = collected.expect("a row alive has a version")?;
+            index.built.set(surrogate.get());
+            *done += 1;
+            pay(budget, units.min(UNITS_PER_TURN))?;
+        }
+    }
+    Ok(())
 }
 
 /// Brings one row, as it is now, into an index. Gives the units that it took.

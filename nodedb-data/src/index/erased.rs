@@ -173,6 +173,10 @@ pub trait DynIndexMethod {
         after: Option<&RowView<'_>>,
     );
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
+    fn is_built_by_sorting(&self) -> bool;
+    fn collect(&mut self, surrogate: Surrogate, row: &RowView<'_>, budget: &Budget) -> Result<()>;
+    fn has_collected(&self) -> bool;
+    fn store_collected(&mut self, budget: &Budget) -> Step<()>;
     fn takes_unread(&self, value: &OutOfLine) -> bool;
     fn unread(&self) -> Option<(usize, Option<&RowSet>)>;
     fn unindexed(&self, source: Option<&Source>) -> Option<&RowSet>;
@@ -324,6 +328,24 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
             Ok(method) => caught(|| method.check_row(row)),
             Err(_) => Ok(()),
         }
+    }
+
+    fn is_built_by_sorting(&self) -> bool {
+        self.method.as_ref().is_ok_and(E::is_built_by_sorting)
+    }
+
+    fn collect(&mut self, surrogate: Surrogate, row: &RowView<'_>, budget: &Budget) -> Result<()> {
+        // A refused row fails the build. Only a panic makes the index invalid.
+        let refusal = self.change(|method| Ok(method.collect(surrogate, row, budget).err()));
+        refusal.map_or(Ok(()), Err)
+    }
+
+    fn has_collected(&self) -> bool {
+        self.method.as_ref().is_ok_and(E::has_collected)
+    }
+
+    fn store_collected(&mut self, budget: &Budget) -> Step<()> {
+        self.step(|method| method.store_collected(budget))
     }
 
     fn takes_unread(&self, value: &OutOfLine) -> bool {

@@ -246,6 +246,29 @@ pub trait IndexMethod: 'static {
     /// [`IndexMethod::apply`].
     fn check_row(&self, row: &RowView<'_>) -> Result<()>;
 
+    /// Whether a build passes its rows to [`IndexMethod::collect`] instead of [`IndexMethod::apply`].
+    fn is_built_by_sorting(&self) -> bool {
+        false
+    }
+
+    /// Takes a row that a build has read. The rows come by ascending row id, and `apply` gets their later changes. It reads
+    /// no page. Where [`IndexMethod::check_row`] fails, it fails too and takes nothing.
+    fn collect(&mut self, surrogate: Surrogate, row: &RowView<'_>, budget: &Budget) -> Result<()> {
+        let _ = (surrogate, row, budget);
+        Err(Failure::internal("the index is not built by sorting"))
+    }
+
+    /// Whether [`IndexMethod::store_collected`] has work left. Until then the index can be neither read nor saved.
+    fn has_collected(&self) -> bool {
+        false
+    }
+
+    /// Sorts and stores the entries of the collected rows. It is called after the last row.
+    fn store_collected(&mut self, budget: &Budget) -> Step<()> {
+        let _ = budget;
+        Ok(())
+    }
+
     /// Whether the index can handle a row without reading `value`, a large value that is stored outside the row. Indexes
     /// cannot read such values, so false means that the index cannot accept the row.
     fn takes_unread(&self, value: &OutOfLine) -> bool {

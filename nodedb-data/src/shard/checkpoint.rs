@@ -136,7 +136,7 @@ impl Table {
                 continue;
             }
             // One that is not public yet becomes so by a record behind this checkpoint, or goes.
-            let index_snapshot = if index.built.get() == u32::MAX {
+            let index_snapshot = if index.is_complete() {
                 index.method.borrow_mut().save()
             } else {
                 None

@@ -41,8 +41,8 @@ use crate::store::row_log::{self, Location, RowLog, Version};
 pub struct TableIndex {
     pub definition: Arc<Index>,
     pub method: SharedIndex,
-    /// The progress of the index build: all rows up to this row id are indexed. It is 0 before the build begins, and the
-    /// largest id once the build is complete.
+    /// The progress of the index build: it has read all rows up to this row id. It is 0 before the build begins, and the
+    /// largest id after the last row.
     pub built: Rc<Cell<u32>>,
     pub role: IndexRole,
 }
@@ -61,6 +61,11 @@ pub enum IndexRole {
 impl TableIndex {
     pub fn is_current(&self) -> bool {
         self.role == IndexRole::Current
+    }
+
+    /// Whether the index has the entries of all rows.
+    pub fn is_complete(&self) -> bool {
+        self.built.get() == u32::MAX && !self.method.borrow().has_collected()
     }
 
     /// Whether the index build has reached this row, so that changes to the row must update the index.

@@ -172,8 +172,7 @@ impl Table {
             return false;
         };
         assert!(indexes[old].is_current(), "the current copy comes first");
-        let is_whole =
-            |at: usize| indexes[at].built.get() == u32::MAX && indexes[at].check_valid().is_ok();
+        let is_whole = |at: usize| indexes[at].is_complete() && indexes[at].check_valid().is_ok();
         let replaces = is_whole(old) && is_whole(new);
         if replaces {
             indexes.swap(old, new);

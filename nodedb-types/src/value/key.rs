@@ -28,6 +28,7 @@
 //! Vectors have a key form only inside of arrays and rows. Such keys are not stored or decoded.
 
 mod decimal;
+pub mod sort;
 
 use sha2::{Digest, Sha256};
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -17,6 +17,7 @@ mod memory;
 mod model;
 mod panics;
 mod replay;
+mod sorted_builds;
 mod streams;
 mod threads;
 mod transactions;

@@ -7,11 +7,13 @@
 //!
 //! Some indexes accept a value that is too long for an entry. They only note its row ([`IndexMethod::unindexed`]).
 
+mod build;
 mod composite;
 mod gather;
 mod inverted;
 mod node;
 mod postings;
+mod sort;
 mod source;
 #[cfg(test)]
 mod tests;
@@ -26,6 +28,7 @@ use nodedb_types::row::RowView;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, Surrogate, Value, key};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
+use self::build::SortedBuild;
 use self::values::{LEAF_BYTES, Values};
 use super::codec::{Sets, read_set_entry, sets_part};
 use super::pages::Pages;
@@ -68,6 +71,7 @@ struct Content {
     nulls_id: Option<u64>,
     /// The sets of rows that have been read so far while a snapshot is being loaded.
     loader: Sets,
+    build: Option<Box<SortedBuild>>,
 }
 
 impl Content {
@@ -78,6 +82,7 @@ impl Content {
             long: index.properties.takes_long_values.then(RowSet::new),
             nulls_id: None,
             loader: Sets::new(),
+            build: None,
         }
     }
 
@@ -96,6 +101,9 @@ impl Content {
         before: Option<&[u8]>,
         after: Option<&[u8]>,
     ) -> Result<()> {
+        if let Some(build) = &mut self.build {
+            build.changed.insert(surrogate);
+        }
         if let Some(after) = after.filter(|entry| fits(entry)) {
             self.values.insert(after, surrogate)?;
         }
@@ -157,7 +165,11 @@ impl Content {
 
     fn bytes(&self) -> usize {
         let long = self.long.as_ref().map_or(0, RowSet::heap_bytes);
-        self.values.heap_bytes() + self.nulls.heap_bytes() + long
+        let changed = self
+            .build
+            .as_ref()
+            .map_or(0, |own| own.changed.heap_bytes());
+        self.values.heap_bytes() + self.nulls.heap_bytes() + long + changed
     }
 }
 
@@ -387,6 +399,34 @@ impl IndexMethod for Ordered {
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
         self.checked_order(row).map(drop)
+    }
+
+    fn is_built_by_sorting(&self) -> bool {
+        true
+    }
+
+    fn collect(&mut self, surrogate: Surrogate, row: &RowView<'_>, budget: &Budget) -> Result<()> {
+        let value = row.column(self.column, &self.data_type)?.to_owned();
+        if value.is_null() {
+            self.content.insert_null(surrogate.get());
+            return Ok(());
+        }
+        let is_digested = self.is_digested;
+        self.content.collect(surrogate.get(), budget, |entry| {
+            key::encode(&value, entry)?;
+            if is_digested {
+                *entry = key::digested(entry).into_vec();
+            }
+            Ok(())
+        })
+    }
+
+    fn has_collected(&self) -> bool {
+        self.content.build.is_some()
+    }
+
+    fn store_collected(&mut self, budget: &Budget) -> Step<()> {
+        self.content.store_collected(budget)
     }
 
     fn source(&self, op: &IndexOp) -> Result<OrderedSource> {

@@ -95,6 +95,19 @@ impl<T> Node<T> {
             .binary_search_by(|entry| entry.compare(&self.values, key))
     }
 
+    /// Like [`Node::search`], for a key that belongs at the position `from` or shortly behind it.
+    #[inline]
+    pub(super) fn search_from(&self, from: usize, key: Key<'_>) -> Result<usize, usize> {
+        for (at, entry) in (from..).zip(&self.entries[from..]) {
+            match entry.compare(&self.values, key) {
+                std::cmp::Ordering::Less => {}
+                std::cmp::Ordering::Equal => return Ok(at),
+                std::cmp::Ordering::Greater => return Err(at),
+            }
+        }
+        Err(self.len())
+    }
+
     /// The position of the first key that is at least `key`, from the position `from` on.
     ///
     /// It is made for a node that is not in the processor's cache. A binary search would wait for memory twice in each
@@ -235,7 +248,17 @@ impl Leaf {
 
     /// Adds a row under a key. Returns true if it was not there yet.
     pub(super) fn insert(&mut self, key: Key<'_>, row: u16) -> bool {
-        let (at, is_new) = match self.node.search(key) {
+        self.insert_at(self.node.search(key), key, row)
+    }
+
+    /// Like [`Leaf::insert`], for a caller that has searched the key.
+    pub(super) fn insert_at(
+        &mut self,
+        found: Result<usize, usize>,
+        key: Key<'_>,
+        row: u16,
+    ) -> bool {
+        let (at, is_new) = match found {
             Ok(at) => {
                 self.count_out(at);
                 (at, self.node.item_mut(at).insert(row))
@@ -273,14 +296,16 @@ impl Leaf {
     /// This keeps leaves full under ascending inserts.
     pub(super) fn split(&mut self, grown: Key<'_>, is_last: bool) -> (Leaf, (Vec<u8>, u32)) {
         let last = self.node.len() - 1;
-        let keep = if is_last && self.node.key(last) == grown {
-            self.bytes
-        } else {
-            self.bytes / 2
-        };
-        let mut at = last;
+        let is_appended = is_last && self.node.key(last) == grown;
+        self.split_keeping(if is_appended { last } else { 1 })
+    }
+
+    /// Like [`Leaf::split`], but the first `kept` entries stay in this leaf, even if they are more than half of it. The last
+    /// entry always moves.
+    pub(super) fn split_keeping(&mut self, kept: usize) -> (Leaf, (Vec<u8>, u32)) {
+        let (half, mut at) = (self.bytes / 2, self.node.len() - 1);
         self.count_out(at);
-        while at > 1 && self.bytes > keep {
+        while at > kept.max(1) && self.bytes > half {
             at -= 1;
             self.count_out(at);
         }

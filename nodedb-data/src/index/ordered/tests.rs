@@ -429,3 +429,92 @@ fn neighbours_of_a_frequent_value_share_leaves() {
         hashes_of_rows(&index, &model)
     );
 }
+
+/// Collects the next row, or after the last one stores sorted entries for one turn. Returns true when the index is complete.
+fn build_step(
+    index: &mut Ordered,
+    model: &BTreeMap<u32, Option<i32>>,
+    built: &mut u32,
+    units: u32,
+) -> bool {
+    let budget = Budget::new(units);
+    let mut ahead = model.range((Bound::Excluded(*built), Bound::Unbounded));
+    if let Some((id, value)) = ahead.next() {
+        let (surrogate, stored) = (Surrogate::new(*id).unwrap(), encode(*value));
+        let view = RowView::new(&stored).unwrap();
+        index.collect(surrogate, &view, &budget).unwrap();
+        *built = *id;
+        return false;
+    }
+    *built = u32::MAX;
+    match index.store_collected(&budget) {
+        Ok(()) => return true,
+        Err(Stop::Spent) => assert!(budget.is_spent(), "it stopped with units left"),
+        Err(Stop::PageMiss(miss)) => drop(miss.fetch()),
+        Err(Stop::Failed(failure)) => panic!("{failure:?}"),
+    }
+    false
+}
+
+/// Enough ids for several levels of merges.
+fn many_ids() -> impl Strategy<Value = u32> {
+    (0u32..3, 1u32..120).prop_map(|(block, low)| block << 16 | low)
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(nodedb_testing::cases(200)))]
+
+    #[test]
+    fn a_sorted_build_is_right_though_rows_change(
+        rows in prop::collection::btree_map(many_ids(), values(), 0..200),
+        churn in prop::collection::vec((0u32..12, many_ids(), prop::option::weighted(0.8, values())), 0..150),
+        units in 1u32..60,
+    ) {
+        let (mut index, mut model, mut built) = (open(), rows, 0);
+        for (steps, id, new) in churn {
+            for _ in 0..steps {
+                build_step(&mut index, &model, &mut built, units);
+            }
+            if id <= built {
+                write(&mut index, &mut model, id, new);
+            } else if let Some(value) = new {
+                model.insert(id, value);
+            } else {
+                model.remove(&id);
+            }
+        }
+        while !build_step(&mut index, &model, &mut built, units) {}
+        prop_assert!(!index.has_collected());
+
+        let bytes = |value: &Option<i32>| key::of(&value.map_or(Value::Null, Value::Int4)).unwrap();
+        let mut wanted: Vec<OrderPosition> = model.iter().map(|(id, value)| (bytes(value).into(), *id)).collect();
+        wanted.sort();
+        prop_assert_eq!(&walk(&index, Direction::Ascending), &wanted);
+        prop_assert_eq!(index.content.values.rows(), model.values().flatten().count() as u64);
+        let snapshot = testing::write(&index.snapshot(), None, 10_000);
+        let loaded = testing::load(open(), &snapshot, 10_000).unwrap();
+        prop_assert_eq!(&walk(&loaded, Direction::Ascending), &wanted);
+        // Every entry is found by its key, and no page of a run is left.
+        for id in model.keys().copied().collect::<Vec<_>>() {
+            write(&mut index, &mut model, id, None);
+        }
+        prop_assert_eq!((index.content.values.rows(), index.pages().count()), (0, 0));
+        prop_assert_eq!(index.pages().buffer_pool().lent_bytes.get(), 0);
+    }
+}
+
+#[test]
+fn a_sorted_build_fills_nine_tenths_of_each_leaf() {
+    let mut index = Ordered::open(&index(), &collection(), testing::pages()).unwrap();
+    let rows = 10_000_u32;
+    let value = |id: u32| Some((id * 7919 % rows) as i32);
+    let model: BTreeMap<u32, Option<i32>> = (1..=rows).map(|id| (id, value(id))).collect();
+    let mut built = 0;
+    while !build_step(&mut index, &model, &mut built, 500) {}
+    let entries_of_leaf = (LEAF_BYTES - LEAF_BYTES / 10) / 13;
+    assert_eq!(index.pages().count(), model.len().div_ceil(entries_of_leaf));
+    assert_eq!(
+        hashes_of_entries(&index, 500),
+        hashes_of_rows(&index, &model)
+    );
+}

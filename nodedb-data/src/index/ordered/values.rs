@@ -10,6 +10,7 @@
 //! follows in the same form, with the page 2^32 − 1 and its row id in place of the rows.
 
 mod buffer;
+mod fill;
 mod listed;
 
 use std::cell::OnceCell;
@@ -331,7 +332,7 @@ impl Values {
         }
     }
 
-    /// A leaf has got a row (1) or lost one (-1).
+    /// A leaf has got rows, or lost one (-1).
     fn note(&mut self, at: Position, change: i32) {
         let add = |rows: &mut u64| *rows = rows.strict_add_signed(i64::from(change));
         let branch = &mut self.branches[at.branch];
@@ -344,12 +345,8 @@ impl Values {
         }
     }
 
-    /// Adds an index entry. The caller has called [`Values::pin`] or [`Values::pin_for_new`] for it.
-    ///
-    /// A row change must insert its new entries before it removes the old ones. A removal may delete a leaf, and that
-    /// leaf's key range then passes to a leaf that is not pinned.
-    pub(super) fn insert(&mut self, value: &[u8], row: u32) -> Result<()> {
-        let key = key_of(value, row);
+    /// Returns the leaf that takes a new key. An empty tree gets its first leaf.
+    fn leaf_for(&mut self, key: Key<'_>) -> Position {
         let at = self.locate(key).unwrap_or_else(|| {
             self.branches.push(Branch::default());
             self.sums.take();
@@ -361,6 +358,16 @@ impl Values {
             let first = leaves.remove(0);
             leaves.insert(0, FIRST, first);
         }
+        at
+    }
+
+    /// Adds an index entry. The caller has called [`Values::pin`] or [`Values::pin_for_new`] for it.
+    ///
+    /// A row change must insert its new entries before it removes the old ones. A removal may delete a leaf, and that
+    /// leaf's key range then passes to a leaf that is not pinned.
+    pub(super) fn insert(&mut self, value: &[u8], row: u32) -> Result<()> {
+        let key = key_of(value, row);
+        let at = self.leaf_for(key);
         if self.pages.is_in_memory(self.child(at).page) {
             let at = self.merge_buffer(at, key)?;
             let insert = |leaf: &mut Leaf| (leaf.insert(key, row as u16), leaf.bytes);
@@ -383,19 +390,16 @@ impl Values {
             is_full.then(|| leaf.split(grown, is_last))
         })?;
         if let Some((right, (value, block))) = right {
-            self.branches[at.branch].change().item_mut(at.leaf).rows -=
-                right.rows(FIRST, LAST) as u32;
-
-            self.add_leaf(
-                Position {
-                    leaf: at.leaf + 1,
-                    ..at
-                },
-                (&value, block),
-                right,
-            );
+            self.add_right(at, (&value, block), right);
         }
         Ok(())
+    }
+
+    /// Adds the leaf `right`, which was split off the leaf at `at` and has the lower bound `key`.
+    fn add_right(&mut self, at: Position, key: Key<'_>, right: Leaf) {
+        self.branches[at.branch].change().item_mut(at.leaf).rows -= right.rows(FIRST, LAST) as u32;
+        let leaf = at.leaf + 1;
+        self.add_leaf(Position { leaf, ..at }, key, right);
     }
 
     /// Adds a leaf whose rows its branch has counted, and splits the branch when it is full.

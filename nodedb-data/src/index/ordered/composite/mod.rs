@@ -52,6 +52,15 @@ fn begins_with_null(entry: &[u8]) -> bool {
     entry.first() != Some(&VALUE)
 }
 
+/// Appends the values of a row in these columns to an entry.
+fn write_columns(columns: &[Column], row: &RowView<'_>, entry: &mut Vec<u8>) -> Result<()> {
+    for column in columns {
+        let value = row.column(column.position, &column.data_type)?.to_owned();
+        key_ranges::encode(&value, column.order, entry)?;
+    }
+    Ok(())
+}
+
 impl Composite {
     pub fn open(index: &Index, collection: &Collection, pages: Pages) -> Composite {
         Composite::with_leaves(index, collection, LEAF_BYTES, pages)
@@ -89,10 +98,8 @@ impl Composite {
     /// The pieces of the first columns.
     fn beginning(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
         let mut entry = Vec::new();
-        for column in self.columns.iter().take(columns) {
-            let value = row.column(column.position, &column.data_type)?.to_owned();
-            key_ranges::encode(&value, column.order, &mut entry)?;
-        }
+        let first = &self.columns[..columns.min(self.columns.len())];
+        write_columns(first, row, &mut entry)?;
         Ok(entry.into_boxed_slice())
     }
 }
@@ -158,6 +165,31 @@ impl IndexMethod for Composite {
 
     fn check_row(&self, row: &RowView<'_>) -> Result<()> {
         self.checked_entry(row).map(drop)
+    }
+
+    fn is_built_by_sorting(&self) -> bool {
+        true
+    }
+
+    fn collect(&mut self, surrogate: Surrogate, row: &RowView<'_>, budget: &Budget) -> Result<()> {
+        let (columns, mut is_null) = (&self.columns, false);
+        self.content.collect(surrogate.get(), budget, |entry| {
+            write_columns(columns, row, entry)?;
+            is_null = begins_with_null(entry);
+            Ok(())
+        })?;
+        if is_null {
+            self.content.insert_null(surrogate.get());
+        }
+        Ok(())
+    }
+
+    fn has_collected(&self) -> bool {
+        self.content.build.is_some()
+    }
+
+    fn store_collected(&mut self, budget: &Budget) -> Step<()> {
+        self.content.store_collected(budget)
     }
 
     fn source(&self, op: &IndexOp) -> Result<CompositeSource> {
