@@ -76,7 +76,7 @@ pub enum Op {
     },
     /// Buffers a transaction's inserts, updates and deletes on this core until the transaction ends. Replies only with `End`.
     Stage(StageRows),
-    /// Adds rows of a bulk load to a transaction. Replies only with `End`.
+    /// Adds rows of a bulk load to a transaction, or commits them if there is none. Replies only with `End`.
     Load(LoadRows),
     /// Locks rows. Replies with `Locked`.
     Lock(LockRows),

@@ -260,6 +260,9 @@ pub enum Expected {
 
 /// A request that adds rows of a bulk load to an open transaction, on one core. The rows are logged as they arrive, so the
 /// whole load need not fit in memory.
+///
+/// Without a transaction the request is a commit of its own. Its rows must then fit one frame of the log, and the collection
+/// must have no other writer.
 #[derive(Debug, Clone)]
 pub struct LoadRows {
     pub collection: CollectionId,

@@ -799,15 +799,15 @@ impl State {
         }
     }
 
-    /// Applies new rows of a load: several at a time, unless the table has indexes.
+    /// Applies new rows of a load: several at a time, if the table allows it.
     async fn apply_run(&self, table: &Table, run: Run<'_>, commit: Commit) -> Result<()> {
         let mut done = 0;
         while let Some(rest) = run.part(done..run.ids.len()) {
-            if !table.is_indexed() {
+            if table.takes_runs() {
                 self.indexes_ready(table).await;
                 self.apply_allowed(table).await;
             }
-            let (rows, units) = if table.is_indexed() || table.is_dropped() || table.is_set_aside()
+            let (rows, units) = if !table.takes_runs() || table.is_dropped() || table.is_set_aside()
             {
                 let effect = rest.first_effect();
                 (1, self.apply_or_skip(table, &effect, commit).await?)

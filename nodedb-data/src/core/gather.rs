@@ -14,8 +14,10 @@ use super::commit::Part;
 use super::state::State;
 use crate::chunks::SplitMap;
 use crate::shard::effect::{self, RowEffect};
+use crate::shard::insert::Inserts;
 use crate::shard::intent::IntentOwner;
 use crate::shard::table::Table;
+use crate::store::ids::IdRun;
 
 /// Units for placing or locking a row, and for freeing its memory.
 const ROW_UNITS: u32 = 2;
@@ -111,6 +113,18 @@ impl State {
         Ok(())
     }
 
+    /// Allocates row ids for up to `most` new rows of a table. The caller must reserve them in the same turn.
+    pub async fn take_ids(&self, table: &Table, most: u32) -> Result<IdRun> {
+        loop {
+            match table.take_ids(most) {
+                Ok(Some(ids)) => return Ok(ids),
+                Ok(None) => self.spend(LOOK_UNITS).await,
+                Err(full) if !self.release_some(table).await => return Err(full),
+                Err(_) => {}
+            }
+        }
+    }
+
     /// Groups the changes of validated rows by table, with one `Part` for each table. The rows stay locked by their write
     /// intents while this runs.
     pub async fn parts_of<R: CheckedRow>(&self, rows: &[R]) -> Vec<Part> {
@@ -144,6 +158,19 @@ impl State {
                 self.spend((bytes / COPY_BYTES_PER_UNIT) as u32).await;
             }
         }
+    }
+
+    /// Encodes the new rows of a load as the payload of a WAL record.
+    pub async fn encode_inserts(&self, inserts: &Inserts) -> Vec<u8> {
+        let bytes = 4 + inserts.bytes() + inserts.count() * effect::EFFECT_OVERHEAD;
+        let mut payload = Vec::with_capacity(bytes);
+        effect::encode_count(inserts.count(), &mut payload);
+        for (id, row) in inserts.rows() {
+            effect::insert(id, row.key, row.row).encode(&mut payload);
+            let units = 1 + (row.row.len() / COPY_BYTES_PER_UNIT) as u32;
+            self.spend(units).await;
+        }
+        payload
     }
 
     /// Frees a list of rows, over several turns if it is long.

@@ -36,7 +36,6 @@ use crate::rows::Rows;
 use crate::shard::intent::{KeyState, NewestVersion, Phase, WritableRow};
 use crate::shard::own::{OwnRows, Undone, View};
 use crate::shard::table::Table;
-use crate::store::ids::IdRun;
 
 /// Units for deciding on a row and keeping it.
 const ROW_UNITS: u32 = 12;
@@ -624,20 +623,7 @@ impl Writer<'_> {
     }
 
     pub async fn take_id(&self, table: &Rc<Table>) -> Result<Surrogate> {
-        Ok(self.take_ids(table, 1).await?.first())
-    }
-
-    /// Allocates row ids for up to `most` new rows of a table.
-    pub async fn take_ids(&self, table: &Rc<Table>, most: u32) -> Result<IdRun> {
-        let state = self.state;
-        loop {
-            match table.take_ids(most) {
-                Ok(Some(ids)) => return Ok(ids),
-                Ok(None) => state.spend(LOOK_UNITS).await,
-                Err(full) if !state.release_some(table).await => return Err(full),
-                Err(_) => {}
-            }
-        }
+        Ok(self.state.take_ids(table, 1).await?.first())
     }
 
     /// Inserts, updates or deletes the row with the key `row.key`, within the open transaction. It locks the row and works

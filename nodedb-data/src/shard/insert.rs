@@ -120,10 +120,18 @@ pub struct Inserted {
 }
 
 impl Table {
+    /// Whether [`Table::try_insert`] may be used. Rows are applied one by one if an index needs their entries, or if they
+    /// are versions in a history, which get the commit timestamp.
+    pub fn takes_runs(&self) -> bool {
+        let indexes = self.indexes.borrow();
+        indexes.iter().all(|index| index.built.get() == 0)
+            && self.collection.borrow().history_columns().is_none()
+    }
+
     /// Inserts the first few rows of `run`, a batch of bulk-loaded rows with consecutive ids. It inserts at least one row,
-    /// unless it returns a page miss. The table must have no indexes.
+    /// unless it returns a page miss. [`Table::takes_runs`] must hold.
     pub fn try_insert(&self, run: Run<'_>, commit: Commit) -> Result<Inserted, PageMiss> {
-        assert!(!self.is_indexed(), "indexes take one row at a time");
+        assert!(self.takes_runs(), "indexes take one row at a time");
         let _whole = Critical;
         let (run, searches) = self.insert_keys(run)?;
         // No page miss is possible from here on, and no other task runs before this one yields.

@@ -4,21 +4,28 @@ use std::sync::Arc;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::plan::{
-    Expected, OnConflict, Order, Output, OutputColumn, RowAction, RowWrite, SetExpr, SetQuery,
-    StagedRow, WriteBatch,
+    Expected, LoadRow, LoadRows, OnConflict, Order, Output, OutputColumn, RowAction, RowList,
+    RowWrite, SetExpr, SetQuery, StagedRow,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_transaction::execute::read;
 use nodedb_transaction::transaction::{StatementContext, two_phase};
-use nodedb_transaction::write::{Entries, cut_writes, put_hidden};
-use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES};
-use nodedb_types::{ActorId, Collection, CollectionId, Failure, Index, Result, SqlState};
+use nodedb_transaction::write::{Entries, put_hidden};
+use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES, WAL_FRAME_BYTES_MAX};
+use nodedb_types::{
+    ActorId, Collection, CollectionId, Failure, Index, Result, ShardId, SqlState, threshold,
+};
 
 use crate::change::DdlContext;
 use nodedb_dispatch::collect::{broken_off, unexpected};
-use nodedb_dispatch::disk_quota;
-use nodedb_dispatch::route::Pace;
+use nodedb_dispatch::disk_quota::row_bytes;
+use nodedb_dispatch::route::{Pace, into_chunks};
+
+/// The most bytes of rows in one request, which a core logs in one frame. A single row may have more.
+const REQUEST_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2;
+/// More bytes than a row takes in the log beside its key and content.
+const LOGGED_ROW_BYTES: usize = 32;
 
 /// Fills a new unique index with an entry for each row that the transaction sees. No other transaction writes the
 /// collection meanwhile. Fails with 23505 if two rows have the same values.
@@ -112,72 +119,117 @@ pub fn not_unique(constraint: &str, failure: Failure) -> Failure {
 pub async fn autocommit(
     context: &StatementContext,
     collection: CollectionId,
-    mut writes: Vec<RowWrite>,
+    writes: Vec<RowWrite>,
 ) -> Result<()> {
-    let (added, written) = (writes.len() as i64, writes.len() as u64);
-    let statistics = context.worker.node.sessions.tables.of(collection);
-    statistics.add(nodedb_expr::statistics::Changes { added, written });
     // Only two-phase commit stores values out of line.
     let inline_max = ROW_BYTES_MAX - VERSION_END_BYTES;
-    let is_large = |write: &mut RowWrite| matches!(&write.action, RowAction::Insert { row, .. } if row.len() > inline_max);
-    let large: Vec<RowWrite> = writes.extract_if(.., is_large).collect();
-    for write in large {
-        Box::pin(commit_large(context, collection, write)).await?;
+    let mut requests = Requests::new(context);
+    for write in writes {
+        let RowAction::Insert {
+            row,
+            on_conflict: OnConflict::Fail,
+        } = write.action
+        else {
+            return Err(Failure::internal("a copied row that is no plain insert"));
+        };
+        if row.len() <= inline_max {
+            requests.push(write.shard, &write.key, &row);
+            continue;
+        }
+        let row = StagedRow {
+            shard: write.shard,
+            key: write.key,
+            expected: Expected::Absent,
+            row: Some(row),
+        };
+        count_added(context, collection, 1);
+        Box::pin(commit_large(context, collection, row)).await?;
     }
-    // The requests below are the system's, so the dispatcher charges nobody.
-    let bytes = writes.iter().map(disk_quota::write_bytes).sum();
-    if let Some(meter) = context.deadline.write_meter() {
-        meter.take(bytes, 0)?;
+    requests.commit(context, collection).await
+}
+
+fn count_added(context: &StatementContext, collection: CollectionId, rows: usize) {
+    let (added, written) = (rows as i64, rows as u64);
+    let statistics = context.worker.node.sessions.tables.of(collection);
+    statistics.add(nodedb_expr::statistics::Changes { added, written });
+}
+
+/// New rows of a collection that has no other writer. Each shard has lists of rows, and each list fits one request.
+struct Requests(Vec<Vec<RowList>>);
+
+/// The most bytes that a list takes in the log.
+fn logged_bytes(rows: &RowList) -> usize {
+    rows.bytes() + rows.len() * LOGGED_ROW_BYTES
+}
+
+impl Requests {
+    fn new(context: &StatementContext) -> Requests {
+        let shards = usize::from(context.worker.node.config.shards);
+        Requests(vec![Vec::new(); shards])
     }
-    let (worker, dispatcher) = (&context.worker, &context.worker.dispatcher);
-    let statement = &worker.system_statement(worker.node.clock.now());
-    (dispatcher.admit_rows(statement, context.deadline.claimant(), collection, bytes)).await?;
-    let all = dispatcher
-        .scatter(writes)
-        .run(Pace::Parallel, async |core, rows| {
-            for rows in cut_writes(rows) {
-                let op = Op::Write(WriteBatch {
-                    collection,
-                    rows,
-                    returning: None,
-                });
-                let reader = dispatcher.send(core, statement, op).await;
-                dispatcher.written(reader).await?;
-            }
-            Ok(())
-        });
-    all.await.map(drop)
+
+    fn bytes_max() -> usize {
+        threshold(REQUEST_BYTES_MAX, 256)
+    }
+
+    fn push(&mut self, shard: ShardId, key: &[u8], row: &[u8]) {
+        let lists = &mut self.0[usize::from(shard.0)];
+        let more = key.len() + row.len() + LOGGED_ROW_BYTES;
+        let row = LoadRow { key, row, line: 0 };
+        match lists.last_mut() {
+            Some(last) if logged_bytes(last) + more <= Requests::bytes_max() => last.push(row),
+            _ => lists.push(RowList::from_iter([row])),
+        }
+    }
+
+    /// Commits the rows, one request after the other on each core. Fails with 23505 for a duplicate key.
+    async fn commit(self, context: &StatementContext, collection: CollectionId) -> Result<()> {
+        let lists = || self.0.iter().flatten();
+        count_added(context, collection, lists().map(RowList::len).sum());
+        // The requests below are the system's, so the dispatcher charges nobody.
+        let rows = lists().flat_map(RowList::iter);
+        let bytes = rows.map(|own| row_bytes(own.key, own.row)).sum();
+        if let Some(meter) = context.deadline.write_meter() {
+            meter.take(bytes, 0)?;
+        }
+        let (worker, dispatcher) = (&context.worker, &context.worker.dispatcher);
+        let statement = &worker.system_statement(worker.node.clock.now());
+        (dispatcher.admit_rows(statement, context.deadline.claimant(), collection, bytes)).await?;
+        let mut placed = Vec::new();
+        for (shard, lists) in (0..).map(ShardId).zip(self.0) {
+            placed.extend(lists.into_iter().map(|rows| (shard, rows)));
+        }
+        let all = dispatcher
+            .scatter(placed)
+            .run(Pace::Parallel, async |core, lists| {
+                let bytes_of = |own: &(ShardId, RowList)| logged_bytes(&own.1);
+                for shards in into_chunks(lists, Requests::bytes_max(), bytes_of) {
+                    let op = Op::Load(LoadRows {
+                        collection,
+                        relation: Arc::default(),
+                        shards,
+                    });
+                    let reader = dispatcher.send(core, statement, op).await;
+                    dispatcher.done(reader).await?;
+                }
+                Ok(())
+            });
+        all.await.map(drop)
+    }
 }
 
 /// Inserts a row that does not fit one frame of the log, by two-phase commit.
 async fn commit_large(
     context: &StatementContext,
     collection: CollectionId,
-    write: RowWrite,
+    row: StagedRow,
 ) -> Result<()> {
-    let RowWrite {
-        shard,
-        key,
-        action:
-            RowAction::Insert {
-                row,
-                on_conflict: OnConflict::Fail,
-            },
-    } = write
-    else {
-        return Err(Failure::internal("a copied row that is no plain insert"));
-    };
+    let shard = row.shard;
     let own = StatementContext {
         command: None,
         schema_versions: [].into(),
         actor: ActorId::SYSTEM,
         ..context.clone()
-    };
-    let row = StagedRow {
-        shard,
-        key,
-        expected: Expected::Absent,
-        row: Some(row),
     };
     two_phase::unhindered(context, two_phase::commit(own, collection, vec![row])).await?;
     // The outcome is logged in the background. The schema change must not end before that.

@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use nodedb_bridge::budget::share::Claimant;
-use nodedb_bridge::plan::{CommandNumber, RowAction, RowWrite};
+use nodedb_bridge::plan::{CommandNumber, RowAction};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_bridge::space::SpaceReport;
@@ -331,16 +331,9 @@ impl Quota {
     }
 }
 
-fn row_bytes(key: &[u8], row: &[u8]) -> u64 {
+/// Returns the bytes that a new row counts as.
+pub fn row_bytes(key: &[u8], row: &[u8]) -> u64 {
     (key.len() + row.len() + ROW_OVERHEAD_BYTES) as u64
-}
-
-/// Returns the bytes that the new row of a write counts as. It is 0 if a core computes the row.
-pub fn write_bytes(write: &RowWrite) -> u64 {
-    match &write.action {
-        RowAction::Insert { row, .. } | RowAction::Put { row } => row_bytes(&write.key, row),
-        RowAction::Rewrite(_) => 0,
-    }
 }
 
 /// If a request writes the rows of a user, returns their collections. The first one is charged.

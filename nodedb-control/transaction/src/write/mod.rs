@@ -524,24 +524,6 @@ async fn commit(context: &StatementContext, target: &Target, rows: Vec<StagedRow
     two_phase::unhindered(context, task).await
 }
 
-/// Splits the row writes for one core into parts that each fit into one WAL frame.
-pub fn cut_writes(rows: Vec<RowWrite>) -> Vec<Vec<RowWrite>> {
-    let mut parts = vec![Vec::new()];
-    let mut bytes = 0;
-    for row in rows {
-        let more = write_bytes(&row);
-        if bytes + more > threshold(ONE_TURN_BYTES_MAX, 64) && bytes > 0 {
-            parts.push(Vec::new());
-            bytes = 0;
-        }
-        bytes += more;
-        if let Some(part) = parts.last_mut() {
-            part.push(row);
-        }
-    }
-    parts
-}
-
 pub fn write_bytes(write: &RowWrite) -> usize {
     let row = match &write.action {
         RowAction::Insert { row, .. } | RowAction::Put { row } => row.len(),

@@ -11,6 +11,7 @@ mod index_snapshots;
 mod indexes;
 mod key_operations;
 mod keys;
+mod loads;
 mod losses;
 mod machine;
 mod memory;

@@ -14,9 +14,13 @@
 //!
 //! Later statements of the transaction see the loaded rows. Before the first of them runs, the rows
 //! become ordinary uncommitted rows ([`State::materialize_loads`]), which must fit in memory.
+//!
+//! A schema change fills its new collections with requests that have no transaction. Each of them
+//! is a commit of its own ([`State::load_and_commit`]).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Bound;
 use std::rc::Rc;
 
 use nodedb_bridge::plan::{
@@ -27,19 +31,23 @@ use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::{ActorId, CollectionId, Failure, Result, ShardId, SqlState, TxnId};
 
 use super::{Stage, Transaction};
-use crate::core::commit::Part;
+use crate::core::commit::{Draft, Part, Ticket, WorkKind};
 use crate::core::memory::Growth;
 use crate::core::open::{BusyGuard, ROW_BYTES as OPEN_ROW_BYTES, Writer};
 use crate::core::queue::Queue;
 use crate::core::reply::Reply;
-use crate::core::state::State;
-use crate::core::write::check_key;
-use crate::executor::first_of;
+use crate::core::state::{State, stale_schema};
+use crate::core::write::{check_key, check_row};
+use crate::executor::{Critical, first_of};
+use crate::index::step::{self, Step, pay};
 use crate::offload::cancelled;
+use crate::pace::{Budget, Turn};
 use crate::shard::insert::{Inserts, RUN_ROWS_MAX};
-use crate::shard::intent::{Dependencies, IntentOwner, KeyState, WritableRow};
+use crate::shard::intent::{Dependencies, IntentOwner, KeyState, Phase, WritableRow};
 use crate::shard::table::Table;
 use crate::store::ids::IdRun;
+use crate::wal::RecordKind;
+use crate::wal::reserve::Allowance;
 
 const _: () = assert!(ROW_BYTES <= OPEN_ROW_BYTES);
 
@@ -200,6 +208,37 @@ async fn is_free(table: &Table, key: &[u8], writer: &Rc<IntentOwner>) -> Result<
     Ok(is_absent && !table.intents.borrow().is_shared(key))
 }
 
+/// Checks the rows from the position `done` on and locks their keys. Fails with 23505 if a key has a row or a write intent.
+fn lock_absent_keys(
+    table: &Table,
+    rows: &RowList,
+    done: &mut usize,
+    owner: &Rc<IntentOwner>,
+    budget: &Budget,
+) -> Step<()> {
+    // Keys above the greatest one need no search. No other row ever gets the same hidden key.
+    let (has_key, mut greatest) = (table.has_key(), Vec::new());
+    if has_key {
+        table.scan(Bound::Unbounded, false, 1, &mut greatest)?;
+    }
+    while *done < rows.len() {
+        let LoadRow { key, row, .. } = rows.get(*done);
+        check_key(key)?;
+        check_row(table, row)?;
+        let may_exist = greatest.first().is_some_and(|last| key <= &last.0[..]);
+        let has_row = may_exist && table.surrogate_of(key)?.is_some();
+        let mut intents = table.intents.borrow_mut();
+        if has_row || has_key && !matches!(intents.find(key, owner), KeyState::Applied) {
+            return Err(table.collection().duplicate_key(key).into());
+        }
+        let is_above = intents.loads.put_intent(key, owner, 0);
+        *done += 1;
+        let is_cheap = is_above && !may_exist && !table.is_indexed();
+        pay(budget, if is_cheap { 1 } else { ROW_UNITS })?;
+    }
+    Ok(())
+}
+
 /// Writes a row in the usual way: the transaction has written its key before, or others have locked it.
 async fn write_row(writer: &Writer<'_>, table: &Rc<Table>, row: LoadRow<'_>) -> Result<()> {
     let write = RowWrite {
@@ -231,12 +270,10 @@ impl Transaction {
 }
 
 impl State {
-    /// Handles `Op::Load`: adds new rows of a bulk load to an open transaction.
+    /// Handles `Op::Load`: adds new rows of a bulk load to an open transaction. Without a transaction it commits them.
     pub async fn load(&self, statement: &Statement, load: LoadRows, reply: &Reply) -> Result<()> {
         let Some(transaction_ref) = &statement.transaction_ref else {
-            return Err(Failure::internal(
-                "rows are loaded outside of a transaction",
-            ));
+            return Box::pin(self.load_and_commit(statement, load)).await;
         };
         // Control counts on it that this core knows the transaction from now on.
         let writer = self.writer(statement, transaction_ref, reply);
@@ -318,17 +355,118 @@ impl State {
             self.spend(if is_cheap { 1 } else { ROW_UNITS }).await;
         }
         let rows = accepted.unwrap_or(rows);
+        let inserts = self.name_rows(table, rows, owner, command, placed).await?;
+        Ok((inserts, ascending))
+    }
+
+    /// Gives ids to rows whose keys are locked. If the table is full, `placed` adds the row to the failure.
+    async fn name_rows(
+        &self,
+        table: &Table,
+        rows: RowList,
+        owner: &Rc<IntentOwner>,
+        command: CommandNumber,
+        placed: impl Fn(Failure, LoadRow<'_>) -> Failure,
+    ) -> Result<Inserts> {
         let (mut ids, mut named) = (Vec::new(), 0);
         while named < rows.len() {
             let most = (rows.len() - named).min(RUN_ROWS_MAX as usize);
-            let run = writer.take_ids(table, most as u32).await;
+            let run = self.take_ids(table, most as u32).await;
             let run = run.map_err(|failure| placed(failure, rows.get(named)))?;
             table.intents.borrow_mut().loads.name(run, owner, command);
             named += run.len();
             ids.push(run);
             self.spend(ROW_UNITS + run.len() as u32 / 8).await;
         }
-        Ok((Inserts::new(rows, ids), ascending))
+        Ok(Inserts::new(rows, ids))
+    }
+
+    /// Inserts rows in one commit, and returns when they are applied. They must fit one frame of the log.
+    ///
+    /// It is for a collection that has no other writer. So it waits for no lock, and a locked key counts as a duplicate.
+    async fn load_and_commit(&self, statement: &Statement, load: LoadRows) -> Result<()> {
+        self.read_only.check()?;
+        let (mut tables, mut lists) = (Vec::new(), Vec::new());
+        for (shard, rows) in load.shards {
+            tables.push(self.table(shard, load.collection)?);
+            lists.push(rows);
+        }
+        let owner = IntentOwner::new(None);
+        let committed = match self.log_new_rows(statement, &tables, lists, &owner).await {
+            Ok(ticket) => self.finished(&ticket).await,
+            Err(failure) => {
+                owner.set_phase(Phase::Aborted);
+                self.leave(&owner);
+                Err(failure)
+            }
+        };
+        for table in &tables {
+            table.intents.borrow_mut().leave(&owner);
+            while table.intents.borrow_mut().loads.release_some(&owner, 0) {
+                self.spend(DROP_UNITS).await;
+            }
+        }
+        self.changed.notify();
+        committed
+    }
+
+    /// Locks a list of new rows in each table, and appends them to the log.
+    async fn log_new_rows(
+        &self,
+        statement: &Statement,
+        tables: &[Rc<Table>],
+        lists: Vec<RowList>,
+        owner: &Rc<IntentOwner>,
+    ) -> Result<Rc<Ticket>> {
+        let (mut parts, mut drafts) = (Vec::new(), Vec::new());
+        for (table, rows) in tables.iter().zip(lists) {
+            let mut done = 0;
+            let lock = |turn: &Turn<'_>| {
+                step::poll(turn, || {
+                    lock_absent_keys(table, &rows, &mut done, owner, turn.budget)
+                })
+            };
+            self.budget.drive(lock).await?;
+            let inserts = self.name_rows(table, rows, owner, 0, |failure, _| failure);
+            let inserts = inserts.await?;
+            let payload = self.encode_inserts(&inserts).await;
+            let mut part = Part::new(table.clone(), table.collection().version);
+            drafts.push(Draft {
+                actor: statement.actor,
+                schema: part.schema,
+                collection: table.id,
+                ..Draft::new(RecordKind::Rows, table.shard, payload)
+            });
+            part.loaded.push(inserts);
+            parts.push(part);
+        }
+        let writer = statement.account.claimant();
+        self.check_memory_in_turns(&parts, &mut Growth::default(), writer)
+            .await?;
+        self.let_checkpoint_pass(&parts).await;
+        let bytes = drafts.iter().map(Draft::bytes).sum();
+        self.reserve(bytes, Allowance::Nothing).await?;
+        // From here to the append one turn.
+        self.check_parts_usable(&parts)?;
+        if let Some(table) = tables.iter().find(|table| table.is_dropped()) {
+            return Err(stale_schema(table.id));
+        }
+        let _whole = Critical;
+        let commit_ts = self.next_ts();
+        for (draft, table) in drafts.iter_mut().zip(tables) {
+            draft.commit_ts = commit_ts;
+            table.intents.borrow_mut().enter(owner);
+        }
+        self.enter(owner);
+        let what = WorkKind::Rows {
+            owner: owner.clone(),
+            actor: statement.actor,
+            parts,
+            decides: None,
+        };
+        let ticket = self.append(&drafts, what)?;
+        owner.set_phase(Phase::Logged(commit_ts));
+        Ok(ticket)
     }
 
     /// Lets rows leave memory that are in the log, while the statement holds much of what it may, or little
