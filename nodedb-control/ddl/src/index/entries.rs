@@ -3,18 +3,19 @@
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
+use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{
     Expected, LoadRow, LoadRows, OnConflict, Order, Output, OutputColumn, RowAction, RowList,
     RowWrite, SetExpr, SetQuery, StagedRow,
 };
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_transaction::execute::read;
+use nodedb_transaction::execute::{bulk, read};
 use nodedb_transaction::transaction::{StatementContext, two_phase};
 use nodedb_transaction::write::{Entries, put_hidden};
 use nodedb_types::limits::{ROW_BYTES_MAX, VERSION_END_BYTES, WAL_FRAME_BYTES_MAX};
 use nodedb_types::{
-    ActorId, Collection, CollectionId, Failure, Index, Result, ShardId, SqlState, threshold,
+    ActorId, Collection, CollectionId, Failure, Index, Result, ShardId, SqlState, key, threshold,
 };
 
 use crate::change::DdlContext;
@@ -22,6 +23,8 @@ use nodedb_dispatch::collect::{broken_off, unexpected};
 use nodedb_dispatch::disk_quota::row_bytes;
 use nodedb_dispatch::route::{Pace, into_chunks};
 
+/// The most memory for entries that are sorted together, in bytes.
+const SORTED_BYTES_MAX: usize = 256 << 20;
 /// The most bytes of rows in one request, which a core logs in one frame. A single row may have more.
 const REQUEST_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2;
 /// More bytes than a row takes in the log beside its key and content.
@@ -36,20 +39,72 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
     let (command, hidden) = (&ddl.command, entries.collection.id);
     let mut own = ddl.context.clone();
     own.command = Some(command.clone());
-    for_each_batch(ddl, collection.id, entries.output(), async |batch| {
-        let rows = entries.of_batch(&batch)?.into_iter();
-        let writes: Vec<_> = rows
-            .map(|(entry, _)| entry.insertion(&own, &entries))
-            .collect();
-        // A transaction with one snapshot would not see entries that are committed beside it.
-        let written = if command.transaction_ref.keeps_snapshot {
-            put_hidden(&own, command, hidden, writes).await
-        } else {
-            autocommit(&own, hidden, writes).await
-        };
-        written.map_err(|failure| not_unique(&index.name, entries.failure(collection, failure)))
+    // A transaction with one snapshot would not see entries that are committed beside it.
+    let written = if command.transaction_ref.keeps_snapshot {
+        for_each_batch(ddl, collection.id, entries.output(), async |batch| {
+            let rows = entries.of_batch(&batch)?.into_iter();
+            let writes = rows.map(|(entry, _)| entry.insertion(&own, &entries));
+            put_hidden(&own, command, hidden, writes.collect()).await
+        })
+        .await
+    } else {
+        load(ddl, collection.id, &entries).await
+    };
+    written.map_err(|failure| not_unique(&index.name, entries.failure(collection, failure)))
+}
+
+/// Commits the entries of all rows of `table`, outside the transaction. As many as fit into memory are sorted together,
+/// because a core needs no search to append ascending keys.
+async fn load(ddl: &DdlContext, table: CollectionId, entries: &Entries) -> Result<()> {
+    let (context, hidden) = (&ddl.context, &entries.collection);
+    let empty = || vec![RowList::default(); usize::from(context.worker.node.config.shards)];
+    let account = context.account();
+    let bytes_max = threshold(SORTED_BYTES_MAX, 1 << 10).min(account.free() / 2);
+    let (mut shards, mut charge) = (empty(), Charge::new(account.clone()));
+    for_each_batch(ddl, table, entries.output(), async |batch| {
+        let mut bytes = 0;
+        for (entry, _) in entries.of_batch(&batch)? {
+            let (key, row) = (&entry.key[..], &entry.row[..]);
+            let shard = context.shard_of(hidden, key);
+            shards[usize::from(shard.0)].push(LoadRow { key, row, line: 0 });
+            bytes += key.len() + row.len() + RowList::ENTRY_BYTES;
+        }
+        // A list grows by doubling.
+        if charge.add(2 * bytes).is_err() || charge.bytes() >= bytes_max {
+            let full = std::mem::replace(&mut shards, empty());
+            commit_sorted(context, hidden.id, full).await?;
+            charge = Charge::new(account.clone());
+        }
+        Ok(())
     })
-    .await
+    .await?;
+    commit_sorted(context, hidden.id, shards).await
+}
+
+/// Sorts the rows of each shard by their keys, and commits them.
+async fn commit_sorted(
+    context: &StatementContext,
+    collection: CollectionId,
+    shards: Vec<RowList>,
+) -> Result<()> {
+    let is_large = shards.iter().map(RowList::bytes).sum::<usize>() >= bulk::BYTES;
+    let mut requests = Requests::new(context);
+    let sort = move || {
+        for (shard, rows) in (0..).map(ShardId).zip(shards) {
+            let row = |at: u32| rows.get(at as usize);
+            for at in key::sort::positions(rows.len() as u32, |at| row(at).key) {
+                let own = row(at);
+                requests.push(shard, own.key, own.row);
+            }
+        }
+        requests
+    };
+    let sorted = if is_large {
+        bulk::aside(&context.worker, sort).await?
+    } else {
+        sort()
+    };
+    sorted.commit(context, collection).await
 }
 
 /// Scans `columns` of all rows of a collection, and calls `each` with every batch. It sees the rows as the schema change's
