@@ -22,6 +22,7 @@ use crate::http::{JSON, request};
 use crate::load::rows;
 use crate::resp;
 use crate::server::{Folder, HANG_MAX, Server, Start, address, serving};
+use crate::sorted_builds::{assert_built, build_beside_a_writer};
 use crate::web::log_in;
 
 fn ndb(arguments: &[&str], data: &Path) -> Output {
@@ -313,6 +314,16 @@ async fn large_values_reach_every_node() {
     )
     .await;
     assert!(run(&nodes[2], "CHECK CLUSTER").await.is_empty());
+}
+
+#[tokio::test]
+async fn a_follower_has_the_indexes_that_were_built_beside_a_writer() {
+    let (_cluster, mut nodes) = grow().await;
+    build_beside_a_writer(&nodes[0]).await;
+    let leader = leader_of(&nodes).await;
+    nodes.remove(leader - 1).kill();
+    until(&nodes[0], "SELECT id FROM s WHERE u = 7919", "1").await;
+    assert_built(&nodes[0].connect().await).await;
 }
 
 /// A session with startup options, and the task that ends with its connection.

@@ -54,6 +54,7 @@ mod server;
 mod shares;
 mod shell;
 mod size;
+mod sorted_builds;
 mod stop;
 mod streams;
 mod sums;
