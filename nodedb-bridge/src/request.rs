@@ -8,8 +8,8 @@ use crate::budget::account::MemoryAccount;
 use crate::key_operation::Run;
 use crate::op::IndexRank;
 use crate::plan::{
-    CommitDecision, Finish, Get, GetRow, LoadRows, Lock, LockRows, Prepare, SchemaStep, SetQuery,
-    StageRows, TransactionRef, Undo, Validate, WriteBatch,
+    ChangedRows, CommitDecision, Finish, Get, GetRow, LoadRows, Lock, LockRows, Prepare,
+    SchemaStep, SetQuery, StageRows, TransactionRef, Undo, Validate, WriteBatch,
 };
 use crate::reply::ReplyWriter;
 use crate::space::VacuumStep;
@@ -100,6 +100,8 @@ pub enum Op {
     /// Runs a step of a schema change. An index build replies with `Progress` frames. The step is durable when `End`
     /// arrives.
     Schema(SchemaStep),
+    /// Reads the rows that have changed between two snapshots. Replies with any number of `Batch` frames.
+    Changed(ChangedRows),
     /// Runs `CHECK COLLECTION` on this core's shards. Replies with `Batch` frames of findings, with the columns `shard
     /// int4, index text, problem text`. There are none if all is well.
     Check { collection: CollectionId },
@@ -135,6 +137,7 @@ impl Op {
             Op::CommitDecision(_) => "commit decision",
             Op::Finish(_) => "finish",
             Op::Schema(_) => "schema step",
+            Op::Changed(_) => "changed rows",
             Op::Check { .. } => "check",
             Op::Space => "space",
             Op::Vacuum(_) => "vacuum",
@@ -175,6 +178,7 @@ impl Op {
             | Op::CommitDecision(_)
             | Op::Finish(_)
             | Op::Schema(_)
+            | Op::Changed(_)
             | Op::Space
             | Op::Vacuum(_)
             | Op::Report

@@ -21,6 +21,17 @@ pub struct Get {
     pub output: Arc<[OutputColumn]>,
 }
 
+/// A request for the rows of one core that were inserted, updated or deleted after the snapshot `since`, up to the
+/// statement's snapshot. It reads only committed rows, and fails with 72000 if the versions of `since` were freed.
+#[derive(Debug, Clone)]
+pub struct ChangedRows {
+    pub collection: CollectionId,
+    pub since: CommitTs,
+    /// Whether the rows are returned as they were at `since`, and not as the statement sees them.
+    pub are_old: bool,
+    pub output: Arc<[OutputColumn]>,
+}
+
 /// Reads one row by its key and returns it in its stored encoding.
 #[derive(Debug, Clone)]
 pub struct GetRow {

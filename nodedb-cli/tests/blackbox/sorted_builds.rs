@@ -146,3 +146,44 @@ async fn a_duplicate_fails_the_build_and_names_its_value() {
     rows(&client, UNIQUE).await;
     assert!(rows(&client, "CHECK COLLECTION s").await.is_empty());
 }
+
+/// Builds the unique index, and commits `writes` only when the build has loaded its entries and waits for the table.
+async fn build_around(server: &Server, writes: &str) -> Result<(), Error> {
+    let (builder, writer) = (server.connect().await, server.connect().await);
+    let watcher = server.connect().await;
+    rows(&writer, &format!("BEGIN; {writes}")).await;
+    let before = rows(&watcher, "SHOW JOBS").await.len();
+    let build = tokio::spawn(async move { builder.batch_execute(UNIQUE).await });
+    while value(&watcher, "SELECT count(*) FROM pg_locks WHERE NOT granted").await == "0" {
+        assert!(!build.is_finished(), "the build waits for the writer");
+    }
+    let jobs = rows(&watcher, "SHOW JOBS").await.len();
+    assert!(jobs > before, "the build comes before the lock");
+    rows(&writer, "COMMIT").await;
+    build.await.expect("ends")
+}
+
+#[tokio::test]
+async fn a_unique_index_gets_the_rows_that_are_committed_during_its_build() {
+    let folder = Folder::new("sorted-online");
+    let server = Server::start(folder.path(), START);
+    let client = server.connect().await;
+    fill(&client).await;
+    assert_duplicated(build_around(&server, "INSERT INTO s VALUES (0, 0, '', 7919)").await);
+    rows(&client, "DELETE FROM s WHERE id = 0").await;
+
+    // Two rows exchange their values, a new row takes that of a deleted one, and others change their key or become NULL.
+    let writes = "UPDATE s SET u = 7919 + 15838 - u WHERE id <= 2; \
+        DELETE FROM s WHERE id BETWEEN 3 AND 50; \
+        INSERT INTO s VALUES (0, 0, '', 3 * 7919); \
+        UPDATE s SET id = -id WHERE id BETWEEN 51 AND 60; \
+        UPDATE s SET u = NULL WHERE id BETWEEN 61 AND 70; \
+        UPDATE s SET n = 0 WHERE id % 7 = 0";
+    build_around(&server, writes).await.expect("is built");
+    assert!(rows(&client, "CHECK COLLECTION s").await.is_empty());
+    for (multiple, is_taken) in [(1, true), (3, true), (4, false), (55, true), (65, false)] {
+        let sql = format!("INSERT INTO s VALUES ({ROWS} + {multiple}, 0, '', {multiple} * 7919)");
+        let inserted = client.batch_execute(&sql).await;
+        assert_eq!(inserted.is_err(), is_taken, "{sql}: {inserted:?}");
+    }
+}

@@ -36,7 +36,7 @@ use nodedb_types::{
 
 use super::attempt::{Attempt, Definition};
 use super::index::entries::fill;
-use super::index::{collated, computed};
+use super::index::{collated, computed, online};
 use super::object::view::{self, Altering};
 use super::object::{self, routine};
 use super::stop::Stop;
@@ -447,10 +447,12 @@ pub async fn create_index(
         let failure = duplicate(SqlState::DuplicateTable, "relation", &index.name);
         return exists(failure, if_not_exists);
     }
-    let collection = if index.is_enforcing() {
-        ddl.lock_exclusive(index.collection, stop).await?
-    } else {
-        ddl.hold(index.collection, stop).await?
+    let unlocked = Box::pin(online::table_of(ddl, &index, stop)).await?;
+    let is_online = unlocked.is_some();
+    let collection = match unlocked {
+        Some(collection) => collection,
+        None if index.is_enforcing() => ddl.lock_exclusive(index.collection, stop).await?,
+        None => ddl.hold(index.collection, stop).await?,
     };
     match ddl.name(vec![index.name.clone()], stop).await {
         Err(failure) if failure.code() == SqlState::DuplicateTable => {
@@ -459,15 +461,38 @@ pub async fn create_index(
         named => named?,
     }
     key_value::check_constraints(&collection, [&index].into_iter())?;
+    if is_online {
+        match Box::pin(build_and_fill(ddl, &collection, index.clone(), true, stop)).await {
+            // The writers have replaced more rows than the cores keep for a snapshot. So they must wait for another build.
+            Err(failure) if failure.code() == SqlState::SnapshotTooOld => {
+                if let Some(failed) = ddl.catalog().index(&index.name) {
+                    note_dropped(ddl, failed);
+                }
+                ddl.take(collection.id, stop).await?;
+            }
+            built => return built.map(|()| Outcome::Done),
+        }
+    }
     build_index(ddl, &collection, index, stop).await?;
     Ok(Outcome::Done)
 }
 
-/// Builds an index whose name the caller has reserved.
+/// Builds an index whose name the caller has reserved. If it is unique, the table must have no other writer.
 pub(super) async fn build_index(
     ddl: &DdlContext,
     collection: &Collection,
     index: Index,
+    stop: &mut Stop,
+) -> Result<()> {
+    build_and_fill(ddl, collection, index, false, stop).await
+}
+
+/// Builds an index and its unique entries. With `is_online`, the table is locked only at the end ([`online`]).
+async fn build_and_fill(
+    ddl: &DdlContext,
+    collection: &Collection,
+    index: Index,
+    is_online: bool,
     stop: &mut Stop,
 ) -> Result<()> {
     let fitted = Box::pin(super::index::partial::fitted(ddl, collection, index));
@@ -476,7 +501,10 @@ pub(super) async fn build_index(
     let job = index_job(&ddl.context, &index);
     let mut built = draw_and_build(ddl, collection, index, &job, stop).await;
     if let Ok(index) = &built
-        && let Err(failure) = stop.unless(fill(ddl, collection, index)).await.flatten()
+        && let Err(failure) = stop
+            .unless(Box::pin(fill(ddl, collection, index, is_online)))
+            .await
+            .flatten()
     {
         built = Err(failure);
     }
@@ -724,6 +752,12 @@ pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool
     {
         return Ok(false);
     }
+    note_dropped(ddl, index);
+    Ok(true)
+}
+
+/// Removes an index from the transaction's catalog. The cores drop it and its entries after the commit.
+fn note_dropped(ddl: &DdlContext, index: &Index) {
     for id in [Some(index.id), index.properties.history]
         .into_iter()
         .flatten()
@@ -733,7 +767,6 @@ pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool
     if let Some(unique) = index.unique {
         ddl.note(Change::DropHidden(unique.entries));
     }
-    Ok(true)
 }
 
 /// Returns the foreign keys that depend on a unique index, because they reference its columns and not the table's primary

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::op::IndexRank;
-use nodedb_bridge::plan::{Get, GetRow, Order, RankSpec, ScanReport, SetQuery};
+use nodedb_bridge::plan::{ChangedRows, Get, GetRow, Order, RankSpec, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_types::limits::EXPRESSION_ROWS_MAX;
@@ -229,6 +229,52 @@ impl State {
             tables.retain(|rows| shards.contains(&rows.shard()));
         }
         set::run(completed.as_deref().unwrap_or(query), tables, &context).await
+    }
+
+    /// Handles `Op::Changed`: sends the old or the new versions of the rows that differ between two snapshots.
+    pub async fn changed_rows(
+        &self,
+        statement: &Statement,
+        read: &ChangedRows,
+        reply: &Reply,
+    ) -> Result<()> {
+        let (since, until) = (read.since, statement.snapshot);
+        let wanted = if read.are_old { since } else { until };
+        let tables = self.tables(read.collection, None)?;
+        self.wait_applied(&tables, statement, reply).await?;
+        for table in &tables {
+            let mut output = Output::new(table.collection(), read.output.clone())?;
+            let mut next = table.next_changed_block(since, 0)?;
+            while let Some(block) = next {
+                let rows = table.changed_since(since, block)?;
+                for surrogate in rows.surrogates(block).filter_map(Surrogate::new) {
+                    // The list also has the rows that have changed only after `until`.
+                    let is_same = table.visible(surrogate, until, |own| own.commit_ts <= since);
+                    if is_same.await? != Some(true) {
+                        let pushed = table.visible(surrogate, wanted, |version| {
+                            output.push(&OutputRow {
+                                shard: table.shard,
+                                surrogate,
+                                version: version.commit_ts,
+                                key: version.key,
+                                row: version.row,
+                            })
+                        });
+                        pushed.await?.transpose()?;
+                    }
+                    if output.is_full() {
+                        output.send(self, statement, reply).await?;
+                    }
+                    self.spend(2 * ROW_READ).await;
+                }
+                next = match block.checked_add(1) {
+                    Some(from) => table.next_changed_block(since, from)?,
+                    None => None,
+                };
+            }
+            output.send(self, statement, reply).await?;
+        }
+        Ok(())
     }
 
     /// Handles `Op::RankStatistics`: replies with the full-text statistics of this core's shards, which are needed to rank

@@ -8,7 +8,7 @@ use nodedb_bridge::plan::{
     Expected, LoadRow, LoadRows, OnConflict, Order, Output, OutputColumn, RowAction, RowList,
     RowWrite, SetExpr, SetQuery, StagedRow,
 };
-use nodedb_bridge::reply::Frame;
+use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_transaction::execute::{bulk, read};
 use nodedb_transaction::transaction::{StatementContext, two_phase};
@@ -18,6 +18,7 @@ use nodedb_types::{
     ActorId, Collection, CollectionId, Failure, Index, Result, ShardId, SqlState, key, threshold,
 };
 
+use super::online;
 use crate::change::DdlContext;
 use nodedb_dispatch::collect::{broken_off, unexpected};
 use nodedb_dispatch::disk_quota::row_bytes;
@@ -30,9 +31,16 @@ const REQUEST_BYTES_MAX: usize = WAL_FRAME_BYTES_MAX / 2;
 /// More bytes than a row takes in the log beside its key and content.
 const LOGGED_ROW_BYTES: usize = 32;
 
-/// Fills a new unique index with an entry for each row that the transaction sees. No other transaction writes the
-/// collection meanwhile. Fails with 23505 if two rows have the same values.
-pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> Result<()> {
+/// Fills a new unique index with an entry for each row that the transaction sees. Fails with 23505 if two rows
+/// have the same values.
+///
+/// With `is_online`, other transactions may write the collection, and the call ends with its exclusive lock.
+pub async fn fill(
+    ddl: &DdlContext,
+    collection: &Collection,
+    index: &Index,
+    is_online: bool,
+) -> Result<()> {
     let Some(entries) = Entries::of(collection, index) else {
         return Ok(());
     };
@@ -48,20 +56,31 @@ pub async fn fill(ddl: &DdlContext, collection: &Collection, index: &Index) -> R
         })
         .await
     } else {
-        load(ddl, collection.id, &entries).await
+        let (statement, guard) = ddl.reader().snapshot();
+        match load(ddl, &statement, collection.id, &entries).await {
+            Ok(()) if is_online => {
+                Box::pin(online::finish(ddl, collection.id, &entries, guard)).await
+            }
+            loaded => loaded,
+        }
     };
     written.map_err(|failure| not_unique(&index.name, entries.failure(collection, failure)))
 }
 
-/// Commits the entries of all rows of `table`, outside the transaction. As many as fit into memory are sorted together,
-/// because a core needs no search to append ascending keys.
-async fn load(ddl: &DdlContext, table: CollectionId, entries: &Entries) -> Result<()> {
+/// Commits the entries of the rows that `statement` sees in `table`, outside the transaction. As many as fit into memory are
+/// sorted together, because a core needs no search to append ascending keys.
+async fn load(
+    ddl: &DdlContext,
+    statement: &Arc<Statement>,
+    table: CollectionId,
+    entries: &Entries,
+) -> Result<()> {
     let (context, hidden) = (&ddl.context, &entries.collection);
     let empty = || vec![RowList::default(); usize::from(context.worker.node.config.shards)];
     let account = context.account();
     let bytes_max = threshold(SORTED_BYTES_MAX, 1 << 10).min(account.free() / 2);
     let (mut shards, mut charge) = (empty(), Charge::new(account.clone()));
-    for_each_batch(ddl, table, entries.output(), async |batch| {
+    for_each_batch_in(ddl, statement, table, entries.output(), async |batch| {
         let mut bytes = 0;
         for (entry, _) in entries.of_batch(&batch)? {
             let (key, row) = (&entry.key[..], &entry.row[..]);
@@ -125,7 +144,7 @@ pub(crate) async fn for_each_batch_in(
     statement: &Arc<Statement>,
     collection: CollectionId,
     columns: Vec<OutputColumn>,
-    mut each: impl AsyncFnMut(RecordBatch) -> Result<()>,
+    each: impl AsyncFnMut(RecordBatch) -> Result<()>,
 ) -> Result<()> {
     let query = Arc::new(SetQuery {
         collection,
@@ -139,7 +158,15 @@ pub(crate) async fn for_each_batch_in(
         hints: Default::default(),
     });
     let context = ddl.reader();
-    for mut reader in read::ask(&context, statement, &query).await {
+    for_each_batch_of(read::ask(&context, statement, &query).await, each).await
+}
+
+/// Calls `each` with the batches of these replies, one reply after the other.
+pub(super) async fn for_each_batch_of(
+    readers: Vec<ReplyReader>,
+    mut each: impl AsyncFnMut(RecordBatch) -> Result<()>,
+) -> Result<()> {
+    for mut reader in readers {
         loop {
             match reader.next().await {
                 Some(Frame::Batch(batch)) => each(batch).await?,
@@ -210,7 +237,7 @@ fn count_added(context: &StatementContext, collection: CollectionId, rows: usize
 }
 
 /// New rows of a collection that has no other writer. Each shard has lists of rows, and each list fits one request.
-struct Requests(Vec<Vec<RowList>>);
+pub(super) struct Requests(Vec<Vec<RowList>>);
 
 /// The most bytes that a list takes in the log.
 fn logged_bytes(rows: &RowList) -> usize {
@@ -218,16 +245,17 @@ fn logged_bytes(rows: &RowList) -> usize {
 }
 
 impl Requests {
-    fn new(context: &StatementContext) -> Requests {
+    pub(super) fn new(context: &StatementContext) -> Requests {
         let shards = usize::from(context.worker.node.config.shards);
         Requests(vec![Vec::new(); shards])
     }
 
-    fn bytes_max() -> usize {
+    /// The most bytes of rows in one request.
+    pub(super) fn bytes_max() -> usize {
         threshold(REQUEST_BYTES_MAX, 256)
     }
 
-    fn push(&mut self, shard: ShardId, key: &[u8], row: &[u8]) {
+    pub(super) fn push(&mut self, shard: ShardId, key: &[u8], row: &[u8]) {
         let lists = &mut self.0[usize::from(shard.0)];
         let more = key.len() + row.len() + LOGGED_ROW_BYTES;
         let row = LoadRow { key, row, line: 0 };
@@ -238,7 +266,11 @@ impl Requests {
     }
 
     /// Commits the rows, one request after the other on each core. Fails with 23505 for a duplicate key.
-    async fn commit(self, context: &StatementContext, collection: CollectionId) -> Result<()> {
+    pub(super) async fn commit(
+        self,
+        context: &StatementContext,
+        collection: CollectionId,
+    ) -> Result<()> {
         let lists = || self.0.iter().flatten();
         count_added(context, collection, lists().map(RowList::len).sum());
         // The requests below are the system's, so the dispatcher charges nobody.

@@ -9,6 +9,7 @@ pub mod computed;
 mod declared;
 pub mod entries;
 mod inverted;
+pub(super) mod online;
 pub(super) mod partial;
 pub(super) mod placeholder;
 pub mod reindex;
