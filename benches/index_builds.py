@@ -1,10 +1,11 @@
 #!/usr/bin/env python3
 """`CREATE INDEX` on a filled table: NodeDB and PostgreSQL in turn.
 
-The table has a bigint primary key, a random int, an int with 1,000 values, a text of 20 random letters, and an int whose
-values differ. Each pair builds one index on each server and drops it again. Both servers run on this machine with fsync
-on. CPU is that of all threads and processes of a server: until the statement has ended, and with the three seconds after
-it, in which a server may finish what it has put off. The last column compares the second figure.
+The table has a bigint primary key, a random int, an int with 1,000 values, a text of 20 random letters, and an
+int whose values differ. Each pair builds one index on each server and drops it again. Both servers run on this
+machine with fsync on, and both sort text by code point. CPU is that of all threads and processes of a server:
+until the statement has ended, and with the three seconds after it, in which a server may finish what it has put
+off. The last column compares the second figure.
 
     python3 benches/index_builds.py --ndb target/release/ndb [--pairs 5] [--rows 1000000] [--only unique]
 
@@ -44,9 +45,11 @@ def make_rows(count):
 
 
 def prepare(server, rows):
-    psql(server, TABLE)
+    is_postgres = server.name.startswith("Postgre")
+    # Under the collation of a language, PostgreSQL would do much more work than NodeDB.
+    psql(server, TABLE.replace("TEXT", 'TEXT COLLATE "C"') if is_postgres else TABLE)
     psql(server, "COPY items FROM STDIN", rows)
-    if server.name.startswith("Postgre"):
+    if is_postgres:
         # Otherwise the first build would set the hint bits, and a later one would meet autovacuum.
         psql(server, "VACUUM (FREEZE, ANALYZE) items")
         psql(server, "CHECKPOINT")
