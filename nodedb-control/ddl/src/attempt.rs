@@ -127,6 +127,8 @@ pub(super) struct Attempt {
     /// The definitions that are locked, and were then as in `start`.
     current: RefCell<BTreeSet<Definition>>,
     is_outdated: Cell<bool>,
+    /// Whether the statement must run again although no definition has changed.
+    is_repeated: Cell<bool>,
     /// Makes the cores keep the row versions from before the attempt. It also shows that the transaction has not ended.
     undo_point: Cursor,
     files: Option<Arc<RemoteFiles>>,
@@ -166,6 +168,7 @@ pub async fn run<T>(
             start: published(&context),
             current: RefCell::default(),
             is_outdated: Cell::new(false),
+            is_repeated: Cell::new(false),
             undo_point: command.cursor(),
             files: files.clone(),
         });
@@ -199,10 +202,12 @@ pub async fn run<T>(
             None => false,
         };
         if !has_opened_files {
-            if !has_lost_type && !ddl.attempt.is_outdated.get() {
+            let is_repeated = ddl.attempt.is_repeated.get();
+            if !has_lost_type && !is_repeated && !ddl.attempt.is_outdated.get() {
                 return outcome;
             }
-            if attempts == SCHEMA_CHANGE_ATTEMPTS_MAX || !ddl.has_catalog_changed() {
+            if attempts == SCHEMA_CHANGE_ATTEMPTS_MAX || !(is_repeated || ddl.has_catalog_changed())
+            {
                 return Err(ddl.outdated());
             }
             attempts += 1;
@@ -260,6 +265,11 @@ impl DdlContext {
         self.attempt.is_outdated.set(true);
         let message = "could not serialize access due to a concurrent schema change";
         Failure::new(SqlState::SerializationFailure, message)
+    }
+
+    /// Makes the statement run again after this attempt. It keeps the locks that it has taken.
+    pub(super) fn repeat(&self) {
+        self.attempt.is_repeated.set(true);
     }
 
     /// Whether another transaction has published a catalog change since this attempt of the schema change began.

@@ -447,7 +447,10 @@ pub async fn create_index(
         let failure = duplicate(SqlState::DuplicateTable, "relation", &index.name);
         return exists(failure, if_not_exists);
     }
-    let unlocked = Box::pin(online::table_of(ddl, &index, stop)).await?;
+    let unlocked = match index.unique {
+        Some(_) => Box::pin(online::table_of(ddl, index.collection, stop)).await?,
+        None => None,
+    };
     let is_online = unlocked.is_some();
     let collection = match unlocked {
         Some(collection) => collection,
@@ -462,18 +465,11 @@ pub async fn create_index(
     }
     key_value::check_constraints(&collection, [&index].into_iter())?;
     if is_online {
-        match Box::pin(build_and_fill(ddl, &collection, index.clone(), true, stop)).await {
-            // The writers have replaced more rows than the cores keep for a snapshot. So they must wait for another build.
-            Err(failure) if failure.code() == SqlState::SnapshotTooOld => {
-                if let Some(failed) = ddl.catalog().index(&index.name) {
-                    note_dropped(ddl, failed);
-                }
-                ddl.take(collection.id, stop).await?;
-            }
-            built => return built.map(|()| Outcome::Done),
-        }
+        let built = Box::pin(build_and_fill(ddl, &collection, index, true, stop)).await;
+        online::repeat_if_too_old(ddl, collection.id, built, stop).await?;
+    } else {
+        build_index(ddl, &collection, index, stop).await?;
     }
-    build_index(ddl, &collection, index, stop).await?;
     Ok(Outcome::Done)
 }
 
@@ -752,12 +748,6 @@ pub(super) async fn delete_index(ddl: &DdlContext, index: &Index) -> Result<bool
     {
         return Ok(false);
     }
-    note_dropped(ddl, index);
-    Ok(true)
-}
-
-/// Removes an index from the transaction's catalog. The cores drop it and its entries after the commit.
-fn note_dropped(ddl: &DdlContext, index: &Index) {
     for id in [Some(index.id), index.properties.history]
         .into_iter()
         .flatten()
@@ -767,6 +757,7 @@ fn note_dropped(ddl: &DdlContext, index: &Index) {
     if let Some(unique) = index.unique {
         ddl.note(Change::DropHidden(unique.entries));
     }
+    Ok(true)
 }
 
 /// Returns the foreign keys that depend on a unique index, because they reference its columns and not the table's primary

@@ -242,8 +242,12 @@ impl State {
         let wanted = if read.are_old { since } else { until };
         let tables = self.tables(read.collection, None)?;
         self.wait_applied(&tables, statement, reply).await?;
+        let Some(first) = tables.first() else {
+            return Ok(());
+        };
+        // The shards share their batches, because control makes a commit of each batch.
+        let mut output = Output::new(first.collection(), read.output.clone())?;
         for table in &tables {
-            let mut output = Output::new(table.collection(), read.output.clone())?;
             let mut next = table.next_changed_block(since, 0)?;
             while let Some(block) = next {
                 let rows = table.changed_since(since, block)?;
@@ -272,9 +276,8 @@ impl State {
                     None => None,
                 };
             }
-            output.send(self, statement, reply).await?;
         }
-        Ok(())
+        output.send(self, statement, reply).await
     }
 
     /// Handles `Op::RankStatistics`: replies with the full-text statistics of this core's shards, which are needed to rank

@@ -18,7 +18,7 @@ use nodedb_types::{
     ActorId, Collection, CollectionId, Failure, Index, Result, ShardId, SqlState, key, threshold,
 };
 
-use super::online;
+use super::online::{self, Interval};
 use crate::change::DdlContext;
 use nodedb_dispatch::collect::{broken_off, unexpected};
 use nodedb_dispatch::disk_quota::row_bytes;
@@ -59,7 +59,12 @@ pub async fn fill(
         let (statement, guard) = ddl.reader().snapshot();
         match load(ddl, &statement, collection.id, &entries).await {
             Ok(()) if is_online => {
-                Box::pin(online::finish(ddl, collection.id, &entries, guard)).await
+                let catch_up = async |interval: Interval| {
+                    interval
+                        .update_entries(&ddl.context, collection.id, &entries)
+                        .await
+                };
+                Box::pin(online::finish(ddl, collection.id, guard, catch_up)).await
             }
             loaded => loaded,
         }
@@ -158,18 +163,23 @@ pub(crate) async fn for_each_batch_in(
         hints: Default::default(),
     });
     let context = ddl.reader();
-    for_each_batch_of(read::ask(&context, statement, &query).await, each).await
+    let readers = read::ask(&context, statement, &query).await;
+    for_each_batch_of(readers, each).await.map(drop)
 }
 
-/// Calls `each` with the batches of these replies, one reply after the other.
+/// Calls `each` with the batches of these replies, one reply after the other. Returns the number of rows.
 pub(super) async fn for_each_batch_of(
     readers: Vec<ReplyReader>,
     mut each: impl AsyncFnMut(RecordBatch) -> Result<()>,
-) -> Result<()> {
+) -> Result<usize> {
+    let mut rows = 0;
     for mut reader in readers {
         loop {
             match reader.next().await {
-                Some(Frame::Batch(batch)) => each(batch).await?,
+                Some(Frame::Batch(batch)) => {
+                    rows += batch.num_rows();
+                    each(batch).await?;
+                }
                 Some(Frame::End(_)) => break,
                 Some(Frame::Failed(failure)) => return Err(failure),
                 Some(other) => return Err(unexpected(&other)),
@@ -177,7 +187,7 @@ pub(super) async fn for_each_batch_of(
             }
         }
     }
-    Ok(())
+    Ok(rows)
 }
 
 /// Rewords a unique violation among existing rows as "could not create unique index". Other failures are returned
@@ -230,8 +240,9 @@ pub async fn autocommit(
     requests.commit(context, collection).await
 }
 
-fn count_added(context: &StatementContext, collection: CollectionId, rows: usize) {
-    let (added, written) = (rows as i64, rows as u64);
+/// Counts inserted rows in the statistics of a collection, or deleted ones if `added` is negative.
+pub(super) fn count_added(context: &StatementContext, collection: CollectionId, added: i64) {
+    let written = added.unsigned_abs();
     let statistics = context.worker.node.sessions.tables.of(collection);
     statistics.add(nodedb_expr::statistics::Changes { added, written });
 }
@@ -272,7 +283,8 @@ impl Requests {
         collection: CollectionId,
     ) -> Result<()> {
         let lists = || self.0.iter().flatten();
-        count_added(context, collection, lists().map(RowList::len).sum());
+        let added: usize = lists().map(RowList::len).sum();
+        count_added(context, collection, added as i64);
         // The requests below are the system's, so the dispatcher charges nobody.
         let rows = lists().flat_map(RowList::iter);
         let bytes = rows.map(|own| row_bytes(own.key, own.row)).sum();
