@@ -457,20 +457,37 @@ pub async fn create_index(
         None if index.is_enforcing() => ddl.lock_exclusive(index.collection, stop).await?,
         None => ddl.hold(index.collection, stop).await?,
     };
-    match ddl.name(vec![index.name.clone()], stop).await {
-        Err(failure) if failure.code() == SqlState::DuplicateTable => {
-            return exists(failure, if_not_exists);
-        }
-        named => named?,
+    if let Some(skipped) = admit_index(ddl, &collection, &index, if_not_exists, stop).await? {
+        return Ok(skipped);
     }
-    key_value::check_constraints(&collection, [&index].into_iter())?;
     if is_online {
-        let built = Box::pin(build_and_fill(ddl, &collection, index, true, stop)).await;
-        online::repeat_if_too_old(ddl, collection.id, built, stop).await?;
+        let built = build_and_fill(ddl, &collection, index, Target::Written, stop);
+        let built = Box::pin(built).await;
+        let index = online::repeat_if_too_old(ddl, collection.id, built, stop).await?;
+        store_index(ddl, &index).await?;
     } else {
         build_index(ddl, &collection, index, stop).await?;
     }
     Ok(Outcome::Done)
+}
+
+/// Reserves the name of a new index, and checks that the engine of `collection` allows the index. Returns an outcome if the
+/// statement is skipped because the name is taken.
+pub(super) async fn admit_index(
+    ddl: &DdlContext,
+    collection: &Collection,
+    index: &Index,
+    if_not_exists: bool,
+    stop: &mut Stop,
+) -> Result<Option<Outcome>> {
+    match ddl.name(vec![index.name.clone()], stop).await {
+        Err(failure) if failure.code() == SqlState::DuplicateTable => {
+            return exists(failure, if_not_exists).map(Some);
+        }
+        named => named?,
+    }
+    key_value::check_constraints(collection, [index].into_iter())?;
+    Ok(None)
 }
 
 /// Builds an index whose name the caller has reserved. If it is unique, the table must have no other writer.
@@ -480,22 +497,41 @@ pub(super) async fn build_index(
     index: Index,
     stop: &mut Stop,
 ) -> Result<()> {
-    build_and_fill(ddl, collection, index, false, stop).await
+    let index = build_and_fill(ddl, collection, index, Target::Locked, stop).await?;
+    store_index(ddl, &index).await
 }
 
-/// Builds an index and its unique entries. With `is_online`, the table is locked only at the end ([`online`]).
-async fn build_and_fill(
+/// Writes the catalog row of a new index.
+pub(super) async fn store_index(ddl: &DdlContext, index: &Index) -> Result<()> {
+    let row = store::row_write(system::INDEXES, &system::index_row(index)?)?;
+    ddl.write(system::INDEXES, vec![row]).await.map(drop)
+}
+
+/// The kind of collection on which an index is built.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Target {
+    /// A table that the transaction has locked. For a unique index the lock is exclusive.
+    Locked,
+    /// A table that others write. A unique index locks it at the end of its build ([`online`]).
+    Written,
+    /// A collection that is in no catalog yet. The caller adds the index to the catalog together with the collection.
+    Hidden,
+}
+
+/// Builds an index and its unique entries, and returns it with its ids. The caller must [store](store_index) it.
+pub(super) async fn build_and_fill(
     ddl: &DdlContext,
     collection: &Collection,
     index: Index,
-    is_online: bool,
+    target: Target,
     stop: &mut Stop,
-) -> Result<()> {
+) -> Result<Index> {
     let fitted = Box::pin(super::index::partial::fitted(ddl, collection, index));
     let mut index = stop.unless(fitted).await??;
     index.state = IndexState::WriteOnly;
     let job = index_job(&ddl.context, &index);
-    let mut built = draw_and_build(ddl, collection, index, &job, stop).await;
+    let mut built = draw_and_build(ddl, collection, index, target, &job, stop).await;
+    let is_online = target == Target::Written;
     if let Ok(index) = &built
         && let Err(failure) = stop
             .unless(Box::pin(fill(ddl, collection, index, is_online)))
@@ -505,9 +541,7 @@ async fn build_and_fill(
         built = Err(failure);
     }
     job.finish(built.as_ref().map(|_| ()));
-    let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
-    ddl.write(system::INDEXES, vec![row]).await?;
-    Ok(())
+    built
 }
 
 /// Registers the job that shows the progress of an index build. Call it before the first step of the build, because even
@@ -530,6 +564,7 @@ async fn draw_and_build(
     ddl: &DdlContext,
     collection: &Collection,
     mut index: Index,
+    target: Target,
     job: &Arc<Job>,
     stop: &mut Stop,
 ) -> Result<Index> {
@@ -549,9 +584,12 @@ async fn draw_and_build(
     }
     index.properties.history = history_index_id(ddl, collection).await?;
     index.id = IndexId(ddl.draw(Counter::Index, 1).await?);
-    let mut public = index.clone();
-    public.state = IndexState::Public;
-    ddl.note(Change::MakeIndex(Arc::new(public)));
+    // After a failure, the index of a hidden collection is dropped with that collection.
+    if target != Target::Hidden {
+        let mut public = index.clone();
+        public.state = IndexState::Public;
+        ddl.note(Change::MakeIndex(Arc::new(public)));
+    }
     build_on_history(ddl, collection, &index, job, stop).await?;
     build(ddl, index, job, stop).await
 }

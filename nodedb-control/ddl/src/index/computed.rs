@@ -11,7 +11,7 @@ use nodedb_types::datatype::table::sparsevec::SPARSEVEC;
 use nodedb_types::properties::Exclusion;
 use nodedb_types::{Collection, Column, Failure, Index, Result, SqlState};
 
-use super::{VACANT, index, is_ivfflat, placeholder};
+use super::{VACANT, index, is_ivfflat, online, placeholder};
 use crate::change::{self, DdlContext, Outcome, duplicate, exists};
 use crate::stop::Stop;
 use crate::table::rewrite;
@@ -90,17 +90,31 @@ async fn build(
     ) {
         ddl.bind(|context| nodedb_query::check_predicate(table, condition, context))?;
     }
+    new.index.comments = comments.clone();
     if let Some(changed) = new.collection {
         let name = &new.index.name;
         if ddl.catalog().has_relation(name) {
             return exists(duplicate(SqlState::DuplicateTable, "relation", name), skip);
         }
-        let old = ddl.lock_exclusive(new.index.collection, stop).await?;
+        let id = new.index.collection;
+        if exclusion.is_none()
+            && rewrite::online::is_possible(&changed)
+            && let Some(old) = Box::pin(online::table_of(ddl, id, stop)).await?
+        {
+            ddl.check_definitions(&changed)?;
+            let admitted = change::admit_index(ddl, &changed, &new.index, skip, stop);
+            if let Some(skipped) = admitted.await? {
+                return Ok(skipped);
+            }
+            let built = rewrite::online::with_index(ddl, &old, changed, new.index, stop).await;
+            online::repeat_if_too_old(ddl, id, built, stop).await?;
+            return Ok(Outcome::Done);
+        }
+        let old = ddl.lock_exclusive(id, stop).await?;
         ddl.check_definitions(&changed)?;
         rewrite::as_owner(ddl, &old, changed, stop).await?;
         new.index.collection = ddl.catalog().require(&old.name)?.id;
     }
-    new.index.comments = comments.clone();
     let table = new.index.collection;
     match change::create_index(ddl, new.index, skip, stop).await {
         // The transaction's catalog has the index already, so the rewrite makes room for its values and builds it.

@@ -7,6 +7,8 @@
 //!    inserts their new entries. So the entries always belong to one snapshot, and a duplicate among them is a real one.
 //!    It repeats this until few rows have changed.
 //! 3. It takes the exclusive lock of the table, and catches up once more. Writers wait only from here to the commit.
+//!
+//! A rewrite for an expression index takes the same steps for the rows themselves (`table/rewrite/online.rs`).
 
 use std::sync::Arc;
 
@@ -61,12 +63,12 @@ pub(crate) async fn table_of(
 
 /// Returns `built`, the outcome of a build beside the writers of a table. If that is 72000, the writers have replaced more
 /// rows than the cores keep for a snapshot. The statement then runs again with the table locked.
-pub(crate) async fn repeat_if_too_old(
+pub(crate) async fn repeat_if_too_old<T>(
     ddl: &DdlContext,
     id: CollectionId,
-    built: Result<()>,
+    built: Result<T>,
     stop: &mut Stop,
-) -> Result<()> {
+) -> Result<T> {
     if matches!(&built, Err(failure) if failure.code() == SqlState::SnapshotTooOld) {
         ddl.take(id, stop).await?;
         ddl.repeat();

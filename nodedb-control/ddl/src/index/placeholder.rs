@@ -16,12 +16,12 @@ use crate::change::DdlContext;
 /// Runs `copy`, which fills the hidden collection `target`, and makes the cores store the values that `indexes` need
 /// inline. To that end `target` has an empty placeholder index for each of them during the copy. After a failure the
 /// placeholders are dropped with `target`.
-pub(crate) async fn during(
+pub(crate) async fn during<T>(
     ddl: &DdlContext,
     indexes: Vec<&Arc<Index>>,
     target: &Collection,
-    copy: impl Future<Output = Result<()>>,
-) -> Result<()> {
+    copy: impl Future<Output = Result<T>>,
+) -> Result<T> {
     let can_move = |at: &usize| target.columns[*at].data_type.can_be_out_of_line();
     let mut placeholders = Vec::new();
     for index in indexes {
@@ -39,11 +39,11 @@ pub(crate) async fn during(
             placeholders.push(id);
         }
     }
-    copy.await?;
+    let copied = copy.await?;
     for id in placeholders {
         everywhere(ddl.worker(), &SchemaStep::DropIndex(id)).await?;
     }
-    Ok(())
+    Ok(copied)
 }
 
 /// Whether an index build failed because an indexed value is stored out of line. A table rewrite may fix that by storing

@@ -6,6 +6,8 @@
 //! with 40001 if it uses the table, unless that is a materialized view which it has not read yet. Change streams move to
 //! the new collection ([`stream_history`]).
 
+pub(crate) mod online;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -17,7 +19,7 @@ use nodedb_bridge::plan::SchemaStep;
 use nodedb_bridge::port::TableEvent;
 use nodedb_expr::name::denied;
 use nodedb_planner::plan::trigger::{Input, RowByRow};
-use nodedb_planner::plan::{Folded, Plan, WriteSource};
+use nodedb_planner::plan::{Folded, Plan, Sink, WriteSource};
 use nodedb_query::CREATED_TABLE;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -28,6 +30,7 @@ use nodedb_transaction::execute::read;
 use nodedb_transaction::node::job::Job;
 use nodedb_transaction::persist::cores::everywhere;
 use nodedb_transaction::persist::store;
+use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::failure::Object;
 use nodedb_types::text::Formats;
@@ -117,25 +120,24 @@ pub(super) enum Rows<'v> {
     OfQuery,
 }
 
-/// Rewrites a table like [`replace`], and fills the new collection as `rows` specifies.
-pub(super) async fn rebuild(
+/// Checks that `old` can be rewritten, and completes its new definition. Returns whether the new collection gets rows.
+fn prepare(
     ddl: &DdlContext,
-    old: &Arc<Collection>,
-    mut new: Collection,
+    old: &Collection,
+    new: &mut Collection,
     rows: Rows<'_>,
-    stop: &mut Stop,
-) -> Result<()> {
+) -> Result<bool> {
     // A deferred check would not find the collection that replaces this one.
     ddl.command.transaction.check_settled(old.id)?;
-    super::sync::rewrite(old, &mut new, !matches!(rows, Rows::None))?;
-    ddl.fit_to_engine(&mut new)?;
-    super::mask::fit(ddl, &mut new)?;
+    super::sync::rewrite(old, new, !matches!(rows, Rows::None))?;
+    ddl.fit_to_engine(new)?;
+    super::mask::fit(ddl, new)?;
     let catalog = ddl.catalog();
     let has_rows = !matches!(rows, Rows::None) && !old.is_partitioned();
     if has_rows {
         check_snapshot(ddl)?;
     }
-    crate::stream::check_key_is_shown(&catalog, old.id, &new)?;
+    crate::stream::check_key_is_shown(&catalog, old.id, new)?;
     let deferred = &ddl.command.transaction.deferred;
     if has_rows && deferred.has_async_events(old.id) {
         let what = format!(
@@ -144,12 +146,32 @@ pub(super) async fn rebuild(
         );
         return Err(Failure::unsupported(what).with_hint("Commit the writes to the table first."));
     }
+    new.properties.first_id = Some(old.first_id());
+    Ok(has_rows)
+}
+
+/// Registers the job that shows the progress of copying the rows of `table`.
+fn start_job(ddl: &DdlContext, table: &Collection) -> Arc<Job> {
+    let node = &ddl.worker().node;
+    let (name, now) = (table.name.to_string(), node.clock.now());
+    let owner = (ddl.context.info.role, ddl.database());
+    node.jobs.start("rewrite table", name, now, owner, 1)
+}
+
+/// Rewrites a table like [`replace`], and fills the new collection as `rows` specifies.
+pub(super) async fn rebuild(
+    ddl: &DdlContext,
+    old: &Arc<Collection>,
+    mut new: Collection,
+    rows: Rows<'_>,
+    stop: &mut Stop,
+) -> Result<()> {
+    let has_rows = prepare(ddl, old, &mut new, rows)?;
     // A write after the copy would be lost, so this does not rely on the caller's lock.
     stop.unless(ddl.lock(Definition::Table(old.id))).await??;
     ddl.take(old.id, stop).await?;
     lock_referring(ddl, old.id, stop).await?;
     let catalog = ddl.catalog();
-    new.properties.first_id = Some(old.first_id());
     if let Some(versioning) = &mut new.properties.versioning {
         if !has_rows {
             return Err(history::cannot_truncate(old));
@@ -159,15 +181,7 @@ pub(super) async fn rebuild(
     let indexes = collated::for_rewrite(&catalog, old, &mut new)?;
     let new = create_hidden(ddl, Collection { id: old.id, ..new }, stop).await?;
     if has_rows {
-        let node = &ddl.worker().node;
-        let (name, now) = (old.name.to_string(), node.clock.now());
-        let job = node.jobs.start(
-            "rewrite table",
-            name,
-            now,
-            (ddl.context.info.role, ddl.database()),
-            1,
-        );
+        let job = start_job(ddl, old);
         let filled = Box::pin(async {
             match rows {
                 Rows::Copied(values) => fill(ddl, (old, &Sql::default()), &new, values, &job).await,
@@ -181,7 +195,7 @@ pub(super) async fn rebuild(
         let filled = placeholder::during(ddl, indexes.iter().collect(), &new, filled).await;
         job.finish(filled.as_ref().map(|_| ()));
         filled?;
-        deferred.forget_writes(new.id);
+        ddl.command.transaction.deferred.forget_writes(new.id);
         if let Rows::Copied(values) = rows {
             Box::pin(history::rewrite(ddl, old, &new, values, stop)).await?;
         }
@@ -192,7 +206,20 @@ pub(super) async fn rebuild(
         TableEvent::Truncate
     };
     stream_history::record(ddl, old.id, new.id, event).await?;
-    put_in_place(ddl, &catalog, old, &new, &indexes, stop).await
+    put_in_place(ddl, old, &new, &indexes).await?;
+    for index in &indexes {
+        change::build_index(ddl, &new, index_for(&new, index), stop).await?;
+    }
+    move_dependents(ddl, &catalog, old, &new, stop).await
+}
+
+/// Returns the definition with which an index of a rewritten table is built on the `new` collection.
+fn index_for(new: &Collection, index: &Index) -> Index {
+    Index {
+        id: IndexId(0),
+        collection: new.id,
+        ..index.clone()
+    }
 }
 
 /// Creates an empty collection like `new` on the cores, under an id that no other session knows.
@@ -226,6 +253,22 @@ pub(super) async fn fill(
     let count = sql!("SELECT count(*) FROM {}", Sql::relation(&old.name));
     let counted = ddl.first_row(&old.name, &count).await?;
     let total = counted.map_or(0, |row| row.column(0).as_primitive::<Int64Type>().value(0));
+    let (catalog, insert, _) = insert_from(ddl, (old, rest), new, values)?;
+    let run_as = RunAs::role_of(&ddl.context);
+    copy(ddl, &run_as, catalog, &insert, new, |done| {
+        job.report(0, done, done.max(total as u64));
+    })
+    .await
+    .map(drop)
+}
+
+/// Builds the `INSERT … SELECT` of [`fill`]. Returns its private catalog, the statement, and all values that it copies.
+fn insert_from(
+    ddl: &DdlContext,
+    (old, rest): (&Collection, &Sql),
+    new: &Collection,
+    values: &Values,
+) -> Result<(Arc<Snapshot>, ast::Statement, Values)> {
     // The role may read and write all of the table for this. Whatever else an expression needs is its own matter.
     let own = Access::of(ddl.context.info.role);
     // Keys that refer to others, or are referred to, stay; who changes them looks at them afterwards.
@@ -262,7 +305,7 @@ pub(super) async fn fill(
         properties: new.placement(),
         ..new.clone()
     };
-    let values = &stored::keep(ddl, (old, new), values, &mut source, &mut target)?;
+    let values = stored::keep(ddl, (old, new), values, &mut source, &mut target)?;
     let names = Vec::from_iter(
         values
             .iter()
@@ -287,24 +330,18 @@ pub(super) async fn fill(
         rest,
     );
     let insert = insert.tree()?;
-    let run_as = RunAs::role_of(&ddl.context);
-    copy(ddl, &run_as, catalog, &insert, new, |done| {
-        job.report(0, done, done.max(total as u64));
-    })
-    .await
-    .map(drop)
+    Ok((catalog, insert, values))
 }
 
-/// Runs an `INSERT … SELECT` into a collection that no other session can see yet, and returns the number of rows. The rows
-/// are written in separate commits, outside of the transaction.
-pub(super) async fn copy(
+/// Plans an `INSERT … SELECT` into a collection that no other session can see yet. Returns the context in which it runs,
+/// its query, and the sink that turns the query's rows into writes.
+async fn plan_copy(
     ddl: &DdlContext,
     run_as: &RunAs,
     catalog: Arc<Snapshot>,
     insert: &ast::Statement,
     new: &Collection,
-    report: impl Fn(u64),
-) -> Result<u64> {
+) -> Result<(StatementContext, Box<Plan>, Arc<Sink>)> {
     let mut context = ddl.reader();
     if new.consumer().is_some() {
         // Later changes of an incremental view are computed in the default formats.
@@ -335,6 +372,20 @@ pub(super) async fn copy(
         },
         _ => return Err(Failure::internal("a copy of a table that is no plain one")),
     };
+    Ok((context, read, sink))
+}
+
+/// Runs an `INSERT … SELECT` into a collection that no other session can see yet, and returns the number of rows. The rows
+/// are written in separate commits, outside of the transaction.
+pub(super) async fn copy(
+    ddl: &DdlContext,
+    run_as: &RunAs,
+    catalog: Arc<Snapshot>,
+    insert: &ast::Statement,
+    new: &Collection,
+    report: impl Fn(u64),
+) -> Result<u64> {
+    let (context, read, sink) = plan_copy(ddl, run_as, catalog, insert, new).await?;
     // The sink's table is a stand-in that the current role owns.
     let rules = context.testing(new);
     let mut done = 0;
@@ -428,15 +479,12 @@ pub(super) fn check_snapshot(ddl: &DdlContext) -> Result<()> {
     }
 }
 
-/// The new collection takes the place of the old one in the catalog, with its indexes, sequences and all
-/// that refers to it.
+/// Replaces the old collection with the new one in the catalog, and deletes the `indexes` of the old one.
 async fn put_in_place(
     ddl: &DdlContext,
-    catalog: &Snapshot,
     old: &Collection,
     new: &Arc<Collection>,
     indexes: &[Arc<Index>],
-    stop: &mut Stop,
 ) -> Result<()> {
     let key = |id: u32| Value::Int8(i64::from(id));
     if ddl.delete(system::COLLECTIONS, key(old.id.0)).await? == 0 {
@@ -455,13 +503,18 @@ async fn put_in_place(
         if let Some(unique) = index.unique {
             ddl.note(Change::DropHidden(unique.entries));
         }
-        let index = Index {
-            id: IndexId(0),
-            collection: new.id,
-            ..Index::clone(index)
-        };
-        change::build_index(ddl, new, index, stop).await?;
     }
+    Ok(())
+}
+
+/// Points the foreign keys to a rewritten table, and its sequences, at the new collection. `catalog` still has the old one.
+async fn move_dependents(
+    ddl: &DdlContext,
+    catalog: &Snapshot,
+    old: &Collection,
+    new: &Collection,
+    stop: &mut Stop,
+) -> Result<()> {
     for (of, _) in catalog.references_to(old.id) {
         if of.id == old.id {
             continue;
