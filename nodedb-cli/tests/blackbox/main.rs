@@ -26,6 +26,7 @@ mod copy;
 mod damage;
 mod disk;
 mod dump;
+mod expression_builds;
 mod files;
 mod guides;
 mod help;
