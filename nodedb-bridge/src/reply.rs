@@ -29,6 +29,7 @@ use nodedb_types::{CommitTs, Failure, TxnId};
 use self::memory::Meter;
 use crate::budget::account::Loan;
 use crate::flag::{Countdown, Queued, Waiting};
+use crate::op::seek::SeekRows;
 use crate::plan::{LockWait, Locked, ScanReport, TextStatistics};
 use crate::report::CoreReport;
 use crate::space::{Retainer, SpaceReport};
@@ -41,6 +42,8 @@ pub enum Frame {
     Batch(RecordBatch),
     /// The reply to a `GetRow` request: the requested columns of one row, encoded by `nodedb_types::row`.
     Row(Box<[u8]>),
+    /// The rows of a seek.
+    Found(SeekRows),
     /// The number of rows that a counting query has matched.
     Count(u64),
     /// The number of rows that a write has changed.

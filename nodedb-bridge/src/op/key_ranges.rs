@@ -13,6 +13,7 @@ use std::borrow::Cow;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use nodedb_types::row::ValueRef;
 use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{Result, Value, key};
 
@@ -38,6 +39,17 @@ pub enum KeyRanges {
 pub fn encode(value: &Value, order: ColumnOrder, entry: &mut Vec<u8>) -> Result<()> {
     let start = entry.len();
     key::encode(value, entry)?;
+    arrange(&mut entry[start..], order);
+    Ok(())
+}
+
+/// Like [`encode`], for a borrowed value.
+pub fn encode_ref(value: ValueRef<'_>, order: ColumnOrder, entry: &mut Vec<u8>) -> Result<()> {
+    let ValueRef::Text(text) = value else {
+        return encode(&value.to_owned(), order, entry);
+    };
+    let start = entry.len();
+    key::encode_bytes(text.as_bytes(), entry);
     arrange(&mut entry[start..], order);
     Ok(())
 }

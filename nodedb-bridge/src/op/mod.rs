@@ -8,6 +8,7 @@ pub(crate) mod hints;
 pub mod inverted;
 pub mod key_ranges;
 pub mod ordered;
+pub mod seek;
 pub(crate) mod set_query;
 pub(crate) mod sorted_keys;
 pub mod spatial;

@@ -21,7 +21,7 @@ pub fn broken_off() -> Failure {
 /// Returns the internal error for a reply frame of a kind that the request should not produce.
 pub fn unexpected(frame: &Frame) -> Failure {
     let kind = match frame {
-        Frame::Batch(_) => "rows",
+        Frame::Batch(_) | Frame::Found(_) => "rows",
         Frame::Row(_) => "a row",
         Frame::Count(_) => "a count",
         Frame::Written(_) => "a number of written rows",

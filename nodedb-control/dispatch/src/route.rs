@@ -7,13 +7,15 @@ use std::cmp::Ordering;
 use std::sync::Arc;
 
 use nodedb_bridge::key_operation::PlacedOperation;
+use nodedb_bridge::op::seek::{Seek, SeekRows};
 use nodedb_bridge::plan::{LockRow, RowWrite, StagedRow};
-use nodedb_bridge::reply::ReplyReader;
+use nodedb_bridge::reply::{Frame, Gathering, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CoreId, Result, ShardId, threshold};
 
 use super::Dispatcher;
+use super::collect::{Gathered, unexpected};
 
 /// An item, such as a row or a key, that belongs to one shard and so can be routed to a core.
 pub trait Routed {
@@ -137,6 +139,42 @@ impl Dispatcher {
             readers.push(self.send(core, statement, op()).await);
         }
         readers
+    }
+
+    /// Sends a seek to each core that can have its rows, and passes their answers to `take`. Returns false if a core has
+    /// declined.
+    pub async fn seek(
+        &self,
+        statement: &Arc<Statement>,
+        seek: Seek,
+        take: &mut dyn FnMut(SeekRows),
+    ) -> Result<bool> {
+        let seek = Arc::new(seek);
+        let is_asked = |core: &CoreId| {
+            let mut shards = seek.ranges.iter().map(|range| range.shard);
+            shards.any(|shard| shard.is_none_or(|shard| self.core_of(shard) == *core))
+        };
+        let mut missing = self.all_cores().filter(is_asked).count();
+        let gathering = (missing > 1).then(|| Gathering::new(missing));
+        if missing == usize::from(self.cores()) {
+            self.keep_apart();
+        }
+        let mut readers = Vec::with_capacity(missing);
+        for core in self.all_cores().filter(is_asked) {
+            let op = Op::Seek(seek.clone());
+            let sent = self.send_within(core, statement, op, gathering.as_ref());
+            readers.push(sent.await);
+        }
+        let answers = Gathered::new(readers).drain(|_, frame| match frame {
+            Frame::Found(rows) => {
+                missing -= 1;
+                take(rows);
+                Ok(())
+            }
+            other => Err(unexpected(&other)),
+        });
+        answers.await?;
+        Ok(missing == 0)
     }
 
     /// Groups items by the cores that own them.

@@ -7,7 +7,7 @@
 //! Each request is a task, and the tasks share [`state`]. Before the first request, the shards are
 //! loaded and the log is replayed (`recover`).
 //!
-//! * Reads: [`read`].
+//! * Reads: [`read`], [`seek`].
 //! * Writes: [`write`], [`open`], [`transaction`], [`key_operation`], and then [`commit`].
 //! * Schema changes: [`schema`].
 //! * Following and leading in a cluster: [`replica`].
@@ -42,6 +42,7 @@ pub mod reply;
 pub mod retention;
 pub mod run;
 pub mod schema;
+mod seek;
 mod set_aside;
 mod space;
 pub mod state;
@@ -493,6 +494,10 @@ impl Core {
                 let result = state.get_row(&statement, &get, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
+            Op::Seek(seek) => Box::pin(async move {
+                let result = state.seek(&statement, &seek, &reply).await;
+                reply.finish(result.map(|()| None)).await;
+            }),
             Op::Get(get) => Box::pin(async move {
                 let result = state.get(&statement, &get, &reply).await;
                 reply.finish(result.map(|()| None)).await;
@@ -569,6 +574,7 @@ async fn answer(
             Err(Failure::internal("the request has a task of its own"))
         }
         Op::Get(get) => state.get(statement, &get, reply).await,
+        Op::Seek(seek) => state.seek(statement, &seek, reply).await,
         Op::RankStatistics {
             collection,
             index,

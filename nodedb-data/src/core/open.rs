@@ -94,7 +94,7 @@ impl LockableRow {
 
 impl State {
     /// The rows that a transaction holds in a table, if it holds any.
-    fn own_rows(&self, txn: TxnId, table: &Table) -> Option<Rc<RefCell<OwnRows>>> {
+    pub(super) fn own_rows(&self, txn: TxnId, table: &Table) -> Option<Rc<RefCell<OwnRows>>> {
         let open = self.open.borrow();
         open.get(&txn)?.own_rows(table)
     }

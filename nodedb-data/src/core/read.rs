@@ -1,10 +1,11 @@
-//! Reads by key and set queries. A read first waits until the commits that its snapshot sees are
+//! Reads by key, seeks and set queries. A read first waits until the commits that its snapshot sees are
 //! applied.
 
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::op::IndexRank;
+use nodedb_bridge::op::seek::Seek;
 use nodedb_bridge::plan::{ChangedRows, Get, GetRow, Order, RankSpec, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -16,7 +17,9 @@ use nodedb_types::{CollectionId, CommitTs, IndexId, Result, ShardId, Surrogate};
 
 use super::output::{Output, OutputRow, filter};
 use super::reply::Reply;
+use super::seek::Search;
 use super::state::State;
+use crate::index::step::Step;
 use crate::pace::ROW_READ;
 use crate::rows::Rows;
 use crate::set::{self, Context};
@@ -139,6 +142,47 @@ impl State {
             Some(row) => reply.send(Frame::Row(row)).await,
             None => Ok(()),
         }
+    }
+
+    /// Handles `Op::Seek`. It sends no rows if it declines.
+    pub async fn seek(&self, statement: &Statement, seek: &Seek, reply: &Reply) -> Result<()> {
+        self.check_schema_versions(statement)?;
+        let has_ranges = |shard: &ShardId| seek.ranges_of(*shard).next().is_some();
+        let shards = || self.shards.keys().copied().filter(has_ranges);
+        for shard in shards() {
+            let table = self.table(shard, seek.shape.collection)?;
+            if seek.shape.is_by_key {
+                for range in seek.ranges_of(shard) {
+                    self.wait_key_applied(&table, seek.low(range.bounds), statement, reply)
+                        .await?;
+                }
+            } else {
+                self.wait_applied(&[table], statement, reply).await?;
+            }
+        }
+        self.budget.turn().await;
+        self.check_schema_versions(statement)?;
+        let mut search = Search::new(seek, statement.snapshot);
+        let searched = shards().try_for_each(|shard| -> Step<()> {
+            let table = &self.table(shard, seek.shape.collection)?;
+            if !seek.shape.is_by_key {
+                let view = self.view(statement, table.clone());
+                return search.ranges(table, &*view, &self.budget);
+            }
+            if let Some(transaction_ref) = &statement.transaction_ref
+                && let Some(own) = self.own_rows(transaction_ref.txn, table)
+            {
+                let own = own.borrow();
+                return search.keys(table, Some((&*own, transaction_ref.command)));
+            }
+            search.keys(table, None)
+        });
+        self.budget.spend(search.units);
+        statement.account.examine(search.examined);
+        if searched.is_ok() {
+            reply.send(Frame::Found(search.found)).await?;
+        }
+        Ok(())
     }
 
     /// Waits until the row with this key is up to date for the statement's snapshot: every commit that changes the row and

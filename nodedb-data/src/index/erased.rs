@@ -231,6 +231,12 @@ pub trait DynIndexMethod {
         max: usize,
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<OrderPosition>>>;
+    fn walk_from(
+        &self,
+        direction: Direction,
+        after: (&[u8], u32),
+        see: &mut dyn FnMut(&[u8], u32) -> bool,
+    ) -> Step<()>;
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool>;
     fn ranges(&self, source: &Source) -> Option<KeyRanges>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
@@ -481,6 +487,15 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         turn: &Turn<'_>,
     ) -> Poll<Result<Vec<OrderPosition>>> {
         self.valid()?.poll_walk(direction, after, max, turn)
+    }
+
+    fn walk_from(
+        &self,
+        direction: Direction,
+        after: (&[u8], u32),
+        see: &mut dyn FnMut(&[u8], u32) -> bool,
+    ) -> Step<()> {
+        self.valid()?.walk_from(direction, after, see)
     }
 
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool> {

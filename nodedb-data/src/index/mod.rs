@@ -440,6 +440,18 @@ pub trait IndexMethod: 'static {
         Poll::Ready(Err(Failure::internal("the index does not order")))
     }
 
+    /// Calls `see` with the entries that follow `after`, in the order of [`IndexMethod::poll_walk`], until it returns
+    /// false. The caller pays for the work.
+    fn walk_from(
+        &self,
+        direction: Direction,
+        after: (&[u8], u32),
+        see: &mut dyn FnMut(&[u8], u32) -> bool,
+    ) -> Step<()> {
+        let _ = (direction, after, see);
+        Err(Failure::internal("the index does not order").into())
+    }
+
     /// Whether an index entry with the key `order` matches the predicate. Returns `None` if the row must be read to decide
     /// that.
     fn holds(&self, source: &Self::Source, order: &[u8]) -> Option<bool> {

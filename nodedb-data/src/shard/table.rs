@@ -449,6 +449,18 @@ impl Table {
         Ok(())
     }
 
+    /// Calls `see` with the entries of the key index, starting at `from`, until it returns false.
+    pub fn walk_keys(
+        &self,
+        from: Bound<&[u8]>,
+        ascending: bool,
+        see: &mut dyn FnMut(&[u8], u32) -> bool,
+    ) -> Result<(), PageMiss> {
+        debug_assert!(self.columns.is_none(), "the key index has all rows");
+        let (keys, pages) = (self.keys.borrow(), self.pages.borrow());
+        keys.walk(&pages, from, ascending, see)
+    }
+
     /// Calls `see` with the version of the row that is visible at `snapshot`, and returns its result. Returns `None` if no
     /// version is visible.
     pub async fn visible<T>(

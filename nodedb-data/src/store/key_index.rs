@@ -7,6 +7,7 @@
 //! under random deletes.
 
 mod rewrite;
+mod walk;
 
 use std::cell::Ref;
 use std::cmp::Ordering;
@@ -639,6 +640,16 @@ mod tests {
                 }
             }
             assert_eq!(seen, expected);
+            if let Some((middle, _)) = expected.get(expected.len() / 2) {
+                let mut walked: Vec<KeyEntry> = Vec::new();
+                let mut see = |key: &[u8], id: u32| {
+                    walked.push((key.into(), id));
+                    true
+                };
+                let from = Bound::Excluded(&middle[..]);
+                index.walk(store, from, ascending, &mut see).unwrap();
+                assert_eq!(walked, expected[expected.len() / 2 + 1..]);
+            }
             if let Some((middle, _)) = expected.get(expected.len() / 2) {
                 let mut from = Vec::new();
                 index

@@ -18,6 +18,7 @@ mod memory;
 mod model;
 mod panics;
 mod replay;
+mod seeks;
 mod sorted_builds;
 mod streams;
 mod threads;

@@ -483,6 +483,15 @@ impl IndexMethod for Ordered {
         step::poll(turn, || next_entries(after, max, turn.budget, walk))
     }
 
+    fn walk_from(
+        &self,
+        direction: Direction,
+        after: (&[u8], u32),
+        see: &mut dyn FnMut(&[u8], u32) -> bool,
+    ) -> Step<()> {
+        self.walk(direction, Some(after), see).map(drop)
+    }
+
     fn holds(&self, source: &OrderedSource, order: &[u8]) -> Option<bool> {
         let order = if *order == *self.null {
             Order::Null

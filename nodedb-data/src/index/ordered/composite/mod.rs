@@ -269,6 +269,16 @@ impl IndexMethod for Composite {
         step::poll(turn, || next_entries(after, max, turn.budget, walk))
     }
 
+    fn walk_from(
+        &self,
+        direction: Direction,
+        after: (&[u8], u32),
+        see: &mut dyn FnMut(&[u8], u32) -> bool,
+    ) -> Step<()> {
+        let values = &self.content.values;
+        values.walk(direction, Some(after), see).map(drop)
+    }
+
     fn holds(&self, source: &CompositeSource, order: &[u8]) -> Option<bool> {
         Some(source.matches(order) == Some(true))
     }
