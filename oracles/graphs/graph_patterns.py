@@ -376,6 +376,7 @@ class Run:
         """The rows from NodeDB. Half of the statements have their integers as parameters."""
         executor = self.options.small_executor or self.draw.choice(["on", "off", "auto"])
         self.db.execute(f"SET small_executor = {executor}")
+        self.db.execute(f"SET seek_plans = {('off', 'on')[len(sql) % 2]}")
         parameters = []
         if self.draw.random() < 0.5:
 

@@ -102,8 +102,8 @@ class Pair:
             return rows if " OFFSET " in query else sorted(rows)
 
         wanted = rows(self.sessions[0])
-        for mode in "off", "on":
-            self.sessions[1].execute(f"SET small_executor = {mode}")
+        for mode, seeks in ("off", "off"), ("on", "off"), ("on", "on"):
+            self.sessions[1].execute(f"SET small_executor = {mode}; SET seek_plans = {seeks}")
             if (got := rows(self.sessions[1])) != wanted:
                 break
         return (

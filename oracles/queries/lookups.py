@@ -4,7 +4,8 @@
 
 Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and unions, under orders and limits.
 The tables have ties, NULLs and one frequent value, so row goals fall short and lists of lookups overflow. Every other
-query is prepared and run with two sets of parameters. The second half runs in a serializable transaction that has written.
+query is prepared and run with two sets of parameters. Each runs with and without seek plans. The second
+quarter runs in a transaction that has written, and the second half in a serializable one.
 """
 
 import argparse
@@ -165,15 +166,25 @@ def main():
         both[1].execute(SHARDING)
     failed = 0
     for number in range(options.queries):
-        if number >= options.queries // 2 and both[1].info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+        level = "SERIALIZABLE" if number >= options.queries // 2 else "REPEATABLE READ"
+        if number == options.queries // 2:
             for connection in both:
-                connection.execute(f"BEGIN ISOLATION LEVEL SERIALIZABLE; {WRITES}")
+                connection.execute("ROLLBACK")
+        if number >= options.queries // 4 and both[1].info.transaction_status == psycopg.pq.TransactionStatus.IDLE:
+            for connection in both:
+                connection.execute(f"BEGIN ISOLATION LEVEL {level}; {WRITES}")
         generator = Generator(options.seed * 1_000_003 + number)
         query, values = generator.query(), generator.random.sample(range(9), 1 + number % 2)
-        expected, found = (answers(connection, query, values) for connection in both)
+        expected = answers(both[0], query, values)
+        for seeks in "on", "off":
+            both[1].execute(f"SET seek_plans = {seeks}")
+            found = answers(both[1], query, values)
+            if expected != found or isinstance(found, str) or level == "SERIALIZABLE":
+                break
         if expected != found:
             failed += 1
-            print(f"#{number} {values} {query};\n  PostgreSQL: {str(expected)[:300]}\n  NodeDB:     {str(found)[:300]}")
+            print(f"#{number} {values} seek_plans = {seeks}: {query};")
+            print(f"  PostgreSQL: {str(expected)[:300]}\n  NodeDB:     {str(found)[:300]}")
         # An error has aborted the transaction. The next query gets a new one.
         if isinstance(expected, str) or isinstance(found, str):
             for connection in both:

@@ -214,6 +214,7 @@ def random_round(sites, gen, seed, queries):
         for site in sites:
             ask(site.user, f"SET small_executor = {('on', 'off', 'auto')[n % 3]}")
             ask(site.user, f"SET force_parallel_mode = {('on', 'off')[n // 3 % 2]}")
+            ask(site.user, f"SET seek_plans = {('off', 'on')[n % 2]}")
         kind = made.r.random()
         text, in_order = (made.write(), False) if kind < 0.3 else made.search() if kind < 0.5 else made.ordered()
         table = kind < 0.3 and re.search(r"\b[rsud]\b", text)[0]

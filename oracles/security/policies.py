@@ -488,6 +488,7 @@ def run_case(proof, case, numbers):
             for connection in site.user, site.admin:
                 connection.execute(f"SET small_executor = {mode}; SET default_transaction_isolation = '{isolation}'")
                 connection.execute(f"SET force_parallel_mode = {('on', 'off')[n // len(CASES) // 2 % 2]}")
+                connection.execute(f"SET seek_plans = {('on', 'auto')[n // len(CASES) // 2 % 2]}")
         kind = made.r.random()
         if kind < 0.25:
             text = made.write()

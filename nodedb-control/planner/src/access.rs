@@ -29,6 +29,7 @@ pub mod selectivity;
 pub mod slice;
 mod source;
 pub(crate) mod stored_calls;
+pub(crate) mod template;
 mod text;
 mod text_prefix;
 

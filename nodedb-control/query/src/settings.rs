@@ -138,6 +138,7 @@ const TABLE: &[Definition] = &[
     setting("role", "none", false, Some(any), "The role that SET ROLE has named."),
     setting("row_security", "on", false, Some(on_or_off), "Whether row policies filter rows; if off, a statement that they would affect fails."),
     setting("search_path", "\"$user\", public", false, Some(search_path), "Schemas in which names are looked up."),
+    setting(executor::SEEK, "auto", false, Some(|v| only(v, &["auto", "on", "off"], &[])), "When the small executor tries a plan of index seeks: auto (from the second execution of a query on), on (always) or off."),
     setting("server_encoding", "UTF8", true, None, "Encoding of stored text."),
     setting("server_version", SERVER_VERSION, true, None, "PostgreSQL version that the server is compatible with."),
     setting("server_version_num", "150000", false, None, "Compatible PostgreSQL version, as a number."),

@@ -21,11 +21,12 @@ use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::snapshot::SessionCatalog;
 use nodedb_transaction::execute::bulk;
 use nodedb_transaction::execute::compute::offload;
-use nodedb_transaction::execute::space;
+use nodedb_transaction::execute::{scan, space};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::transaction::sequence_calls::Calls;
 use nodedb_types::limits::SCOPE_FREE_BYTES;
+use nodedb_types::row::EncodedRows;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
@@ -283,6 +284,26 @@ impl Session {
         sequences: Option<&'a Arc<Calls>>,
     ) -> Planner<'a> {
         Planner::new(&self.worker, bound, parameters, deadline, sequences)
+    }
+
+    /// Tries to run a query with its seek plan, which needs no planning. Returns its rows with their memory, or `None` if
+    /// the query must be planned.
+    pub(super) async fn seek(
+        &self,
+        bound: &Bound,
+        parameters: &[Value],
+        deadline: &Deadline,
+        environment: &Environment,
+    ) -> Result<Option<(EncodedRows, Charge)>> {
+        if self.preparing.is_export || self.info.inputs.is_restricted {
+            return Ok(None);
+        }
+        let mode = self.settings.seek_plans();
+        let Some(plan) = bound.seek_plan(parameters, mode) else {
+            return Ok(None);
+        };
+        let context = super::policy_changes::bound_context(self, bound, deadline);
+        scan::seeks(&context, &plan, parameters, environment, mode).await
     }
 
     /// Gives the transaction an id if the statement may read the `xmin` of a row that the transaction has written.

@@ -24,7 +24,7 @@ use nodedb_transaction::transaction::Cursor;
 use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::datatype::Pin;
 use nodedb_types::limits::PADDED_BATCH_BYTES_MAX;
-use nodedb_types::row::RowView;
+use nodedb_types::row::{EncodedRows, RowView};
 use nodedb_types::{Failure, Result, SqlState, budget};
 
 use super::budget::StatementSlot;
@@ -140,6 +140,8 @@ enum Rows {
     None,
     /// One row, encoded by `nodedb_types::row`.
     Row(Box<[u8]>),
+    /// A few encoded rows. They become a batch unless [`Execution::take_rows`] takes them.
+    List(EncodedRows),
     Stream(LocalBoxStream<'static, Result<RecordBatch>>),
 }
 
@@ -175,6 +177,18 @@ impl Execution {
             rows: row.map_or(Rows::None, Rows::Row),
             ..Execution::done(tag)
         }
+    }
+
+    /// Creates the result of a query whose rows are already computed and encoded.
+    pub(super) fn listed(
+        columns: Arc<[ResultColumn]>,
+        rows: EncodedRows,
+        memory: Charge,
+    ) -> Execution {
+        let mut own = Execution::row(columns, Tag::Rows("SELECT"), None);
+        own.measured.ready_rows = rows.len() as u64;
+        own.rows = Rows::List(rows);
+        own.with_memory(Some(memory))
     }
 
     /// Creates a result from batches of rows that are already computed.
@@ -296,7 +310,7 @@ impl Execution {
             && !is_paced
         {
             // Only batches are offloaded.
-            let batch = batch_of(columns, row);
+            let batch = batch_of(columns, [&row[..]]);
             self.rows = Rows::Stream(futures::stream::iter([batch]).boxed_local());
         }
         let mut delegate = session.delegate();
@@ -451,10 +465,27 @@ impl Execution {
         }
     }
 
-    /// Whether the result is a stream of Arrow batches. If not, it has at most one row, which [`Execution::take_row`]
+    /// If the whole result is a list of at most `most` encoded rows, removes and returns it. The caller can then send them
+    /// without an Arrow batch, and must pad values of type `char(n)`.
+    pub fn take_rows(&mut self, most: u64) -> Option<EncodedRows> {
+        let is_paced = (self.measured.slot.as_ref()).is_some_and(StatementSlot::limits_cpu);
+        match std::mem::replace(&mut self.rows, Rows::None) {
+            Rows::List(rows) if rows.len() as u64 <= most && !is_paced => {
+                self.count_rows(rows.len());
+                self.measured.slot = None;
+                Some(rows)
+            }
+            other => {
+                self.rows = other;
+                None
+            }
+        }
+    }
+
+    /// Whether [`Execution::next`] may return several rows. If not, it has at most one row, which [`Execution::take_row`]
     /// returns.
     pub fn has_batches(&self) -> bool {
-        matches!(self.rows, Rows::Stream(_))
+        matches!(self.rows, Rows::Stream(_) | Rows::List(_))
     }
 
     /// Returns the next batch of rows, or `None` at the end. No more rows follow after an error.
@@ -466,8 +497,13 @@ impl Execution {
     async fn next_batch(&mut self) -> Result<Option<RecordBatch>> {
         if let Some(row) = self.take_row() {
             let columns = self.columns.as_deref().unwrap_or_default();
-            let batch = batch_of(columns, &row)?;
+            let batch = batch_of(columns, [&row[..]])?;
             return self.pad_first(batch).map(Some);
+        }
+        if let Rows::List(rows) = &self.rows {
+            let columns = self.columns.as_deref().unwrap_or_default();
+            let batch = (!rows.is_empty()).then(|| batch_of(columns, rows.iter()));
+            self.rows = Rows::Stream(futures::stream::iter(batch).boxed_local());
         }
         let Rows::Stream(rows) = &mut self.rows else {
             return Ok(None);
@@ -687,17 +723,22 @@ pub(super) fn reserve_padding(
     Ok(Some(charge))
 }
 
-/// An encoded row as a batch.
-fn batch_of(columns: &[ResultColumn], row: &[u8]) -> Result<RecordBatch> {
+/// Encoded rows as a batch.
+fn batch_of<'a>(
+    columns: &[ResultColumn],
+    rows: impl IntoIterator<Item = &'a [u8]>,
+) -> Result<RecordBatch> {
     let named: Vec<_> = columns
         .iter()
         .map(|column| (column.name.clone(), column.data_type))
         .collect();
     let mut builder = BatchBuilder::new(&named);
-    let view = RowView::new(row)?;
-    for (at, column) in columns.iter().enumerate() {
-        builder.push(at, view.column(at, &column.data_type)?)?;
+    for row in rows {
+        let view = RowView::new(row)?;
+        for (at, column) in columns.iter().enumerate() {
+            builder.push(at, view.column(at, &column.data_type)?)?;
+        }
+        builder.end_row();
     }
-    builder.end_row();
     builder.finish()
 }

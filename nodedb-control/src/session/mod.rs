@@ -676,6 +676,12 @@ impl Session {
             return Box::pin(run).await;
         }
         let mut environment = self.environment();
+        if let Some(columns) = columns.as_ref().filter(|_| sequences.is_none())
+            && let Some((rows, memory)) =
+                self.seek(bound, parameters, deadline, &environment).await?
+        {
+            return Ok(Execution::listed(columns.clone(), rows, memory));
+        }
         environment.sequences = sequences.clone().map(|calls| calls as _);
         // As of now, when the statement is known to fit it.
         let catalog_version = self.catalog_version();

@@ -29,6 +29,7 @@
 //! | array | see [`Array`](crate::value::Array) |
 //! | row | another row like this one, see [`Record`](crate::value::Record) |
 
+mod list;
 pub mod stub;
 mod value_ref;
 
@@ -42,6 +43,7 @@ use crate::simd::distance::bytes_of;
 use crate::sqlstate::SqlState;
 use crate::value::{DataType, Value, one_nan_f32, one_nan_f64};
 
+pub use list::EncodedRows;
 pub use value_ref::{ValueRef, VectorRef};
 
 const VERSION: u8 = 1;
@@ -271,7 +273,7 @@ fn length_bound(value: &Value) -> usize {
 }
 
 /// Appends the encoded bytes of a non-NULL value to a row. Fails with XX000 if the value is not of `data_type`.
-pub(crate) fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> Result<()> {
+pub fn append(value: &Value, data_type: &DataType, row: &mut Vec<u8>) -> Result<()> {
     match (value, data_type) {
         (Value::Bool(v), DataType::Bool) => row.push(u8::from(*v)),
         (Value::Int2(v), DataType::Int2) => row.extend(v.to_le_bytes()),

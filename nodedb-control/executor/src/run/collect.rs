@@ -258,6 +258,12 @@ impl Collected {
             .zip(&self.how.types)
             .map(|(array, t)| value_at(array, row, t))
             .collect::<nodedb_types::Result<Vec<Value>>>()?;
+        self.push_values(values);
+        Ok(())
+    }
+
+    /// Adds a row, given as the values of the call's arguments and then of its `ORDER BY` keys.
+    pub(super) fn push_values(&mut self, values: Vec<Value>) {
         // What strings are made of leaves NULLs out; JSON has a word for them.
         let is_left_out =
             self.how.kind == AggregateKind::StringAgg && values.first().is_some_and(Value::is_null);
@@ -265,7 +271,6 @@ impl Collected {
             self.bytes += values.iter().map(bytes_of).sum::<usize>();
             self.rows.push(values);
         }
-        Ok(())
     }
 
     /// The rows in the order of the call, without those that DISTINCT drops.

@@ -84,7 +84,9 @@ use nodedb_types::Result;
 
 pub(crate) use join::uses_tree;
 pub use outline::Outline;
-pub use small::{Host, SmallContext, SmallResult, run_cached, run_small, run_small_parts};
+pub use small::{
+    Host, SmallContext, SmallResult, run_cached, run_seeks, run_small, run_small_parts,
+};
 pub use temporary::{TemporaryFile, TemporaryFiles, TemporaryFilesConfig};
 pub use threads::{Executor, ExecutorConfig, RowStream};
 

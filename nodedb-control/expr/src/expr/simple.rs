@@ -81,6 +81,11 @@ impl SimpleExpression {
     }
 }
 
+/// Evaluates an expression without subqueries and side effects. A node that only [`eval`] knows must not read a column.
+pub fn of_inputs(expr: &Expr, inputs: &impl Inputs) -> Result<Value> {
+    value(expr, inputs)
+}
+
 /// Evaluates an expression for the row whose values `column` supplies.
 ///
 /// Returns `None` if the expression fails or is not of a plain form. The caller must then use [`eval`]. Any other result
@@ -310,9 +315,12 @@ fn call(
         }
     };
     check_length(heap_bytes(&result))?;
-    match returns {
-        DataType::Numeric(Some(_)) => result.coerce(returns),
-        _ => Ok(result),
+    match (result, returns) {
+        (result, DataType::Numeric(Some(_))) => result.coerce(returns),
+        // An array holds both as strings.
+        (Value::Text(text), DataType::Jsonb) => Ok(Value::Jsonb(text)),
+        (Value::Jsonb(text), DataType::Text(_)) => Ok(Value::Text(text)),
+        (result, _) => Ok(result),
     }
 }
 
@@ -361,6 +369,8 @@ fn compare(op: CompareOp, values: (Value, Value), left: &Expr) -> Result<Value> 
         (Value::Int8(l), Value::Int8(r))
         | (Value::Timestamp(l), Value::Timestamp(r))
         | (Value::TimestampTz(l), Value::TimestampTz(r)) => Some(l.cmp(r)),
+        (Value::Int2(l), Value::Int2(r)) => Some(l.cmp(r)),
+        (Value::Uuid(l), Value::Uuid(r)) => Some(l.cmp(r)),
         (Value::Bool(l), Value::Bool(r)) => Some(l.cmp(r)),
         (Value::Float8(l), Value::Float8(r)) => l.partial_cmp(r),
         (Value::Numeric(l), Value::Numeric(r)) => Some(l.cmp(r)),

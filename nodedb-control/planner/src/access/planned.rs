@@ -64,6 +64,11 @@ impl PlannedQuery {
         &self.cached.query
     }
 
+    /// Returns the query with its cached plans for the small executor.
+    pub fn cached(&self) -> &CachedQuery {
+        &self.cached
+    }
+
     /// Returns the plan of a query that reads one row by its primary key, or `None` for other queries.
     pub fn key_read(&self) -> Option<&KeyRead> {
         self.key_read.as_ref()

@@ -16,6 +16,7 @@ mod projection;
 pub mod relational;
 pub mod rewrite;
 pub mod row_checks;
+pub mod seek;
 pub mod small;
 mod stage;
 pub(crate) mod stamp;

@@ -17,6 +17,7 @@ use nodedb_expr::rel::{AggregateCall, Query, Scan, SetCall, SortKey, VirtualRef,
 use nodedb_types::DataType;
 
 use super::kept::KeptQuery;
+use super::seek::SeekCache;
 use super::stamp::Stamp;
 
 /// Above this work of the small executor, planning an execution adds little to its cost.
@@ -30,7 +31,7 @@ const PATTERN_CUSTOM_PLANS: u32 = 4;
 /// A plan with the statistics that it was made from.
 type Slot = RwLock<Option<(Stamp, Option<Arc<Node>>)>>;
 
-/// The value of the setting `small_executor`, which says when the small executor is tried.
+/// The value of the setting `small_executor`, which says when the small executor is tried, or of `seek_plans`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mode {
     Off,
@@ -50,6 +51,7 @@ pub struct CachedQuery {
     pub(crate) plans: [Slot; 2],
     /// Whether the query has a graph walk or a vertex that a foreign key proves. Set before the first plan.
     pub(crate) has_pattern: OnceLock<bool>,
+    pub(crate) seek: SeekCache,
     has_succeeded: AtomicBool,
     /// The number of executions that are still to be planned with their own values.
     custom_plans: AtomicU32,
@@ -62,6 +64,7 @@ impl CachedQuery {
             query,
             plans: Default::default(),
             has_pattern: OnceLock::new(),
+            seek: SeekCache::default(),
             has_succeeded: AtomicBool::new(false),
             custom_plans: AtomicU32::new(0),
             schema: OnceLock::new(),

@@ -17,6 +17,7 @@ mod ranking;
 mod read;
 mod request;
 mod sampled;
+mod seek;
 mod subquery;
 mod term;
 mod vertex;
@@ -37,6 +38,7 @@ use crate::plan::stamp::Stamp;
 use crate::relational::fail_closed::needs_subplan;
 pub use parts::{Part, parts};
 pub use request::{Fetch, Request, Requests};
+pub use seek::seek_plan;
 use term::{Ids, Term};
 
 /// The estimated rows of a read that nothing restricts.

@@ -82,6 +82,25 @@ pub(super) fn put_rows<T>(
     written
 }
 
+/// Writes the whole result if it is a list of at most `limit` encoded rows, and returns their number.
+pub(super) fn put_list(
+    execution: &mut Execution,
+    out: &mut BytesMut,
+    form: Form<'_>,
+    limit: u64,
+) -> Result<Option<u64>> {
+    let Some(rows) = execution.take_rows(limit) else {
+        return Ok(None);
+    };
+    let columns = execution.columns.as_deref().unwrap_or_default();
+    let mut scratch = String::new();
+    put_rows(execution, out, |out| {
+        let mut all = rows.iter();
+        all.try_for_each(|row| value::data_row(out, row, columns, form, &mut scratch))
+    })?;
+    Ok(Some(rows.len() as u64))
+}
+
 /// Sends the first `count` rows of `batch`, which is the last result of [`Execution::next`] or the rest of that.
 pub(super) async fn send_rows(
     socket: &mut Socket,
@@ -158,6 +177,9 @@ pub(super) async fn show(
             })?;
             socket.flush_if_full().await?;
             sent = 1;
+        } else if let Some(rows) = put_list(execution, &mut socket.out, form, u64::MAX)? {
+            socket.flush_if_full().await?;
+            sent = rows;
         }
         loop {
             let Some(batch) = watched(socket, pin!(execution.next())).await?? else {

@@ -452,6 +452,10 @@ fn row_cell(
             out.put_u32(text.len() as u32);
             out.put_slice(text.as_bytes());
         }
+        ValueRef::Jsonb(text) if format == Format::Text => {
+            out.put_u32(text.len() as u32);
+            out.put_slice(text.as_bytes());
+        }
         value => {
             let at = out.len();
             out.put_u32(0);

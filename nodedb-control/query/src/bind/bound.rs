@@ -2,6 +2,7 @@
 
 use nodedb_expr::rel::lazy::Laziness;
 use nodedb_planner::plan::lazy::LazyQuery;
+use nodedb_planner::plan::seek::SeekPlan;
 
 use super::*;
 
@@ -402,6 +403,25 @@ impl Bound {
         planned
             .key_read()
             .map_or(Ok(None), |read| read.row(parameters, key_seed, shards))
+    }
+
+    /// Returns the seek plan that this execution of a query should try first. `mode` is the setting `seek_plans`.
+    ///
+    /// A statement with hidden rows has none, because they would decide whether the plan gives up (S1).
+    pub fn seek_plan(
+        &self,
+        parameters: &[Value],
+        mode: nodedb_planner::plan::small::Mode,
+    ) -> Option<Arc<SeekPlan>> {
+        let Template::Query(planned) = &self.template else {
+            return None;
+        };
+        let calls = self.calls.sequences || self.calls.routines || self.procedure.is_some();
+        if self.hides_rows || calls || self.shows.sizes || parameters.len() != self.parameters.len()
+        {
+            return None;
+        }
+        nodedb_planner::small::seek_plan(planned.cached(), parameters, mode)
     }
 
     fn check_count(&self, parameters: &[Value]) -> Result<()> {

@@ -71,6 +71,7 @@ const ENUMS: &[(&str, &str)] = &[
     ("log_statement", "none,ddl,mod,all"),
     ("password_encryption", "scram-sha-256"),
     ("plan_cache_mode", "auto,force_generic_plan,force_custom_plan"),
+    ("seek_plans", "auto,on,off"),
     ("session_replication_role", "origin,replica,local"),
     ("small_executor", "auto,on,off"),
     ("stats_fetch_consistency", "none"),

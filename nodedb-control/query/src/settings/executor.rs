@@ -10,11 +10,24 @@ pub(super) const FORCE_PARALLEL: &str = "force_parallel_mode";
 pub(super) const WORKERS: &str = "max_parallel_workers_per_gather";
 /// The default of [`WORKERS`]. PostgreSQL's is 2, but here only idle processors are used.
 pub(super) const WORKERS_DEFAULT: &str = "8";
+pub(super) const SEEK: &str = "seek_plans";
 
 impl Settings {
     /// Returns when the session tries the small executor.
     pub fn small_executor(&self) -> Mode {
-        match self.values.get(SMALL).map(String::as_str) {
+        self.executor_mode(SMALL)
+    }
+
+    /// Returns when the session tries seek plans. They are a part of the small executor.
+    pub fn seek_plans(&self) -> Mode {
+        match self.small_executor() {
+            Mode::Off => Mode::Off,
+            Mode::Auto | Mode::On => self.executor_mode(SEEK),
+        }
+    }
+
+    fn executor_mode(&self, name: &str) -> Mode {
+        match self.values.get(name).map(String::as_str) {
             Some("on") => Mode::On,
             Some("off") => Mode::Off,
             _ => Mode::Auto,

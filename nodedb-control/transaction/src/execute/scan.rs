@@ -10,18 +10,23 @@ use futures::channel::{mpsc, oneshot};
 use futures::future::{BoxFuture, LocalBoxFuture};
 use futures::stream::BoxStream;
 use futures::{FutureExt, SinkExt, StreamExt};
+use nodedb_bridge::budget::account::Charge;
+use nodedb_bridge::op::seek::{Seek, SeekRows};
 use nodedb_bridge::plan::{Get, SetQuery};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::Statement;
 use nodedb_executor::{
     Host, Reports, RunContext, ScanItem, ScanStream, Scans, SmallContext, SmallResult, run_cached,
-    run_small, run_small_parts,
+    run_seeks, run_small, run_small_parts,
 };
+use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::statistics::ScanStatistics;
 use nodedb_planner::plan::relational::{CachedPlan, RelationalPlan, one_row};
+use nodedb_planner::plan::seek::SeekPlan;
 use nodedb_planner::plan::small::Mode;
 use nodedb_planner::small::Request;
-use nodedb_types::{Failure, Result};
+use nodedb_types::row::EncodedRows;
+use nodedb_types::{Failure, Result, Value};
 
 use super::read::{self, Rows};
 use super::{analyze, lazy};
@@ -112,6 +117,20 @@ impl Host for Direct<'_> {
         Box::pin(async move { read::ask_ranked(self.0, self.1, &query).await })
     }
 
+    fn seek<'a>(
+        &'a self,
+        seek: Seek,
+        take: &'a mut dyn FnMut(SeekRows),
+    ) -> LocalBoxFuture<'a, Result<bool>> {
+        Box::pin(async move {
+            let (context, table) = (self.0, seek.shape.collection);
+            context.count_seek(table, seek.shape.index);
+            let statement = context.reading_of(self.1, table);
+            let dispatcher = &context.worker.dispatcher;
+            dispatcher.seek(&statement, seek, take).await
+        })
+    }
+
     fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
         // The guard around the whole query reports a timeout or a cancel.
         Box::pin(self.0.deadline.yield_now().map(drop))
@@ -120,6 +139,35 @@ impl Host for Direct<'_> {
 
 fn foreign_keys_hold(context: &StatementContext) -> bool {
     (context.command.as_ref()).is_none_or(Command::sees_foreign_keys_hold)
+}
+
+/// Runs a query with its seek plan, and returns its rows with their memory. Returns `None` if the query must be planned in
+/// the ordinary way. `mode` is the setting `seek_plans`.
+pub fn seeks<'a>(
+    context: &'a StatementContext,
+    plan: &'a SeekPlan,
+    parameters: &'a [Value],
+    environment: &'a Environment,
+    mode: Mode,
+) -> LocalBoxFuture<'a, Result<Option<(EncodedRows, Charge)>>> {
+    Box::pin(async move {
+        // A read set keeps set queries with all their conditions. And from three cores on, a unique index finds the shard.
+        let is_located = plan.has_unique_lookup && context.worker.node.config.cores > 2;
+        if context.reads().is_some() || is_located && mode != Mode::On {
+            return Ok(None);
+        }
+        let (statement, _guard) = context.snapshot();
+        context.check_policies()?;
+        let small = SmallContext {
+            host: &Direct(context, &statement),
+            account: &statement.account,
+            mode,
+            foreign_keys_hold: false,
+            reports: None,
+        };
+        let run = std::pin::pin!(run_seeks(plan, parameters, environment, &small));
+        context.deadline.guard(run).await?
+    })
 }
 
 /// Runs a query with its cached plan for the small executor. Returns `None` if the query must be planned again.

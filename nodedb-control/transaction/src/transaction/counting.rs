@@ -68,6 +68,19 @@ impl StatementContext {
         self.count(table, |counters, _| counters.key_lookups.add(1));
     }
 
+    /// Counts a seek in an ordered index, or in the primary key for `None`.
+    pub(crate) fn count_seek(&self, table: CollectionId, index: Option<IndexId>) {
+        let Some(index) = index else {
+            return self.count_key_lookup(table);
+        };
+        let exists = |id: IndexId| {
+            self.counted_catalog()
+                .indexes_of(table)
+                .any(|index| index.id == id)
+        };
+        self.count(table, |counters, _| counters.scan_index(index, exists));
+    }
+
     /// Counts a query in the statistics of its table and indexes. A query that uses no index counts as a sequential scan.
     pub(crate) fn count_scan(&self, query: &SetQuery) {
         let exists = |id: IndexId| {

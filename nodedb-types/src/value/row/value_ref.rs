@@ -156,7 +156,7 @@ impl<'a> ValueRef<'a> {
     }
 
     /// Decodes a value of `data_type` from the bytes of a stored, non-NULL column.
-    pub(crate) fn read(bytes: &'a [u8], data_type: &DataType) -> Result<ValueRef<'a>> {
+    pub fn read(bytes: &'a [u8], data_type: &DataType) -> Result<ValueRef<'a>> {
         Ok(match data_type.physical() {
             Physical::Bool => match bytes {
                 [bit @ 0..=1] => ValueRef::Bool(*bit == 1),

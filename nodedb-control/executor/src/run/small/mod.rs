@@ -5,6 +5,8 @@
 //! 3. If a read returns too many rows, the query is planned again without relying on that read.
 //! 4. If there is no other plan, a limit is reached or an expression fails, the caller runs the general executor at the
 //!    same snapshot. So an error that only this order of evaluation raises never reaches a client.
+//!
+//! A cached plan whose reads are all seeks has a second form, which needs no Arrow ([`seek`]).
 
 mod direct;
 mod grouping;
@@ -15,6 +17,7 @@ mod policy;
 mod ranking;
 mod read;
 mod rows;
+mod seek;
 mod step;
 mod walk;
 
@@ -29,6 +32,7 @@ use datafusion_common::DataFusionError;
 use futures::future::LocalBoxFuture;
 use futures::stream::{self, LocalBoxStream, StreamExt};
 use nodedb_bridge::budget::account::{Charge, MemoryAccount};
+use nodedb_bridge::op::seek::{Seek, SeekRows};
 use nodedb_bridge::plan::SetQuery;
 use nodedb_bridge::reply::ReplyReader;
 use nodedb_expr::batch::{arrow_failure, batch_of, result_schema};
@@ -43,6 +47,7 @@ use nodedb_types::{Failure, Result, budget};
 use super::{Reports, ScanRun, error};
 pub use parts::run_small_parts;
 use rows::{Rows, Scope};
+pub use seek::run_seeks;
 
 /// Most rows that one operator returns.
 const ROWS_MAX: usize = 8192;
@@ -64,6 +69,14 @@ pub trait Host {
 
     /// Like [`Host::send`], for a query that ranks its rows by distance or text score.
     fn send_ranked(&self, query: Arc<SetQuery>) -> LocalBoxFuture<'_, Result<Vec<ReplyReader>>>;
+
+    /// Sends a seek at the statement's snapshot, and passes each core's answer to `take`. Returns false if a core has
+    /// declined.
+    fn seek<'a>(
+        &'a self,
+        seek: Seek,
+        take: &'a mut dyn FnMut(SeekRows),
+    ) -> LocalBoxFuture<'a, Result<bool>>;
 
     /// Lets the worker's other tasks run.
     fn yield_now(&self) -> LocalBoxFuture<'_, ()>;

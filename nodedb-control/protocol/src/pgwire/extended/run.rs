@@ -14,7 +14,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use super::{Portal, Run};
 use crate::pgwire::reply;
 use crate::pgwire::results::{
-    Stop, check_alive, complete, count_rows, put_rows, send_rows, watched,
+    Stop, check_alive, complete, count_rows, put_list, put_rows, send_rows, watched,
 };
 use crate::pgwire::socket::Socket;
 use crate::pgwire::value::{self, Form};
@@ -91,6 +91,9 @@ pub(in crate::pgwire) async fn execute(
     let form = Form::of(session, &portal.formats);
     let (sent, rest) = if rest.is_none() && !execution.has_batches() {
         (row(form, &mut execution, socket)?, None)
+    } else if let Some(sent) = put_list(&mut execution, &mut socket.out, form, limit)? {
+        socket.flush_if_full().await?;
+        (sent, None)
     } else {
         // On the heap, so that the read of a row is not moved about with room for it.
         Box::pin(rows(form, &mut execution, rest, limit, socket)).await?
