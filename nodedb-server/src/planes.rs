@@ -111,7 +111,7 @@ impl Layout {
             processors,
             shards,
             cores: cores.min(shards),
-            workers: (processors / 4).max(1),
+            workers: (processors / 2).max(1),
             event_workers: (processors / 8).max(1),
             pinning: Pinning::default(),
         };
