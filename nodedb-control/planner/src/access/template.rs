@@ -4,7 +4,7 @@
 //! column become tests on the cores. The remaining conditions are left to a filter.
 //!
 //! No template is made if the best path could depend on the values: if a condition that the index does not answer reads an
-//! indexed column. A set query then compares the sizes of the paths on the cores.
+//! indexed column that the ranges do not fix. A set query then compares the sizes of the paths on the cores.
 
 use std::cmp::Reverse;
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
@@ -143,11 +143,15 @@ impl<'a> Path<'a> {
                     own.push((at, SeekColumn { order, ..*column }, allowed));
                 }
             }
-            let narrowest = own.iter().min_by_key(|(_, _, allowed)| match allowed {
-                Allowed::One(_) => 0,
-                Allowed::List(_) | Allowed::Elements(_) => 1,
-                Allowed::Between(_) => 2,
-            });
+            // Of two equalities the last is taken, because those with the outer row come last.
+            let narrowest = own
+                .iter()
+                .rev()
+                .min_by_key(|(_, _, allowed)| match allowed {
+                    Allowed::One(_) => 0,
+                    Allowed::List(_) | Allowed::Elements(_) => 1,
+                    Allowed::Between(_) => 2,
+                });
             let Some(&(at, column, allowed)) = narrowest else {
                 break;
             };
@@ -259,7 +263,9 @@ fn best_path<'a>(
     let is_indexed = |(id, _): (ColumnId, DataType)| {
         scan.position(id).is_some_and(|at| {
             let mut indexes = scan.indexes.iter();
-            scan.collection.is_key(at) || indexes.any(|index| index.columns.contains(&at))
+            let is_in_index =
+                scan.collection.is_key(at) || indexes.any(|index| index.columns.contains(&at));
+            is_in_index && !path.tree.columns[..path.fixed].contains(&at)
         })
     };
     let unused = (0..terms.len()).filter(|at| !path.used.contains(at));
