@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::Plan;
 use nodedb_planner::plan::lazy::LazyQuery;
@@ -24,9 +25,9 @@ use nodedb_transaction::execute::compute::offload;
 use nodedb_transaction::execute::{scan, space};
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::transaction::Command;
 use nodedb_transaction::transaction::sequence_calls::Calls;
 use nodedb_types::limits::SCOPE_FREE_BYTES;
-use nodedb_types::row::EncodedRows;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::ast;
 
@@ -286,15 +287,15 @@ impl Session {
         Planner::new(&self.worker, bound, parameters, deadline, sequences)
     }
 
-    /// Tries to run a query with its seek plan, which needs no planning. Returns its rows with their memory, or `None` if
-    /// the query must be planned.
+    /// Tries to run a query with its seek plan, which needs no planning. Returns `None` if the query must be planned.
     pub(super) async fn seek(
         &self,
         bound: &Bound,
+        columns: &Arc<[ResultColumn]>,
         parameters: &[Value],
         deadline: &Deadline,
         environment: &Environment,
-    ) -> Result<Option<(EncodedRows, Charge)>> {
+    ) -> Result<Option<Execution>> {
         if self.preparing.is_export || self.info.inputs.is_restricted {
             return Ok(None);
         }
@@ -303,7 +304,11 @@ impl Session {
             return Ok(None);
         };
         let context = super::policy_changes::bound_context(self, bound, deadline);
-        scan::seeks(&context, &plan, parameters, environment, mode).await
+        let found = scan::seeks(&context, &plan, parameters, environment, mode).await?;
+        Ok(found.map(|(rows, memory)| {
+            let cursor = context.command.as_ref().map(Command::cursor);
+            Execution::listed(columns.clone(), rows, memory).with_cursor(cursor)
+        }))
     }
 
     /// Gives the transaction an id if the statement may read the `xmin` of a row that the transaction has written.

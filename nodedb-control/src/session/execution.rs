@@ -472,6 +472,7 @@ impl Execution {
         match std::mem::replace(&mut self.rows, Rows::None) {
             Rows::List(rows) if rows.len() as u64 <= most && !is_paced => {
                 self.count_rows(rows.len());
+                self.cursor = None;
                 self.measured.slot = None;
                 Some(rows)
             }

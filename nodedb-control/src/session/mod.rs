@@ -677,10 +677,11 @@ impl Session {
         }
         let mut environment = self.environment();
         if let Some(columns) = columns.as_ref().filter(|_| sequences.is_none())
-            && let Some((rows, memory)) =
-                self.seek(bound, parameters, deadline, &environment).await?
+            && let Some(execution) = self
+                .seek(bound, columns, parameters, deadline, &environment)
+                .await?
         {
-            return Ok(Execution::listed(columns.clone(), rows, memory));
+            return Ok(execution);
         }
         environment.sequences = sequences.clone().map(|calls| calls as _);
         // As of now, when the statement is known to fit it.
