@@ -33,6 +33,7 @@ mod reference;
 mod routines;
 mod scan;
 mod schema;
+mod seek_plans;
 mod sequences;
 mod service_parts;
 mod session;

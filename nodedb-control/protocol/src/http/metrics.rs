@@ -10,7 +10,7 @@ use nodedb_bridge::report::CoreReport;
 use nodedb_transaction::node::cluster::Cluster;
 use nodedb_transaction::node::consumers::Progress;
 use nodedb_transaction::node::live::Live;
-use nodedb_transaction::node::{Worker, monitor};
+use nodedb_transaction::node::{Counters, Worker, monitor};
 use nodedb_types::Result;
 use nodedb_types::wall_time::WallTimes;
 
@@ -96,6 +96,7 @@ pub async fn text(worker: &Worker) -> Result<String> {
         head(&mut out, name, kind, help);
         line(&mut out, &format!("{name} {value}"));
     }
+    seek_plans(&mut out, c);
     live_queries(&mut out, &node.live);
     head(
         &mut out,
@@ -114,6 +115,18 @@ pub async fn text(worker: &Worker) -> Result<String> {
         nodes(&mut out, cluster);
     }
     Ok(out)
+}
+
+fn seek_plans(out: &mut String, counters: &Counters) {
+    #[rustfmt::skip]
+    let metrics = [
+        ("ndb_seek_plan_runs_total", "Queries that a seek plan has answered.", &counters.seek_plan_runs),
+        ("ndb_seek_plan_fallbacks_total", "Queries that were planned after their seek plan gave up.", &counters.seek_plan_fallbacks),
+    ];
+    for (name, help, value) in metrics {
+        head(out, name, "counter", help);
+        line(out, &format!("{name} {}", value.load(Ordering::Relaxed)));
+    }
 }
 
 /// How far the backups and the archive of this node have come.

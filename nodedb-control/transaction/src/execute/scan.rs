@@ -30,6 +30,7 @@ use nodedb_types::{Failure, Result, Value};
 
 use super::read::{self, Rows};
 use super::{analyze, lazy};
+use crate::node::Counters;
 use crate::transaction::{Command, StatementContext};
 use nodedb_dispatch::collect::{broken_off, unexpected};
 
@@ -166,7 +167,14 @@ pub fn seeks<'a>(
             reports: None,
         };
         let run = std::pin::pin!(run_seeks(plan, parameters, environment, &small));
-        context.deadline.guard(run).await?
+        let found = context.deadline.guard(run).await??;
+        let counters = &context.worker.node.counters;
+        let counter = match found {
+            Some(_) => &counters.seek_plan_runs,
+            None => &counters.seek_plan_fallbacks,
+        };
+        Counters::add(counter, 1);
+        Ok(found)
     })
 }
 

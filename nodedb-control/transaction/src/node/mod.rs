@@ -158,6 +158,10 @@ pub struct Counters {
     pub failures: AtomicU64,
     pub rows_sent: AtomicU64,
     pub rows_written: AtomicU64,
+    /// The number of queries that a seek plan has answered.
+    pub seek_plan_runs: AtomicU64,
+    /// The number of queries whose seek plan has given up.
+    pub seek_plan_fallbacks: AtomicU64,
     pub retries: AtomicU64,
     pub connections: AtomicU64,
     /// Is 1 if a core has become read-only until the next restart, and 0 otherwise.
