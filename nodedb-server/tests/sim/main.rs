@@ -8,6 +8,7 @@
 //! | `script` | every kind of statement, cut at every operation of the disk |
 //! | `transactions` | the same of transactions, constraints and changes of tables |
 //! | `models` | the same of transactions that write all data models |
+//! | `queues` | the row locks of `SKIP LOCKED` |
 //! | `crowd` | eight sessions at once, cut at random |
 //! | `cluster` | that crowd on three nodes over a scripted log |
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
@@ -32,6 +33,7 @@ mod large;
 mod loads;
 mod machine;
 mod models;
+mod queues;
 mod script;
 mod streams;
 mod tasks;

@@ -2,7 +2,6 @@
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
-use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -107,7 +106,7 @@ impl LockTarget {
     pub fn by_collection(
         &self,
         batch: &RecordBatch,
-        rows: Range<usize>,
+        rows: impl IntoIterator<Item = usize>,
     ) -> BTreeMap<CollectionId, Vec<usize>> {
         let oids = self
             .collection

@@ -4,21 +4,23 @@
 //! only the wanted rows are read, and more if some were skipped.
 //!
 //! `SKIP LOCKED` passes over a changed row without locking it. Only if it then has too few rows, it locks such rows and
-//! runs again.
+//! runs again. The rows that it has locked before then come first, so no other row can push them beyond the limit.
 //!
 //! A query with other effects, or whose consumer may stop early, is left to the lazy executor ([`lazy`]).
 
-use arrow::array::{BooleanArray, RecordBatch};
+use std::collections::BTreeMap;
+
+use arrow::array::{AsArray, BooleanArray, RecordBatch};
 use arrow::compute::filter_record_batch;
 use futures::StreamExt;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
-use nodedb_bridge::plan::{Lock, LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{Lock, LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
 use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_planner::plan::{GetPlan, LockPlan, LockTarget};
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{CollectionId, Failure, Result};
 
 use super::Done;
 use super::staged::try_again;
@@ -27,6 +29,13 @@ use crate::node::Counters;
 use crate::transaction::locks::row::{ROWS_PER_REQUEST, lock_rows};
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhile};
+
+/// A query that runs again reads at most about so many rows beyond its limit to find those that it has locked before (B1).
+const SOUGHT_ROWS_MAX: u64 = 4096;
+
+/// The rows that the attempts of a query with `LIMIT` and `SKIP LOCKED` have locked so far, as they were read.
+#[derive(Default)]
+pub(super) struct LockedRows(Vec<RecordBatch>);
 
 /// Runs `SELECT … FOR UPDATE` or one of its variants. The session's transaction keeps the row locks; outside of a
 /// transaction they end with the statement.
@@ -57,8 +66,10 @@ async fn rows(context: &StatementContext, command: Command, plan: &LockPlan) -> 
         return Ok(done);
     }
     let (mut context, mut command) = (context.clone(), command);
+    let mut locked = LockedRows::default();
     loop {
-        match attempt(&context, &command, plan, most).await? {
+        let read = Candidates::read(&context, plan, most).await?;
+        match read.lock(&context, &command, plan, &mut locked).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => {}
@@ -116,18 +127,20 @@ async fn by_key(
 }
 
 /// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since the
-/// snapshot, the query fails with an error that restarts the whole statement.
+/// snapshot, the query fails with an error that restarts the whole statement. `locked` must outlast such a restart.
 pub(super) async fn part(
     context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
+    locked: &mut LockedRows,
 ) -> Result<Done> {
     if let Some(query) = plan.lazy.take() {
         return Box::pin(lazily(context, *query)).await;
     }
     let mut most = begin(context, plan).await?;
     loop {
-        match attempt(context, command, plan, most).await? {
+        let read = Candidates::read(context, plan, most).await?;
+        match read.lock(context, command, plan, locked).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
@@ -191,110 +204,226 @@ enum Attempt {
     Changed,
 }
 
-/// Reads the first `most` rows, and locks as many as are wanted.
-async fn attempt(
-    context: &StatementContext,
-    command: &Command,
-    plan: &LockPlan,
-    most: Option<u64>,
-) -> Result<Attempt> {
-    context.deadline.check()?;
-    let mut memory = Charge::new(context.account());
-    let mut batches = Vec::new();
-    let mut read = 0;
-    let mut stream = read::start(context.clone(), plan.read(most)?).await?;
-    while let Some(batch) = context.deadline.guard(stream.next()).await? {
-        let batch = batch?;
-        memory.add(batch.get_array_memory_size())?;
-        read += batch.num_rows() as u64;
-        batches.push(batch);
-    }
-    drop(stream);
-    let mut left = plan.wanted().unwrap_or(u64::MAX);
-    let (mut shown, mut changed) = (Vec::new(), Vec::new());
-    let mut skipped = 0;
-    for batch in &batches {
-        let Some(held) = hold(context, command, plan, batch, &mut left, &mut changed).await? else {
-            return Ok(Attempt::Changed);
-        };
-        let last = held.iter().rposition(|held| *held).unwrap_or(0);
-        let tried = if left > 0 { &held[..] } else { &held[..last] };
-        skipped += tried.iter().filter(|held| !**held).count() as u64;
-        let kept = filter_record_batch(batch, &BooleanArray::from(held));
-        let kept = kept.map_err(|error| Failure::internal(error.to_string()))?;
-        shown.push(plan.shown(&kept)?);
-    }
-    if let Some((_, ahead)) = &plan.read_ahead {
-        ahead.record(skipped);
-    }
-    if left > 0 && most.is_some_and(|most| read >= most) {
-        return Ok(Attempt::TooFew);
-    }
-    if left > 0 && !changed.is_empty() {
-        // Locked, so that they cannot change before every attempt.
-        for row in changed.into_iter().take(left as usize) {
-            Box::pin(lock_rows(context, command, row)).await?;
-        }
-        return Ok(Attempt::Changed);
-    }
-    Ok(Attempt::Done(Done {
-        affected: 0,
-        returning: behind(shown, plan.offset),
-        memory: Some(memory),
-    }))
+/// The rows that one attempt has read.
+struct Candidates {
+    batches: Vec<RecordBatch>,
+    memory: Charge,
+    /// The limit of the read, if it was reached. The query may then have more rows.
+    cut_at: Option<u64>,
 }
 
-/// Locks rows of a batch in order until `left` is 0, and returns which rows are locked. Returns `None` if a row has changed
-/// since it was read. `SKIP LOCKED` skips such a row instead, and adds a request for its newest version to `changed`.
-async fn hold(
-    context: &StatementContext,
-    command: &Command,
-    plan: &LockPlan,
-    batch: &RecordBatch,
-    left: &mut u64,
-    changed: &mut Vec<LockRows>,
-) -> Result<Option<Vec<bool>>> {
-    let mut held = vec![false; batch.num_rows()];
+impl Candidates {
+    /// Reads the first `most` rows.
+    async fn read(
+        context: &StatementContext,
+        plan: &LockPlan,
+        most: Option<u64>,
+    ) -> Result<Candidates> {
+        context.deadline.check()?;
+        let mut memory = Charge::new(context.account());
+        let (mut batches, mut read) = (Vec::new(), 0);
+        let mut stream = read::start(context.clone(), plan.read(most)?).await?;
+        while let Some(batch) = context.deadline.guard(stream.next()).await? {
+            let batch = batch?;
+            memory.add(batch.get_array_memory_size())?;
+            read += batch.num_rows() as u64;
+            batches.push(batch);
+        }
+        Ok(Candidates {
+            batches,
+            memory,
+            cut_at: most.filter(|most| read >= *most),
+        })
+    }
 
-    let mut from = 0;
-    while from < batch.num_rows() && *left > 0 {
-        let count = (batch.num_rows() - from).min((*left).min(ROWS_PER_REQUEST as u64) as usize);
-        held[from..from + count].fill(true);
-        let groups = plan.targets.iter().flat_map(|target| {
-            target
-                .by_collection(batch, from..from + count)
-                .into_iter()
-                .map(move |group| (target, group))
-        });
-        for (target, (collection, positions)) in groups {
-            let skips_changed = target.waiting == LockWaiting::Skip && target.lock >= Lock::Share;
-            let rows = target.rows(batch, &positions)?;
-            let request = |rows| LockRows {
-                collection,
-                rows,
-                lock: target.lock,
-                waiting: target.waiting,
-            };
-            let outcomes = lock_rows(context, command, request(rows)).await?;
-            for (at, outcome) in positions.into_iter().zip(outcomes) {
-                match outcome {
-                    Locked::Held | Locked::Rewritten => {}
-                    Locked::Skipped => held[at] = false,
-                    Locked::Changed if skips_changed => {
-                        let mut newest = target.rows(batch, &[at])?;
-                        newest[0].read = None;
-                        changed.push(request(newest));
-                        held[at] = false;
-                    }
-                    Locked::Changed => return Ok(None),
+    /// Locks as many rows as are wanted: first those in `locked`, and then the others in their order.
+    async fn lock(
+        self,
+        context: &StatementContext,
+        command: &Command,
+        plan: &LockPlan,
+        locked: &mut LockedRows,
+    ) -> Result<Attempt> {
+        let wanted = plan.wanted().unwrap_or(u64::MAX);
+        let (earlier, has_all) = locked.find(plan, &self.batches);
+        let sought = wanted.saturating_add(SOUGHT_ROWS_MAX);
+        if !has_all && self.cut_at.is_some_and(|read| read < sought) {
+            return Ok(Attempt::TooFew);
+        }
+        let mut locker = Locker {
+            context,
+            command,
+            plan,
+            left: wanted,
+            skipped: 0,
+            changed: Vec::new(),
+            is_outdated: false,
+        };
+        let none = |batch: &RecordBatch| vec![false; batch.num_rows()];
+        let mut held = Vec::from_iter(self.batches.iter().map(none));
+        for ((batch, held), rows) in self.batches.iter().zip(&mut held).zip(&earlier) {
+            locker.hold(batch, rows, held).await?;
+        }
+        let mut shown = Vec::new();
+        for (at, (batch, mut held)) in self.batches.iter().zip(held).enumerate() {
+            let tried = earlier.get(at).map_or(&[][..], Vec::as_slice);
+            let others = (0..batch.num_rows()).filter(|row| tried.binary_search(row).is_err());
+            let others = Vec::from_iter(others);
+            locker.hold(batch, &others, &mut held).await?;
+            let kept = filter_record_batch(batch, &BooleanArray::from(held));
+            let kept = kept.map_err(|error| Failure::internal(error.to_string()))?;
+            shown.push(plan.shown(&kept)?);
+            locked.add(plan, kept);
+        }
+        if locker.is_outdated {
+            return Ok(Attempt::Changed);
+        }
+        if let Some((_, ahead)) = &plan.read_ahead {
+            ahead.record(locker.skipped);
+        }
+        if locker.left > 0 && self.cut_at.is_some() {
+            return Ok(Attempt::TooFew);
+        }
+        if locker.left > 0 && !locker.changed.is_empty() {
+            // Locked, so that they cannot change before every attempt.
+            for (row, request) in locker.changed.into_iter().take(locker.left as usize) {
+                let outcomes = Box::pin(lock_rows(context, command, request)).await?;
+                if outcomes.iter().all(|outcome| outcome.is_held()) {
+                    locked.add(plan, row);
                 }
             }
+            return Ok(Attempt::Changed);
         }
-        let some = held[from..from + count].iter().filter(|held| **held);
-        *left -= some.count() as u64;
-        from += count;
+        Ok(Attempt::Done(Done {
+            affected: 0,
+            returning: behind(shown, plan.offset),
+            memory: Some(self.memory),
+        }))
     }
-    Ok(Some(held))
+}
+
+impl LockedRows {
+    fn add(&mut self, plan: &LockPlan, rows: RecordBatch) {
+        let skips = |target: &LockTarget| target.waiting == LockWaiting::Skip;
+        if rows.num_rows() > 0 && plan.limit.is_some() && plan.targets.iter().any(skips) {
+            self.0.push(rows);
+        }
+    }
+
+    /// Returns the positions of the locked rows in each of `batches`, and whether all were found. The list is empty if no
+    /// row is locked.
+    fn find(&self, plan: &LockPlan, batches: &[RecordBatch]) -> (Vec<Vec<usize>>, bool) {
+        let mut is_found = BTreeMap::new();
+        for rows in &self.0 {
+            is_found.extend((0..rows.num_rows()).map(|row| (keys_of(plan, rows, row), false)));
+        }
+        let mut all = Vec::new();
+        for batch in batches.iter().filter(|_| !self.0.is_empty()) {
+            let mut positions = Vec::new();
+            for row in 0..batch.num_rows() {
+                if let Some(flag) = is_found.get_mut(&keys_of(plan, batch, row)) {
+                    *flag = true;
+                    positions.push(row);
+                }
+            }
+            all.push(positions);
+        }
+        (all, is_found.into_values().all(|flag| flag))
+    }
+}
+
+/// Returns the table and the key of each row that a row of the query locks.
+fn keys_of(plan: &LockPlan, batch: &RecordBatch, row: usize) -> Vec<(CollectionId, Vec<u8>)> {
+    let mut keys = Vec::new();
+    for target in &plan.targets {
+        let key = batch.column(target.first + 3).as_binary::<i32>().value(row);
+        let collections = target.by_collection(batch, [row]).into_keys();
+        keys.extend(collections.map(|collection| (collection, key.to_vec())));
+    }
+    keys
+}
+
+/// Locks the rows of one attempt.
+struct Locker<'a> {
+    context: &'a StatementContext,
+    command: &'a Command,
+    plan: &'a LockPlan,
+    /// The number of rows that are still wanted.
+    left: u64,
+    skipped: u64,
+    /// The rows that `SKIP LOCKED` has passed because they have changed, each with a request for its newest version.
+    changed: Vec<(RecordBatch, LockRows)>,
+    /// Whether a row that cannot be skipped has changed since it was read.
+    is_outdated: bool,
+}
+
+impl Locker<'_> {
+    /// Locks `rows` of a batch in order until no more are wanted, and marks them in `held`.
+    async fn hold(
+        &mut self,
+        batch: &RecordBatch,
+        mut rows: &[usize],
+        held: &mut [bool],
+    ) -> Result<()> {
+        let plan = self.plan;
+        while !rows.is_empty() && self.left > 0 && !self.is_outdated {
+            let most = self.left.min(ROWS_PER_REQUEST as u64) as usize;
+            let (tried, rest) = rows.split_at(most.min(rows.len()));
+            tried.iter().for_each(|at| held[*at] = true);
+            for target in &plan.targets {
+                let wanted = tried.iter().copied().filter(|at| held[*at]);
+                let groups = target.by_collection(batch, wanted);
+                for (collection, positions) in groups {
+                    let request = request(target, collection, target.rows(batch, &positions)?);
+                    let outcomes = lock_rows(self.context, self.command, request).await?;
+                    for (at, outcome) in positions.into_iter().zip(outcomes) {
+                        held[at] = self.keeps(outcome, (target, collection), batch, at)?;
+                    }
+                    if self.is_outdated {
+                        return Ok(());
+                    }
+                }
+            }
+            let count = tried.iter().filter(|at| held[**at]).count() as u64;
+            self.left -= count;
+            self.skipped += tried.len() as u64 - count;
+            rows = rest;
+        }
+        Ok(())
+    }
+
+    /// Notes the outcome of locking the row `at` of a batch. Returns false if the row is skipped.
+    fn keeps(
+        &mut self,
+        outcome: Locked,
+        (target, collection): (&LockTarget, CollectionId),
+        batch: &RecordBatch,
+        at: usize,
+    ) -> Result<bool> {
+        let skips_changed = target.waiting == LockWaiting::Skip && target.lock >= Lock::Share;
+        match outcome {
+            Locked::Held | Locked::Rewritten => {}
+            Locked::Skipped => return Ok(false),
+            Locked::Changed if skips_changed => {
+                let mut newest = target.rows(batch, &[at])?;
+                newest[0].read = None;
+                let request = request(target, collection, newest);
+                self.changed.push((batch.slice(at, 1), request));
+                return Ok(false);
+            }
+            Locked::Changed => self.is_outdated = true,
+        }
+        Ok(true)
+    }
+}
+
+fn request(target: &LockTarget, collection: CollectionId, rows: Vec<LockRow>) -> LockRows {
+    LockRows {
+        collection,
+        rows,
+        lock: target.lock,
+        waiting: target.waiting,
+    }
 }
 
 /// Without the first rows.

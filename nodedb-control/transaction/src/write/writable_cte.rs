@@ -10,7 +10,7 @@
 //! are served here, so that they have the statement's snapshot too.
 
 use std::cell::RefCell;
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,11 +24,12 @@ use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::VirtualTable;
 use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_planner::plan::trigger::Input;
-use nodedb_planner::plan::{Plan, merged_twice};
+use nodedb_planner::plan::{LockPlan, Plan, merged_twice};
 use nodedb_query::PartKind;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::pipeline::{Form, Pipeline};
+use super::row_locks::LockedRows;
 use super::staged::{CONFLICT_TRIES, is_unseen_duplicate, try_again};
 use super::trigger::row_by_row::Reader;
 use super::{Done, autocommit, row_locks};
@@ -119,19 +120,22 @@ struct Upserts {
     is_running: bool,
 }
 
+/// The rows that each locking query has locked in all attempts of its statement, by the position of its part.
+type LockedByPart = BTreeMap<usize, LockedRows>;
+
 async fn within(context: &StatementContext, command: &Command, parts: &dyn Parts) -> Result<Done> {
     for collection in parts.collections() {
         table::enter_planned(context, collection).await?;
     }
     let (mut context, mut command) = (context.clone(), command.clone());
-    let (mut tries, mut conflicts) = (0, 0);
+    let (mut tries, mut conflicts, mut locked) = (0, 0, LockedByPart::new());
     command = command.at_one_snapshot();
     loop {
         context.deadline.check()?;
         let mut upserts = Upserts::default();
         // It also keeps what the parts see: what follows from their writes has higher numbers.
         let undo_point = command.cursor();
-        let done = attempt(&context, &command, parts, &mut upserts).await;
+        let done = attempt(&context, &command, parts, &mut upserts, &mut locked).await;
         let Upserts {
             arbiters,
             is_running,
@@ -171,9 +175,10 @@ async fn attempt(
     command: &Command,
     parts: &dyn Parts,
     upserts: &mut Upserts,
+    locked: &mut LockedByPart,
 ) -> Result<Done> {
     let (attempt, served) = Attempt::new(context, command, parts)?;
-    let work = Box::pin(attempt.run(upserts));
+    let work = Box::pin(attempt.run(upserts, locked));
     match served {
         Some(mut served) => while_served(work, &mut served).await,
         None => work.await,
@@ -235,9 +240,9 @@ impl Suspended {
         Box::pin(async move {
             let (attempt, mut served) = Attempt::new(context, context.require_command()?, parts)?;
             let work = async {
-                let mut pipeline = Pipeline::default();
+                let (mut pipeline, mut locked) = (Pipeline::default(), LockedByPart::new());
                 attempt
-                    .run_parts(&mut pipeline, &mut Upserts::default())
+                    .run_parts(&mut pipeline, &mut Upserts::default(), &mut locked)
                     .await?;
                 let query = attempt.plan_lazily(parts.before()).await?;
                 LazyRows::open(attempt.context.clone(), query).await
@@ -320,7 +325,12 @@ impl<'a> Attempt<'a> {
         self.parts.plan(at, &written).await
     }
 
-    async fn run_parts(&self, pipeline: &mut Pipeline, upserts: &mut Upserts) -> Result<Earlier> {
+    async fn run_parts(
+        &self,
+        pipeline: &mut Pipeline,
+        upserts: &mut Upserts,
+        locked: &mut LockedByPart,
+    ) -> Result<Earlier> {
         let parts = self.parts;
         let mut earlier = Earlier {
             affected: 0,
@@ -337,9 +347,13 @@ impl<'a> Attempt<'a> {
             } else if matches!(kind, PartKind::Trailing(_)) {
                 earlier.has_only_locked = false;
             } else if kind != PartKind::Paced {
-                let plan = self.plan(at).await?;
-                earlier.has_only_locked &= matches!(plan, Plan::Lock(_));
-                done = self.part(plan, pipeline, upserts, false).await?;
+                done = match self.plan(at).await? {
+                    Plan::Lock(plan) => self.lock(&plan, locked.entry(at).or_default()).await?,
+                    plan => {
+                        earlier.has_only_locked = false;
+                        self.part(plan, pipeline, upserts, false).await?
+                    }
+                };
             }
             if kind == PartKind::Counted {
                 earlier.affected += done.affected;
@@ -355,21 +369,25 @@ impl<'a> Attempt<'a> {
         Ok(earlier)
     }
 
-    async fn run(&self, upserts: &mut Upserts) -> Result<Done> {
+    async fn run(&self, upserts: &mut Upserts, locked: &mut LockedByPart) -> Result<Done> {
         let (parts, mut pipeline) = (self.parts, Pipeline::default());
         let Earlier {
             mut affected,
             has_only_locked,
             memory: _memory,
-        } = self.run_parts(&mut pipeline, upserts).await?;
+        } = self.run_parts(&mut pipeline, upserts, locked).await?;
         // Its steps have run without rows by now, which has fired their statement triggers.
         if let Some(at) = (0..parts.before()).find(|at| parts.kind(*at) == PartKind::Paced) {
             affected += Box::pin(self.paced(at, &mut pipeline)).await?;
         }
-        let plan = self.plan(parts.before()).await?;
-        let mut last = self
-            .part(plan, &mut pipeline, upserts, has_only_locked)
-            .await?;
+        let main = parts.before();
+        let mut last = match self.plan(main).await? {
+            Plan::Lock(plan) => self.lock(&plan, locked.entry(main).or_default()).await?,
+            plan => {
+                self.part(plan, &mut pipeline, upserts, has_only_locked)
+                    .await?
+            }
+        };
         last.affected += affected;
         let _memory = self.run_trailing(&mut pipeline, upserts).await?;
         pipeline.finish(&self.context, &self.command).await?;
@@ -399,7 +417,12 @@ impl<'a> Attempt<'a> {
         Ok(memory)
     }
 
-    /// Runs one part. `is_only_write`: the statement has no other write.
+    /// Runs a part that locks rows.
+    async fn lock(&self, plan: &LockPlan, locked: &mut LockedRows) -> Result<Done> {
+        Box::pin(row_locks::part(&self.context, &self.command, plan, locked)).await
+    }
+
+    /// Runs a write or a plain query. `is_only_write`: the statement has no other write.
     async fn part(
         &self,
         plan: Plan,
@@ -422,7 +445,6 @@ impl<'a> Attempt<'a> {
                 upserts.is_running = false;
                 Ok(done)
             }
-            Plan::Lock(plan) => Box::pin(row_locks::part(context, command, &plan)).await,
             plan => {
                 let rows = read::collect(context.clone(), plan).await?;
                 let mut memory = Charge::new(context.account());
