@@ -52,6 +52,14 @@ pub struct Request {
     pub reply: ReplyWriter,
 }
 
+/// Several operations of an open transaction on one core, which cost one request.
+#[derive(Debug)]
+pub struct Steps {
+    /// Each is an [`Op::Stage`], an [`Op::Write`] or an [`Op::Lock`]. They run in order, and the first failure ends the
+    /// request. A row that cannot be locked as it was read is a failure too.
+    pub ops: Vec<Op>,
+}
+
 /// An operation that control requests from a core. Each variant's comment names the reply frames that precede `End`.
 #[derive(Debug)]
 pub enum Op {
@@ -86,6 +94,9 @@ pub enum Op {
     /// Locks rows by key, and replies with `Batch` frames of their newest versions. A row that another transaction holds
     /// is left out, like one that does not exist. The read must have no filter.
     GetLocked(Get, Lock),
+    /// Writes and locks rows of several collections. Replies with `Batch` frames if rows are to be returned. When all steps
+    /// have succeeded, it replies with `Written`, which counts the rows that those of the kind `Write` have changed.
+    Steps(Steps),
     /// Rolls back statements of an open transaction. Replies only with `End`.
     Undo(Undo),
     /// Lists the transactions that wait for locks. Replies with `Waits`.
@@ -127,7 +138,7 @@ impl Op {
         match self {
             Op::Get(_) | Op::GetRow(_) => "get",
             Op::Seek(_) => "seek",
-            Op::Write(_) => "write",
+            Op::Write(_) | Op::Steps(_) => "write",
             Op::Run(_) | Op::Look(_) => "key operations",
             Op::Query(_) => "set query",
             Op::RankStatistics { .. } => "rank statistics",
@@ -158,6 +169,7 @@ impl Op {
             Op::Stage(staged) => staged.rows.len(),
             Op::Lock(lock) => lock.rows.len(),
             Op::GetLocked(get, _) => get.keys.len(),
+            Op::Steps(steps) => steps.ops.iter().map(Op::rows_written_or_locked).sum(),
             _ => 0,
         }
     }
@@ -176,6 +188,7 @@ impl Op {
             Op::Load(_)
             | Op::Run(_)
             | Op::Look(_)
+            | Op::Steps(_)
             | Op::Undo(_)
             | Op::Waits
             | Op::Prepare(_)

@@ -24,12 +24,12 @@ use std::task::{Poll, Waker};
 
 use nodedb_bridge::reply::memory::ReplyMemory;
 use nodedb_bridge::reply::{self, Frame, Gathering, Header, ReplyReader};
-use nodedb_bridge::request::{Op, Request, Statement};
+use nodedb_bridge::request::{Op, Request, Statement, Steps};
 use nodedb_bridge::runtime::{self, Runtime};
 use nodedb_bridge::schedule;
 use nodedb_bridge::wake::Wake;
 use nodedb_bridge::wiring::WorkerEnds;
-use nodedb_types::{CoreId, limits};
+use nodedb_types::{CoreId, Failure, limits};
 
 use self::collect::Gathered;
 use self::disk_quota::{Disk, Payments, Quota};
@@ -180,14 +180,36 @@ impl Dispatcher {
         if !self.admits_at_once(statement, &mut op)
             && let Err(failure) = Box::pin(self.admit(statement, &mut op)).await
         {
-            let wake = self.0.channels[core.0 as usize].wake.clone();
-            let (mut writer, reader) =
-                reply::open(limits::REPLY_CREDITS, self.0.worker, wake, None);
-            let sent = writer.try_send(Frame::Failed(failure));
-            assert!(sent.is_ok(), "a new stream has credit");
-            return reader;
+            return self.refused(core, failure);
         }
         self.send_within(core, statement, op, None).await
+    }
+
+    /// Works like [`Dispatcher::send`] for [`Op::Steps`]. Each step is charged as a request of its own would be.
+    pub async fn send_steps(
+        &self,
+        core: CoreId,
+        statement: &Arc<Statement>,
+        mut steps: Steps,
+    ) -> ReplyReader {
+        for op in &mut steps.ops {
+            if !self.admits_at_once(statement, op)
+                && let Err(failure) = Box::pin(self.admit(statement, op)).await
+            {
+                return self.refused(core, failure);
+            }
+        }
+        self.send_within(core, statement, Op::Steps(steps), None)
+            .await
+    }
+
+    /// Returns the reply to a request that is not sent.
+    fn refused(&self, core: CoreId, failure: Failure) -> ReplyReader {
+        let wake = self.0.channels[core.0 as usize].wake.clone();
+        let (mut writer, reader) = reply::open(limits::REPLY_CREDITS, self.0.worker, wake, None);
+        let sent = writer.try_send(Frame::Failed(failure));
+        assert!(sent.is_ok(), "a new stream has credit");
+        reader
     }
 
     async fn send_within(

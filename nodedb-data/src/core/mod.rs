@@ -506,6 +506,12 @@ impl Core {
                 let result = state.write(&statement, &mut batch, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
+            op @ (Op::Stage(_) | Op::Steps(_) | Op::Lock(_) | Op::GetLocked(..)) => {
+                Box::pin(async move {
+                    let result = stage_or_lock(&state, &statement, op, &reply).await;
+                    reply.finish(result.map(|()| None)).await;
+                })
+            }
             Op::Run(run) => Box::pin(async move {
                 let result = state.run_operations(&statement, &run, &reply).await;
                 reply.finish(result.map(|()| None)).await;
@@ -561,6 +567,22 @@ async fn answer_any(
     .map(|()| None)
 }
 
+/// Answers a request that stages or locks rows, up to its last frame.
+async fn stage_or_lock(
+    state: &Rc<State>,
+    statement: &nodedb_bridge::request::Statement,
+    op: Op,
+    reply: &Reply,
+) -> Result<()> {
+    match op {
+        Op::Stage(rows) => state.stage(statement, rows, reply).await,
+        Op::Steps(steps) => state.run_steps(statement, steps, reply).await,
+        Op::Lock(lock) => state.lock_rows(statement, lock, reply).await,
+        Op::GetLocked(get, lock) => state.get_locked(statement, &get, lock, reply).await,
+        _ => Err(Failure::internal("the request stages and locks no rows")),
+    }
+}
+
 /// Answers every request but those that have tasks of their own, up to its last frame.
 async fn answer(
     state: &Rc<State>,
@@ -584,10 +606,10 @@ async fn answer(
                 .rank_statistics(statement, collection, index, &rank, reply)
                 .await
         }
-        Op::Stage(rows) => state.stage(statement, rows, reply).await,
+        op @ (Op::Stage(_) | Op::Steps(_) | Op::Lock(_) | Op::GetLocked(..)) => {
+            Box::pin(stage_or_lock(state, statement, op, reply)).await
+        }
         Op::Load(rows) => state.load(statement, rows, reply).await,
-        Op::Lock(lock) => state.lock_rows(statement, lock, reply).await,
-        Op::GetLocked(get, lock) => state.get_locked(statement, &get, lock, reply).await,
         Op::Undo(undo) => {
             state.undo(statement, undo).await;
             Ok(())

@@ -19,7 +19,7 @@ use nodedb_bridge::plan::{
     StagedRow, TransactionRef, Undo, WriteBatch, changed_by_routine, changed_twice,
 };
 use nodedb_bridge::reply::Frame;
-use nodedb_bridge::request::Statement;
+use nodedb_bridge::request::{Op, Statement, Steps};
 use nodedb_types::row::RowView;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Surrogate, TxnId};
 
@@ -179,14 +179,47 @@ impl State {
         }
     }
 
-    /// Handles `Op::Write` inside an open transaction: locks and writes rows by key.
+    /// Handles `Op::Steps`: writes and locks rows of several collections for an open transaction.
+    pub async fn run_steps(
+        &self,
+        statement: &Statement,
+        steps: Steps,
+        reply: &Reply,
+    ) -> Result<()> {
+        let Some(by) = &statement.transaction_ref else {
+            return Err(Failure::internal("steps outside of a transaction"));
+        };
+        let writer = self.writer(statement, by, reply);
+        let mut written = 0;
+        for op in steps.ops {
+            // After an abort, the step would begin the transaction again.
+            writer.check()?;
+            match op {
+                Op::Stage(rows) => self.stage_within(statement, by, rows, reply).await?,
+                Op::Write(mut batch) => {
+                    written +=
+                        Box::pin(self.write_within(statement, by, &mut batch, reply)).await?;
+                }
+                Op::Lock(lock) => {
+                    let outcomes = self.lock_each(statement, &lock, reply).await?;
+                    if !outcomes.iter().all(|outcome| outcome.is_held()) {
+                        return Err(changed(true));
+                    }
+                }
+                _ => return Err(Failure::internal("the operation cannot be a step")),
+            }
+        }
+        reply.send(Frame::Written(written)).await
+    }
+
+    /// Handles `Op::Write` inside an open transaction: locks and writes rows by key. Returns the number of changed rows.
     pub async fn write_within(
         &self,
         statement: &Statement,
         transaction_ref: &TransactionRef,
         batch: &mut WriteBatch,
         reply: &Reply,
-    ) -> Result<()> {
+    ) -> Result<u64> {
         // Control counts on it that this core knows the transaction from now on.
         let writer = self.writer(statement, transaction_ref, reply);
         self.read_only.check()?;
@@ -217,7 +250,7 @@ impl State {
         if let Some(output) = &mut output {
             output.send(self, statement, reply).await?;
         }
-        reply.send(Frame::Written(written)).await
+        Ok(written)
     }
 
     /// Handles `Op::Stage` inside an open transaction: locks and stores rows that the control plane has computed.

@@ -108,7 +108,8 @@ impl State {
         reply: &Reply,
     ) -> Result<()> {
         if let Some(transaction_ref) = &statement.transaction_ref {
-            return Box::pin(self.write_within(statement, transaction_ref, batch, reply)).await;
+            let written = Box::pin(self.write_within(statement, transaction_ref, batch, reply));
+            return reply.send(Frame::Written(written.await?)).await;
         }
         loop {
             self.read_only.check()?;

@@ -9,6 +9,7 @@
 //! | `transactions` | the same of transactions, constraints and changes of tables |
 //! | `models` | the same of transactions that write all data models |
 //! | `queues` | the row locks of `SKIP LOCKED` |
+//! | `rounds` | the requests that writes send to the cores, and their constraints in a race |
 //! | `crowd` | eight sessions at once, cut at random |
 //! | `cluster` | that crowd on three nodes over a scripted log |
 //! | `streams` | change streams made and dropped, cut at every operation of the disk |
@@ -34,6 +35,7 @@ mod loads;
 mod machine;
 mod models;
 mod queues;
+mod rounds;
 mod script;
 mod streams;
 mod tasks;

@@ -1,16 +1,16 @@
 //! Writes a few rows, their unique entries and their foreign key locks in one round trip.
 //!
 //! The write pipeline sends these one after another, which fixes the order of its errors and of its lock waits. Most writes
-//! meet neither. So all requests are first sent at once, and none of them waits for an open transaction. If any fails, all
-//! are undone and the stages run in order. The attempt therefore reports no violation and causes no deadlock.
+//! meet neither. So each core first gets its share as one request, which does not wait for an open transaction. If any
+//! fails, all are undone and the stages run in order. The attempt therefore reports no violation and causes no deadlock.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::{
     Lock, LockRows, LockWaiting, RowWrite, StageRows, StagedRow, WriteBatch,
 };
-use nodedb_bridge::reply::Frame;
-use nodedb_bridge::request::Op;
+use nodedb_bridge::request::{Op, Steps};
 use nodedb_planner::plan::Change;
 use nodedb_types::{Collection, CollectionId, CoreId, Result};
 
@@ -70,19 +70,13 @@ pub(super) async fn attempt(
     by.lock_timeout_ns = Some(0);
     let statement = context.statement_of(Some(Arc::new(by)));
     let mut readers = Vec::new();
-    for (core, op) in requests(context, command, table, rows.to_vec(), constraints) {
-        readers.push(dispatcher.send(core, &statement, op).await);
+    for (core, ops) in requests(context, command, table, rows.to_vec(), constraints) {
+        readers.push(dispatcher.send_steps(core, &statement, Steps { ops }).await);
     }
     // Every reply is read, so that no request is running when the undo is sent.
     for reader in readers {
-        let mut is_missing = false;
-        let reply = dispatcher.drain(reader, |frame| {
-            is_missing |=
-                matches!(frame, Frame::Locked(all) if all.iter().any(|one| !one.is_held()));
-            Ok(())
-        });
-        let has_failed = context.deadline.guard(reply).await?.is_err();
-        if has_failed || is_missing {
+        let reply = dispatcher.written(reader);
+        if context.deadline.guard(reply).await?.is_err() {
             completed = Completed::Nothing;
         }
     }
@@ -137,16 +131,16 @@ impl Constraints {
     }
 }
 
-/// Builds the requests of an attempt, and records their shards in the transaction.
+/// Builds the steps of an attempt for each core, and records their shards in the transaction.
 fn requests(
     context: &StatementContext,
     command: &Command,
     table: &Collection,
     mut rows: Vec<StagedRow>,
     constraints: Constraints,
-) -> Vec<(CoreId, Op)> {
+) -> BTreeMap<CoreId, Vec<Op>> {
     let (transaction, dispatcher) = (&command.transaction, &context.worker.dispatcher);
-    let mut all = Vec::new();
+    let mut all = BTreeMap::<CoreId, Vec<Op>>::new();
     // Deletions go first, because a statement may move a key to another row.
     rows.sort_by_key(|row| row.row.is_some());
     rows.iter().for_each(|row| transaction.write(row.shard));
@@ -156,7 +150,7 @@ fn requests(
             collection: table.id,
             rows,
         });
-        all.push((core, op));
+        all.entry(core).or_default().push(op);
     }
     for (collection, rows) in constraints.entries {
         rows.iter().for_each(|row| transaction.write(row.shard));
@@ -166,7 +160,7 @@ fn requests(
                 rows,
                 returning: None,
             });
-            all.push((core, op));
+            all.entry(core).or_default().push(op);
         }
     }
     for Referenced { collection, rows } in constraints.referenced.unwrap_or_default() {
@@ -178,7 +172,7 @@ fn requests(
                 lock: Lock::KeyShare,
                 waiting: LockWaiting::Wait,
             });
-            all.push((core, op));
+            all.entry(core).or_default().push(op);
         }
     }
     all

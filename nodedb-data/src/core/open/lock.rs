@@ -40,6 +40,17 @@ impl State {
         lock: LockRows,
         reply: &Reply,
     ) -> Result<()> {
+        let outcomes = self.lock_each(statement, &lock, reply).await?;
+        reply.send(Frame::Locked(outcomes)).await
+    }
+
+    /// Locks rows in their order, and returns the outcome for each.
+    pub(super) async fn lock_each(
+        &self,
+        statement: &Statement,
+        lock: &LockRows,
+        reply: &Reply,
+    ) -> Result<Vec<Locked>> {
         let writer = self.begin_locking(statement, reply)?;
         let mut outcomes = Vec::with_capacity(lock.rows.len());
         for row in &lock.rows {
@@ -47,7 +58,7 @@ impl State {
             outcomes.push(writer.hold(&table, row, lock.lock, lock.waiting).await?);
             self.spend(ROW_UNITS).await;
         }
-        reply.send(Frame::Locked(outcomes)).await
+        Ok(outcomes)
     }
 
     /// Handles `Op::GetLocked`: locks the rows that no other transaction holds, and sends their newest versions.

@@ -705,10 +705,12 @@ impl State {
         let loaded = open
             .get(&transaction_ref.txn)
             .map(|t| t.loaded.tables.borrow());
-        let Some(collection) = op.collection() else {
-            return false;
+        let ops = match op {
+            Op::Steps(steps) => &steps.ops[..],
+            op => std::slice::from_ref(op),
         };
-        loaded.is_some_and(|tables| tables.keys().any(|(_, id)| *id == collection))
+        let is_used = |id: CollectionId| ops.iter().any(|op| op.collection() == Some(id));
+        loaded.is_some_and(|tables| tables.keys().any(|(_, id)| is_used(*id)))
     }
 
     /// Converts the transaction's bulk-loaded rows to ordinary uncommitted rows, so that its later statements see them.
