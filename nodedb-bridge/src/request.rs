@@ -9,7 +9,7 @@ use crate::key_operation::Run;
 use crate::op::IndexRank;
 use crate::op::seek::Seek;
 use crate::plan::{
-    ChangedRows, CommitDecision, Finish, Get, GetRow, LoadRows, Lock, LockRows, Prepare,
+    ChangedRows, CommitDecision, Finish, Get, GetRow, Lease, LoadRows, Lock, LockRows, Prepare,
     SchemaStep, SetQuery, StageRows, TransactionRef, Undo, Validate, WriteBatch,
 };
 use crate::reply::ReplyWriter;
@@ -58,6 +58,18 @@ pub struct Steps {
     /// Each is an [`Op::Stage`], an [`Op::Write`] or an [`Op::Lock`]. They run in order, and the first failure ends the
     /// request. A row that cannot be locked as it was read is a failure too.
     pub ops: Vec<Op>,
+    pub then: AfterSteps,
+}
+
+/// What becomes of a transaction on a core after its [`Steps`].
+#[derive(Debug)]
+pub enum AfterSteps {
+    /// The transaction stays open.
+    Continue,
+    /// If all steps have succeeded, the request goes on as [`Op::Prepare`].
+    Prepare(Prepare),
+    /// The transaction ends with the lease, even if a step has failed. The steps must take only shared locks.
+    Hold(Arc<Lease>),
 }
 
 /// An operation that control requests from a core. Each variant's comment names the reply frames that precede `End`.

@@ -13,8 +13,8 @@ pub use crate::op::sorted_keys::{SortedCursor, SortedKeys};
 pub use row_list::{LoadRow, RowList};
 pub use schema_step::SchemaStep;
 pub use write::{
-    ChangedRows, CommandNumber, CommitDecision, Expected, Finish, Get, GetRow, LoadRows, Lock,
-    LockRow, LockRows, LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare, RowAction,
-    RowWrite, StageRows, StagedRow, TransactionRef, Undo, Validate, WriteBatch, at_line,
+    ChangedRows, CommandNumber, CommitDecision, Expected, Finish, Get, GetRow, Lease, LoadRows,
+    Lock, LockRow, LockRows, LockWait, LockWaiting, Locked, OnConflict, Outcome, Prepare,
+    RowAction, RowWrite, StageRows, StagedRow, TransactionRef, Undo, Validate, WriteBatch, at_line,
     changed_by_routine, changed_twice,
 };

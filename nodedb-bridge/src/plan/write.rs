@@ -2,6 +2,7 @@
 //! two-phase commit.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use nodedb_types::{CollectionId, CommitTs, Failure, ShardId, SqlState, Surrogate, TxnId};
 
@@ -182,6 +183,33 @@ pub struct LockRow {
     /// The row id and commit timestamp that the row had when the statement read it. They let the core detect a change since
     /// then. `None` locks the current version without that check.
     pub read: Option<(Surrogate, CommitTs)>,
+}
+
+/// Lets control release the shared row locks of a transaction without a request. A core ignores these locks from the moment
+/// at which the lease ends, and removes them soon after.
+#[derive(Debug, Default)]
+pub struct Lease {
+    is_over: AtomicBool,
+    is_awaited: AtomicBool,
+}
+
+impl Lease {
+    /// Ends the lease. Returns true if a request waits for one of its locks. Only [`Finish`] wakes that request at once.
+    #[must_use]
+    pub fn end(&self) -> bool {
+        self.is_over.store(true, Ordering::SeqCst);
+        self.is_awaited.load(Ordering::SeqCst)
+    }
+
+    /// Whether the locks are released.
+    pub fn is_over(&self) -> bool {
+        self.is_over.load(Ordering::SeqCst)
+    }
+
+    /// Records that a request waits for one of the locks.
+    pub fn note_waiter(&self) {
+        self.is_awaited.store(true, Ordering::SeqCst);
+    }
 }
 
 /// The result of trying to lock one row.

@@ -24,7 +24,7 @@ use std::task::{Poll, Waker};
 
 use nodedb_bridge::reply::memory::ReplyMemory;
 use nodedb_bridge::reply::{self, Frame, Gathering, Header, ReplyReader};
-use nodedb_bridge::request::{Op, Request, Statement, Steps};
+use nodedb_bridge::request::{AfterSteps, Op, Request, Statement, Steps};
 use nodedb_bridge::runtime::{self, Runtime};
 use nodedb_bridge::schedule;
 use nodedb_bridge::wake::Wake;
@@ -199,7 +199,9 @@ impl Dispatcher {
                 return self.refused(core, failure);
             }
         }
-        self.send_within(core, statement, Op::Steps(steps), None)
+        // The frames before the vote are a flush earlier, and need not wake the reader.
+        let gathering = matches!(steps.then, AfterSteps::Prepare(_)).then(|| Gathering::new(1));
+        self.send_within(core, statement, Op::Steps(steps), gathering.as_ref())
             .await
     }
 

@@ -27,6 +27,8 @@ pub struct LockWaits {
     next: Cell<u64>,
     /// The durations of the waits that have ended.
     pub durations: SharedLatencies,
+    /// The transactions whose locks end with a lease. `None` while no task looks for those that have ended.
+    pub leased: RefCell<Option<Vec<TxnId>>>,
 }
 
 /// Records, for deadlock detection, that a transaction is waiting for a row lock of the transaction `holder`. Dropping

@@ -19,7 +19,7 @@ use nodedb_bridge::plan::{
     StagedRow, TransactionRef, Undo, WriteBatch, changed_by_routine, changed_twice,
 };
 use nodedb_bridge::reply::Frame;
-use nodedb_bridge::request::{Op, Statement, Steps};
+use nodedb_bridge::request::{AfterSteps, Op, Statement, Steps};
 use nodedb_types::row::RowView;
 use nodedb_types::{CommitTs, Failure, Result, SqlState, Surrogate, TxnId};
 
@@ -181,7 +181,7 @@ impl State {
 
     /// Handles `Op::Steps`: writes and locks rows of several collections for an open transaction.
     pub async fn run_steps(
-        &self,
+        self: &Rc<State>,
         statement: &Statement,
         steps: Steps,
         reply: &Reply,
@@ -190,6 +190,9 @@ impl State {
             return Err(Failure::internal("steps outside of a transaction"));
         };
         let writer = self.writer(statement, by, reply);
+        if let AfterSteps::Hold(lease) = &steps.then {
+            self.lease(&writer, lease);
+        }
         let mut written = 0;
         for op in steps.ops {
             // After an abort, the step would begin the transaction again.
@@ -209,7 +212,13 @@ impl State {
                 _ => return Err(Failure::internal("the operation cannot be a step")),
             }
         }
-        reply.send(Frame::Written(written)).await
+        reply.send(Frame::Written(written)).await?;
+        let AfterSteps::Prepare(prepare) = &steps.then else {
+            return Ok(());
+        };
+        writer.check()?;
+        drop(writer);
+        Box::pin(self.prepare(statement, prepare, reply)).await
     }
 
     /// Handles `Op::Write` inside an open transaction: locks and writes rows by key. Returns the number of changed rows.
@@ -438,7 +447,7 @@ impl Writer<'_> {
                         return Err(Failure::new(SqlState::LockNotAvailable, message));
                     }
                 }
-                let enter = |holder: &TxnId| state.lock_waits.enter(transaction.id, *holder);
+                let enter = |holder: &TxnId| state.begin_wait(transaction.id, *holder);
                 waiting = held_by().iter().map(enter).collect();
                 ticket.get_or_insert_with(|| state.lock_waits.join(table.collection().id, key));
             }

@@ -24,12 +24,12 @@
 //! location table or in an intent, and an id is free again in the turn in which its intent is
 //! released.
 
-use std::cell::Cell;
+use std::cell::{Cell, OnceCell};
 use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::budget::throttle::Throttle;
-use nodedb_bridge::plan::Lock;
+use nodedb_bridge::plan::{Lease, Lock};
 use nodedb_types::{CommitTs, Surrogate, TxnId};
 use smallvec::{SmallVec, smallvec};
 
@@ -66,6 +66,8 @@ pub struct IntentOwner {
     pub released: Signal,
     /// The limit on CPU time that pays for applying the commit, if its login has one.
     pub payer: std::cell::RefCell<Option<Arc<Throttle>>>,
+    /// Set if the owner has only shared locks, which end with this lease.
+    pub lease: OnceCell<Arc<Lease>>,
 }
 
 impl IntentOwner {
@@ -75,6 +77,7 @@ impl IntentOwner {
             txn,
             released: Signal::default(),
             payer: Default::default(),
+            lease: OnceCell::new(),
         })
     }
 
@@ -119,6 +122,11 @@ impl IntentOwner {
             Phase::Logged(ts) | Phase::Decided(ts) | Phase::Prepared(Some(ts)) => Some(ts),
             Phase::Planning | Phase::Prepared(None) | Phase::Applied | Phase::Aborted => None,
         }
+    }
+
+    /// Whether control has released the owner's shared locks, which may still be listed.
+    pub fn is_lease_over(&self) -> bool {
+        self.lease.get().is_some_and(|lease| lease.is_over())
     }
 
     fn is_open(&self) -> bool {
@@ -385,7 +393,8 @@ impl WriteIntents {
         let others =
             holders.filter(move |(owner, _)| !owner.is_over() && !Rc::ptr_eq(owner, writer));
         let against = others.filter(move |(_, held)| !held.goes_with(lock));
-        against.map(|(owner, _)| owner)
+        let owners = against.map(|(owner, _)| owner);
+        owners.filter(|owner| !owner.is_lease_over())
     }
 
     pub fn is_shared_with(&self, key: &[u8], writer: &Rc<IntentOwner>, lock: Lock) -> bool {
@@ -449,6 +458,7 @@ impl WriteIntents {
     ///
     /// The caller must have checked that nobody else locks the row, and must not have yielded since that check.
     pub fn put(&mut self, key: &Arc<[u8]>, writer: &Rc<IntentOwner>, after: IntentRow) {
+        debug_assert!(writer.lease.get().is_none(), "a lease has no write intents");
         if let Some(id) = after.new_id() {
             self.new_ids.insert(id.get());
         }
@@ -608,6 +618,18 @@ mod tests {
         intents.remove(&key, &second);
         intents.leave(&second);
         assert!(intents.is_empty());
+    }
+
+    #[test]
+    fn a_shared_lock_ends_with_its_lease() {
+        let mut intents = WriteIntents::default();
+        let (holder, writer) = (IntentOwner::new(Some(TxnId(1))), IntentOwner::new(None));
+        let (key, lease) = (Arc::<[u8]>::from(&b"k"[..]), Arc::new(Lease::default()));
+        holder.lease.get_or_init(|| lease.clone());
+        assert!(intents.share(&key, &holder, Lock::KeyShare));
+        assert_eq!(intents.holders(&key, &writer, Lock::Update), [TxnId(1)]);
+        assert!(!lease.end());
+        assert!(!intents.is_shared_with(&key, &writer, Lock::Update));
     }
 
     #[test]

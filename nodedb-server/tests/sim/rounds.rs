@@ -1,6 +1,8 @@
-//! Counts the requests that writes send to the cores.
+//! Counts the requests that writes send to the cores, and races the writes that commit with their rows.
 
+use std::cell::RefCell;
 use std::collections::BTreeSet;
+use std::rc::Rc;
 
 use nodedb_bridge::request::Op;
 
@@ -58,6 +60,87 @@ fn an_insert_in_a_transaction_asks_each_core_once() -> Result<(), Down> {
         let insert = |n| format!("INSERT INTO labels VALUES ({n}, {}, 'n{n}')", 1 + n % 8);
         let counts = counts(cores, "BEGIN", insert)?;
         assert_eq!(counts.last(), Some(&u64::from(cores)), "{counts:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn an_insert_with_a_foreign_key_takes_at_most_two_requests() -> Result<(), Down> {
+    for (cores, most) in [(1, 1), (2, 2), (4, 2)] {
+        let insert = |n| {
+            format!(
+                "INSERT INTO things VALUES ({n}, {}) RETURNING id",
+                1 + n % 7
+            )
+        };
+        let counts = counts(cores, "SELECT 1", insert)?;
+        assert_eq!(counts.last(), Some(&most), "{cores} cores");
+    }
+    Ok(())
+}
+
+/// If the row and its entry have different cores, one of them also needs the outcome.
+#[test]
+fn an_insert_with_a_unique_column_takes_at_most_three_requests() -> Result<(), Down> {
+    let insert = |n| format!("INSERT INTO labels VALUES ({n}, NULL, 'n{n}')");
+    assert_eq!(counts(2, "SELECT 1", insert)?, BTreeSet::from([1, 3]));
+    Ok(())
+}
+
+#[test]
+fn the_referenced_row_is_free_when_the_insert_has_ended() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(4)?;
+    server.rows(SHOP)?;
+    for n in 1..=8 {
+        server.rows(&format!(
+            "INSERT INTO things VALUES ({n}, 1);
+             SELECT id FROM owners WHERE id = 1 FOR UPDATE NOWAIT"
+        ))?;
+    }
+    Ok(())
+}
+
+/// Starts two statements `delay` steps apart. Returns the SQLSTATE of each that fails.
+fn race(server: &mut Server, both: [String; 2], delay: u32) -> Result<Vec<String>, Down> {
+    let outcomes = Rc::new(RefCell::new(Vec::new()));
+    for sql in both {
+        let (mut client, outcomes) = (server.connect(), outcomes.clone());
+        server.spawn(async move {
+            let failure = client.sql(&sql).await.err();
+            let code = failure.map(|failure| failure.sqlstate().to_owned());
+            outcomes.borrow_mut().push(code);
+        });
+        (0..delay).for_each(|_| server.step());
+    }
+    server.until(|_| outcomes.borrow().len() == 2)?;
+    Ok(outcomes.take().into_iter().flatten().collect())
+}
+
+#[test]
+fn of_two_writes_that_exclude_each_other_exactly_one_fails() -> Result<(), Down> {
+    for cores in [1, 2, 4] {
+        let mut machine = Machine::new(u64::from(cores));
+        let mut server = machine.start(cores)?;
+        server.rows(SHOP)?;
+        server.rows("INSERT INTO owners SELECT generate_series(101, 140)")?;
+        for n in 101..=140 {
+            let mut both = [
+                format!("INSERT INTO things VALUES ({}, {n})", 3 * n),
+                format!("DELETE FROM owners WHERE id = {n}"),
+            ];
+            both.rotate_left(n as usize % 2);
+            assert_eq!(race(&mut server, both, (n - 101) / 2)?, ["23503"], "{n}");
+            let label = |id| format!("INSERT INTO labels VALUES ({id}, {}, 'n{n}')", 1 + n % 8);
+            let both = [label(n), label(n + 100)];
+            assert_eq!(race(&mut server, both, n - 101)?, ["23505"], "{n}");
+        }
+        for table in ["things", "labels"] {
+            let problems = server.rows(&format!("CHECK COLLECTION {table}"))?;
+            assert!(problems.is_empty(), "{problems:?}");
+        }
+        let free = server.rows("SELECT id FROM labels FOR UPDATE NOWAIT")?;
+        assert_eq!(free.len(), 40);
     }
     Ok(())
 }

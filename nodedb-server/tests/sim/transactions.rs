@@ -33,6 +33,11 @@ const STEPS: Script = &[
      DELETE FROM things WHERE owner = 3;
      RELEASE two;
      COMMIT",
+    // Each commits with its row, its unique entry and the lock of its owner.
+    "INSERT INTO owners VALUES (6, 'six', 6)",
+    "INSERT INTO things VALUES (900, 6, 'one')",
+    "INSERT INTO things VALUES (901, 6, 'two')",
+    "DELETE FROM things WHERE id = 900",
     // Rows exchange their values.
     "UPDATE owners SET mail = CASE id WHEN 1 THEN 'b' ELSE 'a' END WHERE id IN (1, 2)",
     "BEGIN;

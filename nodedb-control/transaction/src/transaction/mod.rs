@@ -647,6 +647,8 @@ impl Transaction {
     /// Ends a transaction that has written no rows, and publishes its notifications.
     async fn commit_without_rows(&self, context: &StatementContext) {
         identity::end(self.identity.take(), None);
+        // Its statement may have committed rows as a one-shot transaction.
+        self.deferred.changes.take().commit();
         // Before its locks are released, so that the next holder's notifications come later.
         let (ticket, now) = (self.ticket(), self.worker.node.clock.now());
         self.roll_back().await;

@@ -9,6 +9,10 @@
 //! Any failure before the decision aborts. So does a decision that was refused because the disk is full or the node is
 //! read-only. If the fate of a decision is unknown, the process stops (`Node::fatal`), and recovery reads it from the
 //! log.
+//!
+//! A statement that is a whole transaction can send its rows with step 2 (`one_shot`).
+
+pub(crate) mod one_shot;
 
 use std::sync::Arc;
 
@@ -53,6 +57,28 @@ pub(crate) fn are_few(rows: &[StagedRow]) -> bool {
 /// comes last, because it may have been computed from a row that another core has found changed.
 fn precedence(failure: &Failure) -> (bool, bool) {
     (failure.code() == SqlState::UniqueViolation, failure.retry())
+}
+
+/// Returns the error for a core that was allowed to commit for others and has failed. If it has broken, it may have logged
+/// the commit.
+fn of_last_vote(failure: Failure) -> Failure {
+    match failure.code() {
+        SqlState::Internal => Failure::new(SqlState::StatementCompletionUnknown, failure.message()),
+        _ => failure,
+    }
+}
+
+/// The only statement of a transaction that exists just on the cores.
+fn only_statement(txn: TxnId, lock_timeout_ns: u64) -> Arc<TransactionRef> {
+    Arc::new(TransactionRef {
+        txn,
+        command: 1,
+        first: 1,
+        points: [].into(),
+        keeps_below: 0,
+        keeps_snapshot: false,
+        lock_timeout_ns: Some(lock_timeout_ns),
+    })
 }
 
 /// How far a two-phase commit has come.
@@ -102,15 +128,7 @@ pub fn commit(
             // Only an open transaction can log its rows with the decision. It takes its rows in order, so deletions go first.
             rows.sort_by_key(|row| row.row.is_some());
             transaction.last_decides = true;
-            statement = context.statement_of(Some(Arc::new(TransactionRef {
-                txn,
-                command: 1,
-                first: 1,
-                points: [].into(),
-                keeps_below: 0,
-                keeps_snapshot: false,
-                lock_timeout_ns: Some(0),
-            })));
+            statement = context.statement_of(Some(only_statement(txn, 0)));
         }
         let count = rows.len();
         let admitted = match transaction.stage(&statement, collection, rows).await {
@@ -204,17 +222,24 @@ impl TwoPhaseCommit {
     }
 
     /// Prepares, logs the decision and sends the outcome.
-    async fn finish(
-        mut self,
-        context: &StatementContext,
-        check: Option<Validate>,
-    ) -> Result<CommitTs> {
+    async fn finish(self, context: &StatementContext, check: Option<Validate>) -> Result<CommitTs> {
         // The last moment at which a client that went away, or ran out of time, stops it.
         if let Err(failure) = context.deadline.check() {
             return self.abort(context, failure).await;
         }
         self.dispatcher.settle_writes(self.txn);
-        let chunks = match self.prepare(check.is_none() && self.permit.is_none()).await {
+        let vote = self.prepare(check.is_none() && self.permit.is_none()).await;
+        self.after_votes(context, vote, check).await
+    }
+
+    /// Logs the decision that the votes allow, and sends the outcome.
+    async fn after_votes(
+        mut self,
+        context: &StatementContext,
+        vote: Result<Vote>,
+        check: Option<Validate>,
+    ) -> Result<CommitTs> {
+        let chunks = match vote {
             Ok(Vote::Committed(commit_ts)) => {
                 assert!(check.is_none(), "reads are validated before the commit");
                 self.set_committed(context, commit_ts);
@@ -316,13 +341,11 @@ impl TwoPhaseCommit {
         };
         let may_commit = chunks.is_empty();
         let vote = self.votes(last.into_iter(), may_commit).await;
-        let mut vote = vote.map_err(|failure| match failure.code() {
-            // The core may have broken after it had logged the commit.
-            SqlState::Internal if may_commit => {
-                Failure::new(SqlState::StatementCompletionUnknown, failure.message())
-            }
-            _ => failure,
-        })?;
+        let mut vote = if may_commit {
+            vote.map_err(of_last_vote)?
+        } else {
+            vote?
+        };
         if let Vote::Ready(more) = &mut vote {
             more.append(&mut chunks);
         }
@@ -448,10 +471,10 @@ impl TwoPhaseCommit {
 }
 
 /// Runs a commit in a separate task, so that a disconnecting client cannot interrupt it after the first Prepare request.
-pub async fn unhindered(
+pub async fn unhindered<T: 'static>(
     context: &StatementContext,
-    task: impl Future<Output = Result<()>> + 'static,
-) -> Result<()> {
+    task: impl Future<Output = Result<T>> + 'static,
+) -> Result<T> {
     nodedb_bridge::runtime::spawn(&*context.worker.runtime, task)
         .await
         .unwrap_or_else(|| {

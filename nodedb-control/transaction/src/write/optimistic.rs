@@ -3,6 +3,8 @@
 //! The write pipeline sends these one after another, which fixes the order of its errors and of its lock waits. Most writes
 //! meet neither. So each core first gets its share as one request, which does not wait for an open transaction. If any
 //! fails, all are undone and the stages run in order. The attempt therefore reports no violation and causes no deadlock.
+//!
+//! If nothing follows the write in its transaction, the same requests commit it ([`one_shot`]).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,13 +12,14 @@ use std::sync::Arc;
 use nodedb_bridge::plan::{
     Lock, LockRows, LockWaiting, RowWrite, StageRows, StagedRow, WriteBatch,
 };
-use nodedb_bridge::request::{Op, Steps};
+use nodedb_bridge::request::{AfterSteps, Op, Steps};
 use nodedb_planner::plan::Change;
-use nodedb_types::{Collection, CollectionId, CoreId, Result};
+use nodedb_types::{Collection, CollectionId, CoreId, Result, ShardId, TxnId};
 
 use super::foreign_key::{self, Referenced};
 use super::unique::{self, Entries};
 use crate::transaction::pinned::PinnedRows;
+use crate::transaction::two_phase::one_shot::{self, OneShot};
 use crate::transaction::{Command, StatementContext, two_phase};
 
 /// The stages of the write pipeline that an optimistic attempt has completed. Each variant includes those before it.
@@ -27,6 +30,8 @@ pub(super) enum Completed {
     Entries,
     /// The rows that the written rows refer to are locked.
     References,
+    /// The write is committed, and no stage is left.
+    Commit,
 }
 
 /// What the constraints of a table need for one write.
@@ -38,12 +43,15 @@ struct Constraints {
 
 /// Tries to write `rows` and to enforce their unique and foreign keys in one round trip to the cores. `changes` has the
 /// values of the rows in the `watched` columns. The write must be the only one of its statement so far.
+///
+/// With `may_commit`, the write needs no other stage unless it removes a referenced key, and ends its transaction.
 pub(super) async fn attempt(
     context: &StatementContext,
     command: &Command,
     (table, watched): (&Collection, &[usize]),
     rows: &[StagedRow],
     changes: &[Change],
+    may_commit: bool,
 ) -> Result<Completed> {
     let (transaction, dispatcher) = (&command.transaction, &context.worker.dispatcher);
     let mut by = Arc::unwrap_or_clone(context.writes_as(command));
@@ -57,21 +65,51 @@ pub(super) async fn attempt(
     {
         return Ok(Completed::Nothing);
     }
-    let constraints = Constraints::of(context, command, (table, watched), changes);
-    let Some(mut constraints) = constraints.ok().filter(|all| !all.is_empty()) else {
+    let Ok(mut constraints) = Constraints::of(context, command, (table, watched), changes) else {
         return Ok(Completed::Nothing);
     };
+    let only_inserts = changes.iter().all(|change| change.before.is_none());
+    let is_referenced = || {
+        transaction
+            .catalog()
+            .references_reaching(table)
+            .next()
+            .is_some()
+    };
+    if may_commit
+        && constraints.referenced.is_some()
+        && (only_inserts || !is_referenced())
+        && one_shot::is_possible(context, command)
+    {
+        return commit(context, table, rows, constraints).await;
+    }
+    if constraints.is_empty() {
+        return Ok(Completed::Nothing);
+    }
     let mut completed = match constraints.referenced {
         Some(_) => Completed::References,
         None => Completed::Entries,
     };
-    let only_inserts = changes.iter().all(|change| change.before.is_none());
     let pinned = only_inserts.then(|| constraints.skip_pinned(transaction.take_pinned()));
     by.lock_timeout_ns = Some(0);
     let statement = context.statement_of(Some(Arc::new(by)));
     let mut readers = Vec::new();
-    for (core, ops) in requests(context, command, table, rows.to_vec(), constraints) {
-        readers.push(dispatcher.send_steps(core, &statement, Steps { ops }).await);
+    let locked = constraints
+        .referenced
+        .iter()
+        .flatten()
+        .flat_map(|own| &own.rows);
+    locked.for_each(|row| transaction.enter(row.shard));
+    constraints
+        .written_shards(rows)
+        .for_each(|shard| transaction.write(shard));
+    for (core, ops) in requests(context, transaction.id, table, rows.to_vec(), constraints) {
+        let then = AfterSteps::Continue;
+        readers.push(
+            dispatcher
+                .send_steps(core, &statement, Steps { ops, then })
+                .await,
+        );
     }
     // Every reply is read, so that no request is running when the undo is sent.
     for reader in readers {
@@ -90,6 +128,22 @@ pub(super) async fn attempt(
         transaction.set_pinned(pinned);
     }
     Ok(completed)
+}
+
+/// Tries to write and commit `rows` as a one-shot transaction.
+async fn commit(
+    context: &StatementContext,
+    table: &Collection,
+    rows: &[StagedRow],
+    constraints: Constraints,
+) -> Result<Completed> {
+    let mut whole = OneShot::new(context, constraints.written_shards(rows));
+    whole.moves.add_staged(table.id, rows);
+    whole.steps = requests(context, whole.txn, table, rows.to_vec(), constraints);
+    Ok(match whole.commit(context).await? {
+        Some(_) => Completed::Commit,
+        None => Completed::Nothing,
+    })
 }
 
 impl Constraints {
@@ -126,34 +180,38 @@ impl Constraints {
         pinned
     }
 
+    /// The shard of each of `rows`, and of each unique entry.
+    fn written_shards(&self, rows: &[StagedRow]) -> impl Iterator<Item = ShardId> {
+        let entries = self.entries.iter().flat_map(|(_, rows)| rows);
+        (rows.iter().map(|row| row.shard)).chain(entries.map(|row| row.shard))
+    }
+
     fn is_empty(&self) -> bool {
         self.entries.is_empty() && self.referenced.as_ref().is_none_or(Vec::is_empty)
     }
 }
 
-/// Builds the steps of an attempt for each core, and records their shards in the transaction.
+/// Builds the steps of an attempt for each core.
 fn requests(
     context: &StatementContext,
-    command: &Command,
+    txn: TxnId,
     table: &Collection,
     mut rows: Vec<StagedRow>,
     constraints: Constraints,
 ) -> BTreeMap<CoreId, Vec<Op>> {
-    let (transaction, dispatcher) = (&command.transaction, &context.worker.dispatcher);
+    let dispatcher = &context.worker.dispatcher;
     let mut all = BTreeMap::<CoreId, Vec<Op>>::new();
     // Deletions go first, because a statement may move a key to another row.
     rows.sort_by_key(|row| row.row.is_some());
-    rows.iter().for_each(|row| transaction.write(row.shard));
     for (core, rows) in dispatcher.scatter(rows) {
         let op = Op::Stage(StageRows {
-            txn: transaction.id,
+            txn,
             collection: table.id,
             rows,
         });
         all.entry(core).or_default().push(op);
     }
     for (collection, rows) in constraints.entries {
-        rows.iter().for_each(|row| transaction.write(row.shard));
         for (core, rows) in dispatcher.scatter(rows) {
             let op = Op::Write(WriteBatch {
                 collection,
@@ -164,7 +222,6 @@ fn requests(
         }
     }
     for Referenced { collection, rows } in constraints.referenced.unwrap_or_default() {
-        rows.iter().for_each(|row| transaction.enter(row.shard));
         for (core, rows) in dispatcher.scatter(rows) {
             let op = Op::Lock(LockRows {
                 collection,

@@ -11,6 +11,7 @@
 //! | 7. checks of foreign keys and exclusion constraints | once, when the queue is empty; in a restricted session, new references also before routines see the rows | [`Pipeline::finish`] |
 //!
 //! [`is_needed`] must know about each stage: other writes pass only stage 2, and may run without a transaction.
+//! So must [`needs_only_keys`]: a write that passes only stages 2 to 4 may commit with its rows.
 //!
 //! The futures of stages that most writes skip are boxed: a future is copied whole, with room for all that it may await.
 //!
@@ -47,6 +48,22 @@ pub(super) fn is_needed(plan: &WritePlan) -> bool {
         || !matches!(plan.command, plan::Command::Update | plan::Command::Delete)
             && !plan.collection.properties.embeddings.is_empty()
         || calling_returning(plan).is_some()
+}
+
+/// Whether a write needs no stage after its rows but those of unique indexes and foreign keys.
+fn needs_only_keys(context: &StatementContext, command: &Command, plan: &WritePlan) -> bool {
+    let (table, catalog) = (&plan.collection, command.transaction.catalog());
+    let mut indexes = catalog.indexes_of(table.id);
+    context.routines.is_none()
+        && plan.triggers.is_none()
+        && plan.portion.is_none()
+        && calling_returning(plan).is_none()
+        && !table.is_audited
+        && !table.properties.takes_part_in_sync()
+        && table.properties.versioning.is_none()
+        && table.properties.embeddings.is_empty()
+        && !foreign_key::are_ignored(context, table)
+        && indexes.all(|index| index.properties.exclusion.is_none())
 }
 
 /// Whether a write deletes by key from a table that has an open cursor. Control must then see which rows exist.
@@ -87,10 +104,12 @@ async fn call_returning(
 }
 
 /// Runs a statement that consists of a single write through all stages of the write pipeline. Does not retry.
+/// `is_alone`: the transaction is made for this statement, and commits after it.
 pub(super) async fn run(
     context: &StatementContext,
     command: &Command,
     mut plan: WritePlan,
+    is_alone: bool,
 ) -> Result<Done> {
     context.wait_for_sequences().await?;
     if insert_query::can_load(context, &plan)
@@ -114,10 +133,12 @@ pub(super) async fn run(
     // Boxed, so that the future of a plain write stays small.
     Box::pin(async move {
         let mut pipeline = Pipeline::default();
-        let form = if plan.is_tracked() {
-            Form::Optimistic
-        } else {
+        let form = if !plan.is_tracked() {
             Form::InPlace
+        } else if is_alone && needs_only_keys(context, command, &plan) {
+            Form::Committing
+        } else {
+            Form::Optimistic
         };
         let done = pipeline.write(context, command, plan, form).await?;
         pipeline.finish(context, command).await?;
@@ -136,6 +157,8 @@ pub(super) enum Form {
     Tracked,
     /// Like `Tracked`, for the only write of a statement. Its unique and foreign keys may be enforced with its rows.
     Optimistic,
+    /// Like `Optimistic`, for a write that may also be committed with its rows.
+    Committing,
 }
 
 /// The queue of a statement's writes that still need their constraint checks, sync and audit records, and `AFTER` triggers
@@ -210,11 +233,12 @@ impl Pipeline {
                 };
                 (done, Vec::new(), Completed::Nothing)
             }
-            _ => {
-                tracked::write(context, command, plan, statement, form == Form::Optimistic).await?
-            }
+            _ => tracked::write(context, command, plan, statement, form).await?,
         };
         context.count_write(counted, done.affected);
+        if completed == Completed::Commit {
+            return Ok(done);
+        }
         if let Some(routines) = context.routines.as_ref().filter(|_| done.affected > 0) {
             routines.note_written();
         }

@@ -48,6 +48,17 @@ pub fn write<'a>(
     first: WritePlan,
     again: &'a dyn Replan,
 ) -> LocalBoxFuture<'a, Result<Done>> {
+    write_with_retries(context, command, first, again, false)
+}
+
+/// Works like [`write()`]. `is_alone`: the transaction is made for this statement, and commits after it.
+fn write_with_retries<'a>(
+    context: &'a StatementContext,
+    command: &'a Command,
+    first: WritePlan,
+    again: &'a dyn Replan,
+    is_alone: bool,
+) -> LocalBoxFuture<'a, Result<Done>> {
     Box::pin(async move {
         let (mut context, mut command, mut plan) = (context.clone(), command.clone(), first);
         let mut tries = 0;
@@ -69,7 +80,7 @@ pub fn write<'a>(
         loop {
             context.deadline.check()?;
             let undo_point = command.cursor();
-            let failure = match pipeline::run(&context, &command, plan).await {
+            let failure = match pipeline::run(&context, &command, plan, is_alone).await {
                 Err(failure) if is_unseen_duplicate(&failure) => {
                     return Err(command.unseen_duplicate(failure, &arbiters));
                 }
@@ -135,7 +146,7 @@ pub fn autocommit<'a>(
                 };
                 command.transaction.sorts_locks.set(tries > 0);
                 super::enter(context, &plan).await?;
-                write(context, command, plan, again).await
+                write_with_retries(context, command, plan, again, true).await
             },
         )
         .await

@@ -20,6 +20,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Collection, Failure, Index, Result, Value};
 
 use super::optimistic::{self, Completed};
+use super::pipeline::Form;
 use super::trigger::row_by_row;
 use super::{
     Done, Drained, Target, check_queries, check_size, done_of, drain, existing, write_bytes,
@@ -119,13 +120,13 @@ pub(super) fn formatted(value: &Value) -> String {
 }
 
 /// Writes the rows of a plan. Returns the result, and the old and new values of the columns that the plan tracks.
-/// `statement` identifies the statement in the sync outbox. With `is_optimistic`, later stages may be completed too.
+/// `statement` identifies the statement in the sync outbox. Depending on `form`, later stages may be completed too.
 pub(super) async fn write(
     context: &StatementContext,
     command: &Command,
     plan: WritePlan,
     statement: CommandNumber,
-    is_optimistic: bool,
+    form: Form,
 ) -> Result<(Done, Vec<Change>, Completed)> {
     let target = Target {
         collection: plan.collection,
@@ -203,9 +204,10 @@ pub(super) async fn write(
     command.check_seen(&staged)?;
     command.record_moves(&target.collection, plan.command, &staged);
     let mut completed = Completed::Nothing;
-    if is_optimistic && !changes.is_empty() {
-        let table = (&*target.collection, &*watched);
-        completed = optimistic::attempt(context, command, table, &staged, &changes).await?;
+    if matches!(form, Form::Optimistic | Form::Committing) && !changes.is_empty() {
+        let (table, may_commit) = ((&*target.collection, &*watched), form == Form::Committing);
+        completed =
+            optimistic::attempt(context, command, table, &staged, &changes, may_commit).await?;
     }
     if completed == Completed::Nothing {
         super::staged::stage(context, command, &target, staged).await?;

@@ -3,12 +3,13 @@
 use std::rc::Rc;
 use std::sync::Arc;
 
-use nodedb_bridge::plan::{Get, Lock, LockRow, LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{Get, Lease, Lock, LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
-use nodedb_types::{Failure, Result};
+use nodedb_types::{Failure, Result, TxnId};
 
 use super::{ROW_BYTES, ROW_UNITS, Writer, changed};
+use crate::core::lock_waits::LockWaitGuard;
 use crate::core::output::{Output, OutputRow};
 use crate::core::reply::Reply;
 use crate::core::state::State;
@@ -16,7 +17,52 @@ use crate::pace::ROW_READ;
 use crate::shard::intent::NewestVersion;
 use crate::shard::table::Table;
 
+/// How often a core removes the locks of leases that have ended, in nanoseconds. Nothing waits for these locks meanwhile,
+/// except a request that began to wait at the very end of the lease.
+const LEASE_SWEEP_NS: u64 = 2_000_000;
+
 impl State {
+    /// Makes the transaction of `writer` end with `lease`.
+    pub(super) fn lease(self: &Rc<State>, writer: &Writer<'_>, lease: &Arc<Lease>) {
+        let transaction = writer.transaction();
+        transaction.owner.lease.get_or_init(|| lease.clone());
+        let mut leased = self.lock_waits.leased.borrow_mut();
+        if leased.is_none() {
+            self.spawner.spawn(self.clone().sweep_leases());
+        }
+        leased.get_or_insert_default().push(transaction.id);
+    }
+
+    /// Removes the transactions whose leases have ended, until no lease is left.
+    async fn sweep_leases(self: Rc<State>) {
+        let leased = &self.lock_waits.leased;
+        loop {
+            let due_ns = self.timers.now_ns() + LEASE_SWEEP_NS;
+            self.timers.until(Some(due_ns)).await;
+            for txn in leased.replace(Some(Vec::new())).unwrap_or_default() {
+                let found = self.open.borrow().get(&txn).cloned();
+                match found.map(|transaction| transaction.owner.is_lease_over()) {
+                    Some(true) => self.abort_open(txn).await,
+                    Some(false) => leased.borrow_mut().get_or_insert_default().push(txn),
+                    None => {}
+                }
+                self.spend(ROW_UNITS).await;
+            }
+            if leased.borrow_mut().take_if(|all| all.is_empty()).is_some() {
+                return;
+            }
+        }
+    }
+
+    /// Records that `waiter` waits for a lock of `holder`. If that lock has a lease, control then reports its end at once.
+    pub(super) fn begin_wait(&self, waiter: TxnId, holder: TxnId) -> LockWaitGuard<'_> {
+        let open = self.open.borrow();
+        if let Some(lease) = open.get(&holder).and_then(|own| own.owner.lease.get()) {
+            lease.note_waiter();
+        }
+        self.lock_waits.enter(waiter, holder)
+    }
+
     fn begin_locking<'a>(
         &'a self,
         statement: &'a Statement,
