@@ -144,3 +144,45 @@ fn of_two_writes_that_exclude_each_other_exactly_one_fails() -> Result<(), Down>
     }
     Ok(())
 }
+
+const JOBS: &str =
+    "CREATE TABLE jobs (id INT PRIMARY KEY, state TEXT, priority INT, tries INT CHECK (tries < 2));
+    CREATE INDEX ON jobs (priority, id) WHERE state = 'new';
+    INSERT INTO jobs SELECT n, 'new', n % 3, 0 FROM generate_series(1, 40) n;
+    ANALYZE jobs";
+const TAKE: &str = "UPDATE jobs SET state = 'taken', tries = tries + 1 WHERE id = (SELECT id FROM jobs \
+    WHERE state = 'new' ORDER BY priority, id LIMIT 1 FOR UPDATE SKIP LOCKED) RETURNING id";
+
+#[test]
+fn taking_a_job_reads_each_core_and_writes_once() -> Result<(), Down> {
+    for cores in [1, 2] {
+        let counts = counts(cores, JOBS, |_| TAKE.to_owned())?;
+        assert_eq!(counts.first(), Some(&(u64::from(cores) + 1)), "{counts:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_job_is_taken_once_although_its_lock_travels_with_the_write() -> Result<(), Down> {
+    for delay in 0..30 {
+        let mut machine = Machine::new(u64::from(delay));
+        let mut server = machine.start(2)?;
+        server.rows(JOBS)?;
+        assert!(race(&mut server, [TAKE, TAKE].map(str::to_owned), delay)?.is_empty());
+        let taken = server.rows("SELECT id FROM jobs WHERE tries = 1 ORDER BY id")?;
+        assert_eq!(taken, ["3", "6"].map(|id| [Some(id.to_owned())]), "{delay}");
+    }
+    Ok(())
+}
+
+#[test]
+fn a_job_that_cannot_be_written_reports_its_error_and_stays_free() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(2)?;
+    server.rows(JOBS)?;
+    server.rows("UPDATE jobs SET tries = 1 WHERE id = 3")?;
+    let failure = server.sql(TAKE)?.expect_err("the check fails");
+    assert_eq!(failure.sqlstate(), "23514");
+    server.rows("SELECT id FROM jobs WHERE id = 3 FOR UPDATE NOWAIT")?;
+    Ok(())
+}

@@ -3,8 +3,8 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
@@ -53,7 +53,11 @@ pub struct LockPlan {
 /// Predicts how many rows a query with `SKIP LOCKED` must read beyond its limit, because other workers of a queue hold the
 /// first ones. It follows the recent maximum of the rows that the query has skipped.
 #[derive(Default)]
-pub struct ReadAhead(AtomicU64);
+pub struct ReadAhead {
+    skipped: AtomicU64,
+    /// Set once the query's statement is known to do more than write the row that it locks.
+    needs_own_lock: AtomicBool,
+}
 
 impl ReadAhead {
     const ROWS_MIN: u64 = 2;
@@ -63,14 +67,24 @@ impl ReadAhead {
 
     /// Returns the number of extra rows to read.
     pub fn rows(&self) -> u64 {
-        Self::ROWS_MIN + self.0.load(Relaxed) / Self::EXECUTIONS_PER_ROW
+        Self::ROWS_MIN + self.skipped.load(Relaxed) / Self::EXECUTIONS_PER_ROW
     }
 
     /// Records how many rows an execution has skipped.
     pub fn record(&self, skipped: u64) {
         let needed = skipped.min(Self::ROWS_MAX) * Self::EXECUTIONS_PER_ROW;
-        self.0
-            .store(needed.max(self.0.load(Relaxed).saturating_sub(1)), Relaxed);
+        let earlier = self.skipped.load(Relaxed).saturating_sub(1);
+        self.skipped.store(needed.max(earlier), Relaxed);
+    }
+
+    /// Whether the lock of the first row should be sent with the statement's write. That row has been free recently.
+    pub fn locks_with_write(&self) -> bool {
+        self.skipped.load(Relaxed) == 0 && !self.needs_own_lock.load(Relaxed)
+    }
+
+    /// Records that the statement's write cannot be sent with the lock.
+    pub fn note_own_lock(&self) {
+        self.needs_own_lock.store(true, Relaxed);
     }
 }
 

@@ -17,6 +17,7 @@ pub mod exclusion;
 mod foreign_key;
 mod history;
 mod insert_query;
+mod job;
 pub mod key_operation;
 pub mod load;
 mod new_rows;

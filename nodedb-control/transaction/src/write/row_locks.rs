@@ -128,24 +128,35 @@ async fn by_key(
 
 /// Runs a row-locking query as part of a larger statement, at that statement's snapshot. If a row has changed since the
 /// snapshot, the query fails with an error that restarts the whole statement. `locked` must outlast such a restart.
+/// `first` is the result of [`first_rows`], if that was called.
 pub(super) async fn part(
     context: &StatementContext,
     command: &Command,
     plan: &LockPlan,
     locked: &mut LockedRows,
+    mut first: Option<Candidates>,
 ) -> Result<Done> {
     if let Some(query) = plan.lazy.take() {
         return Box::pin(lazily(context, *query)).await;
     }
     let mut most = begin(context, plan).await?;
     loop {
-        let read = Candidates::read(context, plan, most).await?;
+        let read = match first.take() {
+            Some(read) => read,
+            None => Candidates::read(context, plan, most).await?,
+        };
         match read.lock(context, command, plan, locked).await? {
             Attempt::Done(done) => return Ok(done),
             Attempt::TooFew => most = more_than(most),
             Attempt::Changed => return Err(changed_meanwhile().retryable()),
         }
     }
+}
+
+/// Does the first read of a query that is not lazy, and locks no row.
+pub(super) async fn first_rows(context: &StatementContext, plan: &LockPlan) -> Result<Candidates> {
+    let most = begin(context, plan).await?;
+    Candidates::read(context, plan, most).await
 }
 
 /// Runs a lazy query that is a whole statement. After a conflict, the writes of its routines are undone and it runs again.
@@ -205,7 +216,7 @@ enum Attempt {
 }
 
 /// The rows that one attempt has read.
-struct Candidates {
+pub(super) struct Candidates {
     batches: Vec<RecordBatch>,
     memory: Charge,
     /// The limit of the read, if it was reached. The query may then have more rows.
@@ -234,6 +245,12 @@ impl Candidates {
             memory,
             cut_at: most.filter(|most| read >= *most),
         })
+    }
+
+    /// The first row, with the columns that identify it.
+    pub fn first(&self) -> Option<RecordBatch> {
+        let batch = self.batches.iter().find(|batch| batch.num_rows() > 0)?;
+        Some(batch.slice(0, 1))
     }
 
     /// Locks as many rows as are wanted: first those in `locked`, and then the others in their order.
@@ -417,7 +434,11 @@ impl Locker<'_> {
     }
 }
 
-fn request(target: &LockTarget, collection: CollectionId, rows: Vec<LockRow>) -> LockRows {
+pub(super) fn request(
+    target: &LockTarget,
+    collection: CollectionId,
+    rows: Vec<LockRow>,
+) -> LockRows {
     LockRows {
         collection,
         rows,

@@ -29,10 +29,10 @@ use nodedb_query::PartKind;
 use nodedb_types::{CollectionId, Failure, Result, SqlState};
 
 use super::pipeline::{Form, Pipeline};
-use super::row_locks::LockedRows;
+use super::row_locks::{Candidates, LockedRows};
 use super::staged::{CONFLICT_TRIES, is_unseen_duplicate, try_again};
 use super::trigger::row_by_row::Reader;
-use super::{Done, autocommit, row_locks};
+use super::{Done, autocommit, job, row_locks};
 use crate::execute::lazy::{self, LazyRows, Slots};
 use crate::execute::read;
 use crate::transaction::locks::table;
@@ -92,7 +92,7 @@ pub fn run<'a>(
 ) -> LocalBoxFuture<'a, Result<Done>> {
     Box::pin(async move {
         if let Some(command) = &context.command {
-            return within(context, command, parts).await;
+            return within(context, command, parts, false).await;
         }
         autocommit::run(
             context,
@@ -101,7 +101,7 @@ pub fn run<'a>(
                 if tries > 0 {
                     parts.again();
                 }
-                within(context, command, parts).await
+                within(context, command, parts, true).await
             },
         )
         .await
@@ -123,7 +123,13 @@ struct Upserts {
 /// The rows that each locking query has locked in all attempts of its statement, by the position of its part.
 type LockedByPart = BTreeMap<usize, LockedRows>;
 
-async fn within(context: &StatementContext, command: &Command, parts: &dyn Parts) -> Result<Done> {
+/// Runs the statement in a transaction. `is_alone`: that is made for this statement, and commits after it.
+async fn within(
+    context: &StatementContext,
+    command: &Command,
+    parts: &dyn Parts,
+    is_alone: bool,
+) -> Result<Done> {
     for collection in parts.collections() {
         table::enter_planned(context, collection).await?;
     }
@@ -135,7 +141,15 @@ async fn within(context: &StatementContext, command: &Command, parts: &dyn Parts
         let mut upserts = Upserts::default();
         // It also keeps what the parts see: what follows from their writes has higher numbers.
         let undo_point = command.cursor();
-        let done = attempt(&context, &command, parts, &mut upserts, &mut locked).await;
+        let done = attempt(
+            &context,
+            &command,
+            parts,
+            &mut upserts,
+            &mut locked,
+            is_alone && tries == 0,
+        )
+        .await;
         let Upserts {
             arbiters,
             is_running,
@@ -176,8 +190,10 @@ async fn attempt(
     parts: &dyn Parts,
     upserts: &mut Upserts,
     locked: &mut LockedByPart,
+    may_commit: bool,
 ) -> Result<Done> {
-    let (attempt, served) = Attempt::new(context, command, parts)?;
+    let (mut attempt, served) = Attempt::new(context, command, parts)?;
+    attempt.may_commit = may_commit;
     let work = Box::pin(attempt.run(upserts, locked));
     match served {
         Some(mut served) => while_served(work, &mut served).await,
@@ -276,6 +292,8 @@ struct Attempt<'a> {
     written: RefCell<Vec<Arc<dyn VirtualTable>>>,
     /// Set if a part is lazy or correlated.
     slots: Option<Rc<Slots>>,
+    /// Whether the statement may commit by itself, if it takes a [`job`].
+    may_commit: bool,
 }
 
 /// What the parts before the main statement have done.
@@ -284,6 +302,8 @@ struct Earlier {
     has_only_locked: bool,
     /// For the rows that parts hold for those behind them.
     memory: Vec<Charge>,
+    /// The result of the main statement, if it was committed together with the lock of its part.
+    committed: Option<Done>,
 }
 
 impl<'a> Attempt<'a> {
@@ -311,6 +331,7 @@ impl<'a> Attempt<'a> {
             parts,
             written: RefCell::default(),
             slots,
+            may_commit: false,
         };
         Ok((attempt, served))
     }
@@ -336,6 +357,7 @@ impl<'a> Attempt<'a> {
             affected: 0,
             has_only_locked: true,
             memory: Vec::new(),
+            committed: None,
         };
         for at in 0..parts.before() {
             let (kind, is_lazy) = (parts.kind(at), parts.is_lazy(at));
@@ -348,7 +370,14 @@ impl<'a> Attempt<'a> {
                 earlier.has_only_locked = false;
             } else if kind != PartKind::Paced {
                 done = match self.plan(at).await? {
-                    Plan::Lock(plan) => self.lock(&plan, locked.entry(at).or_default()).await?,
+                    Plan::Lock(plan) => {
+                        let first = Box::pin(self.take_job(&plan, &mut earlier)).await?;
+                        if earlier.committed.is_some() {
+                            return Ok(earlier);
+                        }
+                        self.lock(&plan, locked.entry(at).or_default(), first)
+                            .await?
+                    }
                     plan => {
                         earlier.has_only_locked = false;
                         self.part(plan, pipeline, upserts, false).await?
@@ -375,14 +404,21 @@ impl<'a> Attempt<'a> {
             mut affected,
             has_only_locked,
             memory: _memory,
+            committed,
         } = self.run_parts(&mut pipeline, upserts, locked).await?;
+        if let Some(done) = committed {
+            return Ok(done);
+        }
         // Its steps have run without rows by now, which has fired their statement triggers.
         if let Some(at) = (0..parts.before()).find(|at| parts.kind(*at) == PartKind::Paced) {
             affected += Box::pin(self.paced(at, &mut pipeline)).await?;
         }
         let main = parts.before();
         let mut last = match self.plan(main).await? {
-            Plan::Lock(plan) => self.lock(&plan, locked.entry(main).or_default()).await?,
+            Plan::Lock(plan) => {
+                self.lock(&plan, locked.entry(main).or_default(), None)
+                    .await?
+            }
             plan => {
                 self.part(plan, &mut pipeline, upserts, has_only_locked)
                     .await?
@@ -417,9 +453,41 @@ impl<'a> Attempt<'a> {
         Ok(memory)
     }
 
+    /// Tries to run the whole statement together with its locking part. Returns the rows of that part, if they were read.
+    async fn take_job(&self, plan: &LockPlan, earlier: &mut Earlier) -> Result<Option<Candidates>> {
+        let (context, parts) = (&self.context, self.parts);
+        if !self.may_commit
+            || parts.before() != 1
+            || !job::is_promising(context, &self.command, plan)
+        {
+            return Ok(None);
+        }
+        let read = row_locks::first_rows(context, plan).await?;
+        if let Some(row) = read.first() {
+            let written = [parts.written(0, vec![plan.shown(&row)?])?];
+            // An error counts only for a row that is locked.
+            if let Ok(main) = parts.plan(1, &written).await {
+                earlier.committed = job::take(context, plan, &row, main).await?;
+            }
+        }
+        Ok(Some(read))
+    }
+
     /// Runs a part that locks rows.
-    async fn lock(&self, plan: &LockPlan, locked: &mut LockedRows) -> Result<Done> {
-        Box::pin(row_locks::part(&self.context, &self.command, plan, locked)).await
+    async fn lock(
+        &self,
+        plan: &LockPlan,
+        locked: &mut LockedRows,
+        first: Option<Candidates>,
+    ) -> Result<Done> {
+        Box::pin(row_locks::part(
+            &self.context,
+            &self.command,
+            plan,
+            locked,
+            first,
+        ))
+        .await
     }
 
     /// Runs a write or a plain query. `is_only_write`: the statement has no other write.
