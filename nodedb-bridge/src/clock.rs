@@ -5,6 +5,9 @@
 //! snapshot still reads, so each worker publishes its oldest snapshot in a slot. It stores a lower
 //! bound first, then loads the clock, and keeps that value until the statement ends.
 //!
+//! A commit gets its timestamp before it is durable, so a snapshot at the clock's value may have to wait for a flush.
+//! [`Clock::visible`] leaves out the newest commits while nobody can have seen them. A search reads there.
+//!
 //! From [`Clock::begin`] on, the clock also records how its timestamps relate to the wall time (T1). It notices a step
 //! back when it takes a timestamp, and other steps by a comparison with the monotonic clock.
 
@@ -40,6 +43,8 @@ pub trait TimeSource: Send + Sync {
 /// whole process shares one.
 pub struct Clock {
     last: AtomicU64,
+    /// See [`Clock::visible`]. It never exceeds `last`.
+    visible: AtomicU64,
     /// The wall time counts only up to this timestamp. See [`Clock::set_ceiling`].
     ceiling: AtomicU64,
     /// On a follower `last` moves only by [`Clock::observe`], and new numbers come from `local`.
@@ -76,6 +81,7 @@ impl Clock {
     pub fn new(time: Arc<dyn TimeSource>) -> Clock {
         Clock {
             last: AtomicU64::new(0),
+            visible: AtomicU64::new(0),
             ceiling: AtomicU64::new(u64::MAX),
             is_following: AtomicBool::new(false),
             local: AtomicU64::new(0),
@@ -105,13 +111,34 @@ impl Clock {
         CommitTs(self.reserve(1).start)
     }
 
+    /// Works like [`Clock::next`], but leaves [`Clock::visible`] behind. If the timestamp is that of a commit, call
+    /// [`Clock::reveal`] before the commit is applied or acknowledged.
+    pub fn next_hidden(&self) -> CommitTs {
+        CommitTs(self.take(1, false).start)
+    }
+
+    /// Advances [`Clock::visible`] to at least `commit_ts`, which the clock has issued.
+    pub fn reveal(&self, commit_ts: CommitTs) {
+        self.visible.fetch_max(commit_ts.0, Ordering::SeqCst);
+    }
+
+    /// Returns a timestamp at or above that of every commit that is applied or acknowledged.
+    pub fn visible(&self) -> CommitTs {
+        CommitTs(self.visible.load(Ordering::SeqCst))
+    }
+
     /// Reserves `count` consecutive timestamps that are greater than all earlier ones. `count` must be at least 1. The
     /// clock runs ahead of the wall time while more than 65,536 are taken per millisecond.
     pub fn reserve(&self, count: u64) -> Range<u64> {
+        self.take(count, true)
+    }
+
+    fn take(&self, count: u64, is_visible: bool) -> Range<u64> {
         debug_assert!(count > 0);
         let due = self.due_at(self.time.unix_us()).0;
         let wall = due.min(self.ceiling.load(Ordering::Relaxed));
-        let counter = if self.is_following.load(Ordering::Acquire) {
+        let is_following = self.is_following.load(Ordering::Acquire);
+        let counter = if is_following {
             &self.local
         } else {
             &self.last
@@ -125,6 +152,9 @@ impl Clock {
             self.notice_step();
         }
         let first = wall.max(previous + 1);
+        if is_visible && !is_following {
+            self.reveal(CommitTs(first + count - 1));
+        }
         first..first + count
     }
 
@@ -284,9 +314,17 @@ impl Clock {
         CommitTs(self.last.load(Ordering::SeqCst))
     }
 
+    /// Returns [`Clock::now`], and advances the clock. Except on a follower, all later snapshots are above the result.
+    pub fn pass_now(&self) -> CommitTs {
+        let now = self.now();
+        self.next();
+        now
+    }
+
     /// Advances the clock to at least `seen`, a timestamp found in a log. Called at startup.
     pub fn observe(&self, seen: CommitTs) {
         self.last.fetch_max(seen.0, Ordering::SeqCst);
+        self.reveal(seen);
     }
 
     pub fn time(&self) -> &Arc<dyn TimeSource> {
@@ -307,12 +345,12 @@ impl Snapshots {
         Arc::new(Snapshots { slots, clock })
     }
 
-    /// Returns the oldest snapshot in use, or the clock's current value if no statement is running. MVCC history up to
+    /// Returns the oldest snapshot in use, or [`Clock::visible`] if that is older. MVCC history up to
     /// this timestamp may be removed.
     pub fn oldest(&self) -> CommitTs {
-        let now = self.clock.now().0;
+        let visible = self.clock.visible().0;
         let held = self.slots.iter().map(|s| s.load(Ordering::SeqCst)).min();
-        CommitTs(held.unwrap_or(u64::MAX).min(now))
+        CommitTs(held.unwrap_or(u64::MAX).min(visible))
     }
 
     /// Whether a snapshot at or before `ts` is in use.
@@ -368,6 +406,14 @@ impl SnapshotSlot {
             slot: self.clone(),
             snapshot,
         }
+    }
+
+    /// Takes a snapshot at [`Clock::visible`].
+    pub fn acquire_visible(&self) -> SnapshotGuard {
+        let clock = &self.0.shared.clock;
+        // The lower bound comes first: a core that has not seen it has read an earlier value than the snapshot.
+        let _bound = self.share(clock.visible());
+        self.share(clock.visible())
     }
 
     /// Takes a snapshot that another thread has taken before. That thread must keep its guard while this one is in use.
@@ -525,6 +571,24 @@ mod tests {
                 assert_eq!(clock.short_lead_ns(), None);
             }
         }
+    }
+
+    #[test]
+    fn a_hidden_commit_is_in_no_visible_snapshot_until_it_is_revealed() {
+        let clock = Arc::new(Clock::new(Arc::new(Fixed(AtomicU64::new(1)))));
+        let all = Snapshots::new(1, clock.clone());
+        let (slot, earlier, commit_ts) = (all.slot(0), clock.next(), clock.next_hidden());
+        assert_eq!((all.oldest(), clock.now()), (earlier, commit_ts));
+        let (newest, visible) = (slot.acquire(), slot.acquire_visible());
+        assert_eq!(
+            (newest.snapshot(), visible.snapshot()),
+            (commit_ts, earlier)
+        );
+        clock.reveal(commit_ts);
+        assert_eq!(all.oldest(), earlier);
+        drop(visible);
+        assert_eq!(all.oldest(), commit_ts);
+        assert_eq!(slot.acquire_visible().snapshot(), commit_ts);
     }
 
     #[test]

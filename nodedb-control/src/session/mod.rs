@@ -718,7 +718,7 @@ impl Session {
                 let mut rows = if self.preparing.is_export {
                     export::start(context, plan, &columns).await?
                 } else {
-                    read::start(context, plan).await?
+                    read::start_statement(context, plan).await?
                 };
                 if let Some(calls) = sequences.clone() {
                     rows = calls.before(rows, self.worker.clone());

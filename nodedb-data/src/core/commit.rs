@@ -691,6 +691,7 @@ impl State {
         let commit_ts = owner
             .commit_ts()
             .expect("rows that are applied have a timestamp");
+        self.clock.reveal(commit_ts);
         for part in parts {
             let loses_updates = self.config.faults.drop_index_updates;
             part.table.loses_updates.set(loses_updates);

@@ -168,9 +168,16 @@ impl State {
 
     /// Takes a new commit timestamp from the clock. It first holds back the progress that this core reports to the event
     /// plane, so that the new commit is not mistaken for one whose events were already sent.
-    pub fn next_ts(&self) -> CommitTs {
+    ///
+    /// The commit stays hidden from searches until it is applied, unless it can be acknowledged earlier: with `is_lazy`, or
+    /// in a cluster.
+    pub fn next_ts(&self, is_lazy: bool) -> CommitTs {
         self.emitter.hold_low(self.clock.now());
-        self.clock.next()
+        if is_lazy || self.replication.is_some() {
+            self.clock.next()
+        } else {
+            self.clock.next_hidden()
+        }
     }
 
     /// Waits for `event`. It also asks for an early WAL flush, because the event may depend on unflushed records. Fails if

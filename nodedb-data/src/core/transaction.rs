@@ -666,7 +666,7 @@ impl State {
         let parts = Rc::into_inner(transaction.parts.take())
             .ok_or_else(|| Failure::internal("the rows of a transaction are in use"))?;
         let _whole = Critical;
-        let commit_ts = self.next_ts();
+        let commit_ts = self.next_ts(false);
         statement.note_commit(commit_ts);
         for draft in &mut drafts {
             draft.commit_ts = commit_ts;

@@ -1,4 +1,4 @@
-//! Counts the requests that writes send to the cores, and races the writes that commit with their rows.
+//! Counts the requests that writes send to the cores, and races writes with each other and with searches.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -184,5 +184,35 @@ fn a_job_that_cannot_be_written_reports_its_error_and_stays_free() -> Result<(),
     let failure = server.sql(TAKE)?.expect_err("the check fails");
     assert_eq!(failure.sqlstate(), "23514");
     server.rows("SELECT id FROM jobs WHERE id = 3 FOR UPDATE NOWAIT")?;
+    Ok(())
+}
+
+#[test]
+fn a_search_does_not_wait_for_a_flush_and_sees_what_is_acknowledged() -> Result<(), Down> {
+    const NEAREST: &str = "SELECT id FROM places ORDER BY e <-> '[0,0]' LIMIT 1";
+    let mut machine = Machine::new(1);
+    machine.page_faults = false;
+    let mut server = machine.start(2)?;
+    server.rows(
+        "CREATE TABLE places (id INT PRIMARY KEY, e VECTOR(2));
+         CREATE INDEX ON places USING hnsw (e vector_l2_ops);
+         INSERT INTO places SELECT n, '[9,9]' FROM generate_series(2, 9) n;
+         INSERT INTO places VALUES (1, '[5,5]')",
+    )?;
+    let first = server.rows(NEAREST)?;
+    (0..5_000).for_each(|_| server.step());
+    machine.disk.stall(u64::MAX);
+    let (mut writer, written) = (server.connect(), Rc::new(RefCell::new(None)));
+    let outcome = written.clone();
+    server.spawn(async move {
+        let result = writer.sql("INSERT INTO places VALUES (0, '[1,1]')").await;
+        outcome.replace(Some(result.is_ok()));
+    });
+    (0..200).for_each(|_| server.step());
+    assert_eq!(server.rows(NEAREST)?, first);
+    assert_eq!(*written.borrow(), None);
+    machine.disk.stall(0);
+    server.until(|_| *written.borrow() == Some(true))?;
+    assert_eq!(server.rows(NEAREST)?, [[Some("0".to_owned())]]);
     Ok(())
 }

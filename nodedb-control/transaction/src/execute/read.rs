@@ -8,7 +8,7 @@ use futures::future::LocalBoxFuture;
 use futures::stream::LocalBoxStream;
 use futures::{StreamExt, TryStreamExt};
 
-use nodedb_bridge::plan::{Get, GetRow, KeyList, Output, SetExpr, SetQuery, Source};
+use nodedb_bridge::plan::{Get, GetRow, KeyList, Order, Output, SetExpr, SetQuery, Source};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_planner::plan::{Cost, GetPlan, Plan, Projection, SetPlan};
@@ -29,6 +29,33 @@ pub fn start(context: StatementContext, plan: Plan) -> LocalBoxFuture<'static, R
         let deadline = context.deadline.clone();
         deadline.guard(std::pin::pin!(begin(context, plan))).await?
     })
+}
+
+/// Works like [`start`], for the query of a client's statement.
+///
+/// Outside of a transaction, a search reads at a snapshot without the newest commits that nobody can have seen. So it does
+/// not wait for their flush. Other queries may: a client can rely on them to see all that precedes its position in a stream.
+pub fn start_statement(
+    mut context: StatementContext,
+    mut plan: Plan,
+) -> LocalBoxFuture<'static, Result<Rows>> {
+    if context.command.is_none() && threshold(true, false) && is_search(&mut plan) {
+        context.reading.snapshot = Some(context.worker.slot.acquire_visible());
+    }
+    start(context, plan)
+}
+
+/// Whether a query ranks rows by distance or score, or has a text search below its other operators.
+fn is_search(plan: &mut Plan) -> bool {
+    match plan {
+        Plan::Set(set) => matches!(set.query.order, Order::Rank(_)),
+        Plan::Relational(plan) => {
+            let (rel, mut has_search) = (&mut plan.query.rel, false);
+            rel.scans_mut(&mut |scan| has_search |= !scan.extras.is_empty());
+            has_search
+        }
+        _ => false,
+    }
 }
 
 async fn begin(context: StatementContext, plan: Plan) -> Result<Rows> {

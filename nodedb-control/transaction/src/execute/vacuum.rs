@@ -127,8 +127,7 @@ async fn rewrite(worker: &Worker, keys: &BTreeSet<String>) -> Result<Retained> {
         }
     }
     // Statements with a later snapshot were planned without the dropped columns.
-    let (targets, since) = (Arc::new(targets), node.clock.now());
-    node.clock.next();
+    let (targets, since) = (Arc::new(targets), node.clock.pass_now());
     let steps = [
         VacuumStep::Rewrite { targets, since },
         VacuumStep::SwitchLog,

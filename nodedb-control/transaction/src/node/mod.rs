@@ -512,7 +512,7 @@ impl Worker {
         Environment {
             now_us,
             statement_us: now_us,
-            random: RandomCounter::new(unpredictable(self.node.clock.next().0)),
+            random: RandomCounter::new(unpredictable(self.node.clock.next_hidden().0)),
             key_seed: self.node.config.key_seed,
             shards: self.node.config.shards,
             row_ids: self.node.row_ids.clone(),

@@ -161,7 +161,7 @@ impl Transaction {
     pub fn new(worker: &Rc<Worker>, isolation: Isolation) -> Rc<Transaction> {
         let clock = &worker.node.clock;
         Rc::new(Transaction {
-            id: TxnId(clock.next().0),
+            id: TxnId(clock.next_hidden().0),
             worker: worker.clone(),
             isolation: Cell::new(isolation.effective()),
             sorts_locks: Cell::new(false),

@@ -121,7 +121,7 @@ pub fn commit(
         let (node, mut marks) = (&context.worker.node, Marks::default());
         marks.add_staged(collection, &rows);
         let _moves = node.moves.announce(marks, &node.clock);
-        let txn = TxnId(node.clock.next().0);
+        let txn = TxnId(node.clock.next_hidden().0);
         let mut transaction = TwoPhaseCommit::new(&context, txn, shards);
         let mut statement = transaction.statement.clone();
         if are_few(&rows) {

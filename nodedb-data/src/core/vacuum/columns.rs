@@ -40,7 +40,7 @@ impl Vacuum<'_> {
         }
         for _ in 0..PASSES_MAX {
             // A running update may have read a dropped value, and not have locked its row yet.
-            let now = state.clock.now();
+            let now = state.clock.pass_now();
             self.await_readers(|| !state.snapshots.any_until(now))
                 .await?;
             let mut large = Vec::new();
@@ -162,7 +162,7 @@ impl Vacuum<'_> {
         let (state, log, now) = (
             self.state.clone(),
             table.log.clone(),
-            self.state.clock.now(),
+            self.state.clock.pass_now(),
         );
         self.state.spawner.spawn(async move {
             while state.snapshots.any_until(now) {

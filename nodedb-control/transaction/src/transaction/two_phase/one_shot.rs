@@ -63,7 +63,7 @@ impl OneShot {
         shards.sort_unstable();
         shards.dedup();
         OneShot {
-            txn: TxnId(context.worker.node.clock.next().0),
+            txn: TxnId(context.worker.node.clock.next_hidden().0),
             steps: BTreeMap::new(),
             moves: Marks::default(),
             shards,
