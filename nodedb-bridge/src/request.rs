@@ -103,6 +103,9 @@ pub enum Op {
     Load(LoadRows),
     /// Locks rows. Replies with `Locked`.
     Lock(LockRows),
+    /// Tries rows in their order, and locks the first that is free and unchanged. Replies with `Locked`, which has the
+    /// outcomes up to that row.
+    LockFirst(LockRows),
     /// Locks rows by key, and replies with `Batch` frames of their newest versions. A row that another transaction holds
     /// is left out, like one that does not exist. The read must have no filter.
     GetLocked(Get, Lock),
@@ -156,7 +159,7 @@ impl Op {
             Op::RankStatistics { .. } => "rank statistics",
             Op::Stage(_) => "stage",
             Op::Load(_) => "load",
-            Op::Lock(_) | Op::GetLocked(..) => "lock",
+            Op::Lock(_) | Op::LockFirst(_) | Op::GetLocked(..) => "lock",
             Op::Undo(_) => "undo",
             Op::Waits => "waits",
             Op::Prepare(_) => "prepare",
@@ -174,12 +177,21 @@ impl Op {
         }
     }
 
+    /// Whether the operation stages or locks rows for a transaction.
+    pub fn stages_or_locks(&self) -> bool {
+        matches!(
+            self,
+            Op::Stage(_) | Op::Steps(_) | Op::Lock(_) | Op::LockFirst(_) | Op::GetLocked(..)
+        )
+    }
+
     /// The number of rows that the operation writes or locks by key.
     pub fn rows_written_or_locked(&self) -> usize {
         match self {
             Op::Write(batch) => batch.rows.len(),
             Op::Stage(staged) => staged.rows.len(),
             Op::Lock(lock) => lock.rows.len(),
+            Op::LockFirst(_) => 1,
             Op::GetLocked(get, _) => get.keys.len(),
             Op::Steps(steps) => steps.ops.iter().map(Op::rows_written_or_locked).sum(),
             _ => 0,
@@ -196,7 +208,7 @@ impl Op {
             Op::Query(query) => Some(query.collection),
             Op::RankStatistics { collection, .. } | Op::Check { collection } => Some(*collection),
             Op::Stage(rows) => Some(rows.collection),
-            Op::Lock(lock) => Some(lock.collection),
+            Op::Lock(lock) | Op::LockFirst(lock) => Some(lock.collection),
             Op::Load(_)
             | Op::Run(_)
             | Op::Look(_)

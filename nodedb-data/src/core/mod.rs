@@ -506,12 +506,10 @@ impl Core {
                 let result = state.write(&statement, &mut batch, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
-            op @ (Op::Stage(_) | Op::Steps(_) | Op::Lock(_) | Op::GetLocked(..)) => {
-                Box::pin(async move {
-                    let result = stage_or_lock(&state, &statement, op, &reply).await;
-                    reply.finish(result.map(|()| None)).await;
-                })
-            }
+            op if op.stages_or_locks() => Box::pin(async move {
+                let result = stage_or_lock(&state, &statement, op, &reply).await;
+                reply.finish(result.map(|()| None)).await;
+            }),
             Op::Run(run) => Box::pin(async move {
                 let result = state.run_operations(&statement, &run, &reply).await;
                 reply.finish(result.map(|()| None)).await;
@@ -577,7 +575,8 @@ async fn stage_or_lock(
     match op {
         Op::Stage(rows) => state.stage(statement, rows, reply).await,
         Op::Steps(steps) => state.run_steps(statement, steps, reply).await,
-        Op::Lock(lock) => state.lock_rows(statement, lock, reply).await,
+        Op::Lock(lock) => state.lock_rows(statement, &lock, false, reply).await,
+        Op::LockFirst(lock) => state.lock_rows(statement, &lock, true, reply).await,
         Op::GetLocked(get, lock) => state.get_locked(statement, &get, lock, reply).await,
         _ => Err(Failure::internal("the request stages and locks no rows")),
     }
@@ -606,7 +605,7 @@ async fn answer(
                 .rank_statistics(statement, collection, index, &rank, reply)
                 .await
         }
-        op @ (Op::Stage(_) | Op::Steps(_) | Op::Lock(_) | Op::GetLocked(..)) => {
+        op @ (Op::Stage(_) | Op::Steps(_) | Op::Lock(_) | Op::LockFirst(_) | Op::GetLocked(..)) => {
             Box::pin(stage_or_lock(state, statement, op, reply)).await
         }
         Op::Load(rows) => state.load(statement, rows, reply).await,

@@ -204,7 +204,7 @@ impl State {
                         Box::pin(self.write_within(statement, by, &mut batch, reply)).await?;
                 }
                 Op::Lock(lock) => {
-                    let outcomes = self.lock_each(statement, &lock, reply).await?;
+                    let outcomes = self.lock_each(statement, &lock, false, reply).await?;
                     if !outcomes.iter().all(|outcome| outcome.is_held()) {
                         return Err(changed(true));
                     }

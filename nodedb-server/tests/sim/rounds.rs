@@ -216,3 +216,24 @@ fn a_search_does_not_wait_for_a_flush_and_sees_what_is_acknowledged() -> Result<
     assert_eq!(server.rows(NEAREST)?, [[Some("0".to_owned())]]);
     Ok(())
 }
+
+#[test]
+fn held_jobs_of_one_core_are_skipped_in_one_request() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(1)?;
+    server.rows(JOBS)?;
+    let (holder, mut worker) = (server.connect(), server.connect());
+    let hold = "BEGIN;\nSELECT id FROM jobs WHERE id IN (3, 6) FOR UPDATE";
+    let _holder = run(&mut server, holder, hold)?;
+    let mut all = BTreeSet::new();
+    for _ in 0..8 {
+        let before = requests(&mut server)?;
+        worker = run(&mut server, worker, TAKE)?;
+        all.insert(requests(&mut server)? - before);
+    }
+    // The read, the lock, the write and the commit.
+    assert_eq!(all.first(), Some(&4), "{all:?}");
+    let taken = server.rows("SELECT min(id), max(id) FROM jobs WHERE tries = 1")?;
+    assert_eq!(taken, [["9", "30"].map(|id| Some(id.to_owned()))]);
+    Ok(())
+}

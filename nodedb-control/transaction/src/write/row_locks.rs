@@ -20,18 +20,21 @@ use nodedb_bridge::request::Op;
 use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_planner::plan::{GetPlan, LockPlan, LockTarget};
 use nodedb_sql::statement::transaction::Isolation;
-use nodedb_types::{CollectionId, Failure, Result};
+use nodedb_types::{CollectionId, Failure, Result, threshold};
 
 use super::Done;
 use super::staged::try_again;
 use crate::execute::{lazy, read};
 use crate::node::Counters;
-use crate::transaction::locks::row::{ROWS_PER_REQUEST, lock_rows};
+use crate::transaction::locks::row::{ROWS_PER_REQUEST, lock_first, lock_rows};
 use crate::transaction::locks::table;
 use crate::transaction::{Command, StatementContext, Transaction, changed_meanwhile};
 
 /// A query that runs again reads at most about so many rows beyond its limit to find those that it has locked before (B1).
 const SOUGHT_ROWS_MAX: u64 = 4096;
+
+/// The most rows that one request tries for the last row that `SKIP LOCKED` wants.
+const TRIED_ROWS_MAX: usize = 8;
 
 /// The rows that the attempts of a query with `LIMIT` and `SKIP LOCKED` have locked so far, as they were read.
 #[derive(Default)]
@@ -384,6 +387,15 @@ impl Locker<'_> {
     ) -> Result<()> {
         let plan = self.plan;
         while !rows.is_empty() && self.left > 0 && !self.is_outdated {
+            if let [target] = &plan.targets[..]
+                && self.left == 1
+                && skips_changed(target)
+                && !target.collection.is_partitioned()
+            {
+                let tried = &rows[..rows.len().min(threshold(TRIED_ROWS_MAX, 1))];
+                rows = &rows[self.hold_first(target, batch, tried, held).await?..];
+                continue;
+            }
             let most = self.left.min(ROWS_PER_REQUEST as u64) as usize;
             let (tried, rest) = rows.split_at(most.min(rows.len()));
             tried.iter().for_each(|at| held[*at] = true);
@@ -409,6 +421,25 @@ impl Locker<'_> {
         Ok(())
     }
 
+    /// Locks at most one of `rows` with one request. Returns how many of them it has tried.
+    async fn hold_first(
+        &mut self,
+        target: &LockTarget,
+        batch: &RecordBatch,
+        rows: &[usize],
+        held: &mut [bool],
+    ) -> Result<usize> {
+        let collection = target.collection.id;
+        let request = request(target, collection, target.rows(batch, rows)?);
+        let outcomes = lock_first(self.context, self.command, request).await?;
+        for (at, outcome) in rows.iter().zip(&outcomes) {
+            held[*at] = self.keeps(*outcome, (target, collection), batch, *at)?;
+            self.left -= u64::from(held[*at]);
+            self.skipped += u64::from(!held[*at]);
+        }
+        Ok(outcomes.len())
+    }
+
     /// Notes the outcome of locking the row `at` of a batch. Returns false if the row is skipped.
     fn keeps(
         &mut self,
@@ -417,11 +448,10 @@ impl Locker<'_> {
         batch: &RecordBatch,
         at: usize,
     ) -> Result<bool> {
-        let skips_changed = target.waiting == LockWaiting::Skip && target.lock >= Lock::Share;
         match outcome {
             Locked::Held | Locked::Rewritten => {}
             Locked::Skipped => return Ok(false),
-            Locked::Changed if skips_changed => {
+            Locked::Changed if skips_changed(target) => {
                 let mut newest = target.rows(batch, &[at])?;
                 newest[0].read = None;
                 let request = request(target, collection, newest);
@@ -432,6 +462,11 @@ impl Locker<'_> {
         }
         Ok(true)
     }
+}
+
+/// Whether the cores leave a changed row of this table unlocked.
+fn skips_changed(target: &LockTarget) -> bool {
+    target.waiting == LockWaiting::Skip && target.lock >= Lock::Share
 }
 
 pub(super) fn request(

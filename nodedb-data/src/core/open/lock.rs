@@ -79,30 +79,36 @@ impl State {
         Ok(writer)
     }
 
-    /// Handles `Op::Lock`: locks rows for an open transaction.
+    /// Handles `Op::Lock`, and with `only_first` `Op::LockFirst`: locks rows for an open transaction.
     pub async fn lock_rows(
         &self,
         statement: &Statement,
-        lock: LockRows,
+        lock: &LockRows,
+        only_first: bool,
         reply: &Reply,
     ) -> Result<()> {
-        let outcomes = self.lock_each(statement, &lock, reply).await?;
+        let outcomes = self.lock_each(statement, lock, only_first, reply).await?;
         reply.send(Frame::Locked(outcomes)).await
     }
 
-    /// Locks rows in their order, and returns the outcome for each.
+    /// Locks rows in their order, and returns the outcome for each. With `only_first`, it stops when one is held.
     pub(super) async fn lock_each(
         &self,
         statement: &Statement,
         lock: &LockRows,
+        only_first: bool,
         reply: &Reply,
     ) -> Result<Vec<Locked>> {
         let writer = self.begin_locking(statement, reply)?;
         let mut outcomes = Vec::with_capacity(lock.rows.len());
         for row in &lock.rows {
             let table = self.table(row.shard, lock.collection)?;
-            outcomes.push(writer.hold(&table, row, lock.lock, lock.waiting).await?);
+            let outcome = writer.hold(&table, row, lock.lock, lock.waiting).await?;
+            outcomes.push(outcome);
             self.spend(ROW_UNITS).await;
+            if only_first && outcome.is_held() {
+                break;
+            }
         }
         Ok(outcomes)
     }

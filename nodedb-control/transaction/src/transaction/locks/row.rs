@@ -1,6 +1,6 @@
 //! Asks the cores for row locks.
 
-use nodedb_bridge::plan::{LockRows, LockWaiting, Locked};
+use nodedb_bridge::plan::{LockRow, LockRows, LockWaiting, Locked};
 use nodedb_bridge::request::Op;
 use nodedb_dispatch::route::Pace;
 use nodedb_types::Result;
@@ -45,4 +45,25 @@ pub(crate) async fn lock_rows(
         dispatcher.locked(reader).await
     });
     Ok(positions.gather(unless_deadlocked(context, command, all).await?))
+}
+
+/// Locks the first free and unchanged row among those at the start of `all` that belong to one core. Returns the outcomes of
+/// the rows that were tried, of which there is at least one. `all` must have a row, and must skip locked rows.
+pub(crate) async fn lock_first(
+    context: &StatementContext,
+    command: &Command,
+    mut all: LockRows,
+) -> Result<Vec<Locked>> {
+    assert_eq!(all.waiting, LockWaiting::Skip, "nothing detects a deadlock");
+    let (dispatcher, shard) = (&context.worker.dispatcher, all.rows[0].shard);
+    let is_elsewhere = |row: &LockRow| dispatcher.single_core(&[shard, row.shard]).is_none();
+    if let Some(end) = all.rows.iter().position(is_elsewhere) {
+        all.rows.truncate(end);
+    }
+    command.transaction.enter(shard);
+    let statement = context.within_statement();
+    let reader = dispatcher
+        .send_to(shard, &statement, Op::LockFirst(all))
+        .await;
+    context.deadline.guard(dispatcher.locked(reader)).await?
 }
