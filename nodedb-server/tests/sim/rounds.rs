@@ -237,3 +237,23 @@ fn held_jobs_of_one_core_are_skipped_in_one_request() -> Result<(), Down> {
     assert_eq!(taken, [["9", "30"].map(|id| Some(id.to_owned()))]);
     Ok(())
 }
+
+#[test]
+fn an_insert_does_not_lock_the_row_that_its_transaction_has_updated() -> Result<(), Down> {
+    let both = |n| {
+        let owner = 1 + n % 7;
+        let update = format!("UPDATE owners SET n = n + 1 WHERE id = {owner} RETURNING n");
+        format!("{update};\nINSERT INTO things VALUES ({n}, {owner})")
+    };
+    assert_eq!(counts(4, "BEGIN", both)?, BTreeSet::from([2]));
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(2)?;
+    server.rows(SHOP)?;
+    let update = "BEGIN;\nUPDATE owners SET n = 1 WHERE id =";
+    for (owner, between) in [(99, "SELECT 1"), (1, "DELETE FROM owners WHERE id = 1")] {
+        let sql = format!("{update} {owner};\n{between};\nINSERT INTO things VALUES (1, {owner})");
+        let failure = server.sql(&sql)?.expect_err("the owner is missing");
+        assert_eq!(failure.sqlstate(), "23503");
+    }
+    Ok(())
+}

@@ -337,7 +337,12 @@ impl Transaction {
             txn: self.id,
             command,
             first: command,
-            points: newest.into(),
+            // An empty list needs no allocation.
+            points: if newest.is_empty() {
+                Arc::default()
+            } else {
+                newest.into()
+            },
             keeps_below: older.last().copied().unwrap_or(0),
             keeps_snapshot: self.isolation() != Isolation::ReadCommitted,
             lock_timeout_ns: lock_timeouts.lock_timeout_ns,

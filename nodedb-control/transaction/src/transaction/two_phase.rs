@@ -74,7 +74,7 @@ fn only_statement(txn: TxnId, lock_timeout_ns: u64) -> Arc<TransactionRef> {
         txn,
         command: 1,
         first: 1,
-        points: [].into(),
+        points: Arc::default(),
         keeps_below: 0,
         keeps_snapshot: false,
         lock_timeout_ns: Some(lock_timeout_ns),

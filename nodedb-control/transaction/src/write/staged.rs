@@ -178,8 +178,16 @@ pub(super) async fn write_in_place(
             }
         },
     };
-    let pinned = command.transaction.take_pinned();
+    let mut pinned = command.transaction.take_pinned();
+    let updated = match (&rows[..], plan.command) {
+        ([row], plan::Command::Update) => Some((target.collection.id, row.key.clone())),
+        _ => None,
+    };
     let done = keyed(context, command, target, rows).await?;
+    // A later statement may insert a row that refers to it.
+    if let Some((collection, key)) = updated.filter(|_| done.affected == 1) {
+        pinned.insert(collection, &key);
+    }
     if matches!(plan.command, plan::Command::Insert | plan::Command::Update) {
         command.transaction.set_pinned(pinned);
     }
@@ -217,7 +225,7 @@ async fn keyed(
     }
     rows.iter()
         .for_each(|row| command.transaction.write(row.shard));
-    let is_plain = target.returning.is_none() && !command.transaction.sorts_locks.get();
+    let is_plain = !command.transaction.sorts_locks.get();
     let core = dispatcher.single_core(&rows);
     let Some(core) = core.filter(|_| is_plain && bytes <= threshold(STAGE_CHUNK_BYTES_MAX, 128))
     else {
@@ -228,19 +236,22 @@ async fn keyed(
         let op = Op::Write(WriteBatch {
             collection: target.collection.id,
             rows,
-            returning: None,
+            returning: target.returning.as_ref().map(|own| own.output.clone()),
         });
         let reader = dispatcher.send(core, &statement, op).await;
         dispatcher.written(reader).await
     });
-    let (_, affected) = unless_deadlocked(context, command, written).await?;
+    let (batches, affected) = unless_deadlocked(context, command, written).await?;
+    if target.returning.is_some() {
+        return Box::pin(returned(context, &target, batches, affected)).await;
+    }
     Ok(Done {
         affected,
         ..Done::default()
     })
 }
 
-/// Runs the untracked write stage for rows that need several requests, or that `RETURNING` returns.
+/// Runs the untracked write stage for rows that need several requests, or are locked in order.
 async fn in_parts(
     context: &StatementContext,
     command: &Command,
@@ -287,12 +298,22 @@ async fn in_parts(
     let parts: Vec<(Vec<RecordBatch>, u64)> = unless_deadlocked(context, command, all).await?;
     let affected = parts.iter().map(|(_, rows)| rows).sum();
     let mut batches: Vec<RecordBatch> = parts.into_iter().flat_map(|(b, _)| b).collect();
+    if !keeps_order {
+        batches = in_order(&batches, &order)?;
+    }
+    returned(context, &target, batches, affected).await
+}
+
+/// Computes the `RETURNING` list from the changed rows that the cores have sent.
+async fn returned(
+    context: &StatementContext,
+    target: &Target,
+    batches: Vec<RecordBatch>,
+    affected: u64,
+) -> Result<Done> {
     let mut memory = Charge::new(context.account());
     let mut shown = Vec::new();
     if let Some(returning) = &target.returning {
-        if !keeps_order {
-            batches = in_order(&batches, &order)?;
-        }
         let computer = context.computer();
         for batch in batches {
             let rows = computer.project(&returning.projection, batch).await?;
