@@ -46,7 +46,7 @@ impl State {
                     let oldest = self.snapshots.oldest();
                     // As long as somebody reads at an old snapshot, the same rows would be tried in vain.
                     let is_in_vain =
-                        oldest < self.clock.now() && last == Some((changes, Some(oldest)));
+                        oldest < self.clock.visible() && last == Some((changes, Some(oldest)));
                     let is_quiet = last.is_some_and(|(known, _)| known == changes);
                     if !is_in_vain {
                         let has_converted = self.convert_table(table, &id_ranges, is_quiet).await;
