@@ -121,7 +121,14 @@ pub struct TransactionRef {
     /// The setting `lock_timeout`: how long the statement may wait for one row lock, in nanoseconds. `None` means no limit.
     ///
     /// With zero, the statement waits only for transactions that are committing, so it cannot be part of a deadlock.
+    /// [`TransactionRef::DECIDED_ONLY`] is stricter still.
     pub lock_timeout_ns: Option<u64>,
+}
+
+impl TransactionRef {
+    /// A value of `lock_timeout_ns` for a transaction that may have voted on another core. Others wait for it there, so it
+    /// waits only for commits that have their timestamp. These wait for no lock.
+    pub const DECIDED_ONLY: u64 = 1;
 }
 
 /// A request to roll back the writes of an open transaction, from the statement `from` on.

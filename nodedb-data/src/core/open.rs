@@ -144,10 +144,17 @@ impl State {
         Ok(Some(true))
     }
 
-    /// Whether a client's transaction has begun its commit on this core. It takes no more locks then.
+    /// Whether a client's transaction has begun its commit on this core. It waits for no open transaction then.
     fn is_committing(&self, txn: TxnId) -> bool {
         let all = self.transactions.borrow();
         all.get(&txn).is_some_and(|found| found.has_client())
+    }
+
+    /// Whether a transaction has its commit timestamp, and only waits for this core's log.
+    fn is_decided(&self, txn: TxnId) -> bool {
+        let all = self.transactions.borrow();
+        all.get(&txn)
+            .is_some_and(|found| found.owner.commit_ts().is_some())
     }
 
     /// The open transaction of this name, which begins here when it is new.
@@ -451,13 +458,7 @@ impl Writer<'_> {
                 waiting = held_by().iter().map(enter).collect();
                 ticket.get_or_insert_with(|| state.lock_waits.join(table.collection().id, key));
             }
-            let now = state.timers.now_ns();
-            let is_late = match self.transaction_ref.lock_timeout_ns {
-                None => false,
-                Some(0) => !held_by().iter().all(|txn| state.is_committing(*txn)),
-                Some(timeout) => *late_at.get_or_insert(now.saturating_add(timeout)) <= now,
-            };
-            if is_late {
+            if self.is_late(held_by, &mut late_at) {
                 let message = "canceling statement due to lock timeout";
                 return Err(Failure::new(SqlState::LockNotAvailable, message));
             }
@@ -487,6 +488,19 @@ impl Writer<'_> {
             state
                 .wait_unhurried(event, self.statement, self.reply)
                 .await?;
+        }
+    }
+
+    /// Whether the statement must not wait any longer for a row's holders. A timeout sets `late_at` at the first call.
+    fn is_late(&self, held_by: impl Fn() -> Vec<TxnId>, late_at: &mut Option<u64>) -> bool {
+        let (state, now) = (self.state, self.state.timers.now_ns());
+        match self.transaction_ref.lock_timeout_ns {
+            None => false,
+            Some(0) => !held_by().iter().all(|txn| state.is_committing(*txn)),
+            Some(TransactionRef::DECIDED_ONLY) => {
+                !held_by().iter().all(|txn| state.is_decided(*txn))
+            }
+            Some(timeout) => *late_at.get_or_insert(now.saturating_add(timeout)) <= now,
         }
     }
 

@@ -145,6 +145,40 @@ fn of_two_writes_that_exclude_each_other_exactly_one_fails() -> Result<(), Down>
     Ok(())
 }
 
+/// The update takes one request, and the insert at most three. A refused insert would take more.
+#[test]
+fn a_write_on_several_cores_waits_for_the_flush_of_its_referenced_row() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(2)?;
+    server.rows(SHOP)?;
+    for n in 1..=48 {
+        let both = [
+            format!("UPDATE owners SET n = n + 1 WHERE id = {}", 1 + n % 7),
+            format!("INSERT INTO labels VALUES ({n}, {}, 'n{n}')", 1 + n % 7),
+        ];
+        let before = requests(&mut server)?;
+        assert!(race(&mut server, both, n % 8)?.is_empty());
+        let count = requests(&mut server)? - before;
+        assert!(n < 5 || count <= 4, "{count} requests for row {n}");
+    }
+    Ok(())
+}
+
+/// Each can vote with one unique entry, and then meet the other's vote for the second.
+#[test]
+fn writes_that_have_voted_do_not_wait_for_each_other() -> Result<(), Down> {
+    let mut machine = Machine::new(1);
+    let mut server = machine.start(4)?;
+    server.rows("CREATE TABLE pairs (id INT PRIMARY KEY, a INT UNIQUE, b INT UNIQUE)")?;
+    for n in 1..=64 {
+        let both = [n, n + 100].map(|id| format!("INSERT INTO pairs VALUES ({id}, {n}, {n} + 7)"));
+        assert_eq!(race(&mut server, both, n % 4)?, ["23505"], "{n}");
+    }
+    let problems = server.rows("CHECK COLLECTION pairs")?;
+    assert!(problems.is_empty(), "{problems:?}");
+    Ok(())
+}
+
 const JOBS: &str =
     "CREATE TABLE jobs (id INT PRIMARY KEY, state TEXT, priority INT, tries INT CHECK (tries < 2));
     CREATE INDEX ON jobs (priority, id) WHERE state = 'new';
@@ -196,7 +230,7 @@ fn a_search_does_not_wait_for_a_flush_and_sees_what_is_acknowledged() -> Result<
     server.rows(
         "CREATE TABLE places (id INT PRIMARY KEY, e VECTOR(2));
          CREATE INDEX ON places USING hnsw (e vector_l2_ops);
-         INSERT INTO places SELECT n, '[9,9]' FROM generate_series(2, 9) n;
+         INSERT INTO places SELECT n, '[9,9]'::vector(2) FROM generate_series(2, 9) n;
          INSERT INTO places VALUES (1, '[5,5]')",
     )?;
     let first = server.rows(NEAREST)?;

@@ -77,6 +77,7 @@ pub(super) async fn attempt(
             .is_some()
     };
     if may_commit
+        && !rows.is_empty()
         && constraints.referenced.is_some()
         && (only_inserts || !is_referenced())
         && one_shot::is_possible(context, command)

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use nodedb_bridge::plan::{Lease, Outcome, Prepare};
+use nodedb_bridge::plan::{Lease, Outcome, Prepare, TransactionRef};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::{AfterSteps, Op, Statement, Steps};
 use nodedb_dispatch::collect::{Vote, unexpected};
@@ -89,7 +89,10 @@ impl OneShot {
         let cores = self.steps.keys().copied();
         let leasing = Vec::from_iter(cores.filter(|core| !commit.cores.contains(core)));
         // Others wait for a transaction that has voted, and find no deadlock. So it must not wait for them on another core.
-        let timeout_ns = u64::from(commit.cores.len() > 1);
+        let timeout_ns = match commit.cores.len() {
+            1 => 0,
+            _ => TransactionRef::DECIDED_ONLY,
+        };
         let mut rounds = Rounds {
             statement: context.statement_of(Some(only_statement(txn, timeout_ns))),
             lease: Arc::default(),
