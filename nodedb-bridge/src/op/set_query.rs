@@ -177,6 +177,8 @@ pub enum Source {
     Keys(ordered::Op),
     /// The row's primary key is in the given list.
     KeyList(Arc<KeyList>),
+    /// The row's id is in the given list, which ascends strictly.
+    RowIds(Arc<[u32]>),
     /// A Boolean expression that is evaluated on batches of rows. It skips rows that other predicates have ruled out.
     Expression(Arc<dyn BatchExpression>),
 }

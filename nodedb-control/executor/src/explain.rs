@@ -361,6 +361,7 @@ impl Lines<'_> {
                     let all = || format!("({})", collection.names_of(&collection.key));
                     (list.op().map_or_else(all, of_keys), "keys".to_owned(), None)
                 }
+                Source::RowIds(_) => ("ctid".to_owned(), "row ids".to_owned(), None),
                 Source::Expression(e) => (format!("{e:?}"), "rows".to_owned(), None),
             };
             let mut line = format!("Source {}: {condition} by {by}", i + 1);

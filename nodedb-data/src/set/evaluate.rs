@@ -248,6 +248,7 @@ impl Part {
                 })
                 .await?
             }
+            Form::RowIds(ids) => ids.block(cx, &*self.rows, scope.block).await?,
             Form::Index { .. } | Form::Keys(_) | Form::Expression(_) => {
                 let mut rows = match wanted {
                     Some(wanted) => wanted.clone(),

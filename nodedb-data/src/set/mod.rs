@@ -23,6 +23,7 @@ mod own;
 mod part;
 mod rank;
 mod recall;
+mod row_ids;
 mod run;
 mod scan;
 mod send;

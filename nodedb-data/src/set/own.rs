@@ -90,7 +90,7 @@ impl Part {
                         (Some(method), method.borrow().ranges(&source.borrow()))
                     }
                     Form::Keys(keys) => (None, Some(keys.borrow().ranges.clone())),
-                    Form::Expression(_) => (None, None),
+                    Form::RowIds(_) | Form::Expression(_) => (None, None),
                 };
                 // With more ranges than rows, it is cheaper to test the rows.
                 let Some(ranges) = ranges.filter(|all| all.len() as u64 <= self.rows.own_rows())

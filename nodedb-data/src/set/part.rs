@@ -21,6 +21,7 @@ use super::columns::named;
 use super::context::Context;
 use super::filter::Filter;
 use super::keys::{DESCENT, Keys};
+use super::row_ids::RowIds;
 use crate::index::{Estimate, SharedIndex, Source, Truth};
 use crate::large::Purpose;
 use crate::pace::{EXPRESSION_ROW, ROW_READ, UNITS_PER_TURN};
@@ -107,6 +108,7 @@ pub(super) enum Form {
         source: RefCell<Source>,
     },
     Keys(RefCell<Keys>),
+    RowIds(RowIds),
     Expression(Expression),
 }
 
@@ -268,6 +270,7 @@ impl Part {
                 let own = list.of_shard(rows.shard());
                 Form::Keys(RefCell::new(Keys::of_list(own)))
             }
+            SourcePlan::RowIds(ids) => Form::RowIds(RowIds(ids.clone())),
             SourcePlan::Expression(expression) => {
                 Form::Expression(Expression::new(expression, &collection)?)
             }
@@ -460,7 +463,7 @@ impl Part {
         self.set.terms().iter().find_map(|term| match term {
             SetExpr::Source(at) => match self.leaf(*at).ok()?.form() {
                 Form::Keys(keys) => Some(keys),
-                Form::Index { .. } | Form::Expression(_) => None,
+                Form::Index { .. } | Form::RowIds(_) | Form::Expression(_) => None,
             },
             _ => None,
         })
@@ -539,6 +542,12 @@ impl Part {
                             found.yes.insert(at, row as u16);
                         }
                     }
+                }
+            }
+            Form::RowIds(ids) => {
+                for id in rows.surrogates(block) {
+                    found.add(id as u16, Some(ids.holds(id)));
+                    cx.spend(1).await?;
                 }
             }
             Form::Keys(keys) => {
@@ -632,7 +641,7 @@ impl Leaf {
     pub(super) fn expression(&self) -> Option<&Arc<dyn BatchExpression>> {
         match &self.form {
             Form::Expression(expression) => Some(&expression.expression),
-            Form::Index { .. } | Form::Keys(_) => None,
+            Form::Index { .. } | Form::Keys(_) | Form::RowIds(_) => None,
         }
     }
 
@@ -641,6 +650,7 @@ impl Leaf {
         match &self.form {
             Form::Index { method, source } => method.borrow().estimate(&source.borrow()),
             Form::Keys(keys) => keys.borrow().estimate(all),
+            Form::RowIds(ids) => ids.estimate(all),
             Form::Expression(_) => Estimate::default(),
         }
     }
@@ -650,7 +660,7 @@ impl Leaf {
     /// answers.
     fn price(&self, all: u64, is_oblivious: bool) -> Price {
         match &self.form {
-            Form::Index { .. } | Form::Keys(_) => {
+            Form::Index { .. } | Form::Keys(_) | Form::RowIds(_) => {
                 let Estimate {
                     rows, setup, whole, ..
                 } = self.estimate(all);

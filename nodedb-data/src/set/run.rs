@@ -431,6 +431,7 @@ fn describe(source: &Source, part: Option<&Part>, collection: Option<&Collection
             method.map_or_else(String::new, |method| method.borrow().describe().to_owned())
         }
         Source::Keys(_) | Source::KeyList(_) => "keys".to_owned(),
+        Source::RowIds(_) => "row ids".to_owned(),
         Source::Expression(expression) => {
             let name = |input: &Input| Some(collection?.columns.get(input.column)?.name.as_str());
             let mut names = Vec::new();

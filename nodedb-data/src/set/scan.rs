@@ -266,6 +266,7 @@ impl Part {
                         })
                         .await
                     }
+                    Form::RowIds(ids) => Ok(ids.next_block(from)),
                     Form::Expression(_) => Ok(self.rows.next_alive_block(from)),
                 };
                 leaf.add_time(cx, from_ns);

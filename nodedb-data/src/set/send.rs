@@ -135,6 +135,7 @@ impl<'a> Sender<'a> {
                         method.borrow().matches(&source.borrow(), &row)
                     }
                     Form::Keys(keys) => Ok(Some(keys.borrow().holds(version.key))),
+                    Form::RowIds(ids) => Ok(Some(ids.holds(id))),
                     Form::Expression(_) => Err(Failure::internal("an expression is deferred")),
                 };
                 batcher.push(part.shard(), &version, &row, score, truth)
@@ -178,7 +179,7 @@ impl<'a> Sender<'a> {
 fn batcher_of(part: &Part, output: &[OutputColumn]) -> Result<Batcher> {
     Batcher::new(&part.collection, output, |at| {
         Ok(match part.leaf(at)?.form() {
-            Form::Index { .. } | Form::Keys(_) => None,
+            Form::Index { .. } | Form::Keys(_) | Form::RowIds(_) => None,
             Form::Expression(expression) => Some(expression.clone()),
         })
     })

@@ -290,7 +290,7 @@ impl<'a> Terms<'a> {
                 method.borrow().holds(&source.borrow(), order) == Some(true)
             }
             Form::Keys(keys) => keys.borrow().holds(order),
-            Form::Expression(_) => false,
+            Form::RowIds(_) | Form::Expression(_) => false,
         })
     }
 }

@@ -4,6 +4,8 @@
 //! set of constants it is one more set of the set query, and the ranking is inside their intersection. `EXISTS` with
 //! one equality to the outer row is treated alike.
 //!
+//! So is `ctid IN (subquery)` on any table, because a semi join would scan it.
+//!
 //! The subquery must be a whole term of a condition, where unknown counts as false. So its NULLs are left out. If its
 //! keys do not fit into memory, it stays a semi join.
 
@@ -22,6 +24,7 @@ use nodedb_expr::size::heap_bytes;
 use nodedb_planner::plan::relational::RelationalPlan;
 use nodedb_planner::relational::membership::{KEY, membership};
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::table::tid::TID;
 use nodedb_types::{DataType, Result, Value, budget};
 
 use super::probe::{identity, known};
@@ -58,6 +61,32 @@ pub(super) fn replace(rel: &mut Rel, value: &mut Replacement<'_>) {
     if table.is_some_and(|scan| !scan.is_fenced) {
         replace_in_chain(rel, value);
     }
+    replace_ctids(rel, value);
+}
+
+/// Replaces the terms `ctid IN (subquery)` of a filter on one table.
+fn replace_ctids(rel: &mut Rel, value: &mut Replacement<'_>) {
+    let Rel::Filter { input, predicate } = rel else {
+        return;
+    };
+    let Some(scan) = input.base_table().filter(|scan| !scan.is_fenced) else {
+        return;
+    };
+    let tests_ctid = |e: &Expr| match e {
+        Expr::Subquery(subquery) => subquery.operand.iter().any(|own| scan.is_ctid(own)),
+        _ => false,
+    };
+    if !predicate.any(tests_ctid) {
+        return;
+    }
+    let mut terms = std::mem::replace(predicate, Expr::bool(true)).conjuncts();
+    for term in terms.iter_mut().filter(|term| tests_ctid(term)) {
+        let found = membership(term, input);
+        if let Some(set) = found.and_then(|(operand, keys)| value(&operand, &keys)) {
+            *term = set;
+        }
+    }
+    *predicate = Expr::all(terms);
 }
 
 fn replace_in_chain(rel: &mut Rel, value: &mut Replacement<'_>) {
@@ -129,8 +158,9 @@ pub(super) fn is_among(operand: Expr, mut values: Vec<Value>) -> Result<Expr> {
 /// Like [`is_among`], for a plan that is only shown. `values` stands for the result of a subquery.
 pub(super) fn explained(operand: Expr, values: Expr) -> Result<Expr> {
     match operand.data_type() {
-        // The cores take hidden keys only as constants.
+        // The cores take hidden keys and row ids only as constants.
         DataType::Bytea if operand.as_column().is_some() => is_among(operand, Vec::new()),
+        of if of == TID && operand.as_column().is_none() => is_among(operand, Vec::new()),
         _ => Ok(Expr::InList(Box::new(operand), vec![values])),
     }
 }

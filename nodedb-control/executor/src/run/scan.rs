@@ -39,6 +39,7 @@ pub(super) fn is_for_cores(scan: &Scan, e: &Expr) -> bool {
         scan.position(*id).is_some() || scan.extras.iter().any(|extra| extra.column == *id)
     };
     scan.key_set(e).is_some()
+        || scan.row_ids(e).is_some()
         || e.runs_on_cores() && e.columns().iter().all(|(id, _)| known(id)) && scan.is_plain(e)
 }
 

@@ -542,6 +542,10 @@ impl<'a> Sources<'a> {
         if let Some(keys) = self.scan.key_set(e) {
             return self.key_list(keys).map(Some);
         }
+        // Only a whole term of the scan's conditions can have `ctid`, so unknown counts as false.
+        if let Some(ids) = self.scan.row_ids(e) {
+            return Ok(Some(Source::RowIds(ids.into())));
+        }
         if let Expr::InSet(operand, set) = e
             && set.is_computed()
             && !set.has_null()

@@ -575,6 +575,10 @@ impl Db {
                         .map(|(_, row)| predicate::test(&op, &row[key]))
                         .collect()
                 }
+                Source::RowIds(ids) => own
+                    .iter()
+                    .map(|(key, _)| Some(ids.contains(&(surrogate(key) as u32))))
+                    .collect(),
                 Source::Index { index, op } => {
                     let all = self.catalog.indexes(collection.id);
                     let index = all.iter().find(|i| i.id == *index).unwrap();

@@ -67,7 +67,7 @@ fn filter_shape(query: &SetQuery) -> u64 {
                     input.column.hash(&mut hasher);
                 }
             }
-            Source::Keys(_) | Source::KeyList(_) => {}
+            Source::Keys(_) | Source::KeyList(_) | Source::RowIds(_) => {}
         }
     }
     hasher.finish()

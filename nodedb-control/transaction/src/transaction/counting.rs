@@ -82,7 +82,11 @@ impl StatementContext {
     }
 
     /// Counts a query in the statistics of its table and indexes. A query that uses no index counts as a sequential scan.
+    /// A read by row ids alone is not counted, as in PostgreSQL.
     pub(crate) fn count_scan(&self, query: &SetQuery) {
+        if matches!(query.sources[..], [Source::RowIds(_)]) {
+            return;
+        }
         let exists = |id: IndexId| {
             self.counted_catalog()
                 .indexes_of(query.collection)
@@ -105,7 +109,7 @@ impl StatementContext {
                         uses_index = true;
                     }
                     Source::Keys(_) | Source::KeyList(_) => uses_key = true,
-                    Source::Index { .. } | Source::Expression(_) => {}
+                    Source::Index { .. } | Source::RowIds(_) | Source::Expression(_) => {}
                 }
             }
             counters.key_lookups.add(uses_key.into());

@@ -39,6 +39,8 @@ enum Predicate {
     Key(ordered::Op),
     /// One on `n`, asked of the index over `n` and `t`; false where it is unknown.
     Leading(ordered::Op),
+    /// The row's id is one of these, which ascend.
+    RowIds(Vec<u32>),
 }
 
 #[derive(Clone, Debug)]
@@ -124,6 +126,11 @@ fn predicate() -> impl Strategy<Value = Predicate> {
         (1i32..4).prop_map(Predicate::Divisible),
         op((-3i64..43).prop_map(Value::Int8)).prop_map(Predicate::Key),
         op((-4i32..5).prop_map(Value::Int4)).prop_map(Predicate::Leading),
+        prop::collection::btree_set(
+            (0u32..4, 0u32..60).prop_map(|(block, low)| block << 16 | low),
+            0..120
+        )
+        .prop_map(|ids| Predicate::RowIds(Vec::from_iter(ids))),
     ]
 }
 
@@ -245,6 +252,7 @@ impl Predicate {
             Predicate::N(op) => index(BY_N, op),
             Predicate::T(op) => index(BY_T, op),
             Predicate::Key(op) => Source::Keys(op.clone()),
+            Predicate::RowIds(ids) => Source::RowIds(ids[..].into()),
             Predicate::Leading(op) => index(BY_BOTH, &leading(op)),
             Predicate::Words(query) => Source::Index {
                 index: WORDS,
@@ -259,8 +267,9 @@ impl Predicate {
         }
     }
 
-    fn value(&self, id: i64, row: &Fields) -> Option<bool> {
+    fn value(&self, surrogate: u32, id: i64, row: &Fields) -> Option<bool> {
         match self {
+            Predicate::RowIds(ids) => Some(ids.contains(&surrogate)),
             Predicate::Key(op) => holds(op, Value::Int8(id)),
             Predicate::N(op) => holds(op, row.n.map_or(Value::Null, Value::Int4)),
             Predicate::Leading(op) => {
@@ -361,12 +370,18 @@ fn holds(op: &ordered::Op, value: Value) -> Option<bool> {
     })
 }
 
-fn truth(set: &SetExpr, predicates: &[Predicate], id: i64, row: &Fields) -> Option<bool> {
-    let of = |term: &SetExpr| truth(term, predicates, id, row);
+fn truth(
+    set: &SetExpr,
+    predicates: &[Predicate],
+    surrogate: u32,
+    id: i64,
+    row: &Fields,
+) -> Option<bool> {
+    let of = |term: &SetExpr| truth(term, predicates, surrogate, id, row);
     match set {
         SetExpr::All => Some(true),
         SetExpr::Nothing => Some(false),
-        SetExpr::Source(at) => predicates[*at].value(id, row),
+        SetExpr::Source(at) => predicates[*at].value(surrogate, id, row),
         SetExpr::And(terms) => {
             let values: Vec<_> = terms.iter().map(of).collect();
             if values.contains(&Some(false)) {
@@ -502,7 +517,7 @@ fn wanted(program: &Program, shards: &[Rc<Shard>], snapshot: CommitTs) -> Vec<Wa
     let mut rows = Vec::new();
     for (at, shard) in shards.iter().enumerate() {
         for (surrogate, id, version, fields) in shard.visible(snapshot) {
-            if truth(&program.set, &program.predicates, id, &fields) == Some(true) {
+            if truth(&program.set, &program.predicates, surrogate, id, &fields) == Some(true) {
                 rows.push(Wanted {
                     shard: at as u16,
                     surrogate,
@@ -550,7 +565,7 @@ fn line(program: &Program, row: &Wanted) -> Vec<Value> {
         program
             .predicates
             .iter()
-            .map(|p| boolean(p.value(row.id, &row.fields))),
+            .map(|p| boolean(p.value(row.surrogate, row.id, &row.fields))),
     );
     if program.by.is_ranking() {
         cells.push(

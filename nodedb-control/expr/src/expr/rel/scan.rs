@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::text::{PartitionStatistics, TextFunction};
+use nodedb_types::datatype::table::tid;
 use nodedb_types::{Collection, DataType, Index, Value};
 
 use super::hints::ScanHints;
 use crate::expr::{ColumnId, Expr};
 use crate::function::compare::CompareOp;
+use crate::function::registry::TID_OF_ROW;
 
 /// A read of one collection.
 #[derive(Clone, Debug)]
@@ -175,6 +177,33 @@ impl Scan {
             }
             _ => None,
         }
+    }
+
+    /// Whether `e` is the `ctid` of the scan's rows.
+    pub fn is_ctid(&self, e: &Expr) -> bool {
+        matches!(e, Expr::Call { function, arguments, .. }
+            if std::ptr::eq(*function, &TID_OF_ROW) && arguments[0].as_column() == Some(self.identity[0]))
+    }
+
+    /// If `condition` has the form `ctid IN (constants)` or `ctid = constant`, returns the ascending ids of the rows for
+    /// which it is true.
+    pub fn row_ids(&self, condition: &Expr) -> Option<Vec<u32>> {
+        let values: Vec<&Value> = match condition {
+            Expr::Compare(CompareOp::Eq, a, b) | Expr::Compare(CompareOp::Eq, b, a)
+                if self.is_ctid(a) =>
+            {
+                vec![b.constant()?]
+            }
+            Expr::InList(a, list) if self.is_ctid(a) => {
+                list.iter().map(Expr::constant).collect::<Option<_>>()?
+            }
+            Expr::InSet(a, set) if self.is_ctid(a) => set.values().iter().collect(),
+            _ => return None,
+        };
+        let mut ids = Vec::from_iter(values.into_iter().filter_map(tid::row_id));
+        ids.sort_unstable();
+        ids.dedup();
+        Some(ids)
     }
 
     /// Whether the scan itself can handle all search functions in `condition`.

@@ -46,6 +46,17 @@ pub fn of_row_id(id: i64) -> Value {
     ))
 }
 
+/// Converts a `tid` value back to a row id. Returns `None` for NULL, and for a position that no row can have.
+pub fn row_id(value: &Value) -> Option<u32> {
+    let Value::Logical(value) = value else {
+        return None;
+    };
+    let number = value.number()?;
+    let (block, offset) = (number >> 16, number & 0xFFFF);
+    let id = u32::try_from(block * ROWS_PER_BLOCK + offset - 1).ok();
+    id.filter(|_| (1..=ROWS_PER_BLOCK).contains(&offset))
+}
+
 fn number_of(datum: Datum<&str, &[u8]>) -> i64 {
     match datum {
         Datum::Int8(number) => number,
