@@ -61,7 +61,7 @@ impl SetQuery {
     pub fn expressions(&self) -> impl Iterator<Item = &Arc<dyn BatchExpression>> {
         let operands = match &self.output {
             Output::Groups(grouping) => &grouping.values[..],
-            Output::Rows(_) | Output::Count => &[],
+            Output::Rows(_) | Output::Count | Output::SortKeys => &[],
         };
         let computed = operands.iter().filter_map(|operand| match operand {
             Operand::Expression(own) => Some(own),
@@ -143,6 +143,7 @@ impl SetQuery {
         let mut columns = Vec::new();
         match &self.output {
             Output::Count => {}
+            Output::SortKeys => return None,
             Output::Rows(output) => {
                 for column in output {
                     let OutputColumn::Column(at) = column else {
@@ -347,6 +348,9 @@ pub enum Output {
     Count,
     /// Partial aggregates per group, instead of rows.
     Groups(Arc<Grouping>),
+    /// For each row of an order by the key or an index: its sort key (`Binary`), its id (`Int64`) and its shard (`Int32`).
+    /// The sort keys ascend in both directions. They do not include the order of ties.
+    SortKeys,
 }
 
 /// A `GROUP BY` for which the cores compute partial aggregates.

@@ -291,7 +291,7 @@ impl Lines<'_> {
         let what = match plan.query.output {
             Output::Count => "Count",
             Output::Groups(_) => "Partial Aggregate",
-            Output::Rows(_) => "Set Query",
+            Output::Rows(_) | Output::SortKeys => "Set Query",
         };
         self.on_table(depth, what, &plan.collection, None);
         self.limits(plan.limit, plan.offset, depth);

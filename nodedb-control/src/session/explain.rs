@@ -20,7 +20,7 @@ use nodedb_sql::statement::alter_table::AlterTable;
 use nodedb_sql::statement::transaction::Isolation;
 use nodedb_sql::statement::{ExplainFormat, ExplainOptions};
 use nodedb_transaction::catalog::snapshot::SessionCatalog;
-use nodedb_transaction::execute::{read, scan};
+use nodedb_transaction::execute::{page, read, scan};
 use nodedb_transaction::node::cancel::Deadline;
 use nodedb_transaction::node::statistics::has_hidden_data;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
@@ -377,10 +377,15 @@ async fn run(
 }
 
 /// A set query with every core's report; merged and projected as it would be for a client.
-async fn run_set(context: &StatementContext, plan: SetPlan) -> Result<Analyzed> {
+async fn run_set(context: &StatementContext, mut plan: SetPlan) -> Result<Analyzed> {
     let (statement, _guard) = context.snapshot();
-    let mut query = plan.query;
-    Arc::make_mut(&mut query).explain = true;
+    Arc::make_mut(&mut plan.query).explain = true;
+    let mut reports = if page::is_deep(&plan) {
+        Box::pin(page::narrow(context, &statement, &mut plan)).await?
+    } else {
+        Vec::new()
+    };
+    let query = plan.query;
     let dispatcher = &context.worker.dispatcher;
     let readers = read::ask_ranked(context, &statement, &query).await?;
     let parts = readers.into_iter().map(|reader| async move {
@@ -402,18 +407,26 @@ async fn run_set(context: &StatementContext, plan: SetPlan) -> Result<Analyzed> 
     });
     type Part = (Vec<RecordBatch>, u64, Option<Box<ScanReport>>);
     let parts: Result<Vec<Part>> = futures::future::join_all(parts).await.into_iter().collect();
-    let (mut streams, mut count, mut runs) = (Vec::new(), 0, Vec::new());
+    let (mut streams, mut count) = (Vec::new(), 0);
     for (batches, n, report) in parts? {
         streams.push(batches);
         count += n;
-        runs.extend(report.map(|r| ScanRun::of_plan(*r)));
+        let Some(report) = report else { continue };
+        // The sources of the plan are those of a deep page's first round.
+        if let Some(first) = reports.iter_mut().find(|own| own.core == report.core) {
+            first.rows_fetched += report.rows_fetched;
+            first.rows_examined += report.rows_examined;
+            first.cpu_ns += report.cpu_ns;
+        } else {
+            reports.push(*report);
+        }
     }
     let rows = match (&query.output, &plan.merge) {
         (Output::Count, _) => {
             plan.projection.apply_count(count)?;
             1
         }
-        (Output::Rows(_) | Output::Groups(_), merge) => {
+        (Output::Rows(_) | Output::Groups(_) | Output::SortKeys, merge) => {
             let wanted = plan.limit.map(|limit| limit.saturating_add(plan.offset));
             let wanted = wanted.map(|n| usize::try_from(n).unwrap_or(usize::MAX));
             let batches = match merge {
@@ -436,7 +449,7 @@ async fn run_set(context: &StatementContext, plan: SetPlan) -> Result<Analyzed> 
         .min(plan.limit.unwrap_or(u64::MAX));
     Ok(Analyzed {
         rows,
-        runs,
+        runs: reports.into_iter().map(ScanRun::of_plan).collect(),
         ..Analyzed::default()
     })
 }

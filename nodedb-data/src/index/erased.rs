@@ -240,6 +240,7 @@ pub trait DynIndexMethod {
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool>;
     fn ranges(&self, source: &Source) -> Option<KeyRanges>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
+    fn order_columns(&self) -> usize;
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
     fn slow_row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Option<SlowHash>;
     fn hash_scan(&self) -> HashScan;
@@ -508,6 +509,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
         self.valid()?.order_bytes(row, columns)
+    }
+
+    fn order_columns(&self) -> usize {
+        self.method.as_ref().map_or(1, E::order_columns)
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {

@@ -473,6 +473,11 @@ pub trait IndexMethod: 'static {
         Err(Failure::internal("the index does not order"))
     }
 
+    /// The number of columns in the keys that [`IndexMethod::poll_walk`] returns.
+    fn order_columns(&self) -> usize {
+        1
+    }
+
     /// Computes the checksum of the index entries that this row should have, or 0 if it should have none. The checksum is
     /// the XOR of the 64-bit hashes of each (row id, entry) pair. `CHECK COLLECTION` compares it with
     /// [`IndexMethod::poll_hashes`].

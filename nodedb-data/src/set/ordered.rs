@@ -10,10 +10,13 @@ use std::borrow::Cow;
 
 use nodedb_bridge::op::key_ranges;
 use nodedb_bridge::op::ordered::Op;
-use nodedb_bridge::plan::{Direction, Ties};
-use nodedb_types::row::RowView;
+use nodedb_bridge::plan::{Direction, Order, SetQuery, Ties};
+use nodedb_bridge::reply::Frame;
+use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::limits::FRAME_BYTES_MAX;
+use nodedb_types::row::{RowView, ValueRef};
 use nodedb_types::schema::ColumnOrder;
-use nodedb_types::{IndexId, Result};
+use nodedb_types::{DataType, Failure, IndexId, Result};
 
 use super::context::Context;
 use super::part::{Part, index_of};
@@ -21,6 +24,7 @@ use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
 use super::sorter::{Sorted, Sorter};
 use super::walk;
+use crate::index::OrderPosition;
 use crate::row_set::BlockSet;
 use crate::rows::{PREFETCHED_ROWS, Version};
 
@@ -36,6 +40,30 @@ pub(super) enum OrderSource<'q> {
         within: Option<&'q Op>,
         ties: &'q Ties,
     },
+}
+
+impl<'q> OrderSource<'q> {
+    fn of(order: &'q Order) -> Result<(OrderSource<'q>, Direction)> {
+        match order {
+            Order::Key(direction) => Ok((OrderSource::Key, *direction)),
+            Order::Index {
+                index,
+                columns,
+                direction,
+                within,
+                ties,
+            } => {
+                let by = OrderSource::Index {
+                    index: *index,
+                    columns: *columns,
+                    within: within.as_ref(),
+                    ties,
+                };
+                Ok((by, *direction))
+            }
+            Order::Any | Order::Rank(_) => Err(Failure::internal("the order has no sort key")),
+        }
+    }
 }
 
 /// Encodes some columns of a row, so that the bytes sort as the columns do.
@@ -75,20 +103,37 @@ fn size(entry: &Entry) -> usize {
 pub(super) async fn send(
     cx: &Context,
     parts: &[Part],
-    by: OrderSource<'_>,
-    direction: Direction,
+    order: &Order,
     sender: &mut Sender<'_>,
 ) -> Result<Option<u64>> {
+    let (by, direction) = OrderSource::of(order)?;
     if let Some(best) = Box::pin(walk::best(cx, parts, by, direction, sender.limit())).await? {
         best.send(parts, sender).await?;
         return Ok(None);
     }
     let mut gather = Gather::new(cx, by, direction, sender.limit());
-    let mut found = 0;
-    for (at, part) in parts.iter().enumerate() {
-        found += gather.add_all(at, part).await?;
-    }
+    let found = gather.add_parts(parts).await?;
     gather.send(parts, sender).await?;
+    Ok(Some(found))
+}
+
+/// Like [`send`], but sends the sort key, the id and the shard of each row instead of its columns.
+pub(super) async fn send_sort_keys(
+    cx: &Context,
+    query: &SetQuery,
+    parts: &[Part],
+) -> Result<Option<u64>> {
+    let (by, direction) = OrderSource::of(&query.order)?;
+    let Some(limit @ 1..) = query.limit else {
+        return Err(Failure::internal("sort keys need a limit"));
+    };
+    if let Some(best) = walk::best_keys(cx, parts, by, direction, limit).await? {
+        best.send_sort_keys(parts, limit).await?;
+        return Ok(None);
+    }
+    let mut gather = Gather::new(cx, by, direction, Some(limit));
+    let found = gather.add_parts(parts).await?;
+    gather.send_sort_keys(parts, limit).await?;
     Ok(Some(found))
 }
 
@@ -107,6 +152,8 @@ pub(super) struct Gather<'a> {
     sorter: Sorter<Entry>,
     /// The result if it needed no sort: the position of each row's part, and its id.
     pub(super) presorted: Vec<(usize, u32)>,
+    /// Rows that came in order, from index entries. Only [`Gather::send_sort_keys`] sends them.
+    merged: Vec<Entry>,
     held: MemoryCharge<'a>,
 }
 
@@ -131,6 +178,7 @@ impl<'a> Gather<'a> {
             direction,
             sorter: Sorter::new(limit),
             presorted: Vec::new(),
+            merged: Vec::new(),
             held: MemoryCharge::new(cx),
         }
     }
@@ -164,6 +212,54 @@ impl<'a> Gather<'a> {
             sender.row(&parts[at], id, None).await?;
         }
         Ok(())
+    }
+
+    async fn send_sort_keys(self, parts: &[Part], limit: u64) -> Result<()> {
+        debug_assert!(self.presorted.is_empty(), "such rows have no sort keys");
+        let cx = self.cx;
+        let mut merged = self.merged.into_iter().peekable();
+        let mut sorted = finish(cx, self.sorter).await?.peekable();
+        let mut batch = BatchBuilder::named(&[
+            ("sort key", DataType::Bytea),
+            ("surrogate", DataType::Int8),
+            ("shard", DataType::Int4),
+        ]);
+        for _ in 0..limit {
+            let next = sorted.next_if(|own| merged.peek().is_none_or(|other| own.0 < other.0));
+            let Some((key, _, at, id)) = next.or_else(|| merged.next()) else {
+                break;
+            };
+            if batch.rows() > 0 && batch.bytes() + ENTRY_BYTES + key.len() > FRAME_BYTES_MAX {
+                cx.send(Frame::Batch(batch.finish()?)).await?;
+            }
+            batch.push(0, ValueRef::Bytea(&key))?;
+            batch.push(1, ValueRef::Int8(i64::from(id)))?;
+            batch.push(2, ValueRef::Int4(i32::from(parts[at].shard().0)))?;
+            batch.end_row();
+            cx.spend(1).await?;
+        }
+        if batch.rows() > 0 {
+            cx.send(Frame::Batch(batch.finish()?)).await?;
+        }
+        Ok(())
+    }
+
+    /// Adds a row without reading it. Its index entry must be its sort key, and must follow the entries added before.
+    pub(super) fn add_entry(&mut self, at: usize, (key, id): OrderPosition) -> Result<()> {
+        let entry: Entry = (turn(key, self.direction), Box::default(), at, id);
+        debug_assert!(self.merged.last().is_none_or(|last| last.0 <= entry.0));
+        self.held.add(size(&entry))?;
+        self.merged.push(entry);
+        Ok(())
+    }
+
+    /// Adds all matching rows of all shards to the sort, and returns their number.
+    async fn add_parts(&mut self, parts: &[Part]) -> Result<u64> {
+        let mut found = 0;
+        for (at, part) in parts.iter().enumerate() {
+            found += self.add_all(at, part).await?;
+        }
+        Ok(found)
     }
 
     /// Adds all matching rows of a shard to the sort, and returns their number.

@@ -78,7 +78,7 @@ async fn answer(
         Output::Count if query.limit.is_none() && !without_expressions(query).1.is_empty() => {
             return Box::pin(groups(query, &Grouping::default(), shards, cx)).await;
         }
-        Output::Count => {}
+        Output::Count | Output::SortKeys => {}
         Output::Rows(columns) => {
             if let Some(parts) = index_only::parts_of(query, &shards)? {
                 let totals = Box::pin(rows_of_entries(query, columns, &parts, cx)).await?;
@@ -94,6 +94,10 @@ async fn answer(
     let parts = parts_of(query, shards, cx).await?;
     let totals = match &query.output {
         Output::Count => count(query, &parts, cx).await?,
+        Output::SortKeys => Totals {
+            set_rows: Box::pin(ordered::send_sort_keys(cx, query, &parts)).await?,
+            ..Totals::default()
+        },
         Output::Groups(_) => return Err(Failure::internal("groups are not sent as rows")),
         Output::Rows(_) if parts.is_empty() => Totals::default(),
         Output::Rows(columns) => {
@@ -319,33 +323,10 @@ async fn rows(
     }
     match &query.order {
         Order::Any => any(query, parts, cx, sender).await,
-        Order::Key(direction) => {
-            let set_rows =
-                ordered::send(cx, parts, ordered::OrderSource::Key, *direction, sender).await?;
-            Ok(Totals {
-                set_rows,
-                ..Totals::default()
-            })
-        }
-        Order::Index {
-            index,
-            columns,
-            direction,
-            within,
-            ties,
-        } => {
-            let by = ordered::OrderSource::Index {
-                index: *index,
-                columns: *columns,
-                within: within.as_ref(),
-                ties,
-            };
-            let set_rows = ordered::send(cx, parts, by, *direction, sender).await?;
-            Ok(Totals {
-                set_rows,
-                ..Totals::default()
-            })
-        }
+        Order::Key(_) | Order::Index { .. } => Ok(Totals {
+            set_rows: ordered::send(cx, parts, &query.order, sender).await?,
+            ..Totals::default()
+        }),
         Order::Rank(RankSpec {
             index: Some(index),
             rank: IndexRank::Vector(rank),

@@ -54,13 +54,54 @@ pub(super) async fn best<'a>(
     if parts.iter().any(|part| part.is_observable) {
         return Ok(None);
     }
-    let mut gather = Gather::new(cx, by, direction, Some(limit));
     let ways = parts.iter().map(|part| WalkPlan::new(part, by, direction));
     let ways = ways.collect::<Result<Vec<_>>>()?;
+    let mut gather = Gather::new(cx, by, direction, Some(limit));
     if let Some(rows) = entries::first_rows(cx, parts, &ways, by, limit as usize).await? {
         gather.presorted = rows;
         return Ok(Some(gather));
     }
+    let is_complete = walk_all(cx, parts, ways, &mut gather, limit).await?;
+    Ok(is_complete.then_some(gather))
+}
+
+/// Like [`best`], for a query that wants only the sort keys of its rows. These can be many more.
+pub(super) async fn best_keys<'a>(
+    cx: &'a Context,
+    parts: &[Part],
+    by: OrderSource<'a>,
+    direction: Direction,
+    limit: u64,
+) -> Result<Option<Gather<'a>>> {
+    if parts.iter().any(|part| part.is_observable) {
+        return Ok(None);
+    }
+    let ways = parts.iter().map(|part| WalkPlan::new(part, by, direction));
+    let ways = ways.collect::<Result<Vec<_>>>()?;
+    let mut gather = Gather::new(cx, by, direction, Some(limit));
+    let is_complete = if entries::have_sort_keys(parts, &ways, by) {
+        entries::add_first(cx, parts, &ways, &mut gather, limit).await?
+    } else {
+        limit <= threshold(LIMIT_MAX, 2) && walk_all(cx, parts, ways, &mut gather, limit).await?
+    };
+    Ok(is_complete.then_some(gather))
+}
+
+/// The number of entries after which the walk of a shard with `likely` matching rows gives up.
+fn entries_max(part: &Part, likely: u64, limit: u64) -> u64 {
+    let sort_units = likely.saturating_mul(u64::from(ROW_READ));
+    let give_up = sort_units.min(part.rows.rows_alive() / GIVE_UP_PART);
+    give_up.max(GIVE_UP_MIN) + limit
+}
+
+/// Walks the shards in turns, and adds the rows that may be among the first `limit`. Returns false if it gives up.
+async fn walk_all(
+    cx: &Context,
+    parts: &[Part],
+    ways: Vec<WalkPlan>,
+    gather: &mut Gather<'_>,
+    limit: u64,
+) -> Result<bool> {
     // One entry more than a shard's share shows whether the last row has ties.
     let first = STRETCH_MAX.min((limit as usize).div_ceil(parts.len().max(1)) + 1);
     let mut walks = VecDeque::with_capacity(parts.len());
@@ -73,12 +114,10 @@ pub(super) async fn best<'a>(
             sorted.push(at);
             continue;
         }
-        let sort_units = likely.saturating_mul(u64::from(ROW_READ));
-        let give_up = sort_units.min(part.rows.rows_alive() / GIVE_UP_PART);
         let mut walk = Walk {
             after: None,
             in_range: 0,
-            entries_left: give_up.max(GIVE_UP_MIN) + limit,
+            entries_left: entries_max(part, likely, limit),
             cx,
             at,
             part,
@@ -87,13 +126,13 @@ pub(super) async fn best<'a>(
             mark: part.rows.mark(),
         };
         if part.has_many_own_rows() {
-            Box::pin(walk.take_own(&mut gather, &way, limit)).await?;
+            Box::pin(walk.take_own(gather, &way, limit)).await?;
         }
-        walk.take_changed(&mut gather).await?;
+        walk.take_changed(gather).await?;
         walks.push_back((walk, way));
     }
     if sorted.len() == parts.len() {
-        return Ok(None);
+        return Ok(false);
     }
     // Shards can be very uneven. Those with few matching rows give all of them.
     for at in sorted {
@@ -104,13 +143,13 @@ pub(super) async fn best<'a>(
             continue;
         }
         if walk.entries_left == 0 {
-            return Ok(None);
+            return Ok(false);
         }
-        if walk.advance(&mut gather, &way, first).await? {
+        if walk.advance(gather, &way, first).await? {
             walks.push_back((walk, way));
         }
     }
-    Ok(Some(gather))
+    Ok(true)
 }
 
 /// Finds any `limit` rows of a query without an order by scanning its most selective range. Returns `None` if it is
@@ -203,6 +242,16 @@ impl WalkPlan {
         limit.saturating_mul(self.entries.max(1)) / likely < likely.saturating_mul(2)
     }
 
+    /// Whether the entries have no columns beyond the first `columns` of an ordered index.
+    fn ends_with(&self, columns: usize) -> bool {
+        let index = self.index.as_ref();
+        index.is_some_and(|method| method.borrow().order_columns() <= columns)
+    }
+
+    fn is_one_range(&self) -> bool {
+        self.ranges.as_ref().is_none_or(|all| all.len() == 1)
+    }
+
     /// Moves a position that lies outside the ranges to the start of the next one. Returns false if none is left.
     fn seek(&self, after: &mut Option<OrderPosition>) -> bool {
         let last = after.as_ref().map(|(entry, _)| &**entry);
@@ -292,6 +341,26 @@ impl<'a> Terms<'a> {
             Form::Keys(keys) => keys.borrow().holds(order),
             Form::RowIds(_) | Form::Expression(_) => false,
         })
+    }
+
+    /// Returns those of a block's `rows` that meet the other conditions and are not in U.
+    async fn steady_matches(
+        &self,
+        cx: &Context,
+        part: &Part,
+        block: u16,
+        rows: &BlockSet,
+    ) -> Result<BlockSet> {
+        let scope = Scope {
+            block,
+            of: EvaluatedState::Applied,
+        };
+        let truth = part
+            .evaluate_set(cx, &self.rest, scope, Some(rows), false)
+            .await?;
+        let mut met = truth.yes;
+        met.subtract(&part.changed_since(cx, block)?);
+        Ok(met)
     }
 }
 
@@ -434,15 +503,7 @@ impl Walk<'_> {
         }
         for (block, rows) in blocks {
             let rows: BlockSet = rows.into_iter().collect();
-            let scope = Scope {
-                block,
-                of: EvaluatedState::Applied,
-            };
-            let truth = part
-                .evaluate_set(cx, &self.terms.rest, scope, Some(&rows), false)
-                .await?;
-            let mut met = truth.yes;
-            met.subtract(&part.changed_since(cx, block)?);
+            let met = self.terms.steady_matches(cx, part, block, &rows).await?;
             self.taken.union_block(block, &met);
             gather.add(self.at, part, block, &met).await?;
         }

@@ -91,9 +91,11 @@ pub(super) fn whole(
         Output::Count => source("Count", schema_of(&columns), move || {
             ready.clone().count(context.clone(), width)
         }),
-        Output::Rows(_) | Output::Groups(_) => source("Top", schema_of(&columns), move || {
-            ready.clone().open(context.clone())
-        }),
+        Output::Rows(_) | Output::Groups(_) | Output::SortKeys => {
+            source("Top", schema_of(&columns), move || {
+                ready.clone().open(context.clone())
+            })
+        }
     };
     Ok(Some((rows, columns)))
 }

@@ -862,7 +862,9 @@ impl Scans for Db {
                 let (batch, count) = db.set_query(&query, core)?;
                 let item = match query.output {
                     Output::Count => ScanItem::Count(count as u64),
-                    Output::Rows(_) | Output::Groups(_) => ScanItem::Batch(batch),
+                    Output::Rows(_) | Output::Groups(_) | Output::SortKeys => {
+                        ScanItem::Batch(batch)
+                    }
                 };
                 streams.push(stream::iter([Ok(item)]).boxed());
             }

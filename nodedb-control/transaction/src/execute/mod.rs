@@ -9,6 +9,7 @@ pub mod lazy;
 mod locate;
 pub mod nested;
 pub mod ordered;
+pub mod page;
 mod ranking;
 pub mod read;
 mod recall;

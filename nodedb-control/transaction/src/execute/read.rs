@@ -16,7 +16,7 @@ use nodedb_types::{Failure, Result, ShardId, threshold};
 
 use super::ordered::Ordered;
 use super::ranking::send_completed;
-use super::{locate, scan};
+use super::{locate, page, scan};
 use crate::transaction::StatementContext;
 use nodedb_dispatch::collect::{Gathered, broken_off, unexpected};
 
@@ -235,8 +235,11 @@ async fn ask_together(
     }
 }
 
-async fn set_rows(context: StatementContext, plan: SetPlan) -> Result<Rows> {
+async fn set_rows(context: StatementContext, mut plan: SetPlan) -> Result<Rows> {
     let (statement, guard) = context.snapshot();
+    if page::is_deep(&plan) {
+        Box::pin(page::narrow(&context, &statement, &mut plan)).await?;
+    }
     let query = plan.query;
     let computer = context.computer();
     if matches!(query.output, Output::Count) {

@@ -367,6 +367,23 @@ fn the_first_of_many_are_found_along_the_index() {
 }
 
 #[test]
+fn sort_keys_need_no_rows() {
+    let shard = shard_of(6000);
+    let session = Session::new(CommitTs(10_000), 4 << 20);
+    let order = by_n(Direction::Descending);
+    let mut first = query(Vec::new(), SetExpr::All, order, Output::SortKeys);
+    first.limit = Some(5000);
+    session.run(&first, from_ref(&shard), 1000, || {}).unwrap();
+    let batches = session.batches();
+    let ids = batches.iter().flat_map(|batch| {
+        let ids = batch.column(1).as_primitive::<Int64Type>();
+        ids.values().iter().copied()
+    });
+    assert!(ids.eq((1001..=6000).rev()));
+    assert_eq!(shard.rows_read.get(), 0);
+}
+
+#[test]
 fn deep_predicates_run_and_deeper_ones_are_refused() {
     let shard = shard_of(10);
     let limit = nodedb_types::limits::STATEMENT_DEPTH_MAX;

@@ -1,6 +1,7 @@
 //! Random programs and what they must answer.
 
 mod groups;
+mod sort_keys;
 
 use std::cmp::Ordering;
 use std::collections::BTreeSet;

@@ -1,17 +1,19 @@
 //! Finds the first rows of an order from index entries alone, by merging the shards' entries.
 //!
-//! The entries show the applied state. So the result counts only if no row has changed since the snapshot.
+//! The entries show the applied state. So [`first_rows`] has a result only if no row has changed since the snapshot.
+//! [`add_first`] skips the entries of rows in U, and in the end adds the visible versions of those that it has not met.
 
 use std::collections::VecDeque;
 
 use nodedb_bridge::plan::{Direction, SetExpr, Ties};
 use nodedb_types::Result;
 
-use super::{STRETCH_MAX, STRETCH_MIN, Terms, WalkPlan};
+use super::{STRETCH_MAX, STRETCH_MIN, Terms, WalkPlan, entries_max};
 use crate::index::OrderPosition;
+use crate::row_set::RowSet;
 use crate::set::context::Context;
 use crate::set::keys::DESCENT;
-use crate::set::ordered::OrderSource;
+use crate::set::ordered::{Gather, OrderSource};
 use crate::set::part::Part;
 
 /// Each row of the result compares one entry of every shard, so their number is limited.
@@ -39,14 +41,14 @@ pub(super) async fn first_rows(
     limit: usize,
 ) -> Result<Option<Vec<(usize, u32)>>> {
     // If ties have an order, the entries must have only these columns, and one more entry must show that there is no tie.
-    let untied = match by {
+    let is_untied = match by {
         OrderSource::Index { columns: 0, .. } => return Ok(None),
         OrderSource::Key
         | OrderSource::Index {
             ties: Ties::Any, ..
-        } => None,
-        OrderSource::Index { index: None, .. } => return Ok(None),
-        OrderSource::Index { columns, .. } => Some(columns),
+        } => false,
+        OrderSource::Index { columns, .. } if ways.iter().all(|way| way.ends_with(columns)) => true,
+        OrderSource::Index { .. } => return Ok(None),
     };
     let is_unchanged = |part: &Part| matches!(part.next_changed_block(cx, 0), Ok(None));
     if parts.len() > SHARDS_MAX || limit > STRETCH_MAX || !parts.iter().all(is_unchanged) {
@@ -54,12 +56,13 @@ pub(super) async fn first_rows(
     }
     let mut runs = Vec::with_capacity(parts.len());
     for (part, way) in parts.iter().zip(ways) {
-        let Some(run) = Run::new(part, way)? else {
+        let run = Run::new(part, way)?;
+        if run.is_filtered() || !way.is_one_range() {
             return Ok(None);
-        };
+        }
         runs.push(run);
     }
-    let wanted = limit + usize::from(untied.is_some());
+    let wanted = limit + usize::from(is_untied);
     let (mut rows, mut last) = (Vec::with_capacity(wanted), None);
     while rows.len() < wanted {
         for run in &mut runs {
@@ -70,13 +73,8 @@ pub(super) async fn first_rows(
         let Some((at, (entry, row))) = take_first(&mut runs) else {
             break;
         };
-        let is_tied = untied.is_some() && last.as_ref() == Some(&entry);
+        let is_tied = is_untied && last.as_ref() == Some(&entry);
         if is_tied || !runs[at].terms.hold(&entry) {
-            return Ok(None);
-        }
-        if let Some(columns) = untied.filter(|_| rows.is_empty())
-            && !runs[at].is_whole_entry(cx, (&entry, row), columns).await?
-        {
             return Ok(None);
         }
         rows.push((at, row));
@@ -85,6 +83,97 @@ pub(super) async fn first_rows(
     }
     rows.truncate(limit);
     Ok(parts.iter().all(is_unchanged).then_some(rows))
+}
+
+/// Whether [`add_first`] can take the sort keys of the rows from their index entries.
+pub(super) fn have_sort_keys(parts: &[Part], ways: &[WalkPlan], by: OrderSource<'_>) -> bool {
+    let is_sort_key = |way: &WalkPlan| match by {
+        OrderSource::Key => true,
+        OrderSource::Index { columns, .. } => way.ends_with(columns),
+    };
+    parts.len() <= SHARDS_MAX
+        && !parts.iter().any(Part::has_many_own_rows)
+        && ways
+            .iter()
+            .all(|way| way.is_one_range() && is_sort_key(way))
+}
+
+/// Adds the first `limit` rows to `gather`, and maybe some more. It reads a row only to test a condition, or if the row is
+/// in U. Returns false if it gives up, because too few entries meet the conditions.
+pub(super) async fn add_first(
+    cx: &Context,
+    parts: &[Part],
+    ways: &[WalkPlan],
+    gather: &mut Gather<'_>,
+    limit: u64,
+) -> Result<bool> {
+    // For each run: the position of its part, the most entries that it may read, and the rows that it has given.
+    let (mut runs, mut states) = (Vec::new(), Vec::<(usize, u64, Vec<u32>)>::new());
+    for (at, (part, way)) in parts.iter().zip(ways).enumerate() {
+        let (run, likely) = (Run::new(part, way)?, part.likely_rows(&part.set).max(1));
+        if run.is_filtered() && !way.is_worth_it(likely, limit) {
+            gather.add_all(at, part).await?;
+        } else {
+            states.push((at, entries_max(part, likely, limit), Vec::new()));
+            runs.push(run);
+        }
+    }
+    let shards = runs.len();
+    for missing in (1..=limit as usize).rev() {
+        for (run, (_, read_max, _)) in runs.iter_mut().zip(&states) {
+            while run.entries.is_empty() && !run.is_over {
+                if run.is_filtered() && run.read as u64 > *read_max {
+                    return Ok(false);
+                }
+                // Testing a condition has a fixed cost for each stretch.
+                let least = usize::from(run.is_filtered()) * STRETCH_MIN * shards;
+                run.read_more(cx, missing.max(least), shards).await?;
+                run.sift(cx).await?;
+            }
+        }
+        let Some((first, entry)) = take_first(&mut runs) else {
+            break;
+        };
+        let (at, _, taken) = &mut states[first];
+        taken.push(entry.1);
+        gather.add_entry(*at, entry)?;
+        cx.spend(1 + shards as u32 / 4).await?;
+    }
+    for (at, _, taken) in states {
+        add_changed(cx, at, &parts[at], &taken, gather).await?;
+    }
+    Ok(true)
+}
+
+/// Adds the rows of U whose visible versions match, except those in `taken`. These were met before they changed.
+async fn add_changed(
+    cx: &Context,
+    at: usize,
+    part: &Part,
+    taken: &[u32],
+    gather: &mut Gather<'_>,
+) -> Result<()> {
+    let (mut next, mut known) = (part.next_changed_block(cx, 0)?, RowSet::new());
+    if next.is_none() {
+        return Ok(());
+    }
+    for row in taken {
+        known.insert(*row);
+        cx.spend(1).await?;
+    }
+    while let Some(block) = next {
+        let mut changed = part.changed_since(cx, block)?;
+        if let Some(known) = known.block(block) {
+            changed.subtract(known);
+        }
+        let visible = part.visible(cx, block, &changed).await?;
+        gather.add(at, part, block, &visible).await?;
+        next = match block.checked_add(1) {
+            Some(from) => part.next_changed_block(cx, from)?,
+            None => None,
+        };
+    }
+    Ok(())
 }
 
 /// Removes the entry that comes first in the order of the scan, and returns it with the position of its run.
@@ -100,19 +189,22 @@ fn take_first(runs: &mut [Run<'_>]) -> Option<(usize, OrderPosition)> {
 }
 
 impl<'a> Run<'a> {
-    /// Returns `None` unless the entries decide all conditions and lie in at most one range.
-    fn new(part: &'a Part, way: &'a WalkPlan) -> Result<Option<Run<'a>>> {
-        let terms = Terms::new(part, way)?;
-        let is_one_range = way.ranges.as_ref().is_none_or(|all| all.len() == 1);
-        Ok((terms.rest == SetExpr::All && is_one_range).then(|| Run {
+    /// Prepares the scan. The entries of `way` must lie in one range before it reads any.
+    fn new(part: &'a Part, way: &'a WalkPlan) -> Result<Run<'a>> {
+        Ok(Run {
             part,
             way,
-            terms,
+            terms: Terms::new(part, way)?,
             entries: VecDeque::new(),
             after: None,
             read: 0,
             is_over: false,
-        }))
+        })
+    }
+
+    /// Whether there are conditions that the entries do not decide.
+    fn is_filtered(&self) -> bool {
+        self.terms.rest != SetExpr::All
     }
 
     /// Reads about this shard's share of the `missing` rows.
@@ -124,7 +216,7 @@ impl<'a> Run<'a> {
         // The range may be much shorter than the limit. One more entry shows its end.
         let most = match self.read {
             0 => STRETCH_MIN.min(self.way.entries as usize + 1),
-            read => STRETCH_MIN.max(read),
+            read => read.clamp(STRETCH_MIN, STRETCH_MAX),
         };
         let length = most.min(missing).min(missing / shards + missing.isqrt());
         let mut entries = self
@@ -145,21 +237,20 @@ impl<'a> Run<'a> {
         Ok(())
     }
 
-    /// Whether the index entry of a row consists of only the first `columns` columns of the index.
-    async fn is_whole_entry(
-        &self,
-        cx: &Context,
-        (entry, row): (&[u8], u32),
-        columns: usize,
-    ) -> Result<bool> {
-        let mut is_whole = false;
-        if let Some(method) = &self.way.index {
-            let read = self.part.read_each(cx, [row], 1, |_, row| {
-                is_whole = *method.borrow().order_bytes(row, columns)? == *entry;
-                Ok(())
-            });
-            read.await?;
+    /// Removes the entries of the rows that do not meet the conditions, or that are in U.
+    async fn sift(&mut self, cx: &Context) -> Result<()> {
+        let (part, terms) = (self.part, &self.terms);
+        self.entries.retain(|(entry, _)| terms.hold(entry));
+        if !self.is_filtered() && part.next_changed_block(cx, 0)?.is_none() {
+            return Ok(());
         }
-        Ok(is_whole)
+        let all = RowSet::from_iter(self.entries.iter().map(|(_, row)| *row));
+        cx.spend(self.entries.len() as u32 / 2).await?;
+        let mut met = RowSet::new();
+        for (block, rows) in all.blocks() {
+            met.union_block(block, &terms.steady_matches(cx, part, block, rows).await?);
+        }
+        self.entries.retain(|(_, row)| met.contains(*row));
+        Ok(())
     }
 }

@@ -291,6 +291,10 @@ impl IndexMethod for Composite {
         self.beginning(row, columns)
     }
 
+    fn order_columns(&self) -> usize {
+        self.columns.len()
+    }
+
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         let entry = self.entry(row)?;
         let null = if begins_with_null(&entry) {
