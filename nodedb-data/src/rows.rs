@@ -27,6 +27,7 @@ use crate::pace::{ROW_SCANNED, Turn};
 use crate::row_set::BlockSet;
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn, Zone};
+use crate::store::key_index::{RangeCursor, RangeStep};
 use crate::store::row_log::RowLog;
 
 /// The number of rows to pass to [`Rows::prefetch`] at a time.
@@ -251,6 +252,16 @@ pub trait Rows {
         reading: &mut PendingRead,
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<Surrogate>>>;
+
+    /// Takes one step of a pass over ranges of the primary key, as of the latest applied commit. Rows may have been shown
+    /// before `Pending`. The table must have a declared key. The caller must charge the work budget.
+    fn poll_ranges(
+        &self,
+        cursor: &mut RangeCursor,
+        step: &mut RangeStep<'_>,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<()>>;
 
     /// Appends the next primary keys and their row ids to `entries`, and advances `cursor`.
     ///

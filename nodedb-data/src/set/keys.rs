@@ -1,5 +1,5 @@
-//! Conditions on the primary key as a source. The key index is walked along the ranges, in steps,
-//! into one set.
+//! Conditions on the primary key as a source. The key index is walked along the ranges, in one pass
+//! of many steps, into one set.
 //!
 //! The values of a list are looked up one by one. If the key has more columns, each is the range of
 //! one prefix. A list may be long, so it is used without a copy.
@@ -12,15 +12,17 @@ use std::task::{Poll, ready};
 
 use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::op::ordered::Op;
-use nodedb_bridge::plan::{Direction, SortedCursor, SortedKeys};
-use nodedb_types::{Failure, Result, Value};
+use nodedb_bridge::plan::SortedKeys;
+use nodedb_types::{Result, Value};
 
 use crate::index::{Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, INDEX_STEP, Turn};
 use crate::row_set::{BlockSet, RowSet, RowSetBuilder};
-use crate::rows::{KeyCursor, Rows};
+use crate::rows::Rows;
+use crate::store::buffer_pool::PendingRead;
+use crate::store::key_index::{RangeCursor, RangeStep};
 
-/// Entries asked for at a time, at the most.
+/// Entries and ranges of one step, at the most.
 const PIECE: usize = 64;
 /// Entries asked for first where a prefix may have few.
 const PREFIX_PIECE: usize = 4;
@@ -31,15 +33,14 @@ pub(super) const DESCENT: u32 = 8 * INDEX_STEP;
 
 pub(super) struct Keys {
     pub(super) ranges: KeyRanges,
-    /// The next key to look up, if the ranges are whole keys.
-    points: Option<SortedCursor>,
-    /// The number of ranges that are collected.
-    passed: usize,
+    /// Whether the ranges are whole keys.
+    are_points: bool,
     /// Rows in them at the most, as far as their values tell.
     rows_max: u64,
     /// Entries asked for at a time: one more than a range can have, to meet what lies behind it.
     piece: usize,
-    cursor: KeyCursor,
+    cursor: RangeCursor,
+    reading: PendingRead,
     builder: RowSetBuilder,
     met: u64,
     /// When done.
@@ -96,33 +97,23 @@ impl Keys {
     pub(super) fn of_list(keys: SortedKeys) -> Keys {
         let rows_max = keys.len() as u64;
         Keys {
-            points: Some(keys.cursor()),
+            are_points: true,
             ..Keys::along(KeyRanges::Prefixes(keys), rows_max, 1)
         }
     }
 
     fn along(ranges: KeyRanges, rows_max: u64, piece: usize) -> Keys {
-        let mut keys = Keys {
+        Keys {
+            cursor: RangeCursor::new(&ranges),
+            done: ranges.is_empty(),
             ranges,
-            points: None,
-            passed: 0,
+            are_points: false,
             rows_max,
             piece,
-            cursor: KeyCursor::new(Direction::Ascending),
+            reading: PendingRead::default(),
             builder: RowSetBuilder::default(),
             met: 0,
             rows: RowSet::new(),
-            done: false,
-        };
-        keys.enter();
-        keys
-    }
-
-    /// Puts the cursor before the range that comes next.
-    fn enter(&mut self) {
-        match self.ranges.get(self.passed) {
-            Some(range) => self.cursor.after = Some(before(&range.0)),
-            None => self.finish(),
         }
     }
 
@@ -150,16 +141,13 @@ impl Keys {
             (false, most) => most.min(all),
         };
         let left = rows.saturating_sub(self.met).max(1) * u64::from(INDEX_STEP);
-        let descent = match self.points {
-            Some(_) => LOOKUP,
-            None => DESCENT,
-        };
+        let descent = if self.are_points { LOOKUP } else { DESCENT };
         Estimate {
             rows,
             setup: if self.done {
                 0
             } else {
-                left + (self.ranges.len() - self.passed) as u64 * u64::from(descent)
+                left + (self.ranges.len() - self.cursor.passed()) as u64 * u64::from(descent)
             },
             whole: 0,
             row: 1,
@@ -198,47 +186,38 @@ impl Keys {
         enough: u64,
         turn: &Turn<'_>,
     ) -> Poll<Result<()>> {
-        if let (Some(at), false) = (&mut self.points, self.done) {
-            while let Some(key) = at.key() {
-                if let Some(row) = ready!(rows.poll_find(key, &mut self.cursor.reading, turn))? {
+        if self.are_points && !self.done {
+            while let Some(key) = self.cursor.low() {
+                if let Some(row) = ready!(rows.poll_find(key, &mut self.reading, turn))? {
                     self.builder.insert(row.get());
                     self.met += 1;
                 }
-                at.advance();
-                self.passed += 1;
+                self.cursor.advance();
                 if !turn.spend(LOOKUP) {
                     return Poll::Pending;
                 }
             }
             self.finish();
         }
-        let mut entries = Vec::new();
         while !self.done && self.met <= enough {
-            let Some(range) = self.ranges.get(self.passed) else {
-                return Poll::Ready(Err(Failure::internal("a walk beyond the last range")));
+            let (builder, met) = (&mut self.builder, &mut self.met);
+            let mut step = RangeStep {
+                left: self.piece,
+                pages: 0,
+                see: &mut |row| {
+                    builder.insert(row);
+                    *met += 1;
+                },
             };
-            entries.clear();
-            ready!(rows.poll_keys(&mut self.cursor, self.piece, &mut entries, turn))?;
-            // A piece may be shorter than what was asked for; none is the end.
-            let mut over = entries.is_empty();
-            for (key, row) in &entries {
-                if *key >= range.1 {
-                    over = true;
-                    break;
-                }
-                if *key >= range.0 {
-                    self.builder.insert(row.get());
-                    self.met += 1;
-                }
-            }
+            let polled = rows.poll_ranges(&mut self.cursor, &mut step, &mut self.reading, turn);
+            let entries = (self.piece - step.left) as u32;
+            turn.budget.examine(entries.into());
+            let has_budget = turn.spend(INDEX_STEP * entries + LOOKUP * step.pages);
+            ready!(polled)?;
             self.piece = PIECE.min(3 * self.piece);
-            if over {
-                self.passed += 1;
-                // The next range is likely to be as long as the earlier ones.
-                self.piece = PIECE.min(self.met as usize / self.passed + 2);
-                self.enter();
-            }
-            if !turn.spend(DESCENT) && !self.done {
+            if self.cursor.low().is_none() {
+                self.finish();
+            } else if !has_budget {
                 return Poll::Pending;
             }
         }

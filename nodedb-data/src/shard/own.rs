@@ -31,6 +31,7 @@ use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{KeyCursor, Mark, OwnIndex, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn, Zone};
+use crate::store::key_index::{RangeCursor, RangeStep};
 use crate::store::row_log::RowLog;
 
 /// With fewer rows before the next row of the transaction, a columnar scan reads the next [`MIXED_ROWS`] one by one.
@@ -701,6 +702,16 @@ impl Rows for View {
         turn: &Turn<'_>,
     ) -> Poll<Result<Option<Surrogate>>> {
         self.table.poll_find(key, reading, turn)
+    }
+
+    fn poll_ranges(
+        &self,
+        cursor: &mut RangeCursor,
+        step: &mut RangeStep<'_>,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<()>> {
+        self.table.poll_ranges(cursor, step, reading, turn)
     }
 
     fn poll_keys(

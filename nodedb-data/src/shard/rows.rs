@@ -16,6 +16,7 @@ use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{KeyCursor, Mark, PREFETCHED_ROWS, Rows, Version, poll_next};
 use crate::store::buffer_pool::PendingRead;
 use crate::store::columns::scan::{ColumnBatch, ScanColumn, Zone};
+use crate::store::key_index::{RangeCursor, RangeStep};
 use crate::store::row_log::{Location, RowLog};
 
 impl Rows for Table {
@@ -251,6 +252,26 @@ impl Rows for Table {
                     turn.budget.examine(1);
                     return Poll::Ready(Ok(found));
                 }
+                Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
+            }
+        }
+    }
+
+    fn poll_ranges(
+        &self,
+        cursor: &mut RangeCursor,
+        step: &mut RangeStep<'_>,
+        reading: &mut PendingRead,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<()>> {
+        debug_assert!(self.has_key(), "the key index has all rows");
+        ready!(reading.poll(turn.waker))?;
+        loop {
+            let keys = self.keys.borrow();
+            let scanned = keys.scan_ranges(&self.pages.borrow(), cursor, step);
+            drop(keys);
+            match scanned {
+                Ok(()) => return Poll::Ready(Ok(())),
                 Err(miss) => ready!(reading.poll_fetch(miss, turn.waker))?,
             }
         }

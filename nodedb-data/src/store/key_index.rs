@@ -6,6 +6,7 @@
 //! empty, and only `VACUUM FULL` merges pages. Keys are mostly added, and such B-trees stay well filled
 //! under random deletes.
 
+mod ranges;
 mod rewrite;
 mod walk;
 
@@ -13,6 +14,7 @@ use std::cell::Ref;
 use std::cmp::Ordering;
 use std::ops::Bound;
 
+pub use self::ranges::{RangeCursor, RangeStep};
 use super::buffer_pool::PageMiss;
 use super::key_page::{PAGE_BYTES, PAGE_BYTES_MIN, Page, PageId, PageStore};
 use super::node;
@@ -484,6 +486,8 @@ mod tests {
     use std::future::Future;
     use std::task::{Context, Waker};
 
+    use nodedb_bridge::op::key_ranges::KeyRanges;
+    use nodedb_bridge::plan::SortedKeys;
     use proptest::prelude::*;
 
     use super::*;
@@ -542,6 +546,44 @@ mod tests {
             }
             if !faults {
                 check_scans(&index, &store.borrow(), &model);
+            }
+        }
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(24))]
+        #[test]
+        fn a_pass_has_the_keys_in_its_ranges(
+            keys in prop::collection::btree_set((0u8..40, 0u8..30), 0..700),
+            ends in prop::collection::btree_set(0u8..44, 0..30),
+            removed in 0u8..40,
+            step_max in 1usize..70,
+            faults: bool,
+        ) {
+            let store = RefCell::new(store(faults));
+            let mut index = KeyIndex::new(&mut store.borrow_mut());
+            // Long keys give the tree three levels.
+            let key = |(a, b): (u8, u8)| [&[a, b][..], &[0; 600]].concat();
+            let mut model = Vec::from_iter(keys.into_iter().zip(1u32..));
+            for (pair, id) in &model {
+                retry(&store, |s| index.insert(s, &key(*pair), *id));
+            }
+            for (pair, _) in model.extract_if(.., |((a, _), _)| a.abs_diff(removed) < 2) {
+                retry(&store, |s| index.remove(s, &key(pair)));
+            }
+            let ends = Vec::from_iter(ends.into_iter().map(|a| Box::<[u8]>::from([a])));
+            let between = ends.as_chunks::<2>().0.iter().map(|[low, high]| (low.clone(), high.clone()));
+            let between = KeyRanges::Between(between.collect());
+            for ranges in [between, KeyRanges::Prefixes(SortedKeys::of_bytes(ends))] {
+                let (mut cursor, mut seen) = (RangeCursor::new(&ranges), Vec::new());
+                while cursor.low().is_some() {
+                    let see = &mut |id: u32| seen.push(id);
+                    let mut step = RangeStep { left: step_max, pages: 0, see };
+                    retry(&store, |s| index.scan_ranges(s, &mut cursor, &mut step));
+                }
+                let wanted = model.iter().filter(|(pair, _)| ranges.contains(&key(*pair)));
+                prop_assert_eq!(seen, Vec::from_iter(wanted.map(|(_, id)| *id)));
+                prop_assert_eq!(cursor.passed(), ranges.len());
             }
         }
     }

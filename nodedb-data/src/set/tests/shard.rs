@@ -20,6 +20,7 @@ use crate::pace::Turn;
 use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{Changes, KeyCursor, Mark, Rows, Version};
 use crate::store::buffer_pool::PendingRead;
+use crate::store::key_index::{RangeCursor, RangeStep};
 
 pub(super) const TYPES: [DataType; 4] = [
     DataType::Int8,
@@ -314,6 +315,31 @@ impl Rows for Shard {
     ) -> Poll<Result<Option<Surrogate>>> {
         let found = self.state.borrow().keys.get(key).copied();
         Poll::Ready(Ok(found.and_then(Surrogate::new)))
+    }
+
+    fn poll_ranges(
+        &self,
+        cursor: &mut RangeCursor,
+        step: &mut RangeStep<'_>,
+        _: &mut PendingRead,
+        _: &Turn<'_>,
+    ) -> Poll<Result<()>> {
+        let state = self.state.borrow();
+        while step.left > 0
+            && let Some(low) = cursor.low()
+        {
+            let next = state.keys.range(low.to_vec()..);
+            let next = Vec::from_iter(next.take_while(|(key, _)| cursor.reaches(key)).take(2));
+            if let Some((_, row)) = next.first() {
+                (step.see)(**row);
+            }
+            match next.get(1) {
+                Some((key, _)) => cursor.skip_to(key),
+                None => cursor.advance(),
+            }
+            step.left -= 1;
+        }
+        Poll::Ready(Ok(()))
     }
 
     fn poll_keys(
