@@ -9,7 +9,7 @@ use nodedb_sql::graph_table::{
 use nodedb_sql::name::lowered;
 use nodedb_sql::print::Edits;
 use nodedb_types::{Failure, Result, SqlState, budget};
-use sqlparser::ast::{Expr, SelectItem, SelectItemQualifiedWildcardKind};
+use sqlparser::ast::{Expr, SelectItem, SelectItemQualifiedWildcardKind, Value};
 
 /// The most combinations of tables and directions that one pattern may stand for.
 const BRANCHES_MAX: usize = 256;
@@ -80,11 +80,13 @@ impl<'t> Pattern<'t> {
             check_path(written)?;
             let first = pattern.declare(&written.vertices[0], Kind::Vertex, graph)?;
             let (mut left, start) = (first, pattern.hops.len());
+            let is_plain = written.variable.is_none()
+                && written.selector.is_none()
+                && written.mode == PathMode::Walk;
             for (written, vertex) in written.edges.iter().zip(&written.vertices[1..]) {
-                let kind = written
-                    .quantifier
-                    .as_ref()
-                    .map_or(Kind::Edge, |_| Kind::Group);
+                let is_single =
+                    written.quantifier.is_none() || is_plain && is_once(written, graph)?;
+                let kind = if is_single { Kind::Edge } else { Kind::Group };
                 let edge = pattern.declare(&written.element, kind, graph)?;
                 let right = pattern.declare(vertex, Kind::Vertex, graph)?;
                 let ends = [std::mem::replace(&mut left, right), right];
@@ -324,6 +326,23 @@ fn labelled(written: &ElementPattern, kind: Kind, graph: &PropertyGraph) -> Resu
         tables if tables.is_empty() => missing(String::new()),
         tables => Ok(tables),
     }
+}
+
+/// Whether an edge pattern has the quantifier `{1}` and can be joined like one without a quantifier, which needs no walk.
+/// It must have one table and one direction, so that it adds no branches.
+fn is_once(written: &EdgePattern, graph: &PropertyGraph) -> Result<bool> {
+    let is_one = |bound: &Expr| match bound {
+        Expr::Value(value) => matches!(&value.value, Value::Number(text, _) if text == "1"),
+        _ => false,
+    };
+    let (element, bounds) = (&written.element, written.quantifier.as_ref());
+    Ok(
+        bounds.is_some_and(|own| is_one(&own.min) && own.max.as_ref().is_some_and(is_one))
+            && element.variable.is_none()
+            && element.condition.is_none()
+            && written.direction != Direction::Any
+            && labelled(element, Kind::Edge, graph)?.len() == 1,
+    )
 }
 
 fn check_path(path: &PathPattern) -> Result<()> {
