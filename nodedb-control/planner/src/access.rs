@@ -57,6 +57,7 @@ use restriction::within;
 
 pub use deferred::{plan_over_rows, put_unstored};
 pub use key_read::{FixedKey, KeyRead};
+pub use order::TOP_ROWS_MAX;
 pub use planned::{PlannedQuery, SourceQuery};
 pub(crate) use scan::ScanPlan;
 pub use scan::{ScanRequest, plan_scan};

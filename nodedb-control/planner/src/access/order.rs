@@ -19,7 +19,7 @@ use super::selectivity::Estimator;
 
 /// Up to this limit a core keeps only the first rows. Above it the core sorts all rows in memory, so orders that need
 /// more than a plain index are left to the executor, which can spill.
-pub(super) const TOP_ROWS_MAX: u64 = 4096;
+pub const TOP_ROWS_MAX: u64 = 4096;
 
 /// A term of an `ORDER BY`: a column's position in the table, and its order.
 type Term = (usize, ColumnOrder);

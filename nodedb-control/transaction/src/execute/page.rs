@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::AsArray;
+use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{Int32Type, Int64Type};
 use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::plan::{
@@ -18,16 +18,20 @@ use nodedb_bridge::plan::{
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
 use nodedb_dispatch::collect::unexpected;
-use nodedb_planner::plan::SetPlan;
+use nodedb_planner::access::TOP_ROWS_MAX;
+use nodedb_planner::plan::{Cost, SetPlan};
 use nodedb_types::{Result, ShardId, threshold};
 
+use super::compute::cost_if;
 use super::read;
 use crate::transaction::StatementContext;
 
 /// Skipping fewer rows costs less than a second round of requests.
 const OFFSET_MIN: u64 = 128;
-/// The largest sum of `OFFSET` and `LIMIT`. A worker selects among so many sort keys without yielding.
+/// The largest sum of `OFFSET` and `LIMIT`. A core holds up to so many sort keys before it sends them.
 const END_MAX: u64 = 1 << 17;
+/// Among more sort keys, another thread finds the page, so that the worker is not stalled (P5).
+const KEYS_ON_WORKER_MAX: usize = 16_384;
 /// A core sends so many further sort keys, and one more for each `KEYS_PER_SPARE`, to reach the end of the last ties.
 const SPARE_KEYS: u64 = 32;
 const KEYS_PER_SPARE: u64 = 16;
@@ -38,6 +42,15 @@ struct KeyedRow<'a> {
     sort_key: &'a [u8],
     id: u32,
     shard: ShardId,
+}
+
+/// The rows of a page, and those that tie with its ends.
+struct Page {
+    /// Their ids, which ascend.
+    ids: Arc<[u32]>,
+    shards: Vec<ShardId>,
+    /// The number of these rows that come before the page.
+    skipped: u64,
 }
 
 /// Whether a plan skips enough rows for [`narrow`], and can find its rows again by their ids.
@@ -90,8 +103,23 @@ pub async fn narrow(
         reports.extend(report.await?.map(|report| *report));
         replies.push(batches);
     }
+    let keys = replies.iter().flatten().map(RecordBatch::num_rows);
+    let is_large = keys.sum::<usize>() > threshold(KEYS_ON_WORKER_MAX, 8);
+    let (offset, computer) = (plan.offset, context.computer());
+    let find = move || Ok(find_page(&replies, asked, offset, end));
+    let Some(page) = computer.run(cost_if(is_large, Cost::Small), find).await? else {
+        return Ok(Vec::new());
+    };
+    plan.offset = page.skipped;
+    select_rows(Arc::make_mut(&mut plan.query), page);
+    Ok(reports)
+}
+
+/// Finds the rows at the positions from `offset` to before `end` in the replies of the cores. Each core was asked for
+/// `asked` sort keys. Returns `None` if these were too few.
+fn find_page(replies: &[Vec<RecordBatch>], asked: u64, offset: u64, end: u64) -> Option<Page> {
     let (mut rows, mut bound) = (Vec::<KeyedRow<'_>>::new(), None::<&[u8]>);
-    for batches in &replies {
+    for batches in replies {
         let before = rows.len();
         for batch in batches {
             let keys = batch.column(0).as_binary::<i32>();
@@ -108,12 +136,18 @@ pub async fn narrow(
             bound = bound.into_iter().chain(last).min();
         }
     }
-    let Some(skipped) = keep_page(&mut rows, bound, plan.offset as usize, end as usize) else {
-        return Ok(Vec::new());
-    };
-    select_rows(Arc::make_mut(&mut plan.query), &rows);
-    plan.offset = skipped as u64;
-    Ok(reports)
+    let skipped = keep_page(&mut rows, bound, offset as usize, end as usize)? as u64;
+    let mut ids = Vec::from_iter(rows.iter().map(|row| row.id));
+    ids.sort_unstable();
+    debug_assert!(ids.is_sorted_by(|a, b| a < b), "a row is sent once");
+    let mut shards = Vec::from_iter(rows.iter().map(|row| row.shard));
+    shards.sort_unstable();
+    shards.dedup();
+    Some(Page {
+        ids: ids.into(),
+        shards,
+        skipped,
+    })
 }
 
 /// The number of sort keys to ask of each core, so that all together almost surely have the first `end` rows.
@@ -125,8 +159,19 @@ fn keys_per_core(context: &StatementContext, plan: &SetPlan, end: u64) -> u64 {
     } else {
         end
     };
+    with_spare_keys(mean, end)
+}
+
+/// Adds a margin to `mean`, the number of the first `end` rows that a core is expected to have.
+fn with_spare_keys(mean: u64, end: u64) -> u64 {
     // The square root of the mean is at least one standard deviation.
-    end.min(mean + 3 * mean.isqrt()) + threshold(SPARE_KEYS, 1) + mean / KEYS_PER_SPARE
+    let keys = end.min(mean + 3 * mean.isqrt()) + threshold(SPARE_KEYS, 1) + mean / KEYS_PER_SPARE;
+    // Above this limit a core may sort all its rows in memory, which the query in one round would not.
+    if end <= TOP_ROWS_MAX {
+        keys.min(TOP_ROWS_MAX)
+    } else {
+        keys
+    }
 }
 
 /// Keeps the rows at the positions from `offset` to before `end`, and those that tie with them. Returns how many of the
@@ -160,17 +205,12 @@ fn keep_page(
 }
 
 /// Replaces the conditions and the limit of a query by a list of rows that are known to meet the conditions.
-fn select_rows(query: &mut SetQuery, rows: &[KeyedRow<'_>]) {
-    let mut ids = Vec::from_iter(rows.iter().map(|row| row.id));
-    ids.sort_unstable();
-    let mut shards = Vec::from_iter(rows.iter().map(|row| row.shard));
-    shards.sort_unstable();
-    shards.dedup();
-    query.sources = vec![Source::RowIds(ids.into())];
+fn select_rows(query: &mut SetQuery, page: Page) {
+    query.sources = vec![Source::RowIds(page.ids)];
     query.set = SetExpr::Source(0);
     // With a limit a core could scan the index for these rows.
     query.limit = None;
-    query.hints.shards = Some(shards);
+    query.hints.shards = Some(page.shards);
     if let Order::Index { within, .. } = &mut query.order {
         *within = None;
     }
@@ -201,6 +241,13 @@ mod tests {
         assert_eq!(page(&keys, None, 4, 5), Some((vec![3], 0)));
         assert_eq!(page(&keys, None, 8, 20), Some((vec![6], 0)));
         assert_eq!(page(&keys, None, 9, 20), Some((Vec::new(), 0)));
+    }
+
+    #[test]
+    fn spare_keys_do_not_turn_a_top_k_into_a_full_sort() {
+        assert_eq!(with_spare_keys(4020, 4020), TOP_ROWS_MAX);
+        assert!((2010..4020).contains(&with_spare_keys(2010, 4020)));
+        assert!(with_spare_keys(5000, 5000) > 5000);
     }
 
     #[test]
