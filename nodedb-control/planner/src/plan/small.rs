@@ -239,7 +239,7 @@ pub enum Step {
         value: Option<ColumnId>,
         guard: Option<Expr>,
     },
-    /// A nested loop. The join conditions are part of `right`.
+    /// A nested loop. The join conditions are part of `right`, whose reads may become hash joins.
     Join {
         right: Subplan,
         is_left: bool,
@@ -289,9 +289,12 @@ pub struct Read {
     pub has_few_rows: bool,
     /// The estimated number of rows that indexes find for one outer row.
     pub rows_each: f64,
+    /// For each of `lookups`, the estimate of `rows_each` without it. Empty if the read cannot become a hash join.
+    pub rows_without: Vec<f64>,
     pub order: Vec<SortKey>,
-    /// The first set query without a row goal and the first with one, if later requests can reuse them.
-    pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 2],
+    /// The first set query without a row goal, the first with one and the first of a hash join, if later requests can reuse
+    /// them.
+    pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 3],
     pub(crate) kept_get: OnceLock<KeptGet>,
 }
 
@@ -308,6 +311,7 @@ impl Read {
             is_seek: false,
             has_few_rows: false,
             rows_each,
+            rows_without: Vec::new(),
             order: Vec::new(),
             kept: Default::default(),
             kept_get: Default::default(),

@@ -12,6 +12,8 @@ use crate::plan::small::{Node, Read, Subplan};
 
 /// Reading this many rows costs less than one more request.
 const FEW_ROWS_MAX: f64 = 8.0;
+/// The most lookups of a read that can become a hash join. Each needs an estimate of its own.
+const HASHED_LOOKUPS_MAX: usize = 3;
 
 fn outer_columns(demand: &Demand, own: &Ids) -> Ids {
     let mut all: Ids = demand
@@ -98,6 +100,7 @@ impl Planner<'_> {
         let Node::Read(read) = &mut planned.node else {
             return None;
         };
+        read.rows_without.clear();
         read.policy = Some(Subplan {
             node: Box::new(test.node),
             uses: uses.into_iter().collect(),
@@ -208,6 +211,7 @@ impl Planner<'_> {
                 above.push(term);
             }
         }
+        read.rows_without = rows_without(&read, &paths);
         wanted.extend(above.iter().flat_map(|term| &term.uses));
         read.columns.retain(|(id, _)| wanted.contains(id));
         let mut can_stop = is_seek || read.lookups.is_empty() && read.optional.is_empty();
@@ -226,6 +230,26 @@ impl Planner<'_> {
         planned.startup = if can_stop { 0.0 } else { rows };
         Some((planned, above))
     }
+}
+
+/// Computes [`Read::rows_without`], from which the executor decides between lookups and a hash join.
+fn rows_without(read: &Read, paths: &Paths<'_>) -> Vec<f64> {
+    let (scan, count) = (&read.scan, read.lookups.len());
+    // Under a policy there are no statistics, and hidden rows would be read without counting towards a limit.
+    let is_plain =
+        scan.allowed.is_none() && !scan.is_fenced && !scan.collection.engine.has_columns();
+    let has_others = count + read.conditions.len() > 1;
+    if !(is_plain && read.is_seek && has_others && count <= HASHED_LOOKUPS_MAX) {
+        return Vec::new();
+    }
+    let without = |place: usize| {
+        let others = read.lookups.iter().map(|(e, _)| e);
+        let mut rest = Vec::from_iter(others.chain(&read.conditions).cloned());
+        rest.remove(place);
+        let (rows, served) = paths.estimate(&rest);
+        super::sampled::rows(scan, &rest, &served, rows)
+    };
+    (0..count).map(without).collect()
 }
 
 /// Returns how many leading keys of `order` an index provides, and those among them that the conditions do not fix.

@@ -127,6 +127,9 @@ impl<'a> Requests<'a> {
         goal: Option<usize>,
         rows_max: usize,
     ) -> Result<Option<Fetch>> {
+        // A hash join leaves out one lookup. An `OR` of several outer rows' lookups has no shape that is worth keeping.
+        let is_hashed = lookups.len() < self.read.lookups.len();
+        let is_reusable = !is_hashed || !matches!(lookups[..], [Expr::Or(_)]);
         self.conjuncts.truncate(self.shared);
         for e in lookups {
             let e = super::ranking::with_key_set(&self.read.scan, e)?;
@@ -143,7 +146,13 @@ impl<'a> Requests<'a> {
         }
         let read = self.read;
         let limit = |goal: Option<usize>| Some(goal.unwrap_or(rows_max + 1) as u64);
-        let kept = |goal: Option<usize>| &read.kept[usize::from(goal.is_some())];
+        let kept = |goal: Option<usize>| {
+            &read.kept[if is_hashed {
+                2
+            } else {
+                usize::from(goal.is_some())
+            }]
+        };
         if let Some(Some(kept)) = kept(goal).get()
             && let Some(query) = kept.query.query(&self.conjuncts, limit(goal))?
         {
@@ -165,7 +174,7 @@ impl<'a> Requests<'a> {
                 continue;
             };
             let expressions: Arc<[Expr]> = planned.expressions.into();
-            if kept(goal).get().is_none() {
+            if is_reusable && kept(goal).get().is_none() {
                 let is_fixed = read.order.iter().all(|key| key.expr.as_column().is_some());
                 let query = if_small(REQUEST_BYTES_MAX, || KeptQuery::of(&chain, &planned.query))
                     .filter(|_| is_fixed);

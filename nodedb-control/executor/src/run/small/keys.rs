@@ -23,7 +23,7 @@ pub(super) enum Keys {
 }
 
 /// The key of one row. Keys are equal if their values have equal bits.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Key<'a> {
     Numbers(&'a [i128]),
     Encoded(&'a [u8]),

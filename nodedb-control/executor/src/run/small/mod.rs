@@ -8,6 +8,7 @@
 //!
 //! A cached plan whose reads are all seeks has a second form, which needs no Arrow ([`seek`]).
 
+mod batched;
 mod direct;
 mod grouping;
 mod keys;

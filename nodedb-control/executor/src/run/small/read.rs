@@ -1,8 +1,7 @@
 //! Reads a table for a batch of outer rows.
 //!
-//! Outer rows that differ only in the value of one equality share a request with the list of these values, and the
-//! replies are matched by that value. Other outer rows get a request each, with its own order and limit. Requests are in
-//! flight together, in rounds that double.
+//! Lookups by equalities share their requests ([`super::batched`]). Other outer rows get a request each, with its own order
+//! and limit. Requests are in flight together, in rounds that double.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,11 +9,12 @@ use std::sync::Arc;
 use nodedb_bridge::plan::SetQuery;
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_expr::expr::{Expr, eval};
-use nodedb_planner::plan::small::{Equality, Mode, Overflow, Read};
+use nodedb_planner::plan::small::{Mode, Overflow, Read};
 use nodedb_planner::small::{Fetch, Request, Requests};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, ShardId, budget, threshold};
 
+use super::batched::Batch;
 use super::policy::PolicyRead;
 use super::rows::{Groups, Rows, Scope};
 use super::{Abort, BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
@@ -23,8 +23,10 @@ use crate::run::ScanRun;
 /// Most rows of a read that has no row goal and no lookups. A large query wastes this read, so the limit is low.
 const LEADING_ROWS_MAX: usize = 1000;
 /// The number of rows that cost as much as one more request.
-const ROWS_PER_REQUEST: usize = 32;
+pub(super) const ROWS_PER_REQUEST: usize = 32;
 const WORK_PER_REQUEST: usize = 128;
+/// What each branch adds to a request that is one `OR`.
+const WORK_PER_BRANCH: usize = 16;
 /// What a request counts for that has tested all rows of its table. A plan must not repeat such a scan often.
 const WORK_PER_SCAN: usize = super::WORK_MAX / 12;
 /// Among so many rows, one is likely to pass the remaining conditions.
@@ -33,15 +35,19 @@ const FIRST_ROUND: usize = 8;
 const ROUND_MAX: usize = 32;
 
 /// How much the requests of a read ask for.
-struct Extent {
-    goal: Option<usize>,
-    rows_max: usize,
+pub(super) struct Extent {
+    pub goal: Option<usize>,
+    pub rows_max: usize,
     /// If set, the rows of other shards may be left out.
-    shards: Option<Range<u16>>,
+    pub shards: Option<Range<u16>>,
 }
 
 /// Divides the shards into those that are asked first and the rest, if any one of many rows is enough, as for `EXISTS`.
-fn stages(read: &Read, scope: Scope<'_>, goal: Option<usize>) -> Vec<Option<Range<u16>>> {
+pub(super) fn stages(
+    read: &Read,
+    scope: Scope<'_>,
+    goal: Option<usize>,
+) -> Vec<Option<Range<u16>>> {
     let shards = scope.given.environment.shards;
     let first = ((f64::from(shards) * FIRST_STAGE_ROWS / read.rows_each).ceil() as u16).max(1);
     let first = threshold(first, 1);
@@ -85,12 +91,12 @@ impl Run<'_> {
         let is_short = read.has_few_rows && read.lookups.iter().all(|(_, key)| key.is_some());
         if count > 1
             && (pushed.is_none() || read.order.is_empty() || is_short)
-            && let Some(key) = most_varied(read, scope)?
+            && let Some(batch) = Batch::new(read, scope)?
         {
             let rows_max = pushed.map_or(ROWS_MAX, |goal| {
                 ROWS_MAX.min(count * (goal + ROWS_PER_REQUEST))
             });
-            match Box::pin(self.together(read, key, scope, goal, rows_max)).await? {
+            match Box::pin(self.together(&batch, goal, rows_max)).await? {
                 Some(rows) => return Ok(rows),
                 None if pushed.is_none() => return Err(overflow),
                 None => {}
@@ -123,68 +129,9 @@ impl Run<'_> {
         rows.cut(0, goal)?.spread(&groups.of_row)
     }
 
-    /// Looks up all values of one equality together. Returns `None` if there are more than `rows_max` rows.
-    async fn together(
-        &self,
-        read: &Read,
-        key: &Equality,
-        scope: Scope<'_>,
-        goal: Option<usize>,
-        rows_max: usize,
-    ) -> Outcome<Option<Rows>> {
-        let others = read
-            .lookups
-            .iter()
-            .filter(|(_, own)| !own.as_ref().is_some_and(|own| std::ptr::eq(own, key)));
-        let others: Vec<&Expr> = others.map(|(e, _)| e).collect();
-        let groups = groups_by(&others, scope)?;
-        let (values, data_type) = (
-            scope.evaluate(&key.outer, scope.outer)?,
-            key.outer.data_type(),
-        );
-        let outer = scope.keys(&groups.of_row, [&key.outer], scope.outer)?;
-        let inner = attempt(|| Ok(scope.given.fold(key.inner.clone())?))?;
-        let mut open = Groups::of(&outer, scope.outer.len())?.firsts;
-        let mut parts = Vec::new();
-        for shards in stages(read, scope, goal) {
-            let mut lists = vec![Vec::new(); groups.firsts.len()];
-            for at in open.iter().map(|at| *at as usize) {
-                let value = value_at(&values, at, &data_type)?;
-                if !value.is_null() {
-                    lists[groups.of_row[at] as usize].push(Expr::Constant(value, data_type));
-                }
-            }
-            let all = lists.into_iter().zip(&groups.firsts).map(|(list, first)| {
-                let mut conditions = filled(read, &others, scope, *first)?;
-                conditions.push(if list.is_empty() {
-                    Expr::bool(false)
-                } else {
-                    Expr::InList(Box::new(inner.clone()), list)
-                });
-                Ok(conditions)
-            });
-            let extent = Extent {
-                goal: None,
-                rows_max,
-                shards,
-            };
-            let Some(rows) = self.fetch(read, all, scope, &extent).await? else {
-                return Ok(None);
-            };
-            let own = scope.keys(&rows.origins, [&key.inner], &rows)?;
-            let found = rows.matched(&own, &outer, goal)?;
-            open.retain(|at| extent.shards.is_some() && found.range(*at).is_empty());
-            parts.push(found);
-            if open.is_empty() {
-                break;
-            }
-        }
-        scope.sort(Rows::concat(parts)?, &[]).map(Some)
-    }
-
     /// Sends a request for each list of conditions. The origin of a row is the position of its list. Returns `None` if
     /// there are more than `rows_max` rows.
-    async fn fetch(
+    pub(super) async fn fetch(
         &self,
         read: &Read,
         lists: impl ExactSizeIterator<Item = Outcome<Vec<Expr>>>,
@@ -199,6 +146,10 @@ impl Run<'_> {
         let (mut parts, mut rows, mut bytes) = (Vec::new(), 0, 0);
         for (at, list) in lists.enumerate() {
             let list = list?;
+            let branches = match &list[..] {
+                [Expr::Or(branches)] => branches.len(),
+                _ => 0,
+            };
             let (fetch, held) =
                 budget::scope(|| Ok((requests.fetch(list, goal, rows_max)?, budget::held())))?;
             within(held, BYTES_MAX)?;
@@ -238,7 +189,8 @@ impl Run<'_> {
                     sent.push(self.send(fetch, at as u32, is_scan).await);
                 }
             }
-            self.worked(WORK_PER_REQUEST).await?;
+            self.worked(WORK_PER_REQUEST + branches * WORK_PER_BRANCH)
+                .await?;
             if sent.len() < round && at + 1 < count {
                 continue;
             }
@@ -334,23 +286,8 @@ impl Run<'_> {
     }
 }
 
-/// Returns the equality of a read that has the most distinct values in the outer rows.
-fn most_varied<'r>(read: &'r Read, scope: Scope<'_>) -> Outcome<Option<&'r Equality>> {
-    let (mut best, mut most) = (None, 0);
-    for key in read.lookups.iter().filter_map(|(_, key)| key.as_ref()) {
-        let values = match read.lookups.len() {
-            1 => 1,
-            _ => groups_by(&[&key.outer], scope)?.firsts.len(),
-        };
-        if values >= most {
-            (best, most) = (Some(key), values);
-        }
-    }
-    Ok(best)
-}
-
 /// Groups the outer rows by the columns that conditions refer to.
-fn groups_by(conditions: &[&Expr], scope: Scope<'_>) -> Outcome<Groups> {
+pub(super) fn groups_by(conditions: &[&Expr], scope: Scope<'_>) -> Outcome<Groups> {
     if scope.outer.len() == 1 {
         return Groups::of(&[], 1);
     }
@@ -362,7 +299,12 @@ fn groups_by(conditions: &[&Expr], scope: Scope<'_>) -> Outcome<Groups> {
 }
 
 /// Replaces the references to the outer row in conditions by the values of the outer row at position `at`.
-fn filled(read: &Read, conditions: &[&Expr], scope: Scope<'_>, at: u32) -> Outcome<Vec<Expr>> {
+pub(super) fn filled(
+    read: &Read,
+    conditions: &[&Expr],
+    scope: Scope<'_>,
+    at: u32,
+) -> Outcome<Vec<Expr>> {
     let fill = &mut |e: Expr| match e {
         Expr::Column { id, data_type, .. }
             if let Some(array) = scope.outer.get(id)

@@ -1,5 +1,6 @@
 //! Rows of the small executor, and how expressions are evaluated, compared and matched over them.
 
+use std::collections::HashMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -20,6 +21,7 @@ use nodedb_types::{DataType, Failure};
 use super::keys::Keys;
 use super::{BYTES_MAX, Outcome, ROWS_MAX, attempt, within};
 use crate::run::size;
+use crate::run::walk::key_map::Seed;
 
 /// The rows that an operator returns for a batch of outer rows.
 #[derive(Clone)]
@@ -88,19 +90,13 @@ impl Groups {
             });
         }
         let keys = Keys::of(arrays)?;
-        // The sort is stable, so each run of equal keys begins with the first row of its group.
-        let (mut of_row, mut firsts) = (vec![0; rows], Vec::with_capacity(rows));
-        for run in keys.sorted().chunk_by(|a, b| keys.row(*a) == keys.row(*b)) {
-            run.iter().for_each(|at| of_row[*at as usize] = run[0]);
-        }
-        for at in 0..rows {
-            of_row[at] = match of_row[at] as usize {
-                first if first < at => of_row[first],
-                _ => {
-                    firsts.push(at as u32);
-                    firsts.len() as u32 - 1
-                }
-            };
+        let mut known = HashMap::with_capacity_and_hasher(rows, Seed::default());
+        let (mut of_row, mut firsts) = (Vec::with_capacity(rows), Vec::with_capacity(rows));
+        for at in 0..rows as u32 {
+            let next = firsts.len() as u32;
+            let group = *known.entry(keys.row(at)).or_insert(next);
+            firsts.extend((group == next).then_some(at));
+            of_row.push(group);
         }
         Ok(Groups { of_row, firsts })
     }
@@ -252,7 +248,7 @@ impl Rows {
         self.picked(positions, origins)
     }
 
-    /// An equijoin: gives each outer row up to `goal` rows whose keys `own` equal its keys `outer`. NULL equals nothing.
+    /// A hash join: gives each outer row up to `goal` rows whose keys `own` equal its keys `outer`. NULL equals nothing.
     pub(super) fn matched(
         &self,
         own: &[ArrayRef],
@@ -260,18 +256,18 @@ impl Rows {
         goal: Option<usize>,
     ) -> Outcome<Rows> {
         let (keys, wanted) = (Keys::of(own)?, Keys::of(outer)?);
-        let mut sorted = keys.sorted();
-        for nulls in own.iter().filter_map(|array| array.nulls()) {
-            sorted.retain(|at| nulls.is_valid(*at as usize));
+        // Rows with equal keys form a list, in the order of their positions.
+        let mut firsts = HashMap::with_capacity_and_hasher(self.len(), Seed::default());
+        let mut next: Vec<Option<u32>> = vec![None; self.len()];
+        for at in (0..self.len()).rev() {
+            if own.iter().all(|array| array.is_valid(at)) {
+                next[at] = firsts.insert(keys.row(at as u32), at as u32);
+            }
         }
-        let (keys, sorted) = (&keys, &sorted);
+        let next = &next;
         self.pairs((0..outer[0].len() as u32).map(|at| {
-            let key = wanted.row(at);
-            let rest = &sorted[sorted.partition_point(|own| keys.row(*own) < key)..];
-            let equal = rest
-                .iter()
-                .copied()
-                .take_while(move |own| keys.row(*own) == key);
+            let first = firsts.get(&wanted.row(at)).copied();
+            let equal = std::iter::successors(first, move |at| next[*at as usize]);
             equal.take(goal.unwrap_or(usize::MAX))
         }))
     }

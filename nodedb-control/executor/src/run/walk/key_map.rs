@@ -144,7 +144,7 @@ impl KeyMap {
 }
 
 /// A random hash seed, so that a user cannot choose keys that collide. No result depends on it.
-pub(super) struct Seed(u64);
+pub(in crate::run) struct Seed(u64);
 
 impl Default for Seed {
     fn default() -> Seed {
@@ -162,7 +162,7 @@ impl BuildHasher for Seed {
 
 /// A fast hasher that needs one multiplication per integer. The standard hasher would dominate the cost of processing an
 /// edge.
-pub(super) struct KeyHasher(u64);
+pub(in crate::run) struct KeyHasher(u64);
 
 impl Hasher for KeyHasher {
     fn finish(&self) -> u64 {

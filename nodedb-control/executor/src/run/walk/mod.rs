@@ -14,7 +14,7 @@
 //! statement and nothing spills: a walk that does not fit fails with 53200.
 
 mod adjacency;
-mod key_map;
+pub(super) mod key_map;
 mod listing;
 pub(super) mod lookup;
 mod output;
