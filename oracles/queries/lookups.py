@@ -2,7 +2,7 @@
 
     python -m queries.lookups --ref DSN --dut DSN [--seed 1] [--queries 300] [--small-executor on] [--sharded]
 
-Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and unions, under orders and limits.
+Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and set operations, under orders and limits.
 The tables have ties, NULLs and one frequent value, so row goals fall short and lists of lookups overflow. Every other
 query is prepared and run with two sets of parameters. Each runs with and without seek plans. The second
 quarter runs in a transaction that has written, and the second half in a serializable one.
@@ -69,6 +69,8 @@ class Generator:
             equal,
             lambda: f"{equal()} + 1",
             lambda: f"{equal()} AND {equal()}",
+            lambda: f"{equal()} AND {y}.a = $1",
+            lambda: f"{y}.a = {x}.a AND {y}.{self.pick(*'kb')} = {self.column(x)}",
             lambda: f"({equal()} OR {equal()})",
             lambda: f"{equal()} AND {self.column(y)} < {self.column(x)}",
             lambda: f"{equal()} AND {self.condition(self.pick(x, y), 0)}",
@@ -99,6 +101,7 @@ class Generator:
         over = self.pick("PARTITION BY a", "ORDER BY a", "PARTITION BY a ORDER BY k", "ORDER BY k DESC")
         near = self.pick("lead(b)", "lead(b, 3)", "lag(b, 2)", "lag(b, -1)", "sum(b)", "last_value(b)")
         frame = f"ROWS BETWEEN 2 PRECEDING AND {self.pick('1 PRECEDING', 'CURRENT ROW', '2 FOLLOWING')}"
+        operation = f"{self.pick('INTERSECT', 'EXCEPT')} {self.pick('', 'ALL')}"
         query = self.pick(
             f"SELECT k, a, ({near} OVER (ORDER BY {order} {frame}))::int b FROM {one}",
             f"SELECT {order[0]} k, 1 a, 2 b FROM (SELECT * FROM {one} ORDER BY {order} LIMIT 5) w",
@@ -118,6 +121,7 @@ class Generator:
             f"SELECT k, a, ({window} OVER ({over}))::int b FROM {one}",
             f"SELECT n::int k, a, b FROM (SELECT *, row_number() OVER (ORDER BY {order}) n FROM {one}) w WHERE n <= 7",
             f"SELECT * FROM {one} UNION {self.pick('', 'ALL')} SELECT * FROM {other}",
+            f"SELECT k % 3 k, a, 1 b FROM {one} {operation} SELECT k % 2, a, 1 FROM {other} WHERE {self.condition(y, 0)}",
             f"SELECT {both} FROM (VALUES (1, 3, NULL), ($1, 3, 5), (7, NULL, 5)) {x} (k, a, b) JOIN {other} ON {link}",
             f"SELECT k, a, g b FROM {one}, generate_series(1, b % 3) g",
             f"WITH RECURSIVE {x}r AS (SELECT * FROM {one} WHERE k = $1 UNION SELECT p.* FROM {x}r r JOIN plain p ON p.k = r.b) SELECT * FROM {x}r",

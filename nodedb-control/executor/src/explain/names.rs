@@ -190,7 +190,11 @@ impl Names {
                 }
             }
             Step::Expand(calls) => self.set_calls(calls),
-            Step::Filter(_) | Step::Join { .. } | Step::Sort(_) | Step::Distinct(_) => {}
+            Step::Filter(_)
+            | Step::Join { .. }
+            | Step::Sort(_)
+            | Step::Distinct(_)
+            | Step::SetOperation { .. } => {}
         }
     }
 

@@ -142,7 +142,11 @@ impl Writer<'_, '_> {
                         .detail(depth, format!("Gives: {}", self.names.get(*id)));
                 }
             }
-            Step::Project(_) | Step::Join { .. } | Step::Distinct(_) | Step::Expand(_) => {}
+            Step::Project(_)
+            | Step::Join { .. }
+            | Step::Distinct(_)
+            | Step::SetOperation { .. }
+            | Step::Expand(_) => {}
         }
         if let Needs::Runs(keys) = needs {
             self.list(depth, "Presorted Key", keys);
@@ -260,6 +264,12 @@ fn title(step: &Step, needs: &Needs) -> Option<&'static str> {
         Step::Sort(_) if matches!(needs, Needs::Runs(_)) => "Incremental Sort",
         Step::Sort(_) => "Sort",
         Step::Distinct(_) => "Unique",
+        Step::SetOperation { rule, .. } => match (rule.is_except, rule.all) {
+            (false, false) => "Intersect",
+            (false, true) => "Intersect All",
+            (true, false) => "Except",
+            (true, true) => "Except All",
+        },
         Step::Aggregate { .. } => "Aggregate",
         Step::Window(_) => "WindowAgg",
         Step::Expand(_) => "ProjectSet",

@@ -14,6 +14,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{AggregateCall, SortKey};
 use nodedb_types::{Collection, DataType};
 
+use super::small::SetRule;
 use super::stamp::Stamp;
 
 /// The most executions in a row that do not try a plan which has given up.
@@ -127,6 +128,12 @@ pub enum RowStep {
     Sort(Vec<SortKey>),
     /// Keeps the first row for each value of the keys.
     Distinct(Vec<SortKey>),
+    /// `INTERSECT` or `EXCEPT`. The input has the rows of the left side, and then those of the right side.
+    SetOperation {
+        keys: Vec<SortKey>,
+        is_right: Expr,
+        rule: SetRule,
+    },
     Aggregate {
         keys: Vec<SortKey>,
         /// The slot of each key.

@@ -247,6 +247,12 @@ pub enum Step {
     Sort(Vec<SortKey>),
     /// Keeps the first row for each value of the expressions.
     Distinct(Vec<Expr>),
+    /// `INTERSECT` or `EXCEPT`. The input has the rows of the left side, and then those of the right side.
+    SetOperation {
+        keys: Vec<Expr>,
+        is_right: Expr,
+        rule: SetRule,
+    },
     Aggregate {
         keys: Vec<(ColumnId, Expr)>,
         calls: Vec<(ColumnId, AggregateCall)>,
@@ -254,6 +260,25 @@ pub enum Step {
     /// Window calls with the same partition and order, by which the input is sorted.
     Window(Vec<(ColumnId, WindowCall)>),
     Expand(Vec<(ColumnId, SetCall)>),
+}
+
+/// Which rows `INTERSECT` or `EXCEPT` keeps.
+#[derive(Clone, Copy)]
+pub struct SetRule {
+    pub is_except: bool,
+    pub all: bool,
+}
+
+impl SetRule {
+    /// Returns how many copies of a row the result has, given its copies on each side. That is never more than `left`.
+    pub fn copies(self, left: usize, right: usize) -> usize {
+        let left = if self.all { left } else { left.min(1) };
+        if self.is_except {
+            left.saturating_sub(right)
+        } else {
+            left.min(right)
+        }
+    }
 }
 
 /// The best rows of one table by a distance or a text score. It refers to no outer row, and runs once in an execution.

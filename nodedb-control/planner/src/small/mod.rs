@@ -18,6 +18,7 @@ mod read;
 mod request;
 mod sampled;
 mod seek;
+mod set_operation;
 mod subquery;
 mod term;
 mod vertex;

@@ -7,7 +7,7 @@ use nodedb_types::{DataType, Value};
 
 use super::term::{self, Ids, Term, add_uses, common_prefix, free, ids, keys_without};
 use super::{DEPTH_MAX, Demand, FUEL_PER_OPERATOR, Planned, Planner};
-use crate::plan::small::{Needs, Node, Step, Subplan};
+use crate::plan::small::{Needs, Node, SetRule, Step, Subplan};
 
 /// The estimated rows of a set-returning call, of a limit that is a parameter, and the rounds of a recursion.
 const SOME: f64 = 10.0;
@@ -22,7 +22,7 @@ pub(super) fn references(columns: &[(ColumnId, DataType)]) -> Vec<Expr> {
 }
 
 /// The projection that gives the columns of `rel` the ids of `columns`, by position.
-fn renaming(rel: &Rel, columns: &[(ColumnId, DataType)]) -> Vec<(ColumnId, Expr)> {
+pub(super) fn renaming(rel: &Rel, columns: &[(ColumnId, DataType)]) -> Vec<(ColumnId, Expr)> {
     columns
         .iter()
         .map(|(id, _)| *id)
@@ -124,12 +124,19 @@ impl Planner<'_> {
                 self.distinct(input, on.as_deref(), order, demand)
             }
             Rel::SetOperation {
-                kind: SetKind::Union,
+                kind,
                 all,
                 left,
                 right,
                 columns,
-            } => self.union([left, right], columns, *all, demand),
+            } => match kind {
+                SetKind::Union => self.union([left, right], columns, *all, demand),
+                SetKind::Intersect | SetKind::Except => {
+                    let (is_except, all) = (*kind == SetKind::Except, *all);
+                    let rule = SetRule { is_except, all };
+                    self.set_operation([left, right], columns, rule, demand)
+                }
+            },
             Rel::Expand { input, calls } => {
                 let own: Ids = calls.iter().map(|(id, _)| *id).collect();
                 let above = demand.retain(|term| term.uses.is_disjoint(&own));

@@ -23,7 +23,8 @@ pub struct Part {
     pub query: Query,
 }
 
-/// Returns the subtrees of `query` that the small executor should try. There are none if it supports the whole query.
+/// Returns the subtrees of `query` that the small executor should try. There are none if it supports the whole query,
+/// except that one side of `INTERSECT` or `EXCEPT` may be small when the other is not.
 pub fn parts(query: &Query) -> Vec<Part> {
     let mut found = Vec::new();
     if needs_general(&query.rel) {

@@ -431,6 +431,15 @@ impl Translator {
             }
             Step::Sort(order) => RowStep::Sort(self.order(order, visible)?),
             Step::Distinct(keys) => RowStep::Distinct(self.keys(keys, visible)?),
+            Step::SetOperation {
+                keys,
+                is_right,
+                rule,
+            } => RowStep::SetOperation {
+                keys: self.keys(keys, visible)?,
+                is_right: self.expression(is_right, visible)?,
+                rule: *rule,
+            },
             Step::Aggregate { keys, calls } => {
                 let columns = Vec::from_iter(keys.iter().map(|(id, e)| (*id, e.data_type())));
                 own = self.new_slots(&columns)?;

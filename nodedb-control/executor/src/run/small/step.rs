@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, BooleanArray};
+use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::{ColumnId, Expr, eval};
 use nodedb_expr::rel::{SetCall, SetCallKind};
-use nodedb_planner::plan::small::{Step, Subplan};
+use nodedb_planner::plan::small::{SetRule, Step, Subplan};
 use nodedb_types::Value;
 use nodedb_types::arrow_map::value_at;
 
@@ -53,6 +53,11 @@ impl Run<'_> {
             }
             Step::Sort(order) => scope.sort(rows, order),
             Step::Distinct(keys) => rows.take(scope.groups(keys, &rows)?.firsts),
+            Step::SetOperation {
+                keys,
+                is_right,
+                rule,
+            } => set_operation(keys, is_right, *rule, &rows, scope),
             Step::Aggregate { keys, calls } => {
                 Box::pin(self.aggregate(keys, calls, rows, scope)).await
             }
@@ -143,6 +148,31 @@ fn join(
     let right = right.gather(rights.into(), rows.origins.clone())?;
     rows.columns.extend(right.columns);
     Ok(rows)
+}
+
+/// Keeps the rows of `INTERSECT` or `EXCEPT`. They are the first among equal rows, and so are from the left side.
+fn set_operation(
+    keys: &[Expr],
+    is_right: &Expr,
+    rule: SetRule,
+    rows: &Rows,
+    scope: Scope<'_>,
+) -> Outcome<Rows> {
+    let (groups, sides) = (scope.groups(keys, rows)?, scope.evaluate(is_right, rows)?);
+    let mut counts = vec![[0usize; 2]; groups.firsts.len()];
+    for (group, is_right) in groups.of_row.iter().zip(sides.as_boolean().values()) {
+        counts[*group as usize][usize::from(is_right)] += 1;
+    }
+    let copies = counts
+        .iter()
+        .map(|[left, right]| rule.copies(*left, *right));
+    let mut missing = Vec::from_iter(copies);
+    rows.retain(|at| {
+        let own = &mut missing[groups.of_row[at] as usize];
+        let is_kept = *own > 0;
+        *own -= usize::from(is_kept);
+        is_kept
+    })
 }
 
 fn expand(calls: &[(ColumnId, SetCall)], rows: &Rows, scope: Scope<'_>) -> Outcome<Rows> {

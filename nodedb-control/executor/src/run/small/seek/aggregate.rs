@@ -1,9 +1,11 @@
-//! The aggregates and windows of a seek plan. The planner admits only the calls that are computed here.
+//! The aggregates, windows and set operations of a seek plan. The planner admits only the calls that are computed here.
 
 use std::cmp::Ordering;
 
+use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare;
 use nodedb_expr::rel::{AggregateCall, AggregateKind, SortKey};
+use nodedb_planner::plan::small::SetRule;
 use nodedb_types::numeric::Numeric;
 use nodedb_types::{DataType, Value};
 
@@ -133,6 +135,26 @@ impl Run<'_> {
             total.add(self, *row)?;
         }
         total.result()
+    }
+
+    /// Keeps the rows of `INTERSECT` or `EXCEPT`. Each group of equal rows begins with those of the left side.
+    pub(super) fn set_operation(
+        &self,
+        keys: &[SortKey],
+        is_right: &Expr,
+        rule: SetRule,
+        mut rows: Vec<Row>,
+    ) -> Outcome<Vec<Row>> {
+        self.group(&mut rows, keys)?;
+        let mut kept = Vec::with_capacity(rows.len());
+        for group in rows.chunk_by(|a, b| self.are_peers(a, b)) {
+            let mut right = 0;
+            for row in group {
+                right += usize::from(self.holds(is_right, *row)?);
+            }
+            kept.extend_from_slice(&group[..rule.copies(group.len() - right, right)]);
+        }
+        Ok(kept)
     }
 
     /// Fills in window calls. The frame of a row reaches from the start of its partition to its last peer.

@@ -269,6 +269,11 @@ impl Run<'_> {
                 attempt(|| self.group(&mut rows, keys))?;
                 rows.dedup_by(|next, first| self.are_peers(next, first));
             }
+            RowStep::SetOperation {
+                keys,
+                is_right,
+                rule,
+            } => return attempt(|| self.set_operation(keys, is_right, *rule, rows)),
             RowStep::Aggregate { keys, slots, calls } => {
                 return attempt(|| self.aggregate(keys, slots, calls, rows, scope.outer));
             }
