@@ -30,6 +30,20 @@ pub(super) fn renaming(rel: &Rel, columns: &[(ColumnId, DataType)]) -> Vec<(Colu
         .collect()
 }
 
+/// The branches of nested `UNION ALL`s.
+fn leaves(rel: &Rel) -> Vec<&Rel> {
+    match rel {
+        Rel::SetOperation {
+            kind: SetKind::Union,
+            all: true,
+            left,
+            right,
+            ..
+        } => [leaves(left), leaves(right)].concat(),
+        other => vec![other],
+    }
+}
+
 /// The estimated number of rows that `LIMIT` and `OFFSET` read.
 fn rows_read(limit: Option<&Expr>, offset: Option<&Expr>) -> Option<f64> {
     let count = |e: &Expr| match e.constant() {
@@ -348,8 +362,16 @@ impl Planner<'_> {
         for key in &demand.order {
             add_uses(&key.expr, &mut demand.columns);
         }
+        // One merge of all branches can ask each for a share of the goal. Lookups keep nested merges, which hold fewer rows.
+        let own: Ids = columns.iter().map(|(id, _)| *id).collect();
+        let is_page = demand.goal.is_some()
+            && !demand.order.is_empty()
+            && demand.terms.iter().all(|term| term.uses.is_subset(&own));
         let mut branches = Vec::new();
-        for side in sides {
+        for side in sides
+            .into_iter()
+            .flat_map(|side| if is_page { leaves(side) } else { vec![side] })
+        {
             let branch = self.project(side, &renaming(side, columns), &demand)?;
             branches.push(branch.sort(&demand.order));
         }

@@ -132,6 +132,10 @@ impl Host for Direct<'_> {
         })
     }
 
+    fn cores(&self) -> u16 {
+        self.0.worker.dispatcher.cores()
+    }
+
     fn yield_now(&self) -> LocalBoxFuture<'_, ()> {
         // The guard around the whole query reports a timeout or a cancel.
         Box::pin(self.0.deadline.yield_now().map(drop))

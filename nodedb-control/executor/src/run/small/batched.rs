@@ -149,6 +149,7 @@ impl Run<'_> {
             let lists = batch.lists(&open)?;
             let extent = Extent {
                 goal: None,
+                share: None,
                 rows_max,
                 shards,
             };
@@ -177,6 +178,7 @@ impl Run<'_> {
         let all = (0..batch.groups.firsts.len()).map(|group| batch.conditions(group));
         let extent = Extent {
             goal: None,
+            share: None,
             rows_max,
             shards: None,
         };

@@ -19,6 +19,7 @@ mod ranking;
 mod read;
 mod rows;
 mod seek;
+mod shares;
 mod step;
 mod walk;
 
@@ -78,6 +79,9 @@ pub trait Host {
         seek: Seek,
         take: &'a mut dyn FnMut(SeekRows),
     ) -> LocalBoxFuture<'a, Result<bool>>;
+
+    /// The number of cores.
+    fn cores(&self) -> u16;
 
     /// Lets the worker's other tasks run.
     fn yield_now(&self) -> LocalBoxFuture<'_, ()>;

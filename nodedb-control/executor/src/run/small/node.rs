@@ -11,13 +11,13 @@ use futures::FutureExt;
 use futures::future::{LocalBoxFuture, try_join_all};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::row_count;
+use nodedb_expr::rel::{SortKey, row_count};
 use nodedb_planner::plan::small::{Equality, Needs, Node, Step, Subplan};
 use nodedb_types::{DataType, Failure, Value};
 
 use super::keys::Keys;
 use super::rows::{Groups, Rows, Scope};
-use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
+use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, shares, within};
 
 /// What evaluating one node counts for besides its rows.
 const WORK_PER_NODE: usize = 32;
@@ -57,8 +57,7 @@ impl Run<'_> {
                     for_each_outer(scope, columns, rows.arrays(), rows.len())?
                 }
                 Node::Append { branches, order } => {
-                    let parts = Box::pin(self.branches(branches, scope, goal)).await?;
-                    scope.sort(Rows::concat(parts)?, order)?
+                    Box::pin(self.append(branches, order, scope, goal)).await?
                 }
                 Node::Recursive {
                     columns,
@@ -106,8 +105,24 @@ impl Run<'_> {
         .boxed_local()
     }
 
+    async fn append(
+        &self,
+        branches: &[Node],
+        order: &[SortKey],
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        if let Some(goal) = goal.filter(|_| scope.outer.len() == 1 && !order.is_empty())
+            && let Some(share) = shares::of_branch(goal, branches.len())
+        {
+            return Box::pin(self.first_of_branches(branches, order, scope, goal, share)).await;
+        }
+        let parts = self.branches(branches, scope, goal).await?;
+        scope.sort(Rows::concat(parts)?, order)
+    }
+
     /// Evaluates the branches of a union. They run together only if each table gets one request at a time.
-    async fn branches(
+    pub(super) async fn branches(
         &self,
         all: &[Node],
         scope: Scope<'_>,

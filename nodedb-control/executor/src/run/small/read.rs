@@ -17,6 +17,7 @@ use nodedb_types::{Failure, ShardId, budget, threshold};
 use super::batched::Batch;
 use super::policy::PolicyRead;
 use super::rows::{Groups, Rows, Scope};
+use super::shares::{Merged, merge};
 use super::{Abort, BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
 use crate::run::ScanRun;
 
@@ -37,6 +38,8 @@ const ROUND_MAX: usize = 32;
 /// How much the requests of a read ask for.
 pub(super) struct Extent {
     pub goal: Option<usize>,
+    /// If set, each core is asked for only so many rows of the goal. If one falls short, there is no result.
+    pub share: Option<usize>,
     pub rows_max: usize,
     /// If set, the rows of other shards may be left out.
     pub shards: Option<Range<u16>>,
@@ -116,17 +119,23 @@ impl Run<'_> {
             ROWS_MAX
         };
         let conditions = |group: usize| filled(read, &lookups, scope, groups.firsts[group]);
-        let all = (0..groups.firsts.len()).map(conditions);
-        let extent = Extent {
+        // Among many requests, one would be likely to fall short.
+        let only = pushed.filter(|_| groups.firsts.len() == 1);
+        let mut extent = Extent {
             goal: pushed,
+            share: only.and_then(|goal| self.share_of_core(read, scope, goal)),
             rows_max,
             shards: None,
         };
-        let rows = self
-            .fetch(read, all, scope, &extent)
-            .await?
-            .ok_or(overflow)?;
-        rows.cut(0, goal)?.spread(&groups.of_row)
+        loop {
+            let all = (0..groups.firsts.len()).map(conditions);
+            if let Some(rows) = self.fetch(read, all, scope, &extent).await? {
+                return rows.cut(0, goal)?.spread(&groups.of_row);
+            }
+            if extent.share.take().is_none() {
+                return Err(overflow);
+            }
+        }
     }
 
     /// Sends a request for each list of conditions. The origin of a row is the position of its list. Returns `None` if
@@ -150,8 +159,9 @@ impl Run<'_> {
                 [Expr::Or(branches)] => branches.len(),
                 _ => 0,
             };
+            let asked = extent.share.or(goal);
             let (fetch, held) =
-                budget::scope(|| Ok((requests.fetch(list, goal, rows_max)?, budget::held())))?;
+                budget::scope(|| Ok((requests.fetch(list, asked, rows_max)?, budget::held())))?;
             within(held, BYTES_MAX)?;
             self.charge(held).await?;
             if let Some(mut fetch) = fetch {
@@ -197,7 +207,7 @@ impl Run<'_> {
             round = ROUND_MAX.min(2 * round);
             for own in sent.drain(..) {
                 let Some(own) = self
-                    .receive(read, own, scope, goal, rows_max - rows)
+                    .receive(read, own, scope, extent, rows_max - rows)
                     .await?
                 else {
                     return Ok(None);
@@ -230,16 +240,18 @@ impl Run<'_> {
         }
     }
 
-    /// Reads the replies to one request, core by core. Returns `None` if there are more than `rows_max` rows.
+    /// Reads the replies to one request, core by core. Returns `None` if there are more than `rows_max` rows, or if a core's
+    /// share falls short.
     async fn receive(
         &self,
         read: &Read,
         sent: Sent,
         scope: Scope<'_>,
-        goal: Option<usize>,
+        extent: &Extent,
         rows_max: usize,
     ) -> Outcome<Option<Vec<Rows>>> {
-        let (mut parts, mut count) = (Vec::new(), 0);
+        let (goal, share) = (extent.goal, extent.share.filter(|_| sent.has_goal));
+        let (mut parts, mut count, mut of_cores) = (Vec::new(), 0, Vec::new());
         for mut reply in sent.replies {
             let report = loop {
                 let batch = match reply.next().await {
@@ -269,8 +281,12 @@ impl Run<'_> {
                 query: sent.shown.clone(),
                 report: *report,
             }));
-            // Every core sends its own first rows. Merging them early keeps the limit independent of the number of cores.
-            if let Some(goal) = goal.filter(|goal| sent.has_goal && count > 2 * goal) {
+            if share.is_some() {
+                if !parts.is_empty() {
+                    of_cores.push(Rows::concat(std::mem::take(&mut parts))?);
+                }
+            } else if let Some(goal) = goal.filter(|goal| sent.has_goal && count > 2 * goal) {
+                // Every core sends its own first rows. Merging them early keeps the limit independent of the number of cores.
                 parts = vec![
                     scope
                         .sort(Rows::concat(parts)?, &read.order)?
@@ -281,6 +297,13 @@ impl Run<'_> {
         }
         if sent.is_scan && goal.is_none_or(|goal| count < goal) {
             self.worked(WORK_PER_SCAN).await?;
+        }
+        if let Some((share, goal)) = share.zip(goal).filter(|_| !of_cores.is_empty()) {
+            let is_cut = |at: usize| of_cores[at].len() >= share;
+            match merge(&of_cores, is_cut, &read.order, scope, goal)? {
+                Merged::Complete(rows) => parts.push(rows),
+                Merged::Short(_) => return Ok(None),
+            }
         }
         Ok(Some(parts))
     }

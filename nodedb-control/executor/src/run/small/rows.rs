@@ -371,11 +371,16 @@ impl Scope<'_> {
         {
             return Ok(rows);
         }
-        let arrays = self.keys(&rows.origins, order.iter().map(|key| &key.expr), &rows)?;
+        rows.take(self.sorted(&rows, order)?)
+    }
+
+    /// Returns the positions of the rows in the order of [`Scope::sort`].
+    pub(super) fn sorted(self, rows: &Rows, order: &[SortKey]) -> Outcome<Vec<u32>> {
+        let arrays = self.keys(&rows.origins, order.iter().map(|key| &key.expr), rows)?;
         let keys = Keys::ordered(&arrays, |at| match at.checked_sub(1) {
             Some(at) => SortOptions::new(order[at].descending, order[at].nulls_first),
             None => SortOptions::default(),
         })?;
-        rows.take(keys.sorted())
+        Ok(keys.sorted())
     }
 }

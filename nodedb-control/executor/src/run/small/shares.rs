@@ -1,0 +1,107 @@
+//! Finds the first rows of an order that is merged from several cores, or from the branches of a union.
+//!
+//! Each source is first asked only for its likely *share* of the row goal. A source is *short* if it has given its whole
+//! share, and all of it lies within the goal: it may have more rows that belong there. If no source is short, the result is
+//! the same as if each had been asked for the whole goal.
+
+use nodedb_expr::rel::SortKey;
+use nodedb_planner::plan::small::{Node, Read};
+use nodedb_types::sharding::Sharding;
+use nodedb_types::threshold;
+
+use super::rows::{Rows, Scope};
+use super::{Outcome, Run};
+
+/// By how many standard deviations a share exceeds the mean.
+const DEVIATIONS: f64 = 2.5;
+
+/// The result of a merge.
+pub(super) enum Merged {
+    /// The first rows, up to the goal.
+    Complete(Rows),
+    /// The position of the source that falls short first.
+    Short(usize),
+}
+
+/// The rows to ask of a source that has this fraction of all rows, at random places in the order.
+fn share(goal: usize, fraction: f64) -> usize {
+    let mean = goal as f64 * fraction;
+    let spare = DEVIATIONS * (mean * (1.0 - fraction)).sqrt();
+    (mean + threshold(spare, 0.0)).ceil() as usize + 1
+}
+
+/// Merges the sorted `parts` of one outer row. `is_cut` tells whether the part at a position may lack its last rows.
+pub(super) fn merge(
+    parts: &[Rows],
+    is_cut: impl Fn(usize) -> bool,
+    order: &[SortKey],
+    scope: Scope<'_>,
+    goal: usize,
+) -> Outcome<Merged> {
+    let all = Rows::concat(parts.to_vec())?;
+    let mut first = scope.sorted(&all, order)?;
+    first.truncate(goal);
+    // For the last row of each part that is cut, the position of that part.
+    let (mut ends, mut end) = (vec![None; all.len()], 0);
+    for (at, part) in parts.iter().enumerate() {
+        end += part.len();
+        if is_cut(at) && !part.origins.is_empty() {
+            ends[end - 1] = Some(at);
+        }
+    }
+    Ok(match first.iter().find_map(|row| ends[*row as usize]) {
+        Some(part) => Merged::Short(part),
+        None => Merged::Complete(all.take(first)?),
+    })
+}
+
+/// Returns the share of each of `count` branches, if the shares and one whole goal are no more than a goal for each.
+/// Partitions by time often have all first rows in one branch.
+pub(super) fn of_branch(goal: usize, count: usize) -> Option<usize> {
+    let share = share(goal, 1.0 / count as f64);
+    (count * share + goal <= count * goal).then_some(share)
+}
+
+impl Run<'_> {
+    /// Returns the share of each core in an ordered read, if the table's rows are spread evenly and it saves a quarter.
+    pub(super) fn share_of_core(
+        &self,
+        read: &Read,
+        scope: Scope<'_>,
+        goal: usize,
+    ) -> Option<usize> {
+        let table = &read.scan.collection;
+        let is_spread = table.has_primary_key() && table.properties.sharding == Sharding::Key;
+        if !is_spread || read.order.is_empty() || read.policy.is_some() {
+            return None;
+        }
+        let shards = scope.given.environment.shards.max(1);
+        let most = shards.div_ceil(self.context.host.cores());
+        let share = share(goal, f64::from(most) / f64::from(shards));
+        (share + threshold(goal / 4, 1) <= goal).then_some(share)
+    }
+
+    /// Returns the first `goal` rows of branches that are sorted by `order`, for one outer row.
+    pub(super) async fn first_of_branches(
+        &self,
+        branches: &[Node],
+        order: &[SortKey],
+        scope: Scope<'_>,
+        goal: usize,
+        share: usize,
+    ) -> Outcome<Rows> {
+        let mut parts = self.branches(branches, scope, Some(share)).await?;
+        let mut is_cut = Vec::from_iter(parts.iter().map(|part| part.len() >= share));
+        loop {
+            self.worked(parts.iter().map(Rows::len).sum()).await?;
+            match merge(&parts, |at| is_cut[at], order, scope, goal)? {
+                Merged::Complete(rows) => return Ok(rows),
+                // Its further rows may push the other branches beyond the goal, so only one is asked at a time.
+                Merged::Short(at) => {
+                    parts[at] = self.node(&branches[at], scope, Some(goal)).await?;
+                    is_cut[at] = false;
+                }
+            }
+        }
+    }
+}
