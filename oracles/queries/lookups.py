@@ -2,7 +2,8 @@
 
     python -m queries.lookups --ref DSN --dut DSN [--seed 1] [--queries 300] [--small-executor on] [--sharded]
 
-Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and set operations, under orders and limits.
+Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and set operations, under
+orders and limits.
 The tables have ties, NULLs and one frequent value, so row goals fall short and lists of lookups overflow. Every other
 query is prepared and run with two sets of parameters. Each runs with and without seek plans. The second
 quarter runs in a transaction that has written, and the second half in a serializable one.

@@ -31,7 +31,7 @@ pub(super) fn renaming(rel: &Rel, columns: &[(ColumnId, DataType)]) -> Vec<(Colu
 }
 
 /// The branches of nested `UNION ALL`s.
-fn leaves(rel: &Rel) -> Vec<&Rel> {
+fn branches_of(rel: &Rel) -> Vec<&Rel> {
     match rel {
         Rel::SetOperation {
             kind: SetKind::Union,
@@ -39,7 +39,7 @@ fn leaves(rel: &Rel) -> Vec<&Rel> {
             left,
             right,
             ..
-        } => [leaves(left), leaves(right)].concat(),
+        } => [branches_of(left), branches_of(right)].concat(),
         other => vec![other],
     }
 }
@@ -362,16 +362,19 @@ impl Planner<'_> {
         for key in &demand.order {
             add_uses(&key.expr, &mut demand.columns);
         }
-        // One merge of all branches can ask each for a share of the goal. Lookups keep nested merges, which hold fewer rows.
+        // One merge of all branches can ask each for a share of the goal. For lookups, nested merges hold fewer rows.
         let own: Ids = columns.iter().map(|(id, _)| *id).collect();
         let is_page = demand.goal.is_some()
             && !demand.order.is_empty()
             && demand.terms.iter().all(|term| term.uses.is_subset(&own));
         let mut branches = Vec::new();
-        for side in sides
-            .into_iter()
-            .flat_map(|side| if is_page { leaves(side) } else { vec![side] })
-        {
+        for side in sides.into_iter().flat_map(|side| {
+            if is_page {
+                branches_of(side)
+            } else {
+                vec![side]
+            }
+        }) {
             let branch = self.project(side, &renaming(side, columns), &demand)?;
             branches.push(branch.sort(&demand.order));
         }

@@ -116,7 +116,7 @@ impl<'a> Batch<'a> {
 }
 
 /// Divides the groups with these lists of values among requests. Returns the groups of each request.
-fn packed(lists: &[Vec<Expr>]) -> Vec<Vec<usize>> {
+fn requests_of(lists: &[Vec<Expr>]) -> Vec<Vec<usize>> {
     let (short, long): (Vec<usize>, Vec<usize>) =
         (0..lists.len()).partition(|group| lists[*group].len() <= threshold(SHARED_VALUES_MAX, 2));
     let shared = short.chunks(threshold(SHARED_GROUPS_MAX, 2));
@@ -200,7 +200,7 @@ impl Run<'_> {
         extent: &Extent,
         goal: Option<usize>,
     ) -> Outcome<Option<Rows>> {
-        let (scope, requests) = (batch.scope, packed(&lists));
+        let (scope, requests) = (batch.scope, requests_of(&lists));
         let mut request_of = vec![0; lists.len()];
         for (groups, request) in requests.iter().zip(0u32..) {
             groups.iter().for_each(|group| request_of[*group] = request);

@@ -220,6 +220,8 @@ impl Run<'_> {
         scope: Scope<'_>,
         goal: usize,
     ) -> Outcome<Rows> {
+        let (input, join) =
+            before_join(input, step).map_or((input, None), |(left, join)| (left, Some(join)));
         let mut asked = match (needs, step) {
             (
                 Needs::Rows,
@@ -229,7 +231,8 @@ impl Run<'_> {
                 return self.step(step, rows, scope, Some(goal)).await;
             }
             (Needs::Prefix(rows), _) => rows.saturating_add(1),
-            (_, Step::Aggregate { .. }) => GROWTH * goal + 1,
+            _ if matches!(join, Some(Step::Join { is_left: true, .. })) => goal + 1,
+            (_, Step::Aggregate { .. }) if join.is_none() => GROWTH * goal + 1,
             _ => goal + goal / 4 + 1,
         };
         let (mut pending, mut parts) = (scope.each().origins, Vec::new());
@@ -251,6 +254,9 @@ impl Run<'_> {
                     let range = &ranges[rows.origins[at] as usize];
                     range.len() < asked || runs[at] != runs[range.end as usize - 1]
                 })?;
+            }
+            if let Some(join) = join {
+                rows = self.step(join, rows, inner, None).await?;
             }
             let rows = self.step(step, rows, inner, Some(goal)).await?;
             let is_done = |origin: u32| {
@@ -358,6 +364,26 @@ impl Run<'_> {
         }
         Rows::concat(parts)
     }
+}
+
+/// If `step` aggregates parents that are joined with their children, returns the plan of the parents and the join. A join
+/// has the order of its left side, so a page of groups needs only a page of parents.
+fn before_join<'a>(input: &'a Node, step: &Step) -> Option<(&'a Node, &'a Step)> {
+    // A join that follows the subqueries of one row has the order of its right side.
+    fn begins_with_values(node: &Node) -> bool {
+        match node {
+            Node::Stage { input, .. } => begins_with_values(input),
+            other => matches!(other, Node::Values { .. }),
+        }
+    }
+    let (Step::Aggregate { .. }, Node::Stage { input, step, .. }) = (step, input) else {
+        return None;
+    };
+    let Step::Join { right, .. } = &**step else {
+        return None;
+    };
+    let is_unique = matches!(&*right.node, Node::Read(read) if read.rows_each <= 1.0);
+    (!is_unique && !begins_with_values(input)).then_some((&**input, &**step))
 }
 
 /// Gives every outer row a copy of the same `rows` rows.

@@ -240,8 +240,8 @@ impl Run<'_> {
         }
     }
 
-    /// Reads the replies to one request, core by core. Returns `None` if there are more than `rows_max` rows, or if a core's
-    /// share falls short.
+    /// Reads the replies to one request, core by core. Returns `None` if there are more than `rows_max` rows, or if a
+    /// core's share falls short.
     async fn receive(
         &self,
         read: &Read,
@@ -286,7 +286,7 @@ impl Run<'_> {
                     of_cores.push(Rows::concat(std::mem::take(&mut parts))?);
                 }
             } else if let Some(goal) = goal.filter(|goal| sent.has_goal && count > 2 * goal) {
-                // Every core sends its own first rows. Merging them early keeps the limit independent of the number of cores.
+                // Every core sends its own first rows. An early merge keeps the limit independent of the number of cores.
                 parts = vec![
                     scope
                         .sort(Rows::concat(parts)?, &read.order)?
