@@ -50,6 +50,12 @@ def main():
             program, *arguments = run.split()
             arguments += ["--seed", options.seed, *targets.get(program, ["--dut", server.url(), *reference])]
             failed += subprocess.call([sys.executable, "-m", program, *arguments]) != 0
+        # Small tables then reach hash joins, shared requests and shares of pages. Only a debug build lowers thresholds.
+        with Server(options.ndb, cores=4, environment={"NODEDB_TEST_THRESHOLDS": "low"}) as low:
+            runs.append("queries.lookups --queries 600")
+            print(f"== {runs[-1]}, with low thresholds", flush=True)
+            arguments = [*runs[-1].split(), "--seed", options.seed, "--dut", low.url(), *reference]
+            failed += subprocess.call([sys.executable, "-m", *arguments]) != 0
     print(f"forced paths: {len(runs) - failed} passed {failed} failed")
     return failed > 0
 
