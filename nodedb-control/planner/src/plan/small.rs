@@ -324,6 +324,9 @@ pub struct Read {
 }
 
 impl Read {
+    /// Most rows of a read that has no row goal and no lookups. A large query wastes this read, so the limit is low.
+    pub const LEADING_ROWS_MAX: usize = 1000;
+
     /// Creates a read of all columns, without conditions or an order.
     pub(crate) fn new(scan: Scan, rows_each: f64) -> Read {
         Read {

@@ -8,7 +8,7 @@ use super::estimate::{Paths, WEAK_ROWS};
 use super::term::{self, Ids, Term, add_uses};
 use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
 use crate::access::expression_index::partial;
-use crate::plan::small::{Node, Read, Subplan};
+use crate::plan::small::{Mode, Node, Read, Subplan};
 
 /// Reading this many rows costs less than one more request.
 const FEW_ROWS_MAX: f64 = 8.0;
@@ -215,6 +215,12 @@ impl Planner<'_> {
         wanted.extend(above.iter().flat_map(|term| &term.uses));
         read.columns.retain(|(id, _)| wanted.contains(id));
         let mut can_stop = is_seek || read.lookups.is_empty() && read.optional.is_empty();
+        let is_whole = demand.goal.is_none() || sorted == 0 && !demand.order.is_empty();
+        let is_leading = read.lookups.is_empty() && read.optional.is_empty();
+        if self.mode == Mode::Auto && is_whole && is_leading && super::sampled::is_too_large(&read)
+        {
+            rows = UNBOUNDED;
+        }
         for overflow in self.overflows {
             if (overflow.scan, overflow.is_seek) == (scan.id, is_seek) {
                 rows = UNBOUNDED;

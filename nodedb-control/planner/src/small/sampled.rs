@@ -6,6 +6,7 @@ use nodedb_expr::rel::Scan;
 use super::UNBOUNDED;
 use super::estimate::WEAK_ROWS;
 use crate::access::selectivity::{Basis, Estimator};
+use crate::plan::small::Read;
 
 /// An estimate of one row would make the read count as unique.
 const ROWS_MIN: f64 = 2.0;
@@ -31,4 +32,13 @@ pub(super) fn rows(scan: &Scan, conditions: &[Expr], served: &[usize], guessed: 
         Basis::Average | Basis::Guess => rows.min(guessed),
     };
     rows.max(ROWS_MIN)
+}
+
+/// Whether the sample shows that a read without lookups has far more rows than the executor accepts of it.
+pub(super) fn is_too_large(read: &Read) -> bool {
+    let rows_min = 2.0 * Read::LEADING_ROWS_MAX as f64;
+    (rows_min..UNBOUNDED).contains(&read.rows_each)
+        && Estimator::of(&read.scan).is_some_and(|mut estimator| {
+            estimator.rows(&read.conditions) >= rows_min && estimator.basis == Basis::Sample
+        })
 }

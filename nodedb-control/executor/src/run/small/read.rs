@@ -21,8 +21,6 @@ use super::shares::{Merged, merge};
 use super::{Abort, BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
 use crate::run::ScanRun;
 
-/// Most rows of a read that has no row goal and no lookups. A large query wastes this read, so the limit is low.
-const LEADING_ROWS_MAX: usize = 1000;
 /// The number of rows that cost as much as one more request.
 pub(super) const ROWS_PER_REQUEST: usize = 32;
 const WORK_PER_REQUEST: usize = 128;
@@ -114,7 +112,7 @@ impl Run<'_> {
             .collect();
         let groups = groups_by(&lookups, scope)?;
         let rows_max = if pushed.is_none() && read.lookups.is_empty() {
-            threshold(LEADING_ROWS_MAX, 4)
+            threshold(Read::LEADING_ROWS_MAX, 4)
         } else {
             ROWS_MAX
         };
