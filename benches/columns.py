@@ -23,7 +23,7 @@ import psycopg
 
 from peer_postgres import MeasuredServer, cpu_seconds, measured_postgres
 
-# CPU time has ticks of 10 ms, so a question is repeated for so many seconds in one measurement.
+# A question is repeated for so many seconds in one measurement.
 SECONDS_MIN = 0.5
 COLUMNS = (
     "ts timestamp, qname text, qtype text, rcode text, resolver text, client_ip text, cached boolean, "

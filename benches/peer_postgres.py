@@ -12,7 +12,6 @@ user `postgres`, which it must not run as root itself.
 """
 
 import argparse
-import glob
 import os
 import re
 import statistics
@@ -20,11 +19,11 @@ import subprocess
 import tempfile
 
 from harness import Postgres, Server, pg_tool, record
+from harness import tree_cpu_seconds as cpu_seconds
 
 # psql and drivers encrypt the connection if the server can; the figures are for plain ones.
 os.environ["PGSSLMODE"] = "disable"
 
-TICK = os.sysconf("SC_CLK_TCK")
 ROWS = 100_000
 
 SCHEMA = """CREATE TABLE bench (id BIGINT PRIMARY KEY, payload TEXT NOT NULL);
@@ -34,25 +33,6 @@ INSERT = (
     "\\set id random(1, 9000000000000000)\n"
     "INSERT INTO bench_insert (id, payload) VALUES (:id, 'a payload of some forty characters in all');\n"
 )
-
-
-def cpu_seconds(root):
-    """User and system time of a process, its threads, and its living and reaped children."""
-    stats = {}
-    for path in glob.glob("/proc/[0-9]*/stat"):
-        try:
-            text = open(path).read()
-        except OSError:
-            continue
-        fields = text[text.rindex(")") + 2 :].split()
-        stats[int(path.split("/")[2])] = (int(fields[1]), sum(map(int, fields[11:15])))
-    total, todo = 0, [root]
-    while todo:
-        pid = todo.pop()
-        if pid in stats:
-            total += stats[pid][1]
-        todo += [child for child, (parent, _) in stats.items() if parent == pid]
-    return total / TICK
 
 
 class MeasuredServer(Server):

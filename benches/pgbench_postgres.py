@@ -35,8 +35,6 @@ def run(server, script, seconds):
     """Transactions per second, by the clock and by the server's processor time."""
     before = cpu_seconds(server.pid)
     out = pgbench(server, "-n", "-M", "prepared", "-b", script, "-c", str(CLIENTS), "-j", "2", "-T", str(seconds))
-    # A process of PostgreSQL that is just ending may be counted twice or not at all.
-    time.sleep(0.2)
     cpu = cpu_seconds(server.pid) - before
     done = int(re.search(r"actually processed: (\d+)", out).group(1))
     return float(re.search(r"tps = ([\d.]+)", out).group(1)), done / cpu

@@ -6,34 +6,61 @@
 Needs Debian's package `sysbench`, and PostgreSQL 15.
 """
 
+import contextlib
 import functools
-import re
+import os
+import pathlib
 import subprocess
 
 from harness import Postgres
-from in_turn import argument_parser, compare, loaded_servers
 from peer_postgres import psql
+from transactions import argument_parser, compare, loaded_servers
 
 
-def sysbench(args, server, *arguments):
-    command = ["sysbench", "--db-driver=pgsql", "--pgsql-host=127.0.0.1", f"--pgsql-port={server.port}"]
-    command += [f"--pgsql-user={server.user}", f"--pgsql-db={server.database}", f"--table-size={args.rows}"]
-    done = subprocess.run([*command, *arguments], capture_output=True, text=True)
-    if done.returncode:
-        raise SystemExit(f"sysbench failed on {server.name}:\n{done.stdout}{done.stderr}")
-    return done.stdout
+def command(args, server, *arguments):
+    words = ["sysbench", "--db-driver=pgsql", "--pgsql-host=127.0.0.1", f"--pgsql-port={server.port}", "--rand-seed=1"]
+    return [
+        *words,
+        f"--pgsql-user={server.user}",
+        f"--pgsql-db={server.database}",
+        f"--table-size={args.rows}",
+        *arguments,
+    ]
 
 
 def load(args, server):
-    sysbench(args, server, "oltp_read_write", "prepare")
+    subprocess.run(command(args, server, "--verbosity=1", "oltp_read_write", "prepare"), check=True)
     if isinstance(server, Postgres):
         psql(server, "VACUUM ANALYZE")
 
 
-def run(args, script, server):
-    out = sysbench(args, server, f"--threads={args.clients}", f"--time={args.seconds}", script, "run")
-    done, rate = re.search(r"transactions: +(\d+) +\(([\d.]+) per sec", out).groups()
-    return int(done), float(rate)
+@contextlib.contextmanager
+def clients(args, script, server):
+    """sysbench draws the parameters. Its threads start from the same seed for both servers."""
+
+    def run(_, count):
+        process.stdin.write(b"." * count)
+        output = b""
+        while output.count(0) < count:
+            output += (part := process.stdout.read(1 << 16))
+            if not part or b"FATAL" in output:
+                raise SystemExit(f"sysbench failed on {server.name}:\n{output.replace(bytes(1), b'').decode()}")
+
+    words = [
+        f"--threads={args.clients}",
+        "--time=0",
+        "--verbosity=1",
+        pathlib.Path(__file__).with_suffix(".lua"),
+        "run",
+    ]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "bufsize": 0}
+    with subprocess.Popen(
+        command(args, server, *words), env={**os.environ, "SYSBENCH_SCRIPT": script}, **pipes
+    ) as process:
+        try:
+            yield run
+        finally:
+            process.kill()
 
 
 def main():
@@ -43,7 +70,7 @@ def main():
     args = parser.parse_args()
     with loaded_servers(args, functools.partial(load, args)) as servers:
         for script in args.scripts:
-            compare(script, servers, args.pairs, functools.partial(run, args, script))
+            compare(script, servers, args, functools.partial(clients, args, script))
 
 
 if __name__ == "__main__":

@@ -13,19 +13,18 @@ Needs psycopg and PostgreSQL 15.
 """
 
 import collections
-import concurrent.futures
+import contextlib
 import datetime
 import functools
-import itertools
+import multiprocessing
 import random
 import string
-import time
 from decimal import Decimal
 
 import psycopg
 
 from harness import Postgres
-from in_turn import argument_parser, compare, loaded_servers
+from transactions import argument_parser, compare, loaded_servers
 
 DISTRICTS = range(1, 11)
 SYLLABLES = "BAR OUGHT ABLE PRI PRES ESE ANTI CALLY ATION EING".split()
@@ -371,13 +370,14 @@ def connect(url):
     return connection
 
 
-def client(url, scale, seconds, seed, number):
-    counts = collections.Counter()
-    with connect(url) as connection:
-        terminal, deadline = Terminal(connection, scale, number), time.monotonic() + seconds
-        seeds = Random(f"{seed} {number}")
-        while time.monotonic() < deadline:
-            terminal.transact(seeds.getrandbits(64), counts)
+# The connection of a process of the pool.
+connected = functools.cache(connect)
+
+
+def transact(url, scale, task):
+    """Runs one transaction on the connection of this process, and returns its counts."""
+    (number, seed), counts = task, collections.Counter()
+    Terminal(connected(url), scale, number).transact(seed, counts)
     return counts
 
 
@@ -390,21 +390,23 @@ def main():
     if not 1 <= args.shrink <= 1000:
         parser.error("--shrink must be between 1 and 1000")
     scale = Scale(args.warehouses, args.shrink)
-    totals, seeds = collections.defaultdict(collections.Counter), collections.defaultdict(itertools.count)
+    totals = collections.defaultdict(collections.Counter)
 
-    def run(server):
-        work = functools.partial(client, server.url(), scale, args.seconds, next(seeds[server]))
-        with concurrent.futures.ProcessPoolExecutor(args.clients) as pool:
-            started = time.monotonic()
-            counts = sum(pool.map(work, range(args.clients)), collections.Counter())
-            seconds = time.monotonic() - started
-        totals[server] += counts
-        done = counts.total() - counts["retries"]
-        return done, done / seconds
+    @contextlib.contextmanager
+    def clients(server):
+        def run(seed, count):
+            # The next free connection takes a transaction, so its terminal is a part of its input.
+            seeds, work = Random(seed), functools.partial(transact, server.url(), scale)
+            tasks = [(number % args.clients, seeds.getrandbits(64)) for number in range(count)]
+            for counts in pool.imap_unordered(work, tasks):
+                totals[server] += counts
+
+        with multiprocessing.get_context("forkserver").Pool(args.clients) as pool:
+            yield run
 
     with loaded_servers(args, functools.partial(load, args, scale)) as servers:
         size = f", 1/{args.shrink} of the rows" if args.shrink > 1 else ""
-        compare(f"TPC-C, {args.warehouses} warehouses{size}", servers, args.pairs, run)
+        compare(f"TPC-C, {args.warehouses} warehouses{size}", servers, args, clients)
         for server in servers:
             check(scale, server, totals[server])
             counts = ", ".join(f"{count:,} {kind}" for kind, count in totals[server].most_common())

@@ -10,8 +10,6 @@ DIR is risinglight's `tests/sql`, which has the schema and the queries. Needs `p
 """
 
 import argparse
-import decimal
-import math
 import os
 import re
 import statistics
@@ -20,6 +18,7 @@ import sysconfig
 import tempfile
 import time
 
+import analytics
 from columns import Client, Duck, wait_until_idle
 from harness import record
 from peer_postgres import MeasuredServer
@@ -60,20 +59,11 @@ def load_peer(peer, suite, folder):
     peer.connection.execute("CHECKPOINT")
 
 
-def is_same(value, other):
-    """DuckDB divides in floating point and does not pad a char(n)."""
-    if isinstance(value, decimal.Decimal) and isinstance(other, float):
-        return math.isclose(value, other, rel_tol=1e-9)
-    if isinstance(value, str) and isinstance(other, str):
-        return value.rstrip() == other.rstrip()
-    return value == other
-
-
 def are_same(rows, others, number):
     # The order of query 11 has ties.
     if number == 11:
         rows, others = sorted(rows), sorted(others)
-    return len(rows) == len(others) and all(all(map(is_same, *pair)) for pair in zip(rows, others))
+    return analytics.are_same(rows, others)
 
 
 def measured(peer, text):
