@@ -136,17 +136,19 @@ static void *serve_marks(void *socket) {
 
 __attribute__((constructor)) static void start(void) {
     system_call = dlsym(RTLD_NEXT, "syscall");
-    /* The load runs without Valgrind, and so does Valgrind's launcher. */
-    if (!RUNNING_ON_VALGRIND)
+    const char *factor = getenv("NODEDB_SPEED_SLOWDOWN"), *marks = getenv("NODEDB_SPEED_MARKS");
+    /* The load runs at full speed, and so does Valgrind's launcher. */
+    if (!factor || (marks && !RUNNING_ON_VALGRIND))
         return;
     for (clockid_t clock = 0; clock < CLOCKS; clock++) {
         struct timespec now;
         if (clock != CLOCK_PROCESS_CPUTIME_ID && clock != CLOCK_THREAD_CPUTIME_ID && clock_gettime(clock, &now) == 0)
             origin_ns[clock] = to_ns(&now);
     }
-    slowdown = atoi(getenv("NODEDB_SPEED_SLOWDOWN"));
+    slowdown = atoi(factor);
     /* Identifiers must differ from those of the load. */
     random_state = 1;
     pthread_t thread;
-    pthread_create(&thread, NULL, serve_marks, (void *)(intptr_t)atoi(getenv("NODEDB_SPEED_MARKS")));
+    if (marks)
+        pthread_create(&thread, NULL, serve_marks, (void *)(intptr_t)atoi(marks));
 }

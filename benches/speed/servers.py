@@ -25,10 +25,11 @@ ENVIRONMENT = {
 }
 
 
-def compile_preload(folder):
+def compile_preload(folder, *more_sources):
     """Returns the path of the library. Exits if Valgrind or its header is missing."""
-    source, library = pathlib.Path(__file__).with_name("preload.c"), folder / "preload.so"
-    command = [*shlex.split(os.environ.get("CC", "cc")), "-O2", "-shared", "-fPIC", "-pthread", "-o", library, source]
+    sources = [pathlib.Path(__file__).with_name(name) for name in ("preload.c", *more_sources)]
+    library = folder / "preload.so"
+    command = [*shlex.split(os.environ.get("CC", "cc")), "-O2", "-shared", "-fPIC", "-pthread", "-o", library, *sources]
     if not shutil.which("valgrind") or subprocess.run([*command, "-ldl"]).returncode:
         raise SystemExit("the guard needs Valgrind with its headers; on Debian, run apt-get install valgrind")
     return library

@@ -3,7 +3,7 @@
 import pathlib
 import unittest
 
-from . import callgrind, figures, readme
+from . import bounds, callgrind, figures, readme
 
 STORED = {
     "commit": "abc",
@@ -51,6 +51,37 @@ totals: 900 12
 
 def judged(changes):
     return figures.judge(STORED, {**STORED, **changes})
+
+
+class Bounds(unittest.TestCase):
+    def judged(self, old, new, **options):
+        stored, measured = ({"allocations": count, "requests": 2} for count in (old, new))
+        return bounds.judge(stored, measured, bounds.bounds_of("join of two", True), **options)
+
+    def test_the_bounds(self):
+        self.assertEqual(bounds.bounds_of("by key", True), {"allocations": 50})
+        self.assertEqual(bounds.bounds_of("join of four", True), {"allocations": 125})
+        self.assertEqual(bounds.bounds_of("take a job", False), {"requests": 3})
+        self.assertLessEqual({*bounds.FURTHER, *bounds.REQUESTS}, set(figures.read(bounds.STORED)))
+
+    def test_a_bound_that_was_met_survives_an_update(self):
+        for is_update in False, True:
+            self.assertEqual(self.judged(75, 76, is_update=is_update).failures, ["76 allocations; the bound is 75"])
+
+    def test_a_count_above_its_bound_must_not_grow(self):
+        self.assertEqual(self.judged(200, 205), ([], []))
+        self.assertTrue(self.judged(200, 250).failures)
+        self.assertTrue(self.judged(200, 200, is_strict=True).failures)
+
+    def test_a_loss_needs_an_update_and_a_gain_asks_for_one(self):
+        self.assertTrue(self.judged(40, 60).failures)
+        self.assertEqual(self.judged(40, 60, is_update=True), ([], []))
+        self.assertEqual(list(map(len, self.judged(60, 40))), [0, 1])
+
+    def test_another_request_and_a_new_statement_fail(self):
+        counts = {"allocations": 9, "requests": 8}
+        self.assertTrue(bounds.judge(counts, {**counts, "requests": 9}, {}).failures)
+        self.assertTrue(bounds.judge(None, counts, {}).failures)
 
 
 class Comparison(unittest.TestCase):
