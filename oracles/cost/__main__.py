@@ -20,8 +20,11 @@ from .draw import KINDS, statements
 from .schema import Schema
 from .sides import Failed, Ours, Reference
 
-FACTOR, ROWS_PER_SHARD, SHARDS = 20, 1000, 4
-# The kind of a statement that is flagged only under the row policies.
+SHARDS = 4
+# A statement above the first bound is flagged. Above the second it is a cliff.
+FACTOR, ROWS_PER_SHARD = 4, 50
+CLIFF_FACTOR, CLIFF_ROWS_PER_SHARD = 20, 1000
+# The kind of a statement that is a cliff only under the row policies.
 POLICY = "row policy"
 KNOWN = Path(__file__).parents[2] / "docs/reference/cost.md"
 POSTGRES_SETTINGS = ["fsync=off", "jit=off", "autovacuum=off", "max_parallel_workers_per_gather=0"]
@@ -42,7 +45,8 @@ def parse_arguments():
     parser.add_argument("--kind", action="append", choices=KINDS, metavar="KIND", help="only this kind; repeatable")
     parser.add_argument("--data", type=Path, help="keep the data directories in this folder, and use them again")
     parser.add_argument("--set", action="append", default=[], metavar="NAME=VALUE", help="a setting of NodeDB")
-    parser.add_argument("--share-max", type=float, help="the percentage of statements that may be flagged")
+    parser.add_argument("--share-max", type=float, default=100, help="the percentage of statements that may be flagged")
+    parser.add_argument("--any-kind", action="store_true", help="only print the cliffs of kinds that are not listed")
     parser.add_argument("--verbose", action="store_true", help="also print the schemas and all counts")
     return parser.parse_args()
 
@@ -68,7 +72,9 @@ def loaded(options, number, schema):
 class Run:
     def __init__(self, options):
         self.options, self.known = options, set(re.findall(r"^\| `(.+?)` \|", KNOWN.read_text(), re.M))
-        self.compared, self.flagged = Counter(), Counter()
+        self.compared, self.flagged, self.cliffs = Counter(), Counter(), Counter()
+        # For each flagged kind, the rows of both servers in the statement that is furthest above its bound.
+        self.worst = {}
         self.wrong = self.left_out = 0
 
     def schema(self, number):
@@ -95,17 +101,20 @@ class Run:
             if failure.sqlstate != "42501":
                 raise SystemExit(f"PostgreSQL refuses {statement}\n{failure}") from None
             theirs = math.inf
-        if theirs > self.options.rows / 10:
+        if theirs > self.options.rows / FACTOR:
             self.left_out += 1
             return
         kind, allowed = statement.kind, FACTOR * theirs + ROWS_PER_SHARD * SHARDS
         examined = self.examined(statement, ours, reference)
-        if examined > allowed and statement.tenant:
+        cliff = CLIFF_FACTOR * theirs + CLIFF_ROWS_PER_SHARD * SHARDS
+        if examined > cliff and statement.tenant:
             unrestricted = dataclasses.replace(statement, tenant=None)
-            kind = POLICY if self.examined(unrestricted, ours, reference) <= allowed else kind
+            kind = POLICY if self.examined(unrestricted, ours, reference) <= cliff else kind
         self.compared[kind] += 1
+        self.cliffs[kind] += examined > cliff
         if examined > allowed:
             self.flagged[kind] += 1
+            self.worst[kind] = max(self.worst.get(kind, ()), (examined / allowed, examined, theirs))
         if examined > allowed or self.options.verbose:
             print(f"{'FLAGGED' if examined > allowed else 'ok'} {kind}: {examined} rows against {theirs}: {statement}")
 
@@ -125,16 +134,17 @@ class Run:
     def report(self):
         """Prints the flagged kinds, and returns the number of failures."""
         for kind, count in self.flagged.most_common():
-            print(f"{count:5} of {self.compared[kind]:<5} {kind}{'' if kind in self.known else ' (not listed)'}")
-        if unseen := sorted(self.known - set(self.flagged)):
-            print(f"listed, but not flagged in this run: {', '.join(unseen)}")
+            _, examined, theirs = self.worst[kind]
+            listed = "" if kind in self.known else " (not listed)"
+            cliffs = f"; {self.cliffs[kind]} cliffs{listed}" if self.cliffs[kind] else ""
+            print(f"{count:5} of {self.compared[kind]:<5} {kind}, at worst {examined} rows against {theirs}{cliffs}")
+        if unseen := sorted(self.known - set(+self.cliffs)):
+            print(f"listed, but without a cliff in this run: {', '.join(unseen)}")
         total, flagged = self.compared.total(), self.flagged.total()
         share = 100 * flagged / max(1, total)
         print(f"{flagged} of {total} flagged ({share:.1f} %), {self.wrong} wrong, {self.left_out} left out")
-        if self.options.share_max is None:
-            failed = self.wrong + sum(count for kind, count in self.flagged.items() if kind not in self.known)
-        else:
-            failed = self.wrong + (flagged if share > self.options.share_max else 0)
+        unlisted = sum(count for kind, count in self.cliffs.items() if kind not in self.known)
+        failed = self.wrong + (flagged if share > self.options.share_max else 0 if self.options.any_kind else unlisted)
         print(f"cost: {total - failed} passed {failed} failed")
         return failed
 

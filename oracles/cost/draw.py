@@ -118,14 +118,22 @@ def names_of(rng, schema):
         "o": (schema.orders, row),
         "l": (schema.lines, row),
         "e": (schema.events, row),
+        "h": (child.parent, child.popular(rng.choice([1, 2, 5, 20]))),
+        "m": (schema.accounts, rng.choice(schema.follows.followers)),
+        "u": (schema.accounts, schema.follows.drawn(rng)),
     }
+    named = {alias: Row(rng, table, alias, number) for alias, (table, number) in rows.items()}
+    popular = named["h"]
     return {
-        **{alias: Row(rng, table, alias, number) for alias, (table, number) in rows.items()},
+        **named,
         "cp": child.joined("c", "p"),
+        "ch": child.joined("c", "h"),
+        "of_h": " AND ".join(f"c.{own} = {popular[name]}" for own, name in zip(child.reference, child.parent.key)),
         "oa": schema.orders.joined("o", "a"),
         "lo": schema.lines.joined("l", "o"),
         "ea": schema.events.joined("e", "a"),
         "join": rng.choice(["JOIN", "LEFT JOIN"]),
+        "deep": f"LIMIT «20» OFFSET «{rng.choice([200, 500, 2000])}»",
         "dir": rng.choice(["ASC", "DESC"]),
         "limit": rng.choice(
             ["LIMIT 1", "LIMIT «10»", "LIMIT 21", "LIMIT «20» OFFSET «40»", "FETCH FIRST 25 ROWS ONLY"]

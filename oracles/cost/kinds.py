@@ -5,6 +5,9 @@
 | `{t}` | any table, with the alias `t` and one of its rows (see `Row` in `draw.py`) |
 | `{c}`, `{p}`, `{cp}` | a child table, its parent, and the condition that joins them |
 | `{a}`, `{o}`, `{l}`, `{e}` | accounts, orders, lines and events. `{oa}`, `{lo}` and `{ea}` join them. |
+| `{h}`, `{ch}`, `{of_h}` | a parent of `{c}` with up to thousands of children, their join, and the condition for these children |
+| `{m}`, `{u}` | an account that follows others, and one that many follow |
+| `{limit}`, `{deep}` | one of the first pages, and a page after hundreds of rows |
 | `{t.x}`, `{t[x]}` | an indexed column of any type, and the row's value in it |
 | `{t.few}`, `{t.many}` | a condition of `FEW` or `MANY` |
 | `«text»` | a literal or a parameter |
@@ -302,6 +305,59 @@ STATEMENTS = {
     ],
     "skip scan by recursion": [
         "WITH RECURSIVE s AS ((SELECT t.tenant FROM {t} ORDER BY 1 LIMIT 1) UNION ALL SELECT (SELECT t.tenant FROM {t} WHERE t.tenant > s.tenant ORDER BY 1 LIMIT 1) FROM s WHERE s.tenant IS NOT NULL) SELECT * FROM s"
+    ],
+    # These read hundreds or thousands of rows.
+    "page of a popular parent": [
+        "SELECT * FROM {c} WHERE {of_h} ORDER BY c.at {dir} {limit}",
+        "SELECT h.name, c.id FROM {h} JOIN {c} ON {ch} WHERE {h.by_key} AND c.active ORDER BY c.at DESC {limit}",
+    ],
+    "groups of a popular parent": [
+        "SELECT c.status, count(*), sum(c.amount) FROM {c} WHERE {of_h} GROUP BY c.status",
+        "SELECT h.name, count(DISTINCT c.amount), max(c.at) FROM {h} {join} {c} ON {ch} WHERE {h.by_key} GROUP BY h.name",
+    ],
+    "deep page": [
+        "SELECT * FROM {t} ORDER BY {t.order} {deep}",
+        "SELECT * FROM {t} WHERE {t.many} ORDER BY {t.order} {deep}",
+        "SELECT * FROM {c} WHERE {of_h} ORDER BY c.at {dir} {deep}",
+    ],
+    "deep page of a join": [
+        "SELECT c.id, p.name FROM {c} {join} {p} ON {cp} ORDER BY {c.order} {deep}",
+        "SELECT a.name FROM follows f JOIN {a} ON a.id = f.follower WHERE f.followed = {u[id]} ORDER BY f.follower {deep}",
+    ],
+    "join of a long range": [
+        "SELECT p.status, count(*), sum(c.amount) FROM {c} JOIN {p} ON {cp} WHERE c.at BETWEEN {c[at]} AND {c[at+900]} GROUP BY 1",
+        "SELECT p.id, count(c.id) FROM {p} {join} {c} ON {cp} WHERE p.at BETWEEN {p[at]} AND {p[at+400]} GROUP BY p.id",
+    ],
+    "feed": [
+        "SELECT o.id, a.name FROM follows f JOIN {a} ON a.id = f.followed JOIN {o} ON {oa} WHERE f.follower = {m[id]} ORDER BY o.at DESC {limit}",
+        "SELECT e.id FROM {e} JOIN {a} ON {ea} WHERE a.id IN (SELECT followed FROM follows WHERE follower = {m[id]}) AND e.active ORDER BY e.at DESC {limit}",
+        "SELECT s.id FROM follows f JOIN {a} ON a.id = f.followed, LATERAL (SELECT o.id, o.at FROM {o} WHERE {oa} ORDER BY o.at DESC LIMIT 3) s WHERE f.follower = {m[id]} ORDER BY s.at DESC {limit}",
+    ],
+    "friends of friends": [
+        "SELECT count(DISTINCT g.followed) FROM follows f JOIN follows g ON g.follower = f.followed WHERE f.follower = {m[id]}",
+        "SELECT g.followed, count(*) FROM follows f JOIN follows g ON g.follower = f.followed WHERE f.follower = {m[id]} GROUP BY 1 ORDER BY 2 DESC, 1 {limit}",
+    ],
+    "common friends": [
+        "SELECT f.followed FROM follows f JOIN follows g USING (followed) WHERE f.follower = {m[id]} AND g.follower = {u[id]}",
+        "SELECT f.follower FROM follows f JOIN follows g ON (g.follower, g.followed) = (f.followed, f.follower) WHERE f.followed = {u[id]}",
+    ],
+    "counts over neighbours": [
+        "SELECT f.followed, (SELECT count(*) FROM follows g WHERE g.followed = f.followed) FROM follows f WHERE f.follower = {m[id]}",
+        "SELECT a.status, count(*) FROM follows f JOIN {a} ON a.id = f.follower WHERE f.followed = {u[id]} GROUP BY 1",
+    ],
+    "anti join of many rows": [
+        "SELECT g.followed, count(*) FROM follows f JOIN follows g ON g.follower = f.followed WHERE f.follower = {m[id]} AND NOT EXISTS (SELECT 1 FROM follows k WHERE k.follower = {m[id]} AND k.followed = g.followed) GROUP BY 1 ORDER BY 2 DESC, 1 {limit}",
+        "SELECT f.follower FROM follows f WHERE f.followed = {u[id]} AND NOT EXISTS (SELECT 1 FROM follows g WHERE g.follower = {u[id]} AND g.followed = f.follower)",
+        "SELECT count(*) FROM {p} WHERE p.at BETWEEN {p[at]} AND {p[at+600]} AND NOT EXISTS (SELECT 1 FROM {c} WHERE {cp})",
+    ],
+    "join with a union": [
+        "SELECT a.name FROM (SELECT followed AS id FROM follows WHERE follower = {u[id]} UNION SELECT follower FROM follows WHERE followed = {u[id]}) s JOIN {a} ON a.id = s.id ORDER BY a.name {limit}",
+        "SELECT count(*) FROM follows f JOIN (SELECT followed FROM follows WHERE follower = {m[id]} UNION SELECT followed FROM follows WHERE follower = {u[id]}) s ON s.followed = f.follower WHERE f.followed = {u[id]}",
+    ],
+    "set operation of many rows": [
+        "SELECT follower FROM follows WHERE followed = {u[id]} INTERSECT SELECT follower FROM follows WHERE followed = {m[id]}",
+        "SELECT follower FROM follows WHERE followed = {u[id]} EXCEPT SELECT followed FROM follows WHERE follower = {u[id]} ORDER BY 1 {limit}",
+        "SELECT c.id FROM {c} WHERE {of_h} UNION SELECT c.id FROM {c} WHERE c.at BETWEEN {c[at]} AND {c[at+500]} ORDER BY 1 {limit}",
     ],
     "insert": ["INSERT INTO {t.table} VALUES ({t.new.whole}), ({t.next.new.whole}) RETURNING id"],
     "insert if absent": [

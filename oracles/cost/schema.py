@@ -1,6 +1,6 @@
-"""Random schemas: accounts have orders and partitioned events, and orders have lines.
+"""Random schemas: accounts have orders and partitioned events, and orders have lines. Some accounts follow others.
 
-All tables have the same ordinary columns, so most statements fit any of them. Their types, keys, indexes, partitions
+The first four tables have the same ordinary columns, so most statements fit any of them. Their types, keys, indexes, partitions
 and policies are drawn. Every value is a function of its row's number.
 """
 
@@ -13,8 +13,12 @@ from .datatypes import Type
 
 # A prime that scatters row numbers, so that the order of a column is not that of the table.
 STRIDE = 7919
-# Every third row has children, and it has three.
+# Every third row has children, and it has up to three.
 CHILDREN = 3
+# But two of seven children belong to popular parents, by Zipf's law. One row in so many is popular.
+ROWS_PER_POPULAR = 30
+# One account in so many follows others. A multiple of CHILDREN, so that it has children.
+ROWS_PER_FOLLOWER = 48
 TENANTS = 3
 KEYS = [["id"], ["tenant", "id"], ["tenant", "region", "id"]]
 # The role that the policies restrict.
@@ -65,7 +69,14 @@ class Table:
         return row * STRIDE % self.rows
 
     def parent_row(self, row):
-        return self.scattered(row) // CHILDREN * CHILDREN
+        place = self.scattered(row)
+        if place % 7 < 2:
+            return self.popular(int((self.rows / ROWS_PER_POPULAR) ** (place / self.rows)))
+        return place // CHILDREN * CHILDREN
+
+    def popular(self, rank):
+        """The row of the parent that has this rank, from 1. Of 100,000 children the first has about 2,400."""
+        return self.scattered(rank) // CHILDREN * CHILDREN
 
     def inherited(self, column):
         return Column(column.type, lambda row: column.number(self.parent_row(row)))
@@ -134,6 +145,37 @@ class Table:
         yield f"CREATE FUNCTION {self}_of({types}) RETURNS SETOF {self} LANGUAGE sql STABLE AS 'SELECT * FROM {self} WHERE {given}'"
 
 
+class Follows:
+    """A junction table between accounts. A follower has about 40 rows, a few have hundreds, and popular accounts have more."""
+
+    def __init__(self, accounts):
+        self.accounts, self.id = accounts, accounts.columns["id"]
+        self.followers = range(0, accounts.rows, ROWS_PER_FOLLOWER)
+
+    def __str__(self):
+        return "follows"
+
+    def drawn(self, rng):
+        """The row of an account that takes part. The first ones are drawn most often."""
+        return self.followers[int(len(self.followers) * rng.random() ** 2)]
+
+    def create(self):
+        of = self.id.type.name
+        return f"CREATE TABLE {self} (follower {of}, followed {of}, PRIMARY KEY (follower, followed))"
+
+    def csv(self):
+        rng, lines = random.Random(0), []
+        for follower in self.followers:
+            followed = {self.drawn(rng) for _ in range(min(1000, int(20 * rng.paretovariate(2))))}
+            lines += [f"{self.id.text(follower)},{self.id.text(row)}\n" for row in sorted(followed)]
+        return "".join(lines)
+
+    def objects(self):
+        yield f"CREATE INDEX ON {self} (followed, follower)"
+        for name in ["follower", "followed"] if self.accounts.key == ["id"] else []:
+            yield f"ALTER TABLE {self} ADD FOREIGN KEY ({name}) REFERENCES accounts ON DELETE CASCADE ON UPDATE CASCADE"
+
+
 class Schema:
     """`before` and `after` are the statements to run before and after the rows are loaded.
 
@@ -155,11 +197,13 @@ class Schema:
         self.events = Table(rng, "events", rows, values, accounts)
         self.events.partition(rng)
         self.tables = [accounts, self.orders, self.lines, self.events]
+        self.follows = Follows(accounts)
         self.before = [
             "CREATE EXTENSION citext",
             f"CREATE TYPE state AS ENUM {datatypes.STATES}",
             "CREATE DOMAIN quantity AS int CHECK (VALUE >= 0)",
             *(statement for table in self.tables for statement in table.create()),
+            self.follows.create(),
         ]
         self.after = list(self.objects(rng))
 
@@ -171,6 +215,7 @@ class Schema:
             yield from table.relations(rng) if table.parent else ()
             yield from table.policy(rng)
             yield f"CREATE VIEW {table}_active AS SELECT * FROM {table} WHERE active"
+        yield from self.follows.objects()
         yield "CREATE VIEW names AS SELECT name::text, amount FROM accounts UNION ALL SELECT name::text, amount FROM orders"
         yield "CREATE FUNCTION same(word text) RETURNS text LANGUAGE plpgsql STABLE AS 'BEGIN RETURN word; END'"
         yield f"CREATE ROLE {MEMBER}"

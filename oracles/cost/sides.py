@@ -44,7 +44,7 @@ class Side:
             return
         for sql in schema.before:
             self.run(sql)
-        for table in schema.tables:
+        for table in [*schema.tables, schema.follows]:
             with self.connection.cursor().copy(f"COPY {table} FROM STDIN (FORMAT csv)") as copy:
                 copy.write(table.csv())
         for sql in [*schema.after, self.after_load, "CREATE VIEW loaded AS SELECT 1", "CHECKPOINT"]:
