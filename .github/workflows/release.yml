@@ -14,7 +14,7 @@ jobs:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
     runs-on: ${{ matrix.runner }}
-    timeout-minutes: 180
+    timeout-minutes: 360
     steps:
       - uses: actions/checkout@v4
         with:
@@ -24,7 +24,7 @@ jobs:
         run: >-
           docker run --rm --volume "$PWD:/source" --workdir /source
           --env SOURCE_DATE_EPOCH="$(git log -1 --format=%ct)"
-          rust:1.95-bookworm cargo xtask dist --out dist
+          rust:1.95-bookworm sh -c 'rustup component add llvm-tools && cargo xtask dist --pgo --out dist'
       - name: Check that the tag names this version
         run: ls dist/nodedb_"${GITHUB_REF_NAME#v}"_*.deb
       - name: Install the package and serve with it

@@ -1,7 +1,11 @@
-//! `cargo xtask dist [--binary FILE] [--out DIR]`: makes a tarball and a Debian package.
+//! `cargo xtask dist [--binary FILE | --pgo] [--out DIR]`: makes a tarball and a Debian package.
 //!
 //! Without `--binary` it first builds with the profile `distribution`. The binary writes its own manual pages and
 //! completions, so it must run on this machine.
+//!
+//! `--pgo` adds profile-guided optimisation: it builds with counters, runs `benches/train.py`, and builds again with the
+//! counts. That needs Python 3.11 and the `llvm-profdata` of the compiler's LLVM. The counts differ from run to run, and so
+//! does the binary.
 //!
 //! The other files are in `packaging/`. It needs binutils, tar, gzip and dpkg-dev. All files get the
 //! time `SOURCE_DATE_EPOCH`, or that of the last commit, so the same binary gives the same archives.
@@ -27,6 +31,10 @@ multi-model database server that speaks the PostgreSQL protocol
  .
  This package has the server, its systemd service, the shell and the tools.";
 
+const USAGE: &str = "usage: cargo xtask dist [--binary FILE | --pgo] [--out DIR]";
+const BUILD: &str =
+    "build --profile distribution --locked --package nodedb-cli --features jemalloc";
+
 /// The shell, and the file of its completions below `share`.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/ndb"),
@@ -43,13 +51,17 @@ struct Release<'a> {
 }
 
 pub fn run(workspace: &Path) -> Result<bool> {
-    let (mut binary, mut out) = (None, None);
+    let (mut binary, mut out, mut is_guided) = (None, None, false);
     let mut arguments = std::env::args().skip(2);
     while let Some(option) = arguments.next() {
+        if option == "--pgo" {
+            is_guided = true;
+            continue;
+        }
         match (option.as_str(), arguments.next()) {
             ("--binary", Some(file)) => binary = Some(PathBuf::from(file)),
             ("--out", Some(dir)) => out = Some(PathBuf::from(dir)),
-            _ => bail!("usage: cargo xtask dist [--binary FILE] [--out DIR]"),
+            _ => bail!("{USAGE}"),
         }
     }
     let metadata = output(cargo(workspace).args(["metadata", "--format-version=1", "--locked"]))?;
@@ -60,11 +72,11 @@ pub fn run(workspace: &Path) -> Result<bool> {
             .context("no target folder")?,
     );
     let binary = match binary {
+        Some(_) if is_guided => bail!("{USAGE}"),
         Some(binary) => std::path::absolute(binary)?,
+        None if is_guided => build_guided(workspace, target)?,
         None => {
-            let build =
-                "build --profile distribution --locked --package nodedb-cli --features jemalloc";
-            output(cargo(workspace).args(build.split(' ')))?;
+            output(cargo(workspace).args(BUILD.split(' ')))?;
             target.join("distribution/ndb")
         }
     };
@@ -91,6 +103,61 @@ pub fn run(workspace: &Path) -> Result<bool> {
         );
     }
     Ok(true)
+}
+
+/// Builds with profile-guided optimisation, and returns the binary.
+fn build_guided(workspace: &Path, target: &Path) -> Result<PathBuf> {
+    // A missing tool is reported before the long build.
+    let profdata = llvm_profdata()?;
+    let training = || {
+        let mut python = Command::new("python3");
+        python.arg("-B").arg(workspace.join("benches/train.py"));
+        python
+    };
+    output(training().arg("--help"))?;
+
+    let host = rustc_print("host-tuple")?;
+    let binary = target.join(&host).join("distribution/ndb");
+    let build = |flag: String| {
+        let others = std::env::var("RUSTFLAGS").unwrap_or_default();
+        let flags = Vec::from_iter(others.split_whitespace().chain([flag.as_str()]));
+        let mut command = cargo(workspace);
+        // With a target, build scripts and macros are compiled without the flags.
+        command.args(BUILD.split(' ')).arg("--target").arg(&host);
+        output(command.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))
+    };
+    let (raw, merged) = (target.join("pgo/raw"), target.join("pgo/ndb.profdata"));
+    build(format!("-Cprofile-generate={}", raw.display()))?;
+    // The counts of an earlier run would be added.
+    if raw.exists() {
+        fs::remove_dir_all(&raw)?;
+    }
+    fs::create_dir_all(&raw)?;
+    let mut train = training();
+    train.env_remove("LLVM_PROFILE_FILE");
+    output(train.arg("--ndb").arg(&binary))?;
+    let has_counts = fs::read_dir(&raw)?.next().is_some();
+    ensure!(has_counts, "the training has written no profile");
+    let mut merge = Command::new(profdata);
+    output(merge.args(["merge", "-o"]).arg(&merged).arg(&raw))?;
+    build(format!("-Cprofile-use={}", merged.display()))?;
+    Ok(binary)
+}
+
+/// Finds the program that merges profiles. That of a Linux distribution is usually too old for the compiler's format.
+fn llvm_profdata() -> Result<PathBuf> {
+    let path = match std::env::var_os("LLVM_PROFDATA") {
+        Some(path) => PathBuf::from(path),
+        None => Path::new(&rustc_print("target-libdir")?).with_file_name("bin/llvm-profdata"),
+    };
+    let hint = "run `rustup component add llvm-tools`, or name llvm-profdata in LLVM_PROFDATA";
+    output(Command::new(&path).args(["merge", "--help"])).context(hint)?;
+    Ok(path)
+}
+
+fn rustc_print(what: &str) -> Result<String> {
+    let text = output(Command::new("rustc").args(["--print", what]))?;
+    Ok(text.trim().to_owned())
 }
 
 impl Release<'_> {
