@@ -18,6 +18,7 @@ use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
 use tokio_postgres::{Error, NoTls, SimpleQueryMessage};
 
+use crate::expression_builds::{KEYED, KEYLESS, assert_catches_up};
 use crate::http::{JSON, request};
 use crate::load::rows;
 use crate::resp;
@@ -324,6 +325,17 @@ async fn a_follower_has_the_indexes_that_were_built_beside_a_writer() {
     nodes.remove(leader - 1).kill();
     until(&nodes[0], "SELECT id FROM s WHERE u = 7919", "1").await;
     assert_built(&nodes[0].connect().await).await;
+}
+
+/// A leader acknowledges a write before it applies it. The build deletes, loads and reads the same rows within that time.
+#[tokio::test]
+async fn a_build_catches_up_although_its_own_writes_are_pending() {
+    let (_cluster, nodes) = grow().await;
+    for definition in [KEYED, KEYLESS] {
+        assert_catches_up(&nodes[0], definition).await;
+    }
+    let client = nodes[2].connect().await;
+    assert!(rows(&client, "CHECK CLUSTER").await.is_empty());
 }
 
 /// A session with startup options, and the task that ends with its connection.

@@ -15,8 +15,8 @@ const START: Start = Start {
 };
 /// Enough rows for a build that lets writers go on.
 const ROWS: u32 = 12_000;
-const KEYED: &str = "(id INT PRIMARY KEY, gone INT, n INT, t TEXT, u INT UNIQUE, big TEXT)";
-const KEYLESS: &str = "(id INT, gone INT, n INT, t TEXT, u INT UNIQUE, big TEXT)";
+pub const KEYED: &str = "(id INT PRIMARY KEY, gone INT, n INT, t TEXT, u INT UNIQUE, big TEXT)";
+pub const KEYLESS: &str = "(id INT, gone INT, n INT, t TEXT, u INT UNIQUE, big TEXT)";
 /// A text that is stored out of line.
 const BIG: &str = "(SELECT string_agg(md5(g::text), '') FROM generate_series(1, 20000) g)";
 
@@ -98,10 +98,8 @@ async fn build_around(server: &Server, sql: &'static str, writes: &str) -> Resul
     build.await.expect("ends")
 }
 
-#[tokio::test]
-async fn the_copy_gets_the_rows_that_are_committed_during_the_build() {
-    let folder = Folder::new("expression-writes");
-    let server = Server::start(folder.path(), START);
+/// Fills a table, builds an index around writes of all kinds, and asserts that the copy has them.
+pub async fn assert_catches_up(server: &Server, definition: &str) {
     let client = server.connect().await;
     // Rows exchange their unique values, take those of deleted rows, change their keys, and gain and lose large values.
     let writes = format!(
@@ -114,16 +112,23 @@ async fn the_copy_gets_the_rows_that_are_committed_during_the_build() {
          UPDATE @ SET big = {BIG} WHERE id = 103; \
          UPDATE @ SET t = 'A' || t WHERE id % 17 = 0"
     );
+    fill(&client, definition).await;
+    let built = build_around(server, "CREATE INDEX ON s (lower(t))", &writes);
+    built.await.expect(definition);
+    assert_right(&client, 1).await;
+    let taken = "INSERT INTO s VALUES (-1, 0, '', 3)";
+    assert_refused(&client, taken, SqlState::UNIQUE_VIOLATION).await;
+    write(&client, "INSERT INTO @ VALUES (-1, 0, 'FREE', 4)").await;
+    assert_right(&client, 1).await;
+}
+
+#[tokio::test]
+async fn the_copy_gets_the_rows_that_are_committed_during_the_build() {
+    let folder = Folder::new("expression-writes");
+    let server = Server::start(folder.path(), START);
     let columnar = format!("{KEYLESS} WITH (engine = 'columnar')");
     for definition in [KEYED, KEYLESS, &columnar] {
-        fill(&client, definition).await;
-        let built = build_around(&server, "CREATE INDEX ON s (lower(t))", &writes);
-        built.await.expect(definition);
-        assert_right(&client, 1).await;
-        let taken = "INSERT INTO s VALUES (-1, 0, '', 3)";
-        assert_refused(&client, taken, SqlState::UNIQUE_VIOLATION).await;
-        write(&client, "INSERT INTO @ VALUES (-1, 0, 'FREE', 4)").await;
-        assert_right(&client, 1).await;
+        assert_catches_up(&server, definition).await;
     }
 }
 

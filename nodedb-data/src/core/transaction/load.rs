@@ -273,7 +273,7 @@ impl State {
     /// Handles `Op::Load`: adds new rows of a bulk load to an open transaction. Without a transaction it commits them.
     pub async fn load(&self, statement: &Statement, load: LoadRows, reply: &Reply) -> Result<()> {
         let Some(transaction_ref) = &statement.transaction_ref else {
-            return Box::pin(self.load_and_commit(statement, load)).await;
+            return Box::pin(self.load_and_commit(statement, load, reply)).await;
         };
         // Control counts on it that this core knows the transaction from now on.
         let writer = self.writer(statement, transaction_ref, reply);
@@ -384,13 +384,20 @@ impl State {
     /// Inserts rows in one commit, and returns when they are applied. They must fit one frame of the log.
     ///
     /// It is for a collection that has no other writer. So it waits for no lock, and a locked key counts as a duplicate.
-    async fn load_and_commit(&self, statement: &Statement, load: LoadRows) -> Result<()> {
+    async fn load_and_commit(
+        &self,
+        statement: &Statement,
+        load: LoadRows,
+        reply: &Reply,
+    ) -> Result<()> {
         self.read_only.check()?;
         let (mut tables, mut lists) = (Vec::new(), Vec::new());
         for (shard, rows) in load.shards {
             tables.push(self.table(shard, load.collection)?);
             lists.push(rows);
         }
+        // A cluster acknowledges a deletion before it is applied. Until then its key would count as a duplicate.
+        self.wait_applied(&tables, statement, reply).await?;
         let owner = IntentOwner::new(None);
         let committed = match self.log_new_rows(statement, &tables, lists, &owner).await {
             Ok(ticket) => self.finished(&ticket).await,
@@ -400,6 +407,13 @@ impl State {
                 Err(failure)
             }
         };
+        // The same holds for these rows. Their locks must stay until they are applied, so that readers wait for them.
+        while owner.commit_ts().is_some() {
+            // After the end of the tenure, the rows may or may not be committed.
+            committed.clone()?;
+            self.wal().hurry();
+            owner.released.wait().await;
+        }
         for table in &tables {
             table.intents.borrow_mut().leave(&owner);
             while table.intents.borrow_mut().loads.release_some(&owner, 0) {
