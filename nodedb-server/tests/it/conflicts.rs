@@ -100,6 +100,28 @@ fn a_key_that_a_serializable_transaction_found_absent_is_a_serialization_failure
     node.stop().expect("stops");
 }
 
+/// A hash join would read all rows of group 2. The commit would then test the new row, and the cast would fail.
+#[test]
+fn a_serializable_commit_does_not_test_a_row_that_no_lookup_needs() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (a, b) = (connect(&node).await, connect(&node).await);
+        let setup = "CREATE TABLE t (g int, k int, note text, PRIMARY KEY (g, k)); \
+            INSERT INTO t SELECT 1, k, '1' FROM generate_series(1, 100) k; \
+            INSERT INTO t VALUES (2, 1, '2'); SET seek_plans = off";
+        run(&a, setup).await;
+        run(&a, "BEGIN ISOLATION LEVEL SERIALIZABLE").await;
+        let count = "SELECT count(*) FROM t WHERE g = 1 AND NOT EXISTS \
+            (SELECT FROM t u WHERE u.g = 2 AND u.k = t.k AND u.note::int = 2)";
+        assert_eq!(rows(&a, count).await, ["99"]);
+        run(&a, "INSERT INTO t VALUES (3, 1, '3')").await;
+        run(&b, "INSERT INTO t VALUES (2, 999, 'x')").await;
+        run(&a, "COMMIT").await;
+    });
+    node.stop().expect("stops");
+}
+
 #[test]
 fn rollback_to_releases_the_table_locks_taken_after_the_savepoint() {
     let folder = Folder::new();

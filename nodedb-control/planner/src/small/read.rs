@@ -238,7 +238,8 @@ impl Planner<'_> {
     }
 }
 
-/// Computes [`Read::rows_without`], from which the executor decides between lookups and a hash join.
+/// Computes [`Read::rows_without`], from which the executor decides between lookups and a hash join. A hash join has
+/// no filter, which would test rows that no outer row needs.
 fn rows_without(read: &Read, paths: &Paths<'_>) -> Vec<f64> {
     let (scan, count) = (&read.scan, read.lookups.len());
     // Under a policy there are no statistics, and hidden rows would be read without counting towards a limit.
@@ -253,7 +254,11 @@ fn rows_without(read: &Read, paths: &Paths<'_>) -> Vec<f64> {
         let mut rest = Vec::from_iter(others.chain(&read.conditions).cloned());
         rest.remove(place);
         let (rows, served) = paths.estimate(&rest);
-        super::sampled::rows(scan, &rest, &served, rows)
+        if (0..rest.len()).all(|at| served.contains(&at)) {
+            super::sampled::rows(scan, &rest, &served, rows)
+        } else {
+            UNBOUNDED
+        }
     };
     (0..count).map(without).collect()
 }

@@ -194,6 +194,15 @@ impl<'a> Requests<'a> {
 }
 
 impl Request {
+    /// Whether the cores examine about as many rows as the request lists or returns. With a filter or a second index, they
+    /// may examine any number of rows before they reach the limit.
+    pub fn is_bounded(&self) -> bool {
+        match self {
+            Request::Get(_) => true,
+            Request::Query(query) => query.sources.len() <= 1 && self.is_indexed(),
+        }
+    }
+
     /// Whether a key or an index restricts the rows that the cores examine.
     pub fn is_indexed(&self) -> bool {
         fn restricts(set: &SetExpr, sources: &[Source]) -> bool {

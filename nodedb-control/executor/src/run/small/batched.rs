@@ -2,7 +2,7 @@
 //!
 //! The equality with the most distinct values is the *key*. Outer rows that agree in the other conditions are a *group*.
 //!
-//! 1. If an index finds few rows even without the key, each group's rows are read once. That is a hash join.
+//! 1. If one index answers all other conditions with few rows, each group's rows are read once. That is a hash join.
 //! 2. Otherwise, or if those rows prove too many, each group looks up the list of its key's values.
 //! 3. Groups with short lists share a request, as the branches of an `OR`.
 
@@ -152,6 +152,7 @@ impl Run<'_> {
                 share: None,
                 rows_max,
                 shards,
+                is_bounded: false,
             };
             let found = if let Some(keys) = batch.shared_keys() {
                 Box::pin(self.shared(batch, &keys, lists, &extent, goal)).await?
@@ -181,12 +182,13 @@ impl Run<'_> {
             share: None,
             rows_max,
             shards: None,
+            is_bounded: true,
         };
         match self.fetch(batch.read, all, batch.scope, &extent).await {
             Err(Abort::Failed(failure)) if is_final(&failure, self.context.mode) => {
                 Err(failure.into())
             }
-            // A row that no outer row needs may be too large, or make a condition fail.
+            // A row that no outer row needs may be too large.
             other => Ok(other.ok().flatten()),
         }
     }

@@ -41,6 +41,8 @@ pub(super) struct Extent {
     pub rows_max: usize,
     /// If set, the rows of other shards may be left out.
     pub shards: Option<Range<u16>>,
+    /// If set, there is no result unless the limit of each request [bounds its work](Request::is_bounded).
+    pub is_bounded: bool,
 }
 
 /// Divides the shards into those that are asked first and the rest, if any one of many rows is enough, as for `EXISTS`.
@@ -124,6 +126,7 @@ impl Run<'_> {
             share: only.and_then(|goal| self.share_of_core(read, scope, goal)),
             rows_max,
             shards: None,
+            is_bounded: false,
         };
         loop {
             let all = (0..groups.firsts.len()).map(conditions);
@@ -163,6 +166,9 @@ impl Run<'_> {
             within(held, BYTES_MAX)?;
             self.charge(held).await?;
             if let Some(mut fetch) = fetch {
+                if extent.is_bounded && !fetch.request.is_bounded() {
+                    return Ok(None);
+                }
                 // The plan has expected an index. A scan for each outer row would be slower than a hash join.
                 if count > 1 && self.context.mode == Mode::Auto && !fetch.request.is_indexed() {
                     return Err(Abort::TooLarge);
