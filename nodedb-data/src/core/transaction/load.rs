@@ -466,7 +466,7 @@ impl State {
             return Err(stale_schema(table.id));
         }
         let _whole = Critical;
-        let commit_ts = self.next_ts();
+        let commit_ts = self.next_ts(false);
         for (draft, table) in drafts.iter_mut().zip(tables) {
             draft.commit_ts = commit_ts;
             table.intents.borrow_mut().enter(owner);
