@@ -191,6 +191,10 @@ impl Failure {
     pub fn sqlstate(&self) -> &str {
         self.0.raised.as_deref().unwrap_or(self.0.code.code())
     }
+    /// Whether the SQLSTATE is of class 22: a value, such as a divisor of zero, has caused the failure.
+    pub fn is_data_exception(&self) -> bool {
+        self.sqlstate().starts_with("22")
+    }
     pub fn context(&self) -> Option<&str> {
         self.0.context.as_deref()
     }

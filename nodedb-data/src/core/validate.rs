@@ -70,7 +70,10 @@ impl State {
             );
             let changed = set::has_changed(query, rows, &before, &after).await;
             left_ns = left_ns.saturating_sub(self.monotonic_ns() - began_ns);
-            if (changed.is_err() && is_limited && left_ns == 0) || changed? {
+            // If a condition fails on a changed row, the query's outcome has changed.
+            let is_conflict =
+                |failure: &Failure| failure.is_data_exception() || (is_limited && left_ns == 0);
+            if changed.as_ref().is_err_and(is_conflict) || changed? {
                 return Err(conflict());
             }
         }

@@ -100,6 +100,22 @@ fn a_key_that_a_serializable_transaction_found_absent_is_a_serialization_failure
     node.stop().expect("stops");
 }
 
+#[test]
+fn a_condition_that_fails_on_a_concurrent_row_is_a_serialization_failure() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let (a, b) = (connect(&node).await, connect(&node).await);
+        run(&a, "CREATE TABLE t (id int PRIMARY KEY, n int)").await;
+        run(&a, "BEGIN ISOLATION LEVEL SERIALIZABLE").await;
+        run(&a, "SELECT * FROM t WHERE 10 / n > 2").await;
+        run(&a, "INSERT INTO t VALUES (1, 5)").await;
+        run(&b, "INSERT INTO t VALUES (2, 0)").await;
+        assert_eq!(code(a.simple_query("COMMIT").await), "40001");
+    });
+    node.stop().expect("stops");
+}
+
 /// A hash join would read all rows of group 2. The commit would then test the new row, and the cast would fail.
 #[test]
 fn a_serializable_commit_does_not_test_a_row_that_no_lookup_needs() {

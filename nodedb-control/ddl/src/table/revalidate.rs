@@ -116,7 +116,7 @@ pub(crate) async fn after_type_change(
             let owner = ddl.catalog().role_of_rules(ddl.context.info.role, &table);
             let tested = test(ddl, &table, rule, RunAs::role_with(owner, &table.name)).await;
             tested.map_err(|failure| {
-                if failure.code().code().starts_with("22") {
+                if failure.is_data_exception() {
                     violated(&table, rule, SqlState::CheckViolation)
                 } else {
                     failure

@@ -321,7 +321,7 @@ impl Checks {
         let all = BooleanArray::from(vec![true]);
         for (at, e) in &self.generated {
             match call::evaluate_where(&all, e, &input, routines).await {
-                Err(failure) if failure.sqlstate().starts_with("22") => {}
+                Err(failure) if failure.is_data_exception() => {}
                 own => values[*at] = value_at(&own?, 0, &self.collection.columns[*at].data_type)?,
             }
         }
