@@ -4,7 +4,7 @@
     python3 benches/analytics.py FILE --ndb target/release/ndb [--scale 1] [--only NAME,...]
 
 A ratio above 1 means that NodeDB needs more CPU. Answers are compared in their order, so an order above a limit must have
-no ties. Needs `pip install duckdb psycopg`. FILE is TOML:
+no ties. Needs `pip install duckdb psycopg`. FILE is TOML, such as workloads/insurance.toml:
 
     [tables.NAME]
     columns    what stands in the parentheses of CREATE TABLE
@@ -69,14 +69,19 @@ def are_same(rows, others):
 
 
 def compare(queries, server, peer_pid, ask, seconds):
-    """Prints the table, and returns the names of the queries with different answers."""
+    """Prints the table, and returns the names of the wrong or refused queries."""
     print("| query | NodeDB, ms CPU | DuckDB, ms CPU | ratio | NodeDB, ms | DuckDB, ms |\n|---|---|---|---|---|---|")
     ratios, wrong, totals = {}, [], [0, 0]
     with wire.Clients(server.url(), 1) as clients, psycopg.connect(server.url(), autocommit=True) as typed:
         for name, query in queries.items():
             sql, peer_sql = (query, query) if isinstance(query, str) else (query["nodedb"], query["duckdb"])
-            if not are_same(typed.execute(sql).fetchall(), ask(peer_sql)):
+            try:
+                if not are_same(typed.execute(sql).fetchall(), ask(peer_sql)):
+                    wrong.append(name)
+            except psycopg.Error as error:
+                print(f"| {name} | refused: {error.sqlstate} {error.diag.message_primary} | | | | |", flush=True)
                 wrong.append(name)
+                continue
             own = steady.Side(server.pid, lambda _, count: clients.run([[wire.simple_query(sql)]] * count))
             peer = steady.Side(peer_pid, lambda _, count: ask(peer_sql, count))
             ours, theirs = steady.measure([own, peer], seconds)

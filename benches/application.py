@@ -4,7 +4,7 @@
     python3 benches/application.py FILE --ndb target/release/ndb [--scale 1] [--only NAME,...] [--keep DIR]
 
 A ratio above 1 means that NodeDB needs more CPU. The answers of the reads are compared as text, so each read needs a
-complete order. Needs PostgreSQL 15. FILE is TOML, such as training/tables.toml:
+complete order. Needs PostgreSQL 15. FILE is TOML, such as workloads/parcels.toml:
 
     schema        the statements that run before the load
     indexes       the statements that run after it
@@ -19,6 +19,7 @@ complete order. Needs PostgreSQL 15. FILE is TOML, such as training/tables.toml:
 import argparse
 import collections
 import contextlib
+import itertools
 import os
 import random
 import statistics
@@ -33,7 +34,6 @@ from harness import Postgres, Server
 MODES = {"prepared": True, "simple": False}
 # PostgreSQL plans the first five executions of a prepared statement.
 WARM_UP_MIN = 8
-ANSWERS_COMPARED = 3
 # Longer than the pauses of the jobs that follow a load.
 AFTER_LOAD_S = 3
 POSTGRES_SETTINGS = ["shared_buffers=1GB", "random_page_cost=1.1", "jit=off", "max_wal_size=4GB"]
@@ -85,17 +85,18 @@ def warm(nodedb, postgres):
 
 
 def has_same_answers(script, pools):
+    """Compares both modes, and so many executions that the servers also use the plans that they keep."""
     rng = random.Random(0)
-    for _ in range(ANSWERS_COMPARED):
-        sql = wire.with_literals(";".join(script.statements), script.draw(rng))
-        ours, theirs = (pool.connections[0].query(sql) for pool in pools)
+    for is_prepared, _ in itertools.product(MODES.values(), range(WARM_UP_MIN)):
+        values = script.draw(rng)
+        ours, theirs = ([pool.query(sql, values, is_prepared) for sql in script.statements] for pool in pools)
         if ours != theirs:
             return False
     return True
 
 
 def compare(servers, scripts, args):
-    """Prints the table. Returns the geometric mean of each mode, and the names of the reads with different answers."""
+    """Prints the table. Returns the geometric mean of each mode, and the names of the wrong or refused reads."""
     if unknown := set(args.only or []) - {script.name for script in scripts}:
         raise SystemExit(f"there is no statement {min(unknown)!r}")
     warm(*servers)
@@ -104,10 +105,18 @@ def compare(servers, scripts, args):
         f"{'µs of CPU':28}" + "".join(f"{title:>10}{'PostgreSQL':>11}{'ratio':>7}" for title in ("prepared", "as text"))
     )
     with wire.Clients(servers[0].url(), args.clients) as own, wire.Clients(servers[1].url(), args.clients) as peer:
+        # The writes of an earlier run leave different rows in kept data directories.
+        is_comparable = peer.connections[0].query("SELECT to_regclass('written')") == [(None,)]
         for script in (script for script in scripts if not args.only or script.name in args.only):
-            # The writes of an earlier run have left different rows.
-            if script.is_read and not args.keep and not has_same_answers(script, [own, peer]):
+            if not script.is_read:
+                peer.connections[0].query("CREATE OR REPLACE VIEW written AS SELECT 1")
+            try:
+                if script.is_read and is_comparable and not has_same_answers(script, [own, peer]):
+                    wrong.append(script.name)
+            except wire.Refused as error:
+                print(f"{script.name:28}refused: {error}", flush=True)
                 wrong.append(script.name)
+                continue
             line = f"{script.name:28}"
             for mode, is_prepared in MODES.items():
                 runs = (pool.runner(script.statements, script.draw, is_prepared) for pool in (own, peer))
@@ -118,6 +127,8 @@ def compare(servers, scripts, args):
             print(line, flush=True)
     for mode in MODES:
         print(f"{mode}: {steady.summary(ratios[mode])}")
+    if not is_comparable:
+        print("The answers were not compared, because an earlier run has written to the kept data.")
     if wrong:
         print(f"WRONG: {', '.join(wrong)}")
     return {mode: statistics.geometric_mean(ratios[mode].values()) for mode in MODES}, wrong

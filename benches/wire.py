@@ -116,8 +116,12 @@ class Connection:
 
     def answers(self, sql):
         """The command tag and the rows of each statement. A value is an integer, text or None."""
+        return self.answers_to(simple_query(sql))
+
+    def answers_to(self, request):
+        """Like `answers`, for an encoded request."""
         answers, rows, types = [], [], []
-        for kind, body in self.exchange(simple_query(sql)):
+        for kind, body in self.exchange(request):
             if kind == "T":
                 types = column_types(body)
             elif kind == "D":
@@ -176,6 +180,11 @@ class Clients:
             return lambda values: simple_query(with_literals(sql, values))
         [name], variables = {connection.prepare(sql) for connection in self.connections}, VARIABLE.findall(sql)
         return lambda values: execution(name, [values[variable] for variable in variables])
+
+    def query(self, sql, values, is_prepared):
+        """The rows of one execution on the first connection."""
+        request = self.encoder(sql, is_prepared)(values)
+        return [found for _, rows in self.connections[0].answers_to(request) for found in rows]
 
     def runner(self, statements, draw, is_prepared):
         """Returns the `run` of a `steady.Side`. An operation is all statements, with the values of one `draw(rng)`."""
