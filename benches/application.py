@@ -96,7 +96,7 @@ def has_same_answers(script, pools):
 
 
 def compare(servers, scripts, args):
-    """Prints the table. Returns the geometric mean of each mode, and the names of the wrong or refused reads."""
+    """Prints the table. Returns the geometric mean of each mode, and the names of wrong or refused reads."""
     if unknown := set(args.only or []) - {script.name for script in scripts}:
         raise SystemExit(f"there is no statement {min(unknown)!r}")
     warm(*servers)
