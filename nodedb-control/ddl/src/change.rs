@@ -374,7 +374,7 @@ pub fn create_collection<'a>(
         for mut index in indexes {
             index.collection = collection.id;
             let job = index_job(&ddl.context, &index);
-            let built = draw_and_build(ddl, &collection, index, &job, stop).await;
+            let built = draw_and_build(ddl, &collection, index, Target::Locked, &job, stop).await;
             job.finish(built.as_ref().map(|_| ()));
             let row = store::row_write(system::INDEXES, &system::index_row(&built?)?)?;
             ddl.write(system::INDEXES, vec![row]).await?;
