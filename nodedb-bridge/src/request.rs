@@ -7,7 +7,7 @@ use nodedb_types::{ActorId, CollectionId, CommitTs, SchemaVersion, SessionId};
 use crate::budget::account::MemoryAccount;
 use crate::key_operation::Run;
 use crate::op::IndexRank;
-use crate::op::seek::Seek;
+use crate::op::seek::{Seek, SeekRows};
 use crate::plan::{
     ChangedRows, CommitDecision, Finish, Get, GetRow, Lease, LoadRows, Lock, LockRows, Prepare,
     SchemaStep, SetQuery, StageRows, TransactionRef, Undo, Validate, WriteBatch,
@@ -79,8 +79,9 @@ pub enum Op {
     Get(Get),
     /// Reads one row by key. Replies with `Row` if the row exists.
     GetRow(GetRow),
-    /// Reads a few rows from ranges of one index. Replies with `Found`, unless the core declines.
-    Seek(Arc<Seek>),
+    /// Reads a few rows from ranges of one index. Replies with `Found`, unless the core declines. The core writes its
+    /// answer into the second field, which is empty and may have the buffers of an earlier answer.
+    Seek(Arc<Seek>, SeekRows),
     /// Writes rows by key. Replies with `Batch` frames if rows are to be returned, and then with `Written`.
     Write(WriteBatch),
     /// Runs commands that read and write a few rows by key, such as Redis commands. Replies with `Answers`.
@@ -152,7 +153,7 @@ impl Op {
     pub fn name(&self) -> &'static str {
         match self {
             Op::Get(_) | Op::GetRow(_) => "get",
-            Op::Seek(_) => "seek",
+            Op::Seek(..) => "seek",
             Op::Write(_) | Op::Steps(_) => "write",
             Op::Run(_) | Op::Look(_) => "key operations",
             Op::Query(_) => "set query",
@@ -203,7 +204,7 @@ impl Op {
         match self {
             Op::Get(get) | Op::GetLocked(get, _) => Some(get.collection),
             Op::GetRow(get) => Some(get.collection),
-            Op::Seek(seek) => Some(seek.shape.collection),
+            Op::Seek(seek, _) => Some(seek.shape.collection),
             Op::Write(batch) => Some(batch.collection),
             Op::Query(query) => Some(query.collection),
             Op::RankStatistics { collection, .. } | Op::Check { collection } => Some(*collection),

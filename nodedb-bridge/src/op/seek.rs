@@ -118,6 +118,14 @@ impl Seek {
         }
     }
 
+    /// Turns this into a seek of `shape` without ranges. It keeps its buffers.
+    pub fn reset(&mut self, shape: Arc<SeekShape>) {
+        self.shape = shape;
+        self.ranges.clear();
+        self.tests.clear();
+        self.keys.clear();
+    }
+
     /// Writes the bounds of the entries that begin with the encoded columns in `prefix`.
     pub fn with_prefix(&mut self, prefix: &[u8]) -> KeyBounds {
         let start = self.keys.len();
@@ -211,6 +219,13 @@ pub struct SeekRows {
 }
 
 impl SeekRows {
+    /// Removes all rows, and returns the bytes of the buffers that stay.
+    pub fn clear(&mut self) -> usize {
+        self.rows.clear();
+        self.bytes.clear();
+        self.rows.capacity() * size_of::<FoundRow>() + self.bytes.capacity()
+    }
+
     /// Appends the stored bytes of one value. `None` stands for NULL.
     #[inline]
     pub fn push_value(&mut self, value: Option<&[u8]>) {

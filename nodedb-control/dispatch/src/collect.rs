@@ -56,6 +56,44 @@ pub struct Gathered {
     readers: Vec<Option<ReplyReader>>,
 }
 
+/// Implements [`Gathered::drain`]. It removes each stream that has ended or is no longer needed.
+pub(crate) fn drain(
+    readers: &mut [Option<ReplyReader>],
+    mut take: impl FnMut(usize, Frame) -> Result<()>,
+) -> impl Future<Output = Result<()>> {
+    let mut failed = None;
+    poll_fn(move |cx| {
+        let mut at = 0;
+        let mut is_waiting = false;
+        while at < readers.len() {
+            let Some(reader) = &mut readers[at] else {
+                at += 1;
+                continue;
+            };
+            match reader.poll_next(cx) {
+                Poll::Ready(Some(Frame::End(_))) => readers[at] = None,
+                Poll::Ready(Some(Frame::Failed(failure))) if failure.is_of_values() => {
+                    readers[at..].fill_with(|| None);
+                    failed = Some(failure);
+                }
+                Poll::Ready(Some(Frame::Failed(failure))) => return Poll::Ready(Err(failure)),
+                Poll::Ready(Some(_)) if failed.is_some() => {}
+                Poll::Ready(Some(frame)) => take(at, frame)?,
+                Poll::Ready(None) => return Poll::Ready(Err(broken_off())),
+                Poll::Pending => {
+                    is_waiting = true;
+                    at += 1;
+                }
+            }
+        }
+        if is_waiting {
+            Poll::Pending
+        } else {
+            Poll::Ready(failed.take().map_or(Ok(()), Err))
+        }
+    })
+}
+
 impl Gathered {
     pub fn new(readers: Vec<ReplyReader>) -> Gathered {
         Gathered {
@@ -71,39 +109,8 @@ impl Gathered {
     ///
     /// If a core fails, the other requests are cancelled. For a data error, such as a division by zero, it first waits for
     /// the lower-numbered cores and returns the error of the lowest one. So the reported error does not depend on timing.
-    pub async fn drain(mut self, mut take: impl FnMut(usize, Frame) -> Result<()>) -> Result<()> {
-        let mut failed = None;
-        poll_fn(|cx| {
-            let mut at = 0;
-            let mut is_waiting = false;
-            while at < self.readers.len() {
-                let Some(reader) = &mut self.readers[at] else {
-                    at += 1;
-                    continue;
-                };
-                match reader.poll_next(cx) {
-                    Poll::Ready(Some(Frame::End(_))) => self.readers[at] = None,
-                    Poll::Ready(Some(Frame::Failed(failure))) if failure.is_of_values() => {
-                        self.readers.truncate(at);
-                        failed = Some(failure);
-                    }
-                    Poll::Ready(Some(Frame::Failed(failure))) => return Poll::Ready(Err(failure)),
-                    Poll::Ready(Some(_)) if failed.is_some() => {}
-                    Poll::Ready(Some(frame)) => take(at, frame)?,
-                    Poll::Ready(None) => return Poll::Ready(Err(broken_off())),
-                    Poll::Pending => {
-                        is_waiting = true;
-                        at += 1;
-                    }
-                }
-            }
-            if is_waiting {
-                Poll::Pending
-            } else {
-                Poll::Ready(failed.take().map_or(Ok(()), Err))
-            }
-        })
-        .await
+    pub async fn drain(mut self, take: impl FnMut(usize, Frame) -> Result<()>) -> Result<()> {
+        drain(&mut self.readers, take).await
     }
 
     /// Collects the row batches of each reply stream, and charges them to `account` as they arrive.

@@ -22,6 +22,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use nodedb_bridge::op::seek::SeekRows;
 use nodedb_bridge::reply::memory::ReplyMemory;
 use nodedb_bridge::reply::{self, Frame, Gathering, Header, ReplyReader};
 use nodedb_bridge::request::{AfterSteps, Op, Request, Statement, Steps};
@@ -57,6 +58,8 @@ struct Inner {
     news: Cell<u64>,
     /// By core: the processor on which a broadcast wakes it.
     processors: OnceCell<Vec<usize>>,
+    /// The emptied answers of earlier seeks, whose buffers go to the cores again.
+    spare_answers: RefCell<Vec<SeekRows>>,
     payments: Payments,
     disk: OnceCell<Arc<Disk>>,
     runtime: Rc<dyn Runtime>,
@@ -122,6 +125,7 @@ impl Dispatcher {
             ringer: Cell::default(),
             news: Cell::new(0),
             processors: OnceCell::new(),
+            spare_answers: RefCell::default(),
             payments: Payments::default(),
             disk: OnceCell::new(),
             runtime,

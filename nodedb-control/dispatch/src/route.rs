@@ -13,9 +13,10 @@ use nodedb_bridge::reply::{Frame, Gathering, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
 use nodedb_types::limits::STAGE_CHUNK_BYTES_MAX;
 use nodedb_types::{CoreId, Result, ShardId, threshold};
+use smallvec::SmallVec;
 
 use super::Dispatcher;
-use super::collect::{Gathered, unexpected};
+use super::collect::{drain, unexpected};
 
 /// An item, such as a row or a key, that belongs to one shard and so can be routed to a core.
 pub trait Routed {
@@ -146,10 +147,13 @@ impl Dispatcher {
     pub async fn seek(
         &self,
         statement: &Arc<Statement>,
-        seek: Seek,
-        take: &mut dyn FnMut(SeekRows),
+        seek: Arc<Seek>,
+        take: &mut dyn FnMut(&SeekRows),
     ) -> Result<bool> {
-        let seek = Arc::new(seek);
+        /// The most answers whose buffers a worker keeps, and the most bytes of each (B1).
+        const SPARE_ANSWERS_MAX: usize = 32;
+        const SPARE_BYTES_MAX: usize = 16 << 10;
+        let spare = &self.0.spare_answers;
         let is_asked = |core: &CoreId| {
             let mut shards = seek.ranges.iter().map(|range| range.shard);
             shards.any(|shard| shard.is_none_or(|shard| self.core_of(shard) == *core))
@@ -159,16 +163,20 @@ impl Dispatcher {
         if missing == usize::from(self.cores()) {
             self.keep_apart();
         }
-        let mut readers = Vec::with_capacity(missing);
+        let mut readers: SmallVec<[Option<ReplyReader>; 4]> = SmallVec::with_capacity(missing);
         for core in self.all_cores().filter(is_asked) {
-            let op = Op::Seek(seek.clone());
+            let buffers = spare.borrow_mut().pop().unwrap_or_default();
+            let op = Op::Seek(seek.clone(), buffers);
             let sent = self.send_within(core, statement, op, gathering.as_ref());
-            readers.push(sent.await);
+            readers.push(Some(sent.await));
         }
-        let answers = Gathered::new(readers).drain(|_, frame| match frame {
-            Frame::Found(rows) => {
+        let answers = drain(&mut readers, |_, frame| match frame {
+            Frame::Found(mut rows) => {
                 missing -= 1;
-                take(rows);
+                take(&rows);
+                if rows.clear() <= SPARE_BYTES_MAX && spare.borrow().len() < SPARE_ANSWERS_MAX {
+                    spare.borrow_mut().push(rows);
+                }
                 Ok(())
             }
             other => Err(unexpected(&other)),

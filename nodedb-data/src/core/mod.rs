@@ -494,8 +494,8 @@ impl Core {
                 let result = state.get_row(&statement, &get, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
-            Op::Seek(seek) => Box::pin(async move {
-                let result = state.seek(&statement, &seek, &reply).await;
+            Op::Seek(seek, found) => Box::pin(async move {
+                let result = state.seek(&statement, &seek, found, &reply).await;
                 reply.finish(result.map(|()| None)).await;
             }),
             Op::Get(get) => Box::pin(async move {
@@ -595,7 +595,7 @@ async fn answer(
             Err(Failure::internal("the request has a task of its own"))
         }
         Op::Get(get) => state.get(statement, &get, reply).await,
-        Op::Seek(seek) => state.seek(statement, &seek, reply).await,
+        Op::Seek(seek, found) => state.seek(statement, &seek, found, reply).await,
         Op::RankStatistics {
             collection,
             index,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use nodedb_bridge::op::IndexRank;
-use nodedb_bridge::op::seek::Seek;
+use nodedb_bridge::op::seek::{Seek, SeekRows};
 use nodedb_bridge::plan::{ChangedRows, Get, GetRow, Order, RankSpec, ScanReport, SetQuery};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Statement;
@@ -145,7 +145,13 @@ impl State {
     }
 
     /// Handles `Op::Seek`. It sends no rows if it declines.
-    pub async fn seek(&self, statement: &Statement, seek: &Seek, reply: &Reply) -> Result<()> {
+    pub async fn seek(
+        &self,
+        statement: &Statement,
+        seek: &Seek,
+        found: SeekRows,
+        reply: &Reply,
+    ) -> Result<()> {
         self.check_schema_versions(statement)?;
         let has_ranges = |shard: &ShardId| seek.ranges_of(*shard).next().is_some();
         let shards = || self.shards.keys().copied().filter(has_ranges);
@@ -162,7 +168,7 @@ impl State {
         }
         self.budget.turn().await;
         self.check_schema_versions(statement)?;
-        let mut search = Search::new(seek, statement.snapshot);
+        let mut search = Search::new(seek, statement.snapshot, found);
         let searched = shards().try_for_each(|shard| -> Step<()> {
             let table = &self.table(shard, seek.shape.collection)?;
             if !seek.shape.is_by_key {

@@ -55,11 +55,13 @@ pub(super) struct Search<'a> {
 }
 
 impl<'a> Search<'a> {
-    pub(super) fn new(seek: &'a Seek, snapshot: CommitTs) -> Search<'a> {
+    /// Begins a search whose rows go into `found`, which must be empty.
+    pub(super) fn new(seek: &'a Seek, snapshot: CommitTs, found: SeekRows) -> Search<'a> {
+        assert!(found.rows.is_empty(), "an answer begins without rows");
         Search {
             seek,
             snapshot,
-            found: SeekRows::default(),
+            found,
             units: 0,
             examined: 0,
         }

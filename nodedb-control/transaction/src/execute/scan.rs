@@ -120,8 +120,8 @@ impl Host for Direct<'_> {
 
     fn seek<'a>(
         &'a self,
-        seek: Seek,
-        take: &'a mut dyn FnMut(SeekRows),
+        seek: Arc<Seek>,
+        take: &'a mut dyn FnMut(&SeekRows),
     ) -> LocalBoxFuture<'a, Result<bool>> {
         Box::pin(async move {
             let (context, table) = (self.0, seek.shape.collection);

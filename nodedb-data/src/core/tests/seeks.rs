@@ -3,7 +3,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use nodedb_bridge::op::seek::{Seek, SeekColumn, SeekRange, SeekShape};
+use nodedb_bridge::op::seek::{Seek, SeekColumn, SeekRange, SeekRows, SeekShape};
 use nodedb_bridge::plan::{Direction, SchemaStep};
 use nodedb_bridge::reply::Frame;
 use nodedb_bridge::request::Op;
@@ -59,7 +59,8 @@ fn seek(
         });
     }
     let statement = node.statement_at(at);
-    let reader = node.send(CoreId(0), statement, Op::Seek(Arc::new(seek)));
+    let op = Op::Seek(Arc::new(seek), SeekRows::default());
+    let reader = node.send(CoreId(0), statement, op);
     let answer = node.finish(reader).unwrap();
     answer.result.as_ref().unwrap();
     let Some(Frame::Found(found)) = answer.frames.first() else {

@@ -76,8 +76,8 @@ pub trait Host {
     /// declined.
     fn seek<'a>(
         &'a self,
-        seek: Seek,
-        take: &'a mut dyn FnMut(SeekRows),
+        seek: Arc<Seek>,
+        take: &'a mut dyn FnMut(&SeekRows),
     ) -> LocalBoxFuture<'a, Result<bool>>;
 
     /// The number of cores.

@@ -89,11 +89,16 @@ impl Run<'_> {
                 self.compute(row, *slot, &key.expr, group[0])?;
             }
             for (slot, call) in calls {
-                self.set(row, *slot, self.call(call, group)?)?;
+                if super::json::is_written(call) {
+                    self.set_list(row, *slot, call, group)?;
+                } else {
+                    self.set(row, *slot, self.call(call, group)?)?;
+                }
             }
             Ok(row)
         };
-        let mut results = Vec::with_capacity(outer.len());
+        let mut results = self.new_list(&[]);
+        results.reserve(outer.len());
         if keys.is_empty() {
             for origin in 0..outer.len() as u32 {
                 results.push(summary(origin, rows_of(&rows, origin))?);
@@ -105,6 +110,7 @@ impl Run<'_> {
                 results.push(summary(group[0].origin, group)?);
             }
         }
+        self.recycle(rows);
         Ok(results)
     }
 

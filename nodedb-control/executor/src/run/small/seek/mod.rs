@@ -8,6 +8,7 @@
 //! caller plans the query in the ordinary way.
 
 mod aggregate;
+mod json;
 mod operator;
 mod read;
 mod values;
@@ -68,7 +69,9 @@ impl Run<'_> {
     async fn result(&self) -> Outcome<(EncodedRows, Charge)> {
         let first = self.store.borrow_mut().first_row(self.plan.types.len());
         let rows = self.operator(&self.plan.root, &[first], &[], None).await?;
-        self.encoded(&rows)
+        let encoded = self.encoded(&rows);
+        self.recycle(rows);
+        encoded
     }
 
     fn encoded(&self, rows: &[Row]) -> Outcome<(EncodedRows, Charge)> {

@@ -122,7 +122,8 @@ impl Run<'_> {
         copies: &[(usize, usize)],
     ) -> Outcome<Vec<Row>> {
         within(outer.len() * sources.len(), rows_max())?;
-        let (mut store, mut rows) = (self.store.borrow_mut(), Vec::new());
+        let mut rows = self.new_list(&[]);
+        let mut store = self.store.borrow_mut();
         for origin in 0..outer.len() as u32 {
             for source in sources {
                 let row = store.new_row(outer, origin)?;
@@ -165,7 +166,8 @@ impl Run<'_> {
                 .operator(step, scope.outer, &rows[done..], None)
                 .await?;
             done = rows.len();
-            rows.extend(more);
+            rows.extend_from_slice(&more);
+            self.recycle(more);
             within(rows.len(), rows_max())?;
         }
         Ok(rows)
@@ -211,6 +213,7 @@ impl Run<'_> {
                 }
                 _ => return Ok(rows),
             };
+            self.recycle(rows);
         }
     }
 
@@ -261,7 +264,8 @@ impl Run<'_> {
             },
             RowStep::Join { right, is_left } => {
                 let found = self.operator(right, &rows, scope.working, goal).await?;
-                rows = join(&rows, found, *is_left);
+                let joined = join(&rows, found, *is_left);
+                self.recycle(std::mem::replace(&mut rows, joined));
                 self.context.account.examine(rows.len() as u64);
             }
             RowStep::Sort(order) => attempt(|| self.sort(&mut rows, order))?,
@@ -299,7 +303,7 @@ impl Run<'_> {
     }
 
     async fn subquery(&self, subquery: &Subquery, rows: &[Row], scope: Scope<'_>) -> Outcome<()> {
-        let mut asking = rows.to_vec();
+        let mut asking = self.new_list(rows);
         if let Some(guard) = &subquery.guard {
             attempt(|| self.filter(&mut asking, guard))?;
         }
@@ -331,6 +335,8 @@ impl Run<'_> {
                 (Some(_), _) => return Err(Abort::TooLarge),
             }
         }
+        self.recycle(asking);
+        self.recycle(found);
         Ok(())
     }
 }

@@ -1,6 +1,7 @@
 //! Reads a table for a batch of outer rows with one seek. Each outer row is a group of ranges, with its own values and limit.
 
 use std::ops::Bound;
+use std::sync::Arc;
 
 use nodedb_bridge::op::key_ranges;
 use nodedb_bridge::op::ordered::exact;
@@ -31,7 +32,7 @@ fn converted(value: &Value, column: &SeekColumn) -> Outcome<Option<Value>> {
 struct Writer<'a> {
     run: &'a Run<'a>,
     read: &'a SeekRead,
-    seek: Seek,
+    seek: &'a mut Seek,
     /// The key bytes of the leading columns that have a value so far.
     prefix: Vec<u8>,
     /// The current outer row, with its position as its origin.
@@ -104,7 +105,7 @@ impl Writer<'_> {
 
     /// Adds a range, unless a list has had its values before.
     fn add(&mut self, bounds: KeyBounds) -> Outcome<()> {
-        let (seek, group) = (&self.seek, self.row.origin);
+        let (seek, group) = (&*self.seek, self.row.origin);
         let first = seek.ranges.partition_point(|range| range.group < group);
         let (others, low) = (&seek.ranges[first..], seek.low(bounds));
         self.run.worked(1 + others.len() / 16)?;
@@ -133,13 +134,19 @@ impl Writer<'_> {
 }
 
 impl Run<'_> {
-    /// Builds the seek for some outer rows, of which there is at least one.
-    fn request(&self, read: &SeekRead, outer: &[Row], goal: Option<usize>) -> Outcome<Seek> {
+    /// Fills in an empty seek for some outer rows, of which there is at least one.
+    fn request(
+        &self,
+        seek: &mut Seek,
+        read: &SeekRead,
+        outer: &[Row],
+        goal: Option<usize>,
+    ) -> Outcome<()> {
         let prefix = std::mem::take(&mut self.store.borrow_mut().scratch);
         let mut writer = Writer {
             run: self,
             read,
-            seek: Seek::new(read.shape.clone(), outer.len()),
+            seek,
             prefix,
             row: outer[0],
             limit: goal.map_or(u32::MAX, |goal| goal as u32),
@@ -147,7 +154,7 @@ impl Run<'_> {
         for (column, ends) in read.shape.tested.iter().zip(&read.tests) {
             match writer.between(column, ends)? {
                 Some(bounds) => writer.seek.tests.push(bounds),
-                None => return Ok(writer.seek),
+                None => return Ok(()),
             }
         }
         for (row, origin) in outer.iter().zip(0..) {
@@ -156,7 +163,7 @@ impl Run<'_> {
             writer.prefix.clear();
         }
         self.store.borrow_mut().scratch = writer.prefix;
-        Ok(writer.seek)
+        Ok(())
     }
 
     /// Makes rows of a core's answer, whose values go into `slots`.
@@ -191,14 +198,17 @@ impl Run<'_> {
         goal: Option<usize>,
     ) -> Outcome<Vec<Row>> {
         self.worked(WORK_PER_SEEK)?;
-        let seek = attempt(|| self.request(read, outer, goal))?;
-        let (mut rows, mut received): (Vec<Row>, Outcome<()>) = (Vec::new(), Ok(()));
+        let mut seek = self.store.borrow_mut().new_seek(&read.shape, outer.len());
+        let own = Arc::get_mut(&mut seek).expect("a new seek is not shared");
+        attempt(|| self.request(own, read, outer, goal))?;
+        self.store.borrow_mut().keep_seek(&seek);
+        let (mut rows, mut received): (Vec<Row>, Outcome<()>) = (self.new_list(&[]), Ok(()));
         if seek.ranges.is_empty() {
             return Ok(rows);
         }
-        let mut take = |found: SeekRows| {
+        let mut take = |found: &SeekRows| {
             if received.is_ok() {
-                received = self.receive(&found, slots, outer, &mut rows);
+                received = self.receive(found, slots, outer, &mut rows);
             }
         };
         let is_answered = self.context.host.seek(seek, &mut take).await?;

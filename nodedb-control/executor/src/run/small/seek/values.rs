@@ -1,9 +1,10 @@
 //! The values and frames of one execution, and how expressions and keys are computed from them.
 
 use std::cell::RefCell;
+use std::sync::Arc;
 
 use nodedb_bridge::op::key_ranges;
-use nodedb_bridge::op::seek::ByteRange;
+use nodedb_bridge::op::seek::{ByteRange, Seek, SeekRange, SeekShape};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_expr::expr::simple::{self, Inputs};
 use nodedb_expr::expr::{ColumnId, Expr};
@@ -16,10 +17,13 @@ use super::{Row, Run};
 use crate::run::small::{Abort, Outcome, within};
 
 /// The most bytes of the values and frames of one execution.
-const STORE_BYTES_MAX: usize = 512 << 10;
+pub(super) const STORE_BYTES_MAX: usize = 512 << 10;
 /// The most stores that a worker keeps for later executions, and the most bytes of each (B1).
 const SPARE_STORES_MAX: usize = 16;
 const SPARE_BYTES_MAX: usize = 64 << 10;
+/// The most seeks and the most lists of rows that a store keeps for reuse, and the most bytes of each (B1).
+const REUSED_MAX: usize = 4;
+const REUSED_BYTES_MAX: usize = 8 << 10;
 /// What evaluating an expression for one row counts for, unless it is a plain value.
 const WORK_PER_EXPRESSION: usize = 16;
 
@@ -38,6 +42,12 @@ pub(super) struct Store {
     width: usize,
     /// An empty buffer for the key that is being written. Its user takes it, and puts it back.
     pub scratch: Vec<u8>,
+    /// Like `scratch`, for the JSON document that is being written.
+    pub document: String,
+    /// Earlier seeks. One can be reused when no request refers to it any more.
+    seeks: Vec<Arc<Seek>>,
+    /// Empty lists of rows.
+    lists: Vec<Vec<Row>>,
 }
 
 impl Store {
@@ -49,7 +59,8 @@ impl Store {
     /// Keeps the buffers for a later execution on this thread.
     pub(super) fn give_back(mut self) {
         let frames = self.cells.capacity() * size_of::<Option<ByteRange>>();
-        let bytes = self.values.capacity() + self.scratch.capacity() + frames;
+        let scratch = self.scratch.capacity() + self.document.capacity();
+        let bytes = self.values.capacity() + scratch + frames;
         self.values.clear();
         self.cells.clear();
         SPARE.with_borrow_mut(|spare| {
@@ -57,6 +68,25 @@ impl Store {
                 spare.push(self);
             }
         });
+    }
+
+    /// Returns a seek that has no ranges and is not shared, if possible with the buffers of an earlier one.
+    pub(super) fn new_seek(&mut self, shape: &Arc<SeekShape>, ranges: usize) -> Arc<Seek> {
+        for at in 0..self.seeks.len() {
+            if let Some(seek) = Arc::get_mut(&mut self.seeks[at]) {
+                seek.reset(shape.clone());
+                return self.seeks.swap_remove(at);
+            }
+        }
+        Arc::new(Seek::new(shape.clone(), ranges))
+    }
+
+    /// Offers a complete seek to later calls of [`Store::new_seek`].
+    pub(super) fn keep_seek(&mut self, seek: &Arc<Seek>) {
+        let bytes = seek.key_bytes() + seek.ranges.capacity() * size_of::<SeekRange>();
+        if bytes <= REUSED_BYTES_MAX && self.seeks.len() < REUSED_MAX {
+            self.seeks.push(seek.clone());
+        }
     }
 
     /// The bytes that are in use.
@@ -142,6 +172,22 @@ impl Inputs for RowInputs<'_> {
 }
 
 impl Run<'_> {
+    /// Returns a list with a copy of `rows`, if possible in the buffer of an earlier list.
+    pub(super) fn new_list(&self, rows: &[Row]) -> Vec<Row> {
+        let mut list = self.store.borrow_mut().lists.pop().unwrap_or_default();
+        list.extend_from_slice(rows);
+        list
+    }
+
+    /// Offers the buffer of a list to later calls of [`Run::new_list`].
+    pub(super) fn recycle(&self, mut list: Vec<Row>) {
+        let (mut store, bytes) = (self.store.borrow_mut(), list.capacity() * size_of::<Row>());
+        if (1..=REUSED_BYTES_MAX).contains(&bytes) && store.lists.len() < REUSED_MAX {
+            list.clear();
+            store.lists.push(list);
+        }
+    }
+
     pub(super) fn evaluate(&self, e: &Expr, row: Row) -> Outcome<Value> {
         self.worked(match e {
             Expr::Column { .. } | Expr::Constant(..) | Expr::Parameter(..) => 1,
@@ -173,6 +219,9 @@ impl Run<'_> {
 
     /// Fills a slot of `target` with the value of an expression for `source`.
     pub(super) fn compute(&self, target: Row, slot: usize, e: &Expr, source: Row) -> Outcome<()> {
+        if super::json::is_constructor(e) {
+            return self.set_document(target, slot, |out| self.write_json(e, source, out));
+        }
         let Expr::Column { id, .. } = e else {
             return self.set(target, slot, self.evaluate(e, source)?);
         };
