@@ -15,7 +15,7 @@ pub(crate) fn check_size(bytes: usize) -> Result<()> {
 }
 
 /// Fails with 54000 if a value of `bytes` bytes exceeds the size limit of a statement.
-pub(crate) fn check_length(bytes: usize) -> Result<()> {
+pub fn check_length(bytes: usize) -> Result<()> {
     if bytes > limits::STATEMENT_BYTES_MAX {
         Err(Failure::new(
             SqlState::ProgramLimitExceeded,

@@ -39,7 +39,7 @@ use crate::plan::stamp::Stamp;
 use crate::relational::fail_closed::needs_subplan;
 pub use parts::{Part, parts};
 pub use request::{Fetch, Request, Requests};
-pub use seek::seek_plan;
+pub use seek::{is_supported as is_scalar_expression, seek_plan};
 use term::{Ids, Term};
 
 /// The estimated rows of a read that nothing restricts.

@@ -121,7 +121,7 @@ fn is_scalar(data_type: DataType) -> bool {
 }
 
 /// Whether the scalar evaluator computes an expression. A value of any type may be passed on unchanged.
-fn is_supported(e: &Expr) -> bool {
+pub fn is_supported(e: &Expr) -> bool {
     let has_form = match e {
         Expr::Column { .. } | Expr::Constant(..) | Expr::Parameter(..) => return true,
         Expr::IsNull(operand) => return is_supported(operand),

@@ -1,8 +1,10 @@
 //! What a bound statement tells its session, and how it becomes a plan.
 
 use nodedb_expr::rel::lazy::Laziness;
+use nodedb_expr::routine::Callee;
 use nodedb_planner::plan::lazy::LazyQuery;
 use nodedb_planner::plan::seek::SeekPlan;
+use nodedb_planner::small::is_scalar_expression;
 
 use super::*;
 
@@ -35,7 +37,24 @@ impl Bound {
     /// Returns the expression of a statement of the form `SELECT expression`, or `None` if the statement does anything
     /// more.
     pub fn simple_expression(&self) -> Option<SimpleExpression> {
-        if self.shows.sizes || self.shows.row_counts {
+        let e = self.only_expression().filter(|_| !self.calls.routines)?;
+        SimpleExpression::of(e)
+    }
+
+    /// Returns the routine and the arguments of a statement of the form `SELECT routine(arguments)`, if the scalar evaluator
+    /// computes the arguments.
+    pub fn only_call(&self) -> Option<(&Arc<Callee>, &[Expr])> {
+        let Expr::Routine { callee, arguments } = self.only_expression()? else {
+            return None;
+        };
+        let is_plain = self.procedure.is_none() && !self.notifies && !self.hides_rows;
+        let are_scalar = arguments.iter().all(is_scalar_expression);
+        (is_plain && are_scalar).then_some((callee, &arguments[..]))
+    }
+
+    /// The expression of `SELECT expression`, unless it needs sequences or figures that are collected first.
+    fn only_expression(&self) -> Option<&Expr> {
+        if self.shows.sizes || self.shows.row_counts || self.shows.core_counters {
             return None;
         }
         let Template::Query(planned) = &self.template else {
@@ -47,9 +66,7 @@ impl Bound {
         };
         let is_one_row = matches!(&**input, Rel::Values { columns, rows } if columns.is_empty() && rows.len() == 1);
         match (&expressions[..], &query.columns[..]) {
-            ([(_, e)], [_]) if is_one_row && !self.calls.sequences && !self.calls.routines => {
-                SimpleExpression::of(e).filter(|_| !self.shows.core_counters)
-            }
+            ([(_, e)], [_]) if is_one_row && !self.calls.sequences => Some(e),
             _ => None,
         }
     }

@@ -15,6 +15,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::Field;
 use nodedb_types::datatype::table::refcursor::REFCURSOR;
 use nodedb_types::limits::NAME_BYTES_MAX;
+use nodedb_types::row::RowView;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, text};
 
 use super::compiled::{Layout, VariableType};
@@ -94,12 +95,27 @@ impl RowReader {
                     self.batches.pop_front();
                     self.at = 0;
                 }
-                None => match self.execution.next().await? {
-                    Some(batch) => self.batches.push_back(batch),
-                    None => return Ok(None),
-                },
+                None => {
+                    if let Some(rows) = self.execution.take_rows(1) {
+                        return rows.iter().next().map(|row| self.values(row)).transpose();
+                    }
+                    match self.execution.next().await? {
+                        Some(batch) => self.batches.push_back(batch),
+                        None => return Ok(None),
+                    }
+                }
             }
         }
+    }
+
+    /// Decodes a stored row of the result.
+    fn values(&self, row: &[u8]) -> Result<Vec<Value>> {
+        let (row, columns) = (RowView::new(row)?, self.execution.columns.as_deref());
+        let mut values = Vec::with_capacity(self.fields().len());
+        for (at, column) in columns.unwrap_or_default().iter().enumerate() {
+            values.push(row.column(at, &column.data_type)?.to_owned());
+        }
+        Ok(values)
     }
 
     /// Returns the next row of the result, together with its row type. After the last row, returns a NULL of that type.

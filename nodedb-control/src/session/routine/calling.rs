@@ -32,6 +32,7 @@ use nodedb_transaction::write::{self, Done};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
+use super::direct::DirectCall;
 use super::restricted::{Restricted, check_may_call, domain_owner};
 use crate::session::compute::Planner;
 use crate::session::execution::{Execution, Tag};
@@ -46,6 +47,11 @@ pub(in crate::session) async fn run_calling(
     deadline: &Deadline,
 ) -> Result<Execution> {
     let run = async |session: &mut Session, may_commit| {
+        if let Some(columns) = &columns
+            && let Some(call) = DirectCall::of(session, bound, parameters)
+        {
+            return call.run(session, bound, columns, deadline).await;
+        }
         let done = run_to_end(session, bound, parameters, deadline).await?;
         if let Some(procedure) = bound.procedure() {
             let call = call_procedure(

@@ -3,6 +3,7 @@
 //! | file | holds |
 //! |---|---|
 //! | [`calling`] | statements that call routines, and `CALL` |
+//! | [`direct`] | queries that are only one call, which need no plan |
 //! | [`sql`] | bodies in SQL |
 //! | [`internal`] | `pg_sleep`, `set_config`, `txid_current` and their like |
 //! | [`aggregate`] | the transitions and the result of a user-defined aggregate |
@@ -15,6 +16,7 @@
 mod aggregate;
 pub(super) mod calling;
 pub(super) mod definition;
+mod direct;
 pub(super) mod embed;
 mod internal;
 pub(super) mod isolated;
