@@ -221,6 +221,7 @@ impl Machine {
             raft_ends: raft_ends.map(|ends| ends.expect("rings")),
             beside: None,
             stalls_last_core: false,
+            starts_jobs: true,
             disk: self.disk.clone(),
             time: self.time.clone(),
             random: Random::new(self.seed ^ u64::from(self.starts) << 32),
@@ -257,6 +258,8 @@ pub struct Server {
     /// Steps the rest of a cluster.
     pub beside: Option<Box<dyn FnMut()>>,
     pub stalls_last_core: bool,
+    /// Whether the scheduler starts the background jobs that are due.
+    pub starts_jobs: bool,
     /// Until the plane begins.
     event_ends: Option<EventEnds>,
     disk: SimDisk,
@@ -411,7 +414,9 @@ impl Server {
     }
 
     fn step_jobs(&mut self) {
-        self.scheduler.poll(&mut Context::from_waker(Waker::noop()));
+        if self.starts_jobs {
+            self.scheduler.poll(&mut Context::from_waker(Waker::noop()));
+        }
         for task in self.submitted.try_iter() {
             self.tasks.spawn(task(self.worker.clone()));
         }

@@ -13,8 +13,10 @@ const SHOP: &str = "CREATE TABLE owners (id INT PRIMARY KEY, n INT DEFAULT 0);
     CREATE TABLE labels (id INT PRIMARY KEY, owner INT REFERENCES owners, name TEXT UNIQUE);
     INSERT INTO owners SELECT generate_series(1, 8)";
 
-/// The requests that the cores have received, after those of earlier statements have arrived.
+/// The requests that the cores have received, after those of earlier statements have arrived. Background jobs would
+/// add theirs, so none is started from now on.
 fn requests(server: &mut Server) -> Result<u64, Down> {
+    server.starts_jobs = false;
     (0..500).for_each(|_| server.step());
     let worker = server.worker.clone();
     server.run(async move {
