@@ -273,7 +273,7 @@ impl Part {
 
     /// Decides whether to test the `wanted` rows one by one. That goes on until it has cost as much as preparing the
     /// source's set would, so the total is at most twice that of the better choice.
-    fn chooses_rows(&self, leaf: &Leaf, block: u16, wanted: Option<&BlockSet>) -> bool {
+    pub(super) fn chooses_rows(&self, leaf: &Leaf, block: u16, wanted: Option<&BlockSet>) -> bool {
         let Some(wanted) = wanted else {
             return false;
         };

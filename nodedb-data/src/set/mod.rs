@@ -9,6 +9,7 @@
 
 mod columns;
 mod context;
+mod copies;
 mod count;
 mod cutoff;
 mod evaluate;

@@ -19,13 +19,14 @@ use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{DataType, Failure, IndexId, Result};
 
 use super::context::Context;
+use super::copies::RowCopy;
 use super::part::{Part, index_of};
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
 use super::sorter::{Sorted, Sorter};
 use super::walk;
-use crate::index::OrderPosition;
-use crate::row_set::BlockSet;
+use crate::index::{OrderPosition, SharedIndex};
+use crate::row_set::{BlockSet, RowSet};
 use crate::rows::{PREFETCHED_ROWS, Version};
 
 /// The source of a query's sort order: the primary key or an ordered index.
@@ -89,13 +90,13 @@ pub(super) fn tie_bytes<'v>(part: &Part, version: &Version<'v>) -> Cow<'v, [u8]>
     }
 }
 
-/// A row in its place: order bytes, bytes that break ties, position of its part, surrogate.
-type Entry = (Box<[u8]>, Box<[u8]>, usize, u32);
+/// A row in its place: order bytes, bytes that break ties, position of its part, surrogate, and maybe its copy.
+type Entry = (Box<[u8]>, Box<[u8]>, usize, u32, Option<Box<RowCopy>>);
 
 const ENTRY_BYTES: usize = size_of::<Entry>() + 32;
 
 fn size(entry: &Entry) -> usize {
-    ENTRY_BYTES + entry.0.len() + entry.1.len()
+    ENTRY_BYTES + entry.0.len() + entry.1.len() + entry.4.as_deref().map_or(0, RowCopy::size)
 }
 
 /// Sends the matching rows of all shards in sorted order. Returns the number of matching rows, ignoring the limit, or
@@ -150,6 +151,8 @@ pub(super) struct Gather<'a> {
     by: OrderSource<'a>,
     direction: Direction,
     sorter: Sorter<Entry>,
+    /// The number of rows that the sort lacks to reach its limit.
+    pub(super) missing: u64,
     /// The result if it needed no sort: the position of each row's part, and its id.
     pub(super) presorted: Vec<(usize, u32)>,
     /// Rows that came in order, from index entries. Only [`Gather::send_sort_keys`] sends them.
@@ -177,6 +180,7 @@ impl<'a> Gather<'a> {
             by,
             direction,
             sorter: Sorter::new(limit),
+            missing: limit.unwrap_or(u64::MAX),
             presorted: Vec::new(),
             merged: Vec::new(),
             held: MemoryCharge::new(cx),
@@ -193,11 +197,6 @@ impl<'a> Gather<'a> {
         })
     }
 
-    /// Whether the sort has as many rows as the limit allows.
-    pub(super) fn is_full(&self) -> bool {
-        !self.sorter.wants(|_| std::cmp::Ordering::Greater)
-    }
-
     pub(super) async fn send(self, parts: &[Part], sender: &mut Sender<'_>) -> Result<()> {
         for some in self.presorted.chunks(PREFETCHED_ROWS) {
             for (at, part) in parts.iter().enumerate() {
@@ -208,8 +207,10 @@ impl<'a> Gather<'a> {
                 sender.row(&parts[*at], *id, None).await?;
             }
         }
-        for (_, _, at, id) in finish(self.cx, self.sorter).await? {
-            sender.row(&parts[at], id, None).await?;
+        for (_, _, at, id, copy) in finish(self.cx, self.sorter).await? {
+            sender
+                .row_or_copy(&parts[at], id, copy.as_deref(), None)
+                .await?;
         }
         Ok(())
     }
@@ -226,7 +227,7 @@ impl<'a> Gather<'a> {
         ]);
         for _ in 0..limit {
             let next = sorted.next_if(|own| merged.peek().is_none_or(|other| own.0 < other.0));
-            let Some((key, _, at, id)) = next.or_else(|| merged.next()) else {
+            let Some((key, _, at, id, _)) = next.or_else(|| merged.next()) else {
                 break;
             };
             if batch.rows() > 0 && batch.bytes() + ENTRY_BYTES + key.len() > FRAME_BYTES_MAX {
@@ -246,7 +247,7 @@ impl<'a> Gather<'a> {
 
     /// Adds a row without reading it. Its index entry must be its sort key, and must follow the entries added before.
     pub(super) fn add_entry(&mut self, at: usize, (key, id): OrderPosition) -> Result<()> {
-        let entry: Entry = (turn(key, self.direction), Box::default(), at, id);
+        let entry: Entry = (turn(key, self.direction), Box::default(), at, id, None);
         debug_assert!(self.merged.last().is_none_or(|last| last.0 <= entry.0));
         self.held.add(size(&entry))?;
         self.merged.push(entry);
@@ -257,17 +258,22 @@ impl<'a> Gather<'a> {
     async fn add_parts(&mut self, parts: &[Part]) -> Result<u64> {
         let mut found = 0;
         for (at, part) in parts.iter().enumerate() {
-            found += self.add_all(at, part).await?;
+            found += self.add_all(at, part, &RowSet::new()).await?;
         }
         Ok(found)
     }
 
-    /// Adds all matching rows of a shard to the sort, and returns their number.
-    pub(super) async fn add_all(&mut self, at: usize, part: &Part) -> Result<u64> {
+    /// Adds all matching rows of a shard to the sort, except those in `taken`. Returns the number of matching rows.
+    pub(super) async fn add_all(&mut self, at: usize, part: &Part, taken: &RowSet) -> Result<u64> {
         let (mut scan, mut found) = (Scan::new(part, self.cx, false), 0);
         while let Some(piece) = scan.next().await? {
             found += piece.len();
-            self.add(at, part, piece.block, &piece.into_rows()).await?;
+            let block = piece.block;
+            let mut rows = piece.into_rows();
+            if let Some(taken) = taken.block(block) {
+                rows.subtract(taken);
+            }
+            self.add(at, part, block, &rows).await?;
         }
         Ok(found)
     }
@@ -280,58 +286,115 @@ impl<'a> Gather<'a> {
         block: u16,
         rows: &BlockSet,
     ) -> Result<()> {
-        let method = match self.by {
+        let (cx, method, units) = (self.cx, self.index(part)?, self.units_per_row());
+        part.examined.set(part.examined.get() + rows.len() as u64);
+        if (2..=4 * PREFETCHED_ROWS).contains(&rows.len()) {
+            part.rows.prefetch(&rows.to_surrogates(block));
+        }
+        part.read_each(
+            cx,
+            rows.surrogates(block),
+            units,
+            |version, row| match self.entry(at, part, method.as_ref(), &version, row)? {
+                Some(entry) => self.push(entry),
+                None => Ok(()),
+            },
+        )
+        .await
+    }
+
+    /// Like [`Gather::add`], for rows that have been read. The sort keeps their copies until it sends them.
+    pub(super) async fn add_copies(
+        &mut self,
+        at: usize,
+        part: &Part,
+        copies: Vec<RowCopy>,
+    ) -> Result<()> {
+        let (method, units) = (self.index(part)?, self.units_per_row());
+        for copy in copies {
+            let version = copy.version();
+            let entry = self.entry(
+                at,
+                part,
+                method.as_ref(),
+                &version,
+                &RowView::new(version.row)?,
+            )?;
+            if let Some(mut entry) = entry {
+                entry.4 = Some(Box::new(copy));
+                self.push(entry)?;
+            }
+            self.cx.spend(units).await?;
+        }
+        Ok(())
+    }
+
+    /// The shard's ordered index that gives the order, if one does.
+    fn index(&self, part: &Part) -> Result<Option<SharedIndex>> {
+        match self.by {
             OrderSource::Index {
                 index: Some(index), ..
-            } => Some(index_of(&*part.rows, index)?),
-            OrderSource::Key | OrderSource::Index { .. } => None,
-        };
-        part.examined.set(part.examined.get() + rows.len() as u64);
-        let (cx, by, direction) = (self.cx, self.by, self.direction);
-        let (sorter, held) = (&mut self.sorter, &mut self.held);
-        let units = match by {
+            } => index_of(&*part.rows, index).map(Some),
+            OrderSource::Key | OrderSource::Index { .. } => Ok(None),
+        }
+    }
+
+    fn units_per_row(&self) -> u32 {
+        match self.by {
             OrderSource::Index {
                 ties: Ties::By(columns),
                 ..
             } => 2 + columns.len() as u32,
             OrderSource::Key | OrderSource::Index { .. } => 2,
-        };
-        if (2..=4 * PREFETCHED_ROWS).contains(&rows.len()) {
-            part.rows.prefetch(&rows.to_surrogates(block));
         }
-        part.read_each(cx, rows.surrogates(block), units, |version, row| {
-            let order: Box<[u8]> = match (by, &method) {
-                (OrderSource::Key, _) => version.key.into(),
-                (OrderSource::Index { columns, .. }, Some(method)) => {
-                    method.borrow().order_bytes(row, columns)?
-                }
-                (OrderSource::Index { columns, .. }, None) => {
-                    let leading = part.collection.key.iter().take(columns);
-                    sort_key(part, row, leading.map(|at| (*at, ColumnOrder::default())))?.into()
-                }
-            };
-            let mut tie = Vec::new();
-            if let OrderSource::Index {
-                ties: Ties::By(columns),
-                ..
-            } = by
-            {
-                tie = sort_key(part, row, columns.iter().copied())?;
-                tie.extend_from_slice(&tie_bytes(part, &version));
+    }
+
+    /// Computes the place of a row. Returns `None` if the row is not among the first. `method` is [`Gather::index`].
+    fn entry(
+        &self,
+        at: usize,
+        part: &Part,
+        method: Option<&SharedIndex>,
+        version: &Version<'_>,
+        row: &RowView<'_>,
+    ) -> Result<Option<Entry>> {
+        let order: Box<[u8]> = match (self.by, method) {
+            (OrderSource::Key, _) => version.key.into(),
+            (OrderSource::Index { columns, .. }, Some(method)) => {
+                method.borrow().order_bytes(row, columns)?
             }
-            let order = turn(order, direction);
-            if !sorter.wants(|worst| (&*order, &*tie).cmp(&(&*worst.0, &*worst.1))) {
-                return Ok(());
+            (OrderSource::Index { columns, .. }, None) => {
+                let leading = part.collection.key.iter().take(columns);
+                sort_key(part, row, leading.map(|at| (*at, ColumnOrder::default())))?.into()
             }
-            let entry = (order, tie.into(), at, version.surrogate.get());
-            held.add(size(&entry))?;
-            let (units, dropped) = sorter.push(entry);
-            cx.budget().spend(units);
-            match dropped {
-                Some(entry) => held.remove(size(&entry)),
-                None => Ok(()),
-            }
-        })
-        .await
+        };
+        let mut tie = Vec::new();
+        if let OrderSource::Index {
+            ties: Ties::By(columns),
+            ..
+        } = self.by
+        {
+            tie = sort_key(part, row, columns.iter().copied())?;
+            tie.extend_from_slice(&tie_bytes(part, version));
+        }
+        let order = turn(order, self.direction);
+        if !self
+            .sorter
+            .wants(|worst| (&*order, &*tie).cmp(&(&*worst.0, &*worst.1)))
+        {
+            return Ok(None);
+        }
+        Ok(Some((order, tie.into(), at, version.surrogate.get(), None)))
+    }
+
+    fn push(&mut self, entry: Entry) -> Result<()> {
+        self.held.add(size(&entry))?;
+        self.missing = self.missing.saturating_sub(1);
+        let (units, dropped) = self.sorter.push(entry);
+        self.cx.budget().spend(units);
+        match dropped {
+            Some(entry) => self.held.remove(size(&entry)),
+            None => Ok(()),
+        }
     }
 }

@@ -24,9 +24,6 @@ use super::{index_only, ordered, rank, recall, top, walk};
 use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 use crate::rows::Rows;
 
-/// Entries of the primary key that a query with a limit reads in order to learn the size of a range.
-const MEASURED_UNDER_LIMIT_MAX: u64 = 128;
-
 /// What is known at the end beside the rows.
 #[derive(Default)]
 struct Totals {
@@ -120,8 +117,7 @@ async fn parts_of(query: &SetQuery, shards: Vec<Rc<dyn Rows>>, cx: &Context) -> 
     let mut parts = Vec::new();
     for rows in wanted {
         let mut part = Part::prepare(query, rows, cx).await?;
-        // A scan that stops at a limit may read far fewer rows than any of its predicates has.
-        let rows_max = query.limit.map_or(u64::MAX, |_| MEASURED_UNDER_LIMIT_MAX);
+        let rows_max = walk::keys_measured_first(query, &part);
         part.measure_keys(cx, &query.order, rows_max).await?;
         parts.push(part);
     }

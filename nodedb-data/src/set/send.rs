@@ -1,6 +1,7 @@
 //! Reads the rows that a query has found and sends them, in the order in which they are given.
 
 use std::sync::Arc;
+use std::task::Poll;
 
 use arrow::array::{BinaryArray, RecordBatch};
 use arrow::datatypes::Schema;
@@ -14,6 +15,7 @@ use nodedb_types::{DataType, Failure, Result, Surrogate};
 
 use super::columns::{Columns, ROWS_MAX, failure};
 use super::context::Context;
+use super::copies::RowCopy;
 use super::output::Batcher;
 use super::part::{Form, Part};
 use crate::pace::ROW_READ;
@@ -112,6 +114,17 @@ impl<'a> Sender<'a> {
 
     /// Sends one row with its score. The query must already have found the row to be visible.
     pub(super) async fn row(&mut self, part: &Part, id: u32, score: Option<f64>) -> Result<()> {
+        self.row_or_copy(part, id, None, score).await
+    }
+
+    /// Like [`Sender::row`]. If the row's `copy` is given, the row is not read again.
+    pub(super) async fn row_or_copy(
+        &mut self,
+        part: &Part,
+        id: u32,
+        copy: Option<&RowCopy>,
+        score: Option<f64>,
+    ) -> Result<()> {
         if self.left == 0 {
             return Ok(());
         }
@@ -130,19 +143,15 @@ impl<'a> Sender<'a> {
                     return Ok(());
                 }
                 stub = is_large.then(|| version.row.to_vec());
-                let truth = |at: usize| match part.leaf(at)?.form() {
-                    Form::Index { method, source } => {
-                        method.borrow().matches(&source.borrow(), &row)
-                    }
-                    Form::Keys(keys) => Ok(Some(keys.borrow().holds(version.key))),
-                    Form::RowIds(ids) => Ok(Some(ids.holds(id))),
-                    Form::Expression(_) => Err(Failure::internal("an expression is deferred")),
-                };
+                let truth = |at: usize| part.leaf(at)?.truth(&version, &row);
                 batcher.push(part.shard(), &version, &row, score, truth)
             };
             let snapshot = self.cx.snapshot();
             let mut reading = PendingRead::default();
             let found = self.cx.drive(|turn| {
+                if let Some(copy) = copy {
+                    return Poll::Ready(show(copy.version()).map(|()| true));
+                }
                 let rows = &part.rows;
                 rows.poll_read(surrogate, snapshot, &mut reading, turn, &mut show)
             });
@@ -162,7 +171,7 @@ impl<'a> Sender<'a> {
         }
         self.left -= 1;
         self.fetched += 1;
-        self.cx.examine(1);
+        self.cx.examine(u64::from(copy.is_none()));
         Ok(())
     }
 

@@ -5,6 +5,8 @@
 //! state, so the walk skips rows that are in U. These are placed by their visible versions: at the
 //! start, and after each batch of entries for the rows that changed during it. A row is taken once:
 //! either the walk met it before it changed, or it is taken from U.
+//!
+//! While many entries match, each row is read once: its [copy](super::copies) is tested, sorted and sent.
 
 mod entries;
 
@@ -16,10 +18,13 @@ use std::rc::Rc;
 use nodedb_bridge::op::IndexOp;
 use nodedb_bridge::op::key_ranges::KeyRanges;
 use nodedb_bridge::op::ordered::Op;
-use nodedb_bridge::plan::{Direction, SetExpr, SetQuery, Source as SourcePlan, Ties};
+use nodedb_bridge::plan::{
+    Direction, Order, Output, SetExpr, SetQuery, Source as SourcePlan, Ties,
+};
 use nodedb_types::{Result, threshold};
 
 use super::context::Context;
+use super::copies;
 use super::evaluate::{EvaluatedState, Scope};
 use super::keys::{DESCENT, before};
 use super::ordered::{Gather, OrderSource};
@@ -38,6 +43,39 @@ const STRETCH_MAX: usize = 1024;
 /// A walk gives up beyond this many entries or this part of the rows: the guess was wrong.
 const GIVE_UP_MIN: u64 = 256;
 const GIVE_UP_PART: u64 = 4;
+/// Largest limit for which the rows are copied, so a core holds at most about 1 MiB of copies.
+const COPIED_LIMIT_MAX: u64 = 1024;
+/// If fewer than one of so many entries match, the walk is sparse: most copies would be discarded.
+const SPARSE: usize = 24;
+/// Entries of the primary key that a query with a limit reads in order to learn the size of a range.
+const MEASURED_MAX: u64 = 128;
+/// The same before a walk that is likely to be short. It measures further if it proves sparse.
+const MEASURED_BEFORE_WALK_MAX: u64 = 8;
+
+/// How many entries of a range of the primary key are worth reading before the query runs, to learn the range's size.
+pub(super) fn keys_measured_first(query: &SetQuery, part: &Part) -> u64 {
+    let Some(limit) = query.limit else {
+        return u64::MAX;
+    };
+    let is_short_walk = || {
+        let likely = part.likely_rows(&part.set);
+        likely > 4 * MEASURED_MAX && is_worth_it(part.rows.rows_alive(), likely, limit)
+    };
+    let is_walked = matches!(query.order, Order::Key(_) | Order::Index { .. })
+        && matches!(query.output, Output::Rows(_))
+        && part.keys().is_some()
+        && !part.is_observable;
+    if is_walked && limit <= threshold(MEASURED_MAX, 2) && is_short_walk() {
+        MEASURED_BEFORE_WALK_MAX
+    } else {
+        MEASURED_MAX
+    }
+}
+
+/// Weighs the part of `entries` that a walk will meet against the `likely` rows that a sort has to read.
+fn is_worth_it(entries: u64, likely: u64, limit: u64) -> bool {
+    limit.saturating_mul(entries.max(1)) / likely < likely.saturating_mul(2)
+}
 
 /// Finds the query's first `limit` rows across all shards by scanning an index in order. Returns `None` if it is better to
 /// find the matching rows first and then sort them.
@@ -110,13 +148,16 @@ async fn walk_all(
         let likely = part.likely_rows(&part.set).max(1);
         // The estimates know only committed rows.
         let is_mostly_own = part.has_many_own_rows() && way.entries <= STRETCH_MIN as u64;
-        if !is_mostly_own && !way.is_worth_it(likely, limit) {
+        if !is_mostly_own && !is_worth_it(way.entries, likely, limit) {
             sorted.push(at);
             continue;
         }
         let mut walk = Walk {
             after: None,
             in_range: 0,
+            read: 0,
+            matched: 0,
+            may_copy: limit <= COPIED_LIMIT_MAX && !part.collection.engine.has_columns(),
             entries_left: entries_max(part, likely, limit),
             cx,
             at,
@@ -136,7 +177,7 @@ async fn walk_all(
     }
     // Shards can be very uneven. Those with few matching rows give all of them.
     for at in sorted {
-        gather.add_all(at, &parts[at]).await?;
+        gather.add_all(at, &parts[at], &RowSet::new()).await?;
     }
     while let Some((mut walk, way)) = walks.pop_front() {
         if !way.seek(&mut walk.after) {
@@ -145,7 +186,9 @@ async fn walk_all(
         if walk.entries_left == 0 {
             return Ok(false);
         }
-        if walk.advance(gather, &way, first).await? {
+        if walk.is_sparse() && Box::pin(walk.has_few_keys(&way)).await? {
+            Box::pin(gather.add_all(walk.at, walk.part, &walk.taken)).await?;
+        } else if walk.advance(gather, &way, first, walks.len() + 1).await? {
             walks.push_back((walk, way));
         }
     }
@@ -235,11 +278,6 @@ impl WalkPlan {
             plan.ranges = Some(keys.borrow().ranges.clone());
         }
         Ok(plan)
-    }
-
-    /// Weighs the entries that the walk will meet against the `likely` rows that a sort has to read.
-    fn is_worth_it(&self, likely: u64, limit: u64) -> bool {
-        limit.saturating_mul(self.entries.max(1)) / likely < likely.saturating_mul(2)
     }
 
     /// Whether the entries have no columns beyond the first `columns` of an ordered index.
@@ -377,11 +415,38 @@ struct Walk<'a> {
     after: Option<OrderPosition>,
     /// The number of entries that were read in the current range.
     in_range: usize,
+    /// The number of entries that were read in all, and of those whose rows have met the conditions.
+    read: usize,
+    matched: usize,
+    /// False if the limit is too large for copies, the rows are stored in columns, or a row was too long.
+    may_copy: bool,
     /// The walk gives up after so many more entries.
     entries_left: u64,
 }
 
 impl Walk<'_> {
+    fn is_sparse(&self) -> bool {
+        self.read >= SPARSE * (self.matched + 1)
+    }
+
+    /// Whether a range of the primary key, which is not walked and had an unknown size, proves to be short.
+    async fn has_few_keys(&self, way: &WalkPlan) -> Result<bool> {
+        let part = self.part;
+        let Some(keys) = part.keys().filter(|_| way.index.is_some()) else {
+            return Ok(false);
+        };
+        if !keys.borrow().is_size_unknown() {
+            return Ok(false);
+        }
+        self.cx
+            .drive(|turn| {
+                keys.borrow_mut()
+                    .poll_gather(&*part.rows, MEASURED_MAX, turn)
+            })
+            .await?;
+        Ok(!keys.borrow().is_size_unknown())
+    }
+
     /// Looks at the first rows that the query's own transaction has written, in the order of the walk. If these show that
     /// no later one is wanted, the later ones are decided too.
     async fn take_own(
@@ -457,24 +522,31 @@ impl Walk<'_> {
     }
 
     /// Reads one stretch of entries. Returns whether a later row can be among the first. `share` is the number of rows
-    /// that this shard is expected to give.
+    /// that this shard is expected to give, and `walks` the number of shards that are still walked.
     async fn advance(
         &mut self,
         gather: &mut Gather<'_>,
         way: &WalkPlan,
         share: usize,
+        walks: usize,
     ) -> Result<bool> {
-        let length = match (self.in_range, gather.is_full()) {
+        let length = match (self.in_range, gather.missing as usize) {
             (0, _) => share.min(STRETCH_MIN),
-            (read, false) if read < share => share - read,
-            (read, false) => read,
             // Only better rows and ties are missing.
-            (read, true) => read / 4 + 2,
+            (read, 0) => read / 8 + 2,
+            // The matches so far predict the entries that are needed. The walk at most doubles for that.
+            (read, missing) => {
+                let wanted = missing
+                    .div_ceil(walks)
+                    .max(share.saturating_sub(self.matched));
+                (wanted * (self.read + 1) / (self.matched + 1)).clamp(wanted, read.max(wanted))
+            }
         };
         let (after, length) = (self.after.take(), length.min(STRETCH_MAX));
         let mut entries = way.read(self.cx, self.part, after, length).await?;
         self.entries_left = self.entries_left.saturating_sub(entries.len() as u64);
         self.in_range += entries.len();
+        let read = entries.len();
         self.after = entries.last().cloned();
         let is_inside = |entry: &[u8]| way.ranges.as_ref().is_none_or(|all| all.contains(entry));
         entries.truncate(entries.partition_point(|(entry, _)| gather.wants_from(entry)));
@@ -482,6 +554,7 @@ impl Walk<'_> {
         self.cx.spend(DESCENT).await?;
         // Also without entries: rows that were not met may have left the index, or moved behind the walk.
         self.take(gather, &entries).await?;
+        self.read += read;
         let Some((last, _)) = &self.after else {
             return Ok(false);
         };
@@ -489,6 +562,33 @@ impl Walk<'_> {
             self.in_range = 0;
         }
         Ok(gather.wants_from(last))
+    }
+
+    /// Decides about some rows of a block by their copies. Returns those that are left, because a row was too long.
+    async fn take_copies(
+        &mut self,
+        gather: &mut Gather<'_>,
+        block: u16,
+        rows: &[u16],
+    ) -> Result<Vec<u16>> {
+        let (part, mut left) = (self.part, Vec::new());
+        for some in rows.chunks(copies::ROWS_MAX) {
+            if !self.may_copy {
+                left.extend_from_slice(some);
+                continue;
+            }
+            let some: BlockSet = some.iter().copied().collect();
+            let terms = self.terms.rest.terms();
+            let copied = part.copy_matches(self.cx, terms, block, some).await?;
+            self.may_copy = copied.long.is_empty();
+            left.extend(copied.long.iter());
+            self.matched += copied.matches.len();
+            for copy in &copied.matches {
+                self.taken.insert(copy.version().surrogate.get());
+            }
+            gather.add_copies(self.at, part, copied.matches).await?;
+        }
+        Ok(left)
     }
 
     /// Decides about the rows of a stretch, and then about those that changed since the last.
@@ -501,9 +601,16 @@ impl Walk<'_> {
                 .or_default()
                 .push(*row as u16);
         }
-        for (block, rows) in blocks {
+        for (block, mut rows) in blocks {
+            if self.may_copy && !self.is_sparse() {
+                rows = self.take_copies(gather, block, &rows).await?;
+            }
+            if rows.is_empty() {
+                continue;
+            }
             let rows: BlockSet = rows.into_iter().collect();
             let met = self.terms.steady_matches(cx, part, block, &rows).await?;
+            self.matched += met.len();
             self.taken.union_block(block, &met);
             gather.add(self.at, part, block, &met).await?;
         }

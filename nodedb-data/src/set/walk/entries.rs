@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use nodedb_bridge::plan::{Direction, SetExpr, Ties};
 use nodedb_types::Result;
 
-use super::{STRETCH_MAX, STRETCH_MIN, Terms, WalkPlan, entries_max};
+use super::{STRETCH_MAX, STRETCH_MIN, Terms, WalkPlan, entries_max, is_worth_it};
 use crate::index::OrderPosition;
 use crate::row_set::RowSet;
 use crate::set::context::Context;
@@ -111,8 +111,8 @@ pub(super) async fn add_first(
     let (mut runs, mut states) = (Vec::new(), Vec::<(usize, u64, Vec<u32>)>::new());
     for (at, (part, way)) in parts.iter().zip(ways).enumerate() {
         let (run, likely) = (Run::new(part, way)?, part.likely_rows(&part.set).max(1));
-        if run.is_filtered() && !way.is_worth_it(likely, limit) {
-            gather.add_all(at, part).await?;
+        if run.is_filtered() && !is_worth_it(way.entries, likely, limit) {
+            gather.add_all(at, part, &RowSet::new()).await?;
         } else {
             states.push((at, entries_max(part, likely, limit), Vec::new()));
             runs.push(run);
@@ -218,7 +218,7 @@ impl<'a> Run<'a> {
             0 => STRETCH_MIN.min(self.way.entries as usize + 1),
             read => read.clamp(STRETCH_MIN, STRETCH_MAX),
         };
-        let length = most.min(missing).min(missing / shards + missing.isqrt());
+        let length = most.min(missing).min(missing.div_ceil(shards) + 1);
         let mut entries = self
             .way
             .read(cx, self.part, self.after.take(), length)

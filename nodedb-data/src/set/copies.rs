@@ -1,0 +1,167 @@
+//! Copies of short rows. An ordered scan reads a row once, and then tests, sorts and sends its copy.
+
+use nodedb_bridge::plan::SetExpr;
+use nodedb_types::row::RowView;
+use nodedb_types::{CommitTs, Failure, Result, Surrogate};
+
+use super::context::Context;
+use super::evaluate::{EvaluatedState, Scope};
+use super::part::{Form, Leaf, Part, truth_at};
+use crate::pace::EXPRESSION_CALL;
+use crate::row_set::BlockSet;
+use crate::rows::{PREFETCHED_ROWS, Version};
+
+/// The most bytes of a row and its key that are copied. Reading a longer row again is cheaper.
+const ROW_BYTES_MAX: usize = 1024;
+/// The most rows that are copied and tested together.
+pub(super) const ROWS_MAX: usize = 4 * PREFETCHED_ROWS;
+
+/// The version of a row that the snapshot sees. It has no out-of-line values.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct RowCopy {
+    surrogate: Surrogate,
+    version: CommitTs,
+    birth: CommitTs,
+    /// The key, and then the row.
+    bytes: Box<[u8]>,
+    key_bytes: usize,
+}
+
+impl RowCopy {
+    fn of(version: Version<'_>) -> RowCopy {
+        RowCopy {
+            surrogate: version.surrogate,
+            version: version.version,
+            birth: version.birth,
+            bytes: [version.key, version.row].concat().into(),
+            key_bytes: version.key.len(),
+        }
+    }
+
+    pub(super) fn version(&self) -> Version<'_> {
+        let (key, row) = self.bytes.split_at(self.key_bytes);
+        Version {
+            row,
+            key,
+            surrogate: self.surrogate,
+            version: self.version,
+            birth: self.birth,
+        }
+    }
+
+    pub(super) fn size(&self) -> usize {
+        size_of::<RowCopy>() + self.bytes.len()
+    }
+}
+
+/// The result of [`Part::copy_matches`].
+pub(super) struct Copied {
+    pub(super) matches: Vec<RowCopy>,
+    /// The rows that are too long to copy. The caller must test them.
+    pub(super) long: BlockSet,
+}
+
+impl Part {
+    /// Returns copies of those `rows` of a block that meet all `terms` and are not in U. The terms are tested in their
+    /// order: by sets as long as that is cheaper, and from then on by the copies.
+    pub(super) async fn copy_matches(
+        &self,
+        cx: &Context,
+        terms: &[SetExpr],
+        block: u16,
+        rows: BlockSet,
+    ) -> Result<Copied> {
+        let mut rows = self.rows.alive_among(block, rows);
+        let tested = terms
+            .iter()
+            .rev()
+            .map_while(|term| self.leaf_for_copies(term));
+        let (first_for_copies, mut by_sets) = (terms.len() - tested.count(), 0);
+        for term in terms {
+            if by_sets >= first_for_copies
+                && let Some(leaf) = self.leaf_for_copies(term)
+                && (leaf.is_expression() || self.chooses_rows(leaf, block, Some(&rows)))
+            {
+                break;
+            }
+            let scope = Scope {
+                block,
+                of: EvaluatedState::Applied,
+            };
+            let truth = self
+                .evaluate_set(cx, term, scope, Some(&rows), false)
+                .await?;
+            rows = truth.yes;
+            by_sets += 1;
+        }
+        rows.subtract(&self.changed_since(cx, block)?);
+        let ids = rows.to_surrogates(block);
+        self.examined.set(self.examined.get() + ids.len() as u64);
+        if ids.len() > 1 {
+            self.rows.prefetch(&ids);
+        }
+        let (mut matches, mut long) = (Vec::with_capacity(ids.len()), BlockSet::new());
+        self.read_each(cx, ids, 1, |version, row| {
+            if row.is_stub() || version.key.len() + version.row.len() > ROW_BYTES_MAX {
+                long.insert(version.surrogate.get() as u16);
+            } else {
+                matches.push(RowCopy::of(version));
+            }
+            Ok(())
+        })
+        .await?;
+        for term in &terms[by_sets..] {
+            let leaf = self.leaf_for_copies(term);
+            let leaf = leaf.ok_or_else(|| Failure::internal("a term needs its set"))?;
+            if !matches.is_empty() {
+                leaf.retain_true(cx, &mut matches).await?;
+            }
+        }
+        Ok(Copied { matches, long })
+    }
+
+    /// Returns the predicate that `term` consists of, if it is an expression or a condition on the key or an ordered index.
+    fn leaf_for_copies(&self, term: &SetExpr) -> Option<&Leaf> {
+        let SetExpr::Source(at) = term else {
+            return None;
+        };
+        let leaf = self.leaf(*at).ok()?;
+        (!leaf.counts_matches && !matches!(leaf.form(), Form::RowIds(_))).then_some(leaf)
+    }
+}
+
+impl Leaf {
+    /// Evaluates a predicate that is not an expression for one row.
+    pub(super) fn truth(&self, version: &Version<'_>, row: &RowView<'_>) -> Result<Option<bool>> {
+        match self.form() {
+            Form::Index { method, source } => method.borrow().matches(&source.borrow(), row),
+            Form::Keys(keys) => Ok(Some(keys.borrow().holds(version.key))),
+            Form::RowIds(ids) => Ok(Some(ids.holds(version.surrogate.get()))),
+            Form::Expression(_) => Err(Failure::internal("an expression needs a batch")),
+        }
+    }
+
+    /// Keeps the rows for which the predicate is true.
+    async fn retain_true(&self, cx: &Context, rows: &mut Vec<RowCopy>) -> Result<()> {
+        let from_ns = cx.metered_ns();
+        let mut truths = Vec::with_capacity(rows.len());
+        if let Form::Expression(expression) = self.form() {
+            let mut batch = expression.batch();
+            for row in rows.iter() {
+                expression.push(&mut batch, &RowView::new(row.version().row)?)?;
+            }
+            let values = expression.evaluate(cx, &mut batch).await?;
+            truths.extend((0..rows.len()).map(|at| truth_at(&values, at)));
+        } else {
+            for version in rows.iter().map(RowCopy::version) {
+                truths.push(self.truth(&version, &RowView::new(version.row)?)?);
+            }
+        }
+        let units = EXPRESSION_CALL + truths.len() as u32;
+        let mut truths = truths.into_iter();
+        rows.retain(|_| truths.next() == Some(Some(true)));
+        self.add_to_tally(rows.len(), 1);
+        self.add_time(cx, from_ns);
+        cx.spend(units).await
+    }
+}
