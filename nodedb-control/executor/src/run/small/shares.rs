@@ -3,9 +3,13 @@
 //! Each source is first asked only for its likely *share* of the row goal. A source is *short* if it has given its whole
 //! share, and all of it lies within the goal: it may have more rows that belong there. If no source is short, the result is
 //! the same as if each had been asked for the whole goal.
+//!
+//! Range partitions often follow each other in the order. So they are first *probed* for a few rows each. If these show one
+//! partition ahead of all others, it is asked for the whole goal, and the others only if it has too few rows.
 
 use nodedb_expr::rel::SortKey;
 use nodedb_planner::plan::small::{Node, Read};
+use nodedb_types::partition::Bound;
 use nodedb_types::sharding::Sharding;
 use nodedb_types::threshold;
 
@@ -14,6 +18,8 @@ use super::{Outcome, Run};
 
 /// By how many standard deviations a share exceeds the mean.
 const DEVIATIONS: f64 = 2.5;
+/// The rows of a probe. By chance, so many first rows are rarely all of one partition.
+const PROBE_ROWS: usize = 4;
 
 /// The result of a merge.
 pub(super) enum Merged {
@@ -62,6 +68,18 @@ pub(super) fn of_branch(goal: usize, count: usize) -> Option<usize> {
     (count * share + goal <= count * goal).then_some(share)
 }
 
+/// Whether the leading table of a branch is a range partition.
+fn is_range_partition(branch: &Node) -> bool {
+    match branch {
+        Node::Read(read) => {
+            let partition = read.scan.collection.properties.partition.as_ref();
+            partition.is_some_and(|own| matches!(own.bound, Bound::Range(..)))
+        }
+        Node::Stage { input, .. } => is_range_partition(input),
+        _ => false,
+    }
+}
+
 impl Run<'_> {
     /// Returns the share of each core in an ordered read, if the table's rows are spread evenly and it saves a quarter.
     pub(super) fn share_of_core(
@@ -90,8 +108,24 @@ impl Run<'_> {
         goal: usize,
         share: usize,
     ) -> Outcome<Rows> {
-        let mut parts = self.branches(branches, scope, Some(share)).await?;
-        let mut is_cut = Vec::from_iter(parts.iter().map(|part| part.len() >= share));
+        let probe = threshold(PROBE_ROWS, 1);
+        let is_probed = share >= 2 * probe && branches.iter().any(is_range_partition);
+        let first = if is_probed { probe } else { share };
+        let mut parts = self.branches(branches, scope, Some(first)).await?;
+        let cut = |parts: &[Rows], asked: usize| {
+            Vec::from_iter(parts.iter().map(|part| part.len() >= asked))
+        };
+        let mut is_cut = cut(&parts, first);
+        if is_probed
+            && is_cut.contains(&true)
+            && matches!(
+                merge(&parts, |at| is_cut[at], order, scope, probe)?,
+                Merged::Complete(_)
+            )
+        {
+            parts = self.branches(branches, scope, Some(share)).await?;
+            is_cut = cut(&parts, share);
+        }
         loop {
             self.worked(parts.iter().map(Rows::len).sum()).await?;
             match merge(&parts, |at| is_cut[at], order, scope, goal)? {
