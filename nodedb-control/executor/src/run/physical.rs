@@ -496,7 +496,7 @@ impl Physical {
         built.project(&own)
     }
 
-    /// A part that is one set query: ordered and limited, or a count.
+    /// A part that is one set query: limited rows, or a count.
     fn whole(&self, rel: &Rel) -> Result<Option<Built>> {
         let whole = scan::whole(rel, &self.context).map_err(wrap)?;
         Ok(whole.map(|(rows, columns)| Built { rows, columns }))

@@ -302,7 +302,11 @@ impl Ready {
             let columns = counts.iter().map(|id| (*id, DataType::Int8)).collect();
             return Ok(Some((ready, columns)));
         }
-        if chain.limit.is_none() || chain.order.is_empty() || chain.meaning.is_empty() {
+        let is_worth_it = |limit: u64| {
+            !chain.order.is_empty() || limit.saturating_add(chain.offset) <= access::TOP_ROWS_MAX
+        };
+        // The rows are collected before the first is returned. Without an order, many rows are better streamed.
+        if !chain.limit.is_some_and(is_worth_it) || chain.meaning.is_empty() {
             return Ok(None);
         }
         let shown: Vec<Expr> = chain.meaning.iter().map(|(_, e)| e.clone()).collect();
