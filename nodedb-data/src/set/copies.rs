@@ -54,10 +54,10 @@ impl RowCopy {
     }
 }
 
-/// The result of [`Part::copy_matches`].
+/// The result of [`Part::copy`] and [`Part::copy_matches`].
 pub(super) struct Copied {
     pub(super) matches: Vec<RowCopy>,
-    /// The rows that are too long to copy. The caller must test them.
+    /// The rows that are too long to copy. They have not been tested.
     pub(super) long: BlockSet,
 }
 
@@ -95,6 +95,19 @@ impl Part {
             by_sets += 1;
         }
         rows.subtract(&self.changed_since(cx, block)?);
+        let mut copied = self.copy(cx, block, &rows).await?;
+        for term in &terms[by_sets..] {
+            let leaf = self.leaf_for_copies(term);
+            let leaf = leaf.ok_or_else(|| Failure::internal("a term needs its set"))?;
+            if !copied.matches.is_empty() {
+                leaf.retain_true(cx, &mut copied.matches).await?;
+            }
+        }
+        Ok(copied)
+    }
+
+    /// Reads and copies those `rows` of a block that the snapshot sees.
+    pub(super) async fn copy(&self, cx: &Context, block: u16, rows: &BlockSet) -> Result<Copied> {
         let ids = rows.to_surrogates(block);
         self.examined.set(self.examined.get() + ids.len() as u64);
         if ids.len() > 1 {
@@ -110,13 +123,6 @@ impl Part {
             Ok(())
         })
         .await?;
-        for term in &terms[by_sets..] {
-            let leaf = self.leaf_for_copies(term);
-            let leaf = leaf.ok_or_else(|| Failure::internal("a term needs its set"))?;
-            if !matches.is_empty() {
-                leaf.retain_true(cx, &mut matches).await?;
-            }
-        }
         Ok(Copied { matches, long })
     }
 

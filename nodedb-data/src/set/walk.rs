@@ -95,8 +95,7 @@ pub(super) async fn best<'a>(
     let ways = parts.iter().map(|part| WalkPlan::new(part, by, direction));
     let ways = ways.collect::<Result<Vec<_>>>()?;
     let mut gather = Gather::new(cx, by, direction, Some(limit));
-    if let Some(rows) = entries::first_rows(cx, parts, &ways, by, limit as usize).await? {
-        gather.presorted = rows;
+    if entries::first_rows(cx, parts, &ways, by, &mut gather, limit as usize).await? {
         return Ok(Some(gather));
     }
     let is_complete = walk_all(cx, parts, ways, &mut gather, limit).await?;

@@ -18,6 +18,8 @@ use crate::set::part::Part;
 
 /// Each row of the result compares one entry of every shard, so their number is limited.
 const SHARDS_MAX: usize = 16;
+/// The most rows beyond the limit that [`first_rows`] collects, because they tie with the last one.
+const TIES_MAX: usize = 64;
 
 /// The scan of one shard.
 struct Run<'a> {
@@ -31,58 +33,90 @@ struct Run<'a> {
     is_over: bool,
 }
 
-/// Returns the first `limit` rows as pairs of a part's position and a row id. Returns `None` if a condition or a tie needs
-/// the rows, or if any row has changed since the snapshot.
+/// Puts the first `limit` rows into `gather`. Returns false and leaves `gather` empty if a condition needs the rows, or if
+/// any row has changed since the snapshot.
 pub(super) async fn first_rows(
     cx: &Context,
     parts: &[Part],
     ways: &[WalkPlan],
     by: OrderSource<'_>,
+    gather: &mut Gather<'_>,
     limit: usize,
-) -> Result<Option<Vec<(usize, u32)>>> {
-    // If ties have an order, the entries must have only these columns, and one more entry must show that there is no tie.
-    let is_untied = match by {
-        OrderSource::Index { columns: 0, .. } => return Ok(None),
+) -> Result<bool> {
+    // If ties have an order, the entries must have only these columns, and one more entry must show where the last tie ends.
+    let sorts_ties = match by {
+        OrderSource::Index { columns: 0, .. } => return Ok(false),
         OrderSource::Key
         | OrderSource::Index {
             ties: Ties::Any, ..
         } => false,
         OrderSource::Index { columns, .. } if ways.iter().all(|way| way.ends_with(columns)) => true,
-        OrderSource::Index { .. } => return Ok(None),
+        OrderSource::Index { .. } => return Ok(false),
     };
     let is_unchanged = |part: &Part| matches!(part.next_changed_block(cx, 0), Ok(None));
     if parts.len() > SHARDS_MAX || limit > STRETCH_MAX || !parts.iter().all(is_unchanged) {
-        return Ok(None);
+        return Ok(false);
     }
     let mut runs = Vec::with_capacity(parts.len());
     for (part, way) in parts.iter().zip(ways) {
         let run = Run::new(part, way)?;
         if run.is_filtered() || !way.is_one_range() {
-            return Ok(None);
+            return Ok(false);
         }
         runs.push(run);
     }
-    let wanted = limit + usize::from(is_untied);
-    let (mut rows, mut last) = (Vec::with_capacity(wanted), None);
-    while rows.len() < wanted {
+    let wanted = limit + usize::from(sorts_ties);
+    let (mut rows, mut last, mut has_ties) = (Vec::with_capacity(wanted), None, false);
+    while sorts_ties || rows.len() < limit {
+        // Beyond the limit, the stretches grow with the last tie.
+        let missing = wanted.abs_diff(rows.len()).max(1);
         for run in &mut runs {
             while run.entries.is_empty() && !run.is_over {
-                run.read_more(cx, wanted - rows.len(), parts.len()).await?;
+                run.read_more(cx, missing, parts.len()).await?;
             }
         }
         let Some((at, (entry, row))) = take_first(&mut runs) else {
             break;
         };
-        let is_tied = is_untied && last.as_ref() == Some(&entry);
-        if is_tied || !runs[at].terms.hold(&entry) {
-            return Ok(None);
+        let is_tied = sorts_ties && last.as_ref() == Some(&entry);
+        if rows.len() >= limit && !is_tied {
+            break;
+        }
+        if rows.len() > limit + TIES_MAX || !runs[at].terms.hold(&entry) {
+            return Ok(false);
         }
         rows.push((at, row));
-        last = Some(entry);
+        (last, has_ties) = (Some(entry), has_ties || is_tied);
         cx.spend(1 + runs.len() as u32 / 4).await?;
     }
-    rows.truncate(limit);
-    Ok(parts.iter().all(is_unchanged).then_some(rows))
+    if !parts.iter().all(is_unchanged) {
+        return Ok(false);
+    }
+    if has_ties {
+        Box::pin(sort(cx, parts, &rows, gather)).await?;
+    } else {
+        gather.presorted = rows;
+    }
+    Ok(true)
+}
+
+/// Adds rows to the sort of `gather`. Each is the position of a part and a row id.
+async fn sort(
+    cx: &Context,
+    parts: &[Part],
+    rows: &[(usize, u32)],
+    gather: &mut Gather<'_>,
+) -> Result<()> {
+    for (at, part) in parts.iter().enumerate() {
+        let own = rows.iter().filter(|row| row.0 == at);
+        let own = RowSet::from_iter(own.map(|row| row.1));
+        for (block, rows) in own.blocks() {
+            let copied = part.copy(cx, block, rows).await?;
+            gather.add_copies(at, part, copied.matches).await?;
+            gather.add(at, part, block, &copied.long).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Whether [`add_first`] can take the sort keys of the rows from their index entries.
