@@ -308,9 +308,22 @@ impl<'a> Paths<'a> {
                     .take_while(|(key, column)| !key.descending && self.reads(&key.expr, **column))
                     .count()
         };
-        match keys {
-            [] => 0,
-            _ => self.ordered().map(count).max().unwrap_or(0),
+        if keys.is_empty() {
+            return 0;
+        }
+        let sorted = self.ordered().map(count).max().unwrap_or(0);
+        // An incremental sort above each partition would read ahead in all of them. The cores sort such ties instead.
+        let is_partition = self.scan.collection.properties.partition.is_some();
+        let is_indexed = |key: &&SortKey| {
+            let position = key.expr.as_column().and_then(|id| self.scan.position(id));
+            nodedb_types::key::is_in_order(&key.expr.data_type())
+                && position
+                    .is_some_and(|at| self.ordered().any(|(columns, _)| columns.contains(&at)))
+        };
+        if is_partition && sorted > 0 && keys[sorted..].iter().all(is_indexed) {
+            keys.len()
+        } else {
+            sorted
         }
     }
 }
