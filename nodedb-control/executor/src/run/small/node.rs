@@ -284,6 +284,8 @@ impl Run<'_> {
                 (Some(kept @ 1..), Needs::Rows | Needs::Runs(_)) => (asked * (goal + goal / 3 + 1)
                     / kept)
                     .clamp(asked + asked / 2 + 1, 2 * GROWTH * asked),
+                // Only the ties of the last row are missing.
+                (_, Needs::Prefix(rows)) => asked + asked.max(GROWTH * asked.saturating_sub(*rows)),
                 _ => GROWTH * asked,
             };
         }
