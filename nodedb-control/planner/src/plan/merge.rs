@@ -103,6 +103,38 @@ impl Merge {
         interleave(&all, &picks)
     }
 
+    /// Whether some streams are sure to have the first `limit` rows, although each was cut after `share` rows. That is so
+    /// if `limit` rows come no later than the last row of each cut stream.
+    pub fn has_first(
+        &self,
+        streams: &[Vec<RecordBatch>],
+        share: usize,
+        limit: usize,
+    ) -> Result<bool> {
+        let mut all: Vec<&RecordBatch> = Vec::new();
+        // For each stream that was cut, the position of its last batch.
+        let mut lasts = Vec::new();
+        for batches in streams {
+            all.extend(batches.iter().filter(|batch| batch.num_rows() > 0));
+            if batches.iter().map(RecordBatch::num_rows).sum::<usize>() >= share.max(1) {
+                lasts.push(all.len() - 1);
+            }
+        }
+        if lasts.is_empty() {
+            return Ok(true);
+        }
+        let keys: Vec<Keys> = all.iter().map(|batch| self.keys_of(batch)).collect();
+        let order = self.order(&keys)?;
+        Ok(lasts.into_iter().all(|last| {
+            let end = (last, all[last].num_rows() - 1);
+            let count = |(at, batch): (usize, &&RecordBatch)| {
+                let is_before = |row: &usize| at == last || order.compare((at, *row), end).is_le();
+                (0..batch.num_rows()).take_while(is_before).count()
+            };
+            all.iter().enumerate().map(count).sum::<usize>() >= limit
+        }))
+    }
+
     /// Performs one step of merging sorted streams. `heads` has the next batch of each stream; none may be empty. The step
     /// ends when one batch is used up, because the next row in order may be in that stream's following batch. Returns the
     /// merged rows, and how many were taken from each batch.

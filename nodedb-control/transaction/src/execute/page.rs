@@ -76,7 +76,7 @@ pub async fn narrow(
     plan: &mut SetPlan,
 ) -> Result<Vec<ScanReport>> {
     let end = plan.offset + plan.limit.unwrap_or(0);
-    let asked = keys_per_core(context, plan, end);
+    let asked = with_spare_keys(mean_per_core(context, plan, end), end);
     let mut first = SetQuery {
         output: Output::SortKeys,
         limit: Some(asked),
@@ -150,16 +150,15 @@ fn find_page(replies: &[Vec<RecordBatch>], asked: u64, offset: u64, end: u64) ->
     })
 }
 
-/// The number of sort keys to ask of each core, so that all together almost surely have the first `end` rows.
-fn keys_per_core(context: &StatementContext, plan: &SetPlan, end: u64) -> u64 {
+/// The number of a query's first `end` rows that one core is expected to have at most.
+pub(super) fn mean_per_core(context: &StatementContext, plan: &SetPlan, end: u64) -> u64 {
     let (table, config) = (&plan.collection, &context.worker.node.config);
     let is_hashed = table.has_primary_key() && table.shard_columns().is_empty();
-    let mean = if is_hashed && plan.query.shards().is_none() {
+    if is_hashed && plan.query.shards().is_none() {
         (end * u64::from(config.shards.div_ceil(config.cores))).div_ceil(u64::from(config.shards))
     } else {
         end
-    };
-    with_spare_keys(mean, end)
+    }
 }
 
 /// Adds a margin to `mean`, the number of the first `end` rows that a core is expected to have.

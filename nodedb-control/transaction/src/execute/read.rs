@@ -11,7 +11,7 @@ use futures::{StreamExt, TryStreamExt};
 use nodedb_bridge::plan::{Get, GetRow, KeyList, Order, Output, SetExpr, SetQuery, Source};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_bridge::request::{Op, Statement};
-use nodedb_planner::plan::{Cost, GetPlan, Plan, Projection, SetPlan};
+use nodedb_planner::plan::{Cost, GetPlan, Merge, Plan, Projection, SetPlan};
 use nodedb_types::{Failure, Result, ShardId, threshold};
 
 use super::ordered::Ordered;
@@ -240,6 +240,7 @@ async fn set_rows(context: StatementContext, mut plan: SetPlan) -> Result<Rows> 
     if page::is_deep(&plan) {
         Box::pin(page::narrow(&context, &statement, &mut plan)).await?;
     }
+    let share = share_of_core(&context, &plan);
     let query = plan.query;
     let computer = context.computer();
     if matches!(query.output, Output::Count) {
@@ -311,8 +312,16 @@ async fn set_rows(context: StatementContext, mut plan: SetPlan) -> Result<Rows> 
             });
         return Ok(rows.try_flatten().boxed_local());
     };
-    let gathered = send_completed(&context, &statement, &query, ask_together).await?;
-    let parts = gathered.batches(&statement.account).await?;
+    let of_shares = match share {
+        Some(share) => Box::pin(shares(&context, &statement, &query, &merge, share)).await?,
+        None => None,
+    };
+    let parts = if let Some(parts) = of_shares {
+        parts
+    } else {
+        let gathered = send_completed(&context, &statement, &query, ask_together).await?;
+        gathered.batches(&statement.account).await?
+    };
     let merged = merge.merge(parts, usize::try_from(few).ok())?;
     let kept = merged.into_iter().filter_map(|batch| cut.apply(batch));
     let shown = computer
@@ -324,6 +333,38 @@ async fn set_rows(context: StatementContext, mut plan: SetPlan) -> Result<Rows> 
         Ok(batch)
     });
     Ok(rows.boxed_local())
+}
+
+/// Returns the rows of an ordered page that one core almost surely has at most, if that is a quarter less than all.
+fn share_of_core(context: &StatementContext, plan: &SetPlan) -> Option<u64> {
+    let is_ordered = matches!(plan.query.order, Order::Key(_) | Order::Index { .. });
+    let end = plan
+        .query
+        .limit
+        .filter(|end| is_ordered && *end <= GATHERED_ROWS_MAX)?;
+    let mean = page::mean_per_core(context, plan, end);
+    let share = mean + threshold(2 * mean.isqrt() + 2, 0);
+    (share > 0 && share + threshold(end / 4, 1) <= end).then_some(share)
+}
+
+/// Asks each core for `share` rows instead of the query's limit. Returns `None` if a core may have more rows of the page.
+async fn shares(
+    context: &StatementContext,
+    statement: &Arc<Statement>,
+    query: &SetQuery,
+    merge: &Merge,
+    share: u64,
+) -> Result<Option<Vec<Vec<RecordBatch>>>> {
+    let shorter = Arc::new(SetQuery {
+        limit: Some(share),
+        ..query.clone()
+    });
+    let gathered = ask_together(context, statement, &shorter).await;
+    let parts = gathered.batches(&statement.account).await?;
+    let end = query.limit.map_or(usize::MAX, |end| end as usize);
+    Ok(merge
+        .has_first(&parts, share as usize, end)?
+        .then_some(parts))
 }
 
 /// Up to so many rows in order are asked of all cores together and merged at once.
