@@ -113,7 +113,7 @@ impl Run<'_> {
         goal: Option<usize>,
     ) -> Outcome<Rows> {
         if let Some(goal) = goal.filter(|_| scope.outer.len() == 1 && !order.is_empty())
-            && let Some(share) = shares::of_branch(goal, branches.len())
+            && let Some(share) = shares::of_branch(goal, branches)
         {
             return Box::pin(self.first_of_branches(branches, order, scope, goal, share)).await;
         }

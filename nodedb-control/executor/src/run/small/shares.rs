@@ -61,11 +61,16 @@ pub(super) fn merge(
     })
 }
 
-/// Returns the share of each of `count` branches, if the shares and one whole goal are no more than a goal for each.
-/// Partitions by time often have all first rows in one branch.
-pub(super) fn of_branch(goal: usize, count: usize) -> Option<usize> {
+/// Returns the share of each branch, if the shares and one whole goal are no more than a goal for each. Otherwise returns
+/// the goal if a probe is worth its round, or `None`.
+pub(super) fn of_branch(goal: usize, branches: &[Node]) -> Option<usize> {
+    let count = branches.len();
     let share = share(goal, 1.0 / count as f64);
-    (count * share + goal <= count * goal).then_some(share)
+    if count * share + goal <= count * goal {
+        return Some(share);
+    }
+    let is_long = goal >= 4 * threshold(PROBE_ROWS, 1);
+    (is_long && branches.iter().any(is_range_partition)).then_some(goal)
 }
 
 /// Whether the leading table of a branch is a range partition.
@@ -113,7 +118,7 @@ impl Run<'_> {
         let first = if is_probed { probe } else { share };
         let mut parts = self.branches(branches, scope, Some(first)).await?;
         let cut = |parts: &[Rows], asked: usize| {
-            Vec::from_iter(parts.iter().map(|part| part.len() >= asked))
+            Vec::from_iter(parts.iter().map(|part| asked < goal && part.len() >= asked))
         };
         let mut is_cut = cut(&parts, first);
         if is_probed
