@@ -15,6 +15,7 @@ mod keys;
 mod node;
 mod parts;
 mod policy;
+mod progress;
 mod ranking;
 mod read;
 mod rows;
@@ -220,6 +221,7 @@ impl<'a> Run<'a> {
             given,
             outer: &Rows::new(vec![0]),
             working: None,
+            progress: None,
         };
         let rows = self.node(&plan, scope, None).await?;
         let arrays = of.columns.iter().map(|(id, _)| scope.column(&rows, *id));

@@ -2,7 +2,7 @@
 //!
 //! With a row goal, a node returns exactly the first `goal` rows of each outer row, or all if there are fewer. A step
 //! that drops rows may fall short. Its input is then evaluated again with a larger goal, for those outer rows only. So
-//! no scan stays open, and the repeated work is a fraction of the last round.
+//! no scan stays open. A later round takes what it can from the earlier ones ([`super::progress`]).
 
 use std::collections::HashSet;
 
@@ -16,6 +16,7 @@ use nodedb_planner::plan::small::{Equality, Needs, Node, Step, Subplan};
 use nodedb_types::{DataType, Failure, Value};
 
 use super::keys::Keys;
+use super::progress::Progress;
 use super::rows::{Groups, Rows, Scope};
 use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, shares, within};
 
@@ -105,6 +106,19 @@ impl Run<'_> {
         .boxed_local()
     }
 
+    /// Evaluates a node only for the outer rows at the ascending `positions`.
+    pub(super) async fn for_some(
+        &self,
+        node: &Node,
+        positions: &[u32],
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        let outer = &scope.outer.take(positions.to_vec())?;
+        let rows = self.node(node, Scope { outer, ..scope }, goal).await?;
+        Ok(rows.among_all(positions))
+    }
+
     async fn append(
         &self,
         branches: &[Node],
@@ -168,9 +182,11 @@ impl Run<'_> {
         }
         let groups = Groups::of(&used.arrays(), rows.len())?;
         let outer = &used.take(groups.firsts)?;
-        let found = self
-            .node(&plan.node, Scope { outer, ..scope }, goal)
-            .await?;
+        let inner = Scope { outer, ..scope };
+        let found = match scope.progress.filter(|_| scope.working.is_none()) {
+            Some(progress) => Box::pin(self.apply_to_new(progress, plan, inner, goal)).await?,
+            None => self.node(&plan.node, inner, goal).await?,
+        };
         Ok((found, groups.of_row))
     }
 
@@ -233,12 +249,21 @@ impl Run<'_> {
             (Needs::Prefix(rows), _) => rows.saturating_add(1),
             _ if matches!(join, Some(Step::Join { is_left: true, .. })) => goal + 1,
             (_, Step::Aggregate { .. }) if join.is_none() => GROWTH * goal + 1,
-            _ => goal + goal / 4 + 1,
+            _ => goal + goal.max(1).isqrt(),
         };
         let (mut pending, mut parts) = (scope.each().origins, Vec::new());
+        let (own, mut rounds) = (Progress::default(), 0);
+        let progress = scope.progress.unwrap_or(&own);
         loop {
             let outer = &scope.outer.take(pending.clone())?;
-            let inner = Scope { outer, ..scope };
+            let inner = Scope {
+                outer,
+                progress: Some(progress),
+                ..scope
+            };
+            if scope.outer.len() == 1 && scope.progress.is_some() {
+                asked = progress.largest_goal(step, asked);
+            }
             // No node returns more than `ROWS_MAX` rows, so the loop ends.
             asked = asked.min(ROWS_MAX + 1);
             let mut rows = self.node(input, inner, Some(asked)).await?;
@@ -266,11 +291,8 @@ impl Run<'_> {
             let done: Vec<bool> = (0..outer.len() as u32).map(is_done).collect();
             let open = (0..outer.len() as u32).filter(|origin| !done[*origin as usize]);
             let fewest = open.map(|origin| rows.range(origin).len()).min();
-            let mut part = rows.retain(|at| done[rows.origins[at] as usize])?;
-            part.origins
-                .iter_mut()
-                .for_each(|origin| *origin = pending[*origin as usize]);
-            parts.push(part);
+            let part = rows.retain(|at| done[rows.origins[at] as usize])?;
+            parts.push(part.among_all(&pending));
             let open = pending
                 .into_iter()
                 .zip(done)
@@ -279,11 +301,11 @@ impl Run<'_> {
             if pending.is_empty() {
                 return scope.sort(Rows::concat(parts)?, &[]);
             }
-            // The rows so far predict how many are needed. A third more makes another round unlikely.
+            rounds += 1;
             asked = match (fewest, needs) {
-                (Some(kept @ 1..), Needs::Rows | Needs::Runs(_)) => (asked * (goal + goal / 3 + 1)
-                    / kept)
-                    .clamp(asked + asked / 2 + 1, 2 * GROWTH * asked),
+                (Some(kept @ 1..), Needs::Rows | Needs::Runs(_)) => {
+                    next_goal(asked, kept, goal, rounds)
+                }
                 // Only the ties of the last row are missing.
                 (_, Needs::Prefix(rows)) => asked + asked.max(GROWTH * asked.saturating_sub(*rows)),
                 _ => GROWTH * asked,
@@ -366,6 +388,14 @@ impl Run<'_> {
         }
         Rows::concat(parts)
     }
+}
+
+/// Predicts how many input rows give `goal` rows, after `asked` of them have given only `kept`. The least growth rises with
+/// the number of `rounds`, which therefore stays small.
+fn next_goal(asked: usize, kept: usize, goal: usize, rounds: usize) -> usize {
+    let missing = asked.saturating_mul(goal - kept) / kept;
+    let more = missing.saturating_add(missing.isqrt());
+    asked + more.max(asked * rounds / 8 + 1).min(2 * GROWTH * asked)
 }
 
 /// If `step` aggregates parents that are joined with their children, returns the plan of the parents and the join. A join

@@ -131,6 +131,11 @@ impl PolicyRead<'_> {
     async fn test(&self, rows: &Rows) -> Outcome<Vec<u32>> {
         let (context, mut passed) = (self.run.context, Vec::new());
         let mut pending = Vec::from_iter(std::iter::once(0..rows.len()));
+        // Results for hidden rows must not outlive their chunk.
+        let scope = Scope {
+            progress: None,
+            ..self.scope
+        };
         while let Some(Range { start, end }) = pending.pop() {
             context.host.yield_now().await;
             let mut part = Rows::new(vec![0; end - start]);
@@ -138,7 +143,7 @@ impl PolicyRead<'_> {
                 part.columns.push((*id, array.slice(start, end - start)));
             }
             match Run::new(context)
-                .apply(self.policy, &part, self.scope, None)
+                .apply(self.policy, &part, scope, None)
                 .await
             {
                 Ok((found, groups)) => {

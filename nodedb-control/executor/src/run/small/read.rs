@@ -16,6 +16,7 @@ use nodedb_types::{Failure, ShardId, budget, threshold};
 
 use super::batched::Batch;
 use super::policy::PolicyRead;
+use super::progress::certain_rows;
 use super::rows::{Groups, Rows, Scope};
 use super::shares::{Merged, merge};
 use super::{Abort, BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
@@ -37,6 +38,7 @@ const ROUND_MAX: usize = 32;
 pub(super) struct Extent {
     pub goal: Option<usize>,
     /// If set, each core is asked for only so many rows of the goal. If one falls short, there is no result.
+    /// Without a goal, the result has the first rows of the order as far as the shares prove them.
     pub share: Option<usize>,
     pub rows_max: usize,
     /// If set, the rows of other shards may be left out.
@@ -121,6 +123,15 @@ impl Run<'_> {
         let conditions = |group: usize| filled(read, &lookups, scope, groups.firsts[group]);
         // Among many requests, one would be likely to fall short.
         let only = pushed.filter(|_| groups.firsts.len() == 1);
+        if let Some((goal, progress)) = only.zip(scope.progress)
+            && !read.order.is_empty()
+            && read.policy.is_none()
+        {
+            let continued = self.continue_read(progress, read, conditions(0)?, scope, goal);
+            if let Some(rows) = Box::pin(continued).await? {
+                return rows.cut(0, Some(goal))?.spread(&groups.of_row);
+            }
+        }
         let mut extent = Extent {
             goal: pushed,
             share: only.and_then(|goal| self.share_of_core(read, scope, goal)),
@@ -299,7 +310,7 @@ impl Run<'_> {
                 count = goal;
             }
         }
-        if sent.is_scan && goal.is_none_or(|goal| count < goal) {
+        if sent.is_scan && goal.or(share).is_none_or(|goal| count < goal) {
             self.worked(WORK_PER_SCAN).await?;
         }
         if let Some((share, goal)) = share.zip(goal).filter(|_| !of_cores.is_empty()) {
@@ -308,6 +319,8 @@ impl Run<'_> {
                 Merged::Complete(rows) => parts.push(rows),
                 Merged::Short(_) => return Ok(None),
             }
+        } else if let Some(share) = share.filter(|_| !of_cores.is_empty()) {
+            parts.push(certain_rows(&of_cores, share, &read.order, scope)?);
         }
         Ok(Some(parts))
     }

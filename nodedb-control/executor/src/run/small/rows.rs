@@ -19,6 +19,7 @@ use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::{DataType, Failure};
 
 use super::keys::Keys;
+use super::progress::Progress;
 use super::{BYTES_MAX, Outcome, ROWS_MAX, attempt, within};
 use crate::run::size;
 use crate::run::walk::key_map::Seed;
@@ -38,6 +39,8 @@ pub(super) struct Scope<'a> {
     pub outer: &'a Rows,
     /// The working table of the innermost recursion.
     pub working: Option<&'a Rows>,
+    /// Set below a step that may evaluate its input again with a larger row goal.
+    pub progress: Option<&'a Progress>,
 }
 
 /// Rows divided into groups of equal values, which are numbered in the order of their first rows.
@@ -228,6 +231,14 @@ impl Rows {
         Ok(all)
     }
 
+    /// Turns the rows for a selection of outer rows into rows for all of them. The selection has these `positions`.
+    pub(super) fn among_all(mut self, positions: &[u32]) -> Rows {
+        for origin in &mut self.origins {
+            *origin = positions[*origin as usize];
+        }
+        self
+    }
+
     /// Gives outer row `i` a copy of the rows whose origin is `groups[i]`.
     pub(super) fn spread(self, groups: &[u32]) -> Outcome<Rows> {
         if groups == [0] && self.origins.last().is_none_or(|last| *last == 0) {
@@ -237,7 +248,10 @@ impl Rows {
     }
 
     /// Gives each outer row a copy of the rows at its positions.
-    fn pairs(&self, matches: impl Iterator<Item = impl Iterator<Item = u32>>) -> Outcome<Rows> {
+    pub(super) fn pairs(
+        &self,
+        matches: impl Iterator<Item = impl Iterator<Item = u32>>,
+    ) -> Outcome<Rows> {
         let mut positions = Vec::with_capacity(self.len());
         let mut origins = Vec::with_capacity(self.len());
         for (own, origin) in matches.zip(0..) {
