@@ -10,6 +10,7 @@ use nodedb_expr::expr::fold::Given;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::partition::{Child, Leaf, Level};
+use nodedb_expr::rel::hints::PartitionOf;
 use nodedb_expr::rel::{Extra, JoinKind, Rel, Scan, SetKind};
 use nodedb_types::partition::{self, KeyRange, Strategy};
 use nodedb_types::{DataType, Failure, Result, Value, threshold};
@@ -46,6 +47,38 @@ pub fn leaves_of(mut rel: Rel, id: u32) -> Result<Vec<usize>> {
         Ok(None)
     })?;
     Ok(found)
+}
+
+/// If `scan` reads a partition and its column `id` is in the partition key, returns the id of that column in the key.
+fn key_column(scan: &Scan, id: ColumnId) -> Option<ColumnId> {
+    let (of, position) = (scan.hints.partition.as_ref()?, scan.position(id)?);
+    let (_, id) = of.key.iter().find(|(at, _)| *at == position)?;
+    Some(*id)
+}
+
+/// Whether `scan` reads a partition, and a condition uses a column of the partition key.
+pub fn uses_key(scan: &Scan, condition: &Expr) -> bool {
+    condition.any(|e| matches!(e, Expr::Column { id, .. } if key_column(scan, *id).is_some()))
+}
+
+/// Pruning at run time: whether the partition that `scan` reads can have rows for which all `terms` are true. Constant
+/// expressions in them must already be evaluated.
+pub fn can_match(scan: &Scan, terms: Vec<Expr>) -> Result<bool> {
+    let Some(of) = &scan.hints.partition else {
+        return Ok(true);
+    };
+    let in_key = |part: &Expr| match part {
+        Expr::Column { id, data_type, .. } => {
+            let id = key_column(scan, *id).unwrap_or(ColumnId(u32::MAX));
+            Some(Expr::column(id, *data_type))
+        }
+        _ => None,
+    };
+    let terms = Vec::from_iter(terms.into_iter().map(|term| term.replace(&in_key)));
+    let mut leaves = Vec::new();
+    collect(&of.tree.root, &terms, &mut leaves)?;
+    let mut tables = leaves.iter().map(|at| &of.tree.leaves[*at].scan.collection);
+    Ok(tables.any(|table| table.id == scan.collection.id))
 }
 
 /// Gets a scan of a partitioned table with its remaining leaves, and may return what replaces it.
@@ -407,6 +440,12 @@ impl Ids {
         scan.hints.is_key_hidden = root.hints.is_key_hidden;
         scan.hints.is_oblivious = root.hints.is_oblivious;
         scan.hints.has_policy_of_sets = root.hints.has_policy_of_sets;
+        scan.hints.partition = root.partitions.clone().map(|tree| {
+            let used = tree.root.key.iter().flat_map(Expr::columns);
+            let key = used.filter_map(|(id, _)| Some((leaf.positions[root.position(id)?]?, id)));
+            let key = Vec::from_iter(key);
+            Arc::new(PartitionOf { tree, key })
+        });
         for extra in &mut scan.extras {
             extra.counted = extra.counted.take().map(|counted| counted.replace(&own));
         }

@@ -131,8 +131,34 @@ impl Run<'_> {
         {
             return Box::pin(self.first_of_branches(branches, order, scope, goal, share)).await;
         }
-        let parts = self.branches(branches, scope, goal).await?;
+        let parts = match goal.filter(|_| scope.outer.len() > 1 && order.is_empty()) {
+            Some(goal) => Box::pin(self.branches_until(branches, scope, goal)).await?,
+            None => self.branches(branches, scope, goal).await?,
+        };
         scope.sort(Rows::concat(parts)?, order)
+    }
+
+    /// Evaluates the branches of a union in turn, each only for the outer rows that have fewer than `goal` rows so far.
+    async fn branches_until(
+        &self,
+        all: &[Node],
+        scope: Scope<'_>,
+        goal: usize,
+    ) -> Outcome<Vec<Rows>> {
+        let (mut open, mut parts) = (scope.each().origins, Vec::new());
+        let mut counts = vec![0; open.len()];
+        for branch in all {
+            let rows = self.for_some(branch, &open, scope, Some(goal)).await?;
+            for origin in &rows.origins {
+                counts[*origin as usize] += 1;
+            }
+            parts.push(rows);
+            open.retain(|origin| counts[*origin as usize] < goal);
+            if open.is_empty() {
+                break;
+            }
+        }
+        Ok(parts)
     }
 
     /// Evaluates the branches of a union. They run together only if each table gets one request at a time.

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use nodedb_bridge::plan::SetQuery;
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_expr::expr::{Expr, eval};
+use nodedb_planner::access::partitions::{can_match, uses_key};
 use nodedb_planner::plan::small::{Mode, Overflow, Read};
 use nodedb_planner::small::{Fetch, Request, Requests};
 use nodedb_types::arrow_map::value_at;
@@ -25,6 +26,10 @@ use crate::run::ScanRun;
 /// The number of rows that cost as much as one more request.
 pub(super) const ROWS_PER_REQUEST: usize = 32;
 const WORK_PER_REQUEST: usize = 128;
+/// What it counts for to test whether a partition can have the rows of one lookup.
+const WORK_PER_PRUNING: usize = 4;
+/// The most values of a partition key that are tested one by one.
+const PRUNED_VALUES_MAX: usize = 256;
 /// What each branch adds to a request that is one `OR`.
 const WORK_PER_BRANCH: usize = 16;
 /// What a request counts for that has tested all rows of its table. A plan must not repeat such a scan often.
@@ -77,7 +82,35 @@ struct Sent {
 }
 
 impl Run<'_> {
+    /// Returns up to `goal` rows for each outer row. A partition is asked only for the values that it can have.
     pub(super) async fn read(
+        &self,
+        read: &Read,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        let lookups = read.lookups.iter().map(|(e, _)| e);
+        let pruning = Vec::from_iter(lookups.filter(|e| uses_key(&read.scan, e)));
+        let groups = (!pruning.is_empty()).then(|| groups_by(&pruning, scope));
+        let groups = groups.transpose()?;
+        let Some(groups) = groups.filter(|own| own.firsts.len() <= PRUNED_VALUES_MAX) else {
+            return self.read_for_all(read, scope, goal).await;
+        };
+        let mut is_possible: Vec<bool> = Vec::new();
+        for first in &groups.firsts {
+            let terms = filled(read, &pruning, scope, *first)?;
+            is_possible.push(attempt(|| Ok(can_match(&read.scan, terms)?))?);
+            self.worked(WORK_PER_PRUNING).await?;
+        }
+        let all = groups.of_row.iter().zip(0u32..);
+        let kept = all.filter(|(group, _)| is_possible[**group as usize]);
+        let kept = Vec::from_iter(kept.map(|(_, at)| at));
+        let outer = &scope.outer.take(kept.clone())?;
+        let rows = Box::pin(self.read_for_all(read, Scope { outer, ..scope }, goal)).await?;
+        Ok(rows.among_all(&kept))
+    }
+
+    async fn read_for_all(
         &self,
         read: &Read,
         scope: Scope<'_>,

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use nodedb_bridge::plan::{SharedSet, Top};
 use nodedb_types::DataType;
 
+use crate::expr::partition::Partitions;
 use crate::expr::rel::Scan;
 use crate::expr::{ColumnId, Expr};
 use crate::statistics::ScanStatistics;
@@ -78,6 +79,16 @@ pub struct ScanHints {
     pub statistics: Option<ScanStatistics>,
     /// If the scan reads a vertex of a graph pattern: the edges and walks whose foreign keys prove that it exists.
     pub references: Vec<VertexReference>,
+    /// Set if the scan reads one partition of the table that the statement names.
+    pub partition: Option<Arc<PartitionOf>>,
+}
+
+/// The partitioned table that a scanned partition belongs to.
+#[derive(Debug)]
+pub struct PartitionOf {
+    pub tree: Arc<Partitions>,
+    /// The columns that the root's partition key uses: the position in the partition, and the id in the tree's keys.
+    pub key: Vec<(usize, ColumnId)>,
 }
 
 /// Columns of an edge or a graph walk that hold the key of a vertex. While foreign keys hold, the scan of the vertex has
