@@ -224,6 +224,8 @@ pub enum Needs {
     Runs(Vec<Expr>),
     /// The step is a filter that keeps only a prefix of its input, of about this many rows.
     Prefix(usize),
+    /// The step sorts a join whose right side has that order already. It needs only a prefix of it for each left row.
+    Merged,
     All,
 }
 

@@ -1,11 +1,11 @@
 //! Joins as nested loops whose inner side is looked up, and the order of inner joins.
 //!
 //! An order starts with the cheapest relation, or with one that can stop at the row goal. It continues greedily with the
-//! relation whose lookup is cheapest.
+//! relation whose lookup is cheapest. If the others give one row, the last relation can provide the order and stop early.
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::rel::{JoinKind, Rel};
+use nodedb_expr::rel::{JoinKind, Rel, SortKey};
 
 use super::estimate::WEAK_ROWS;
 use super::term::{self, Ids, Term, free, ids, keys_without, terms};
@@ -35,6 +35,13 @@ impl Planned {
             uses: uses.into_iter().collect(),
         };
         self.then(Needs::Rows, Step::Join { right, is_left })
+    }
+
+    /// Like an inner [`Planned::join`], for a result in `order`. `right` is sorted by a prefix of it, and can stop early.
+    fn merge(self, right: Planned, uses: Ids, order: &[SortKey]) -> Planned {
+        let mut joined = self.join(right.sort(order), uses, false);
+        joined.sorted = order.len();
+        joined.then(Needs::Merged, Step::Sort(order.to_vec()))
     }
 
     /// Runs this plan after `first`, which is one row with the results of any subqueries.
@@ -72,6 +79,16 @@ impl<'r> Member<'r> {
             Rel::Walk(walk) => known_ends(walk, &mut terms.to_vec()).is_some(),
             _ => true,
         }
+    }
+
+    /// Whether a demand wants the first rows of an order by columns of this member.
+    fn has_order_of(&self, demand: &Demand) -> bool {
+        let is_own = |key: &SortKey| {
+            key.expr
+                .as_column()
+                .is_some_and(|id| self.own.contains(&id))
+        };
+        demand.goal.is_some() && !demand.order.is_empty() && demand.order.iter().all(is_own)
     }
 
     /// The outer columns that the member's plan under `terms` refers to.
@@ -300,12 +317,19 @@ impl Planner<'_> {
             {
                 candidates.retain(|(_, uses, _)| !uses.is_disjoint(all));
             }
+            let is_ordered = rest.len() == 1 && planned.rows <= 1.0 && rest[0].has_order_of(demand);
             let mut best: Option<(usize, Ids, Planned)> = None;
             for (at, uses, terms) in candidates {
-                let own = Demand {
+                let mut own = Demand {
                     terms,
                     ..Demand::of(demand.columns.clone())
                 };
+                if is_ordered {
+                    (own.order, own.goal) = (demand.order.clone(), demand.goal);
+                    let keys = demand.order.iter();
+                    own.columns
+                        .extend(keys.filter_map(|key| key.expr.as_column()));
+                }
                 let right = self.rel(rest[at].rel, own)?;
                 let is_unique = right.total <= 1.0;
                 if best
@@ -320,7 +344,11 @@ impl Planner<'_> {
             }
             let (at, uses, right) = best?;
             missing = &missing - &rest.remove(at).own;
-            planned = planned.join(right, uses, false);
+            planned = if is_ordered && right.sorted > 0 {
+                planned.merge(right, uses, &demand.order)
+            } else {
+                planned.join(right, uses, false)
+            };
         }
         Some(planned)
     }

@@ -407,7 +407,7 @@ impl Translator {
             Needs::Runs(keys) => Prefix::Runs(self.keys(keys, visible)?),
             // Only `row_number()` comes here, which needs no later rows.
             Needs::Ahead(0) => Prefix::Any,
-            Needs::All => Prefix::Whole,
+            Needs::All | Needs::Merged => Prefix::Whole,
             Needs::Ahead(_) | Needs::Prefix(_) => return None,
         };
         let step = match step {

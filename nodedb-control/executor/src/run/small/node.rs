@@ -94,6 +94,10 @@ impl Run<'_> {
                         let rows = self.node(input, scope, Some(wanted + more)).await?;
                         self.step(step, rows, scope, goal).await?
                     }
+                    (_, Needs::Merged) => {
+                        let rows = Box::pin(self.first_partners(input, scope, goal)).await?;
+                        self.step(step, rows, scope, goal).await?
+                    }
                     _ => {
                         let rows = self.node(input, scope, None).await?;
                         self.step(step, rows, scope, goal).await?

@@ -6,7 +6,7 @@ use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::{ColumnId, Expr, eval};
 use nodedb_expr::rel::{SetCall, SetCallKind};
-use nodedb_planner::plan::small::{SetRule, Step, Subplan};
+use nodedb_planner::plan::small::{Node, SetRule, Step, Subplan};
 use nodedb_types::Value;
 use nodedb_types::arrow_map::value_at;
 
@@ -47,9 +47,8 @@ impl Run<'_> {
             }
             Step::Join { right, is_left } => {
                 let (found, groups) = self.apply(right, &rows, scope, goal).await?;
-                let joined = join(&rows, &found, &groups, *is_left, goal)?;
-                self.context.account.examine(joined.len() as u64);
-                self.hold(joined).await
+                self.joined(join(&rows, &found, &groups, *is_left, goal)?)
+                    .await
             }
             Step::Sort(order) => scope.sort(rows, order),
             Step::Distinct(keys) => rows.take(scope.groups(keys, &rows)?.firsts),
@@ -64,6 +63,31 @@ impl Run<'_> {
             Step::Window(calls) => Box::pin(self.window(calls, rows, scope)).await,
             Step::Expand(calls) => self.hold(attempt(|| expand(calls, &rows, scope))?).await,
         }
+    }
+
+    /// Evaluates a node. If it is a join, each left row gets only its first `goal` partners.
+    pub(super) async fn first_partners(
+        &self,
+        node: &Node,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        if let Node::Stage { input, step, .. } = node
+            && let Step::Join { right, is_left } = &**step
+        {
+            let rows = self.node(input, scope, None).await?;
+            let (found, groups) = self.apply(right, &rows, scope, goal).await?;
+            return self
+                .joined(join(&rows, &found, &groups, *is_left, None)?)
+                .await;
+        }
+        self.node(node, scope, None).await
+    }
+
+    /// Counts and charges the result of a join.
+    async fn joined(&self, rows: Rows) -> Outcome<Rows> {
+        self.context.account.examine(rows.len() as u64);
+        self.hold(rows).await
     }
 
     pub(super) async fn project(
