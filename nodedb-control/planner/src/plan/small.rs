@@ -318,10 +318,12 @@ pub struct Read {
     pub rows_each: f64,
     /// For each of `lookups`, the estimate of `rows_each` without it. Empty if the read cannot become a hash join.
     pub rows_without: Vec<f64>,
+    /// The position in `lookups` of an equality whose outer values are expected to have no gaps. Their range may be read.
+    pub consecutive: Option<usize>,
     pub order: Vec<SortKey>,
     /// The first set query without a row goal, the first with one and the first of a hash join, if later requests can reuse
-    /// them.
-    pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 3],
+    /// them. The last two are like the first two, for requests with more conditions than `lookups`.
+    pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 5],
     pub(crate) kept_get: OnceLock<KeptGet>,
 }
 
@@ -342,6 +344,7 @@ impl Read {
             has_few_rows: false,
             rows_each,
             rows_without: Vec::new(),
+            consecutive: None,
             order: Vec::new(),
             kept: Default::default(),
             kept_get: Default::default(),

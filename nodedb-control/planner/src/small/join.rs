@@ -25,7 +25,8 @@ pub(super) struct Member<'r> {
 
 impl Planned {
     /// Joins each row with the rows that `right` returns for it. `right` refers to the columns `uses`.
-    pub(super) fn join(mut self, right: Planned, uses: Ids, is_left: bool) -> Planned {
+    pub(super) fn join(mut self, mut right: Planned, uses: Ids, is_left: bool) -> Planned {
+        super::consecutive::mark(&self.node, &mut right.node);
         self.startup += right.startup;
         self.total += self.rows * right.total;
         self.rows *= right.rows;

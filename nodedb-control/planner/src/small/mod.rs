@@ -8,6 +8,7 @@
 //! executor gives up if a read returns too many rows. Functions return `None` for a query that is not supported.
 
 mod barrier;
+mod consecutive;
 mod estimate;
 mod grouping;
 mod join;

@@ -130,6 +130,7 @@ impl<'a> Requests<'a> {
         // A hash join leaves out one lookup. An `OR` of several outer rows' lookups has no shape that is worth keeping.
         let is_hashed = lookups.len() < self.read.lookups.len();
         let is_reusable = !is_hashed || !matches!(lookups[..], [Expr::Or(_)]);
+        let first_kept = 3 * usize::from(lookups.len() > self.read.lookups.len());
         self.conjuncts.truncate(self.shared);
         for e in lookups {
             let e = super::ranking::with_key_set(&self.read.scan, e)?;
@@ -150,7 +151,7 @@ impl<'a> Requests<'a> {
             &read.kept[if is_hashed {
                 2
             } else {
-                usize::from(goal.is_some())
+                first_kept + usize::from(goal.is_some())
             }]
         };
         if let Some(Some(kept)) = kept(goal).get()

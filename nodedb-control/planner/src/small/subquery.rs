@@ -103,7 +103,15 @@ impl Planner<'_> {
     pub(super) fn lift(&mut self, mut planned: Planned, e: &mut Expr) -> Option<Planned> {
         let mut lifted = Lifted::new();
         *e = self.lifted(std::mem::replace(e, Expr::bool(true)), &[], &mut lifted)?;
-        for Pending { step, cost, depth } in lifted {
+        for Pending {
+            mut step,
+            cost,
+            depth,
+        } in lifted
+        {
+            if let Step::Subquery { plan, .. } = &mut step {
+                super::consecutive::mark(&planned.node, &mut plan.node);
+            }
             planned.startup += cost;
             planned.total += planned.rows * cost;
             planned.depth = planned.depth.max(depth);

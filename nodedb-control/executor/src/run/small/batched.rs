@@ -3,10 +3,13 @@
 //! The equality with the most distinct values is the *key*. Outer rows that agree in the other conditions are a *group*.
 //!
 //! 1. If one index answers all other conditions with few rows, each group's rows are read once. That is a hash join.
-//! 2. Otherwise, or if those rows prove too many, each group looks up the list of its key's values.
-//! 3. Groups with short lists share a request, as the branches of an `OR`.
+//! 2. If the key's values are expected to have no gaps, each group's range of them is read once.
+//! 3. Otherwise, or if those rows prove too many, each group looks up the list of its key's values.
+//! 4. Groups with short lists share a request, as the branches of an `OR`.
 
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::rel::SortKey;
 use nodedb_planner::plan::small::{Equality, Read};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::threshold;
@@ -18,6 +21,8 @@ use super::{Abort, Outcome, Run, attempt, is_final};
 /// For each value of the key, the estimated rows up to which a hash join is tried, and the rows at which it is given up.
 const HASHED_ROWS_EXPECTED: f64 = 2.0;
 const HASHED_ROWS_MAX: usize = 3;
+/// The fewest values of a group whose range is read instead of their list.
+const RANGE_VALUES_MIN: usize = 4;
 /// The fewest groups that share requests. An `OR` is planned each time, whereas the plan of a list is kept.
 const SHARING_GROUPS_MIN: usize = 4;
 /// The most groups in one request, and the most values of each. An access path has room for all their ranges.
@@ -31,6 +36,8 @@ pub(super) struct Batch<'a> {
     key: &'a Equality,
     /// The estimated rows of a group without the key.
     rows_without_key: f64,
+    /// Whether the key's values in a group are expected to have no gaps.
+    is_consecutive: bool,
     others: Vec<&'a Expr>,
     groups: Groups,
 }
@@ -61,6 +68,7 @@ impl<'a> Batch<'a> {
             scope,
             key,
             rows_without_key: *read.rows_without.get(place).unwrap_or(&f64::INFINITY),
+            is_consecutive: read.consecutive == Some(place),
             groups: groups_by(&others, scope)?,
             others,
         }))
@@ -77,6 +85,42 @@ impl<'a> Batch<'a> {
         let each = self.rows_without_key + ROWS_PER_REQUEST as f64;
         each * self.groups.firsts.len() as f64
             <= threshold(HASHED_ROWS_EXPECTED, 1e6) * values as f64
+    }
+
+    /// Whether ranges are expected to cost less than looking up so many values. Each group's range needs a request.
+    fn prefers_ranges(&self, values: usize) -> bool {
+        let groups = self.groups.firsts.len();
+        self.is_consecutive
+            && groups < SHARING_GROUPS_MIN
+            && values >= groups * threshold(RANGE_VALUES_MIN, 1)
+    }
+
+    /// For each group, the key's values in ascending order.
+    fn sorted_lists(&self) -> Outcome<Vec<Vec<Expr>>> {
+        let grouped = Rows {
+            columns: self.scope.outer.columns.clone(),
+            origins: self.groups.of_row.clone(),
+        };
+        let by_key = SortKey {
+            expr: self.key.outer.clone(),
+            descending: false,
+            nulls_first: false,
+        };
+        self.lists(&self.scope.sorted(&grouped, &[by_key])?)
+    }
+
+    /// The conditions of a group whose key lies between the ends of a sorted `list`.
+    fn ranged(&self, group: usize, list: &[Expr]) -> Outcome<Vec<Expr>> {
+        let (Some(low), Some(high)) = (list.first(), list.last()) else {
+            return Ok(vec![Expr::bool(false)]);
+        };
+        let mut conditions = self.conditions(group)?;
+        let inner = attempt(|| Ok(self.scope.given.fold(self.key.inner.clone())?))?;
+        for (op, end) in [(CompareOp::GtEq, low), (CompareOp::LtEq, high)] {
+            let (inner, end) = (Box::new(inner.clone()), Box::new(end.clone()));
+            conditions.push(Expr::Compare(op, inner, end));
+        }
+        Ok(conditions)
     }
 
     /// Returns all equalities if groups can share a request. These then tell the rows of the groups apart.
@@ -140,7 +184,16 @@ impl Run<'_> {
         let mut open = Groups::of(&outer, scope.outer.len())?.firsts;
         if batch.prefers_hashing(open.len()) {
             let rows_max = rows_max.min(HASHED_ROWS_MAX * open.len());
-            if let Some(rows) = Box::pin(self.without_key(batch, rows_max)).await? {
+            let all = (0..batch.groups.firsts.len()).map(|group| batch.conditions(group));
+            if let Some(rows) = Box::pin(self.inner_side(batch, all, rows_max)).await? {
+                return matched(rows).map(Some);
+            }
+        }
+        if batch.prefers_ranges(open.len()) {
+            let rows_max = rows_max.min(ROWS_PER_REQUEST * open.len());
+            let all = batch.sorted_lists()?.into_iter().enumerate();
+            let all = all.map(|(group, list)| batch.ranged(group, &list));
+            if let Some(rows) = Box::pin(self.inner_side(batch, all, rows_max)).await? {
                 return matched(rows).map(Some);
             }
         }
@@ -174,9 +227,14 @@ impl Run<'_> {
         scope.sort(Rows::concat(parts)?, &[]).map(Some)
     }
 
-    /// Reads the inner side of a hash join. The origin of a row is its group. Returns `None` if lookups are needed.
-    async fn without_key(&self, batch: &Batch<'_>, rows_max: usize) -> Outcome<Option<Rows>> {
-        let all = (0..batch.groups.firsts.len()).map(|group| batch.conditions(group));
+    /// Reads the inner side of a hash join. `all` has the conditions of each group, and the origin of a row is its group.
+    /// Returns `None` if lookups are needed.
+    async fn inner_side(
+        &self,
+        batch: &Batch<'_>,
+        all: impl ExactSizeIterator<Item = Outcome<Vec<Expr>>>,
+        rows_max: usize,
+    ) -> Outcome<Option<Rows>> {
         let extent = Extent {
             goal: None,
             share: None,
