@@ -282,10 +282,12 @@ async fn a_build_whose_snapshot_is_too_old_runs_again_under_the_lock() {
     let server = Server::start(folder.path(), START);
     let client = server.connect().await;
     fill(&client, KEYED).await;
-    // It stands for writers that replace hundreds of megabytes.
+    let versioned = "CREATE TABLE v (id INT PRIMARY KEY); ALTER TABLE v ADD SYSTEM VERSIONING";
+    rows(&client, versioned).await;
+    // Its 72000 stands for writers that replace hundreds of megabytes. A code from `RAISE` would not count.
     let function = "CREATE FUNCTION too_old(v INT) RETURNS INT LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN \
         IF NOT EXISTS (SELECT 1 FROM pg_locks WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock') THEN \
-        RAISE EXCEPTION 'too old' USING ERRCODE = '72000'; END IF; RETURN v; END $$";
+        PERFORM 1 FROM v FOR SYSTEM_TIME AS OF timestamptz '2000-01-01'; END IF; RETURN v; END $$";
     rows(&client, function).await;
     let sql = "CREATE INDEX ON s ((CASE WHEN id = 6000 THEN too_old(id) END))";
     rows(&client, sql).await;
