@@ -36,6 +36,8 @@ const WORK_PER_BRANCH: usize = 16;
 const WORK_PER_SCAN: usize = super::WORK_MAX / 12;
 /// Among so many rows, one is likely to pass the remaining conditions.
 const FIRST_STAGE_ROWS: f64 = 8.0;
+/// So few lookups of the first rows of an order get a request each. A shared request would read all rows of a popular value.
+const SEPARATE_LOOKUPS_MAX: usize = 4;
 const FIRST_ROUND: usize = 8;
 const ROUND_MAX: usize = 32;
 
@@ -126,7 +128,9 @@ impl Run<'_> {
             is_seek: read.is_seek,
             had_goal: pushed.is_some(),
         });
-        let is_short = read.has_few_rows && read.lookups.iter().all(|(_, key)| key.is_some());
+        let is_short = read.has_few_rows
+            && count > threshold(SEPARATE_LOOKUPS_MAX, 1)
+            && read.lookups.iter().all(|(_, key)| key.is_some());
         if count > 1
             && (pushed.is_none() || read.order.is_empty() || is_short)
             && let Some(batch) = Batch::new(read, scope)?
