@@ -428,16 +428,18 @@ fn next_goal(asked: usize, kept: usize, goal: usize, rounds: usize) -> usize {
     asked + more.max(asked * rounds / 8 + 1).min(2 * GROWTH * asked)
 }
 
+/// Whether the leading input of a node is a list of values. A join that follows the subqueries of one row begins so, and has
+/// the order of its right side.
+pub(super) fn begins_with_values(node: &Node) -> bool {
+    match node {
+        Node::Stage { input, .. } => begins_with_values(input),
+        other => matches!(other, Node::Values { .. }),
+    }
+}
+
 /// If `step` aggregates parents that are joined with their children, returns the plan of the parents and the join. A join
 /// has the order of its left side, so a page of groups needs only a page of parents.
 fn before_join<'a>(input: &'a Node, step: &Step) -> Option<(&'a Node, &'a Step)> {
-    // A join that follows the subqueries of one row has the order of its right side.
-    fn begins_with_values(node: &Node) -> bool {
-        match node {
-            Node::Stage { input, .. } => begins_with_values(input),
-            other => matches!(other, Node::Values { .. }),
-        }
-    }
     let (Step::Aggregate { .. }, Node::Stage { input, step, .. }) = (step, input) else {
         return None;
     };

@@ -8,11 +8,12 @@
 //! partition ahead of all others, it is asked for the whole goal, and the others only if it has too few rows.
 
 use nodedb_expr::rel::SortKey;
-use nodedb_planner::plan::small::{Node, Read};
+use nodedb_planner::plan::small::{Node, Read, Step};
 use nodedb_types::partition::Bound;
 use nodedb_types::sharding::Sharding;
 use nodedb_types::threshold;
 
+use super::node::begins_with_values;
 use super::rows::{Rows, Scope};
 use super::{Outcome, Run};
 
@@ -80,7 +81,12 @@ fn is_range_partition(branch: &Node) -> bool {
             let partition = read.scan.collection.properties.partition.as_ref();
             partition.is_some_and(|own| matches!(own.bound, Bound::Range(..)))
         }
-        Node::Stage { input, .. } => is_range_partition(input),
+        Node::Stage { input, step, .. } => match &**step {
+            Step::Join { right, .. } if begins_with_values(input) => {
+                is_range_partition(&right.node)
+            }
+            _ => is_range_partition(input),
+        },
         _ => false,
     }
 }
