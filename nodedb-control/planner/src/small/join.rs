@@ -260,6 +260,7 @@ impl Planner<'_> {
         }
         starts.sort_by(|(_, a), (_, b)| a.total.total_cmp(&b.total));
         let (mut best, mut rows_max): (Option<Planned>, f64) = (None, f64::INFINITY);
+        let mut depends_on_values = false;
         for (at, start) in starts {
             let least = best.as_ref().map(|best| best.cost_for(&demand));
             let cost = start.cost_for(&demand);
@@ -268,6 +269,9 @@ impl Planner<'_> {
                 continue;
             }
             let is_selective = start.rows < WEAK_ROWS;
+            let is_doubtful = demand.goal.is_some()
+                && !demand.order.is_empty()
+                && super::sampled::is_large_on_average(&start.node);
             let mut planned = self.extend(start, at, members, &all, &demand)?;
             // Every order returns the same rows. If they are few, a large start reads long before it has enough.
             planned.rows = planned.rows.min(rows_max);
@@ -275,8 +279,13 @@ impl Planner<'_> {
                 rows_max = planned.rows;
             }
             if least.is_none_or(|least| planned.cost_for(&demand) < least) {
-                best = Some(planned);
+                (best, depends_on_values) = (Some(planned), is_doubtful);
             }
+        }
+        if depends_on_values {
+            // A page would read all rows of this start, which suits only rare values. Each execution gets its own plan.
+            self.fuel = 0;
+            return None;
         }
         best
     }

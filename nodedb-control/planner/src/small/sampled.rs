@@ -6,10 +6,12 @@ use nodedb_expr::rel::Scan;
 use super::UNBOUNDED;
 use super::estimate::WEAK_ROWS;
 use crate::access::selectivity::{Basis, Estimator};
-use crate::plan::small::Read;
+use crate::plan::small::{Node, Read};
 
 /// An estimate of one row would make the read count as unique.
 const ROWS_MIN: f64 = 2.0;
+/// A leading read that is estimated at so many rows is almost certain to make the executor give up.
+const LARGE_ROWS_MIN: f64 = 2.0 * Read::LEADING_ROWS_MAX as f64;
 
 /// Estimates the rows that indexes return for the conditions at the positions `served`. `guessed` is the estimate from the
 /// schema. The sample does not change whether a read counts as unique or as unrestricted.
@@ -36,9 +38,24 @@ pub(super) fn rows(scan: &Scan, conditions: &[Expr], served: &[usize], guessed: 
 
 /// Whether the sample shows that a read without lookups has far more rows than the executor accepts of it.
 pub(super) fn is_too_large(read: &Read) -> bool {
-    let rows_min = 2.0 * Read::LEADING_ROWS_MAX as f64;
-    (rows_min..UNBOUNDED).contains(&read.rows_each)
-        && Estimator::of(&read.scan).is_some_and(|mut estimator| {
-            estimator.rows(&read.conditions) >= rows_min && estimator.basis == Basis::Sample
-        })
+    (LARGE_ROWS_MIN..UNBOUNDED).contains(&read.rows_each) && is_large_by(read, Basis::Sample)
+}
+
+/// Whether a node is an unordered leading read that is too large for the average value of its parameters.
+pub(super) fn is_large_on_average(node: &Node) -> bool {
+    let Node::Read(read) = node else {
+        return false;
+    };
+    let has_parameter = |e: &Expr| e.any(|part| matches!(part, Expr::Parameter(..)));
+    read.order.is_empty()
+        && read.lookups.is_empty()
+        && (ROWS_MIN..UNBOUNDED).contains(&read.rows_each)
+        && read.conditions.iter().any(has_parameter)
+        && is_large_by(read, Basis::Average)
+}
+
+fn is_large_by(read: &Read, basis: Basis) -> bool {
+    Estimator::of(&read.scan).is_some_and(|mut estimator| {
+        estimator.rows(&read.conditions) >= LARGE_ROWS_MIN && estimator.basis == basis
+    })
 }
