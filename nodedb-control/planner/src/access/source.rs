@@ -232,12 +232,17 @@ impl<'a> Sources<'a> {
             let is_narrow = (width == 1, path.tree.index.is_none());
             (Reverse((uses, self.is_walked(path), is_narrow)), width)
         });
+        let key = paths.iter().find(|path| path.tree.index.is_none());
+        let of_key = key.map(|path| path.used.clone()).unwrap_or_default();
         let mut used = BTreeSet::new();
         paths.retain(|path| {
             let before = used.len();
             used.extend(path.used.range(..(own, 0)).copied());
-            // The cores weigh the range of an ordered scan against the other sources.
-            let is_needed = self.outer.is_none() && self.is_walked(path);
+            // The cores weigh the range of an ordered scan against the other sources. But if it contains a narrower
+            // range of the key, its set would be collected without excluding a row.
+            let contains_key_range =
+                (1..of_key.len()).contains(&path.used.len()) && path.used.is_subset(&of_key);
+            let is_needed = self.outer.is_none() && self.is_walked(path) && !contains_key_range;
             used.len() > before || is_needed || path.spans.is_empty()
         });
         Ok(paths)
