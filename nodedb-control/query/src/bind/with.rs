@@ -580,6 +580,9 @@ impl Binder<'_> {
         if rel.is_repeatable() {
             return Ok(());
         }
+        if let Rel::Filter { predicate, .. } = rel {
+            drop_unknown_branches(predicate);
+        }
         let mut stays = matches!(rel, Rel::Join { .. }) || !stands_alone(rel);
         rel.scans_mut(&mut |scan| stays |= scan.id == target);
         if stays {
@@ -641,5 +644,20 @@ impl Binder<'_> {
         self.statement.effects.parts[index].kind = PartKind::Shared;
         self.levels.ctes[at].body = CteBody::Part(index);
         Ok(rows)
+    }
+}
+
+/// Replaces `a OR (b AND NULL)` by `a` in the conjuncts of a filter, where unknown counts as false. `(x, y) IN (query)` has
+/// this form, with a copy of the query in `b` that would also be computed.
+fn drop_unknown_branches(condition: &mut Expr) {
+    let is_null = |e: &Expr| matches!(e, Expr::Constant(Value::Null, _));
+    let is_never_true = |e: &Expr| matches!(e, Expr::And(terms) if terms.iter().any(is_null));
+    match condition {
+        Expr::And(terms) => terms.iter_mut().for_each(drop_unknown_branches),
+        Expr::Or(branches) if branches.len() == 2 && is_never_true(&branches[1]) => {
+            let first = branches.swap_remove(0);
+            *condition = first;
+        }
+        _ => {}
     }
 }
