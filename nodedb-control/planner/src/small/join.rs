@@ -179,6 +179,20 @@ fn propagate(all: &mut Vec<Term>, own: &Ids, widens: bool) {
     }
 }
 
+/// Bounds the estimated rows of a join that looks up a whole table's rows in partitions, if any few rows are enough.
+/// Each partition is estimated at two rows or more for a search, which would make many empty searches look cheap.
+fn expected_rows_max(start: &Planned, members: &[Member<'_>], demand: &Demand) -> f64 {
+    let is_union = |member: &Member<'_>| matches!(member.rel, Rel::SetOperation { .. });
+    let is_whole = matches!(&start.node, Node::Read(read) if read.conditions.is_empty())
+        && start.rows >= COST_MAX;
+    let is_any = demand.goal.is_some() && demand.order.is_empty();
+    if is_any && is_whole && members.len() == 2 && members.iter().any(is_union) {
+        start.rows
+    } else {
+        f64::INFINITY
+    }
+}
+
 impl Planner<'_> {
     pub(super) fn join(&mut self, rel: &Rel, mut demand: Demand) -> Option<Planned> {
         let mut members = Vec::new();
@@ -272,9 +286,10 @@ impl Planner<'_> {
             let is_doubtful = demand.goal.is_some()
                 && !demand.order.is_empty()
                 && super::sampled::is_large_on_average(&start.node);
+            let own_max = expected_rows_max(&start, members, &demand);
             let mut planned = self.extend(start, at, members, &all, &demand)?;
             // Every order returns the same rows. If they are few, a large start reads long before it has enough.
-            planned.rows = planned.rows.min(rows_max);
+            planned.rows = planned.rows.min(rows_max).min(own_max);
             if is_selective && planned.total < COST_MAX {
                 rows_max = planned.rows;
             }
