@@ -282,8 +282,8 @@ async fn a_build_whose_snapshot_is_too_old_runs_again_under_the_lock() {
     let server = Server::start(folder.path(), START);
     let client = server.connect().await;
     fill(&client, KEYED).await;
-    let versioned = "CREATE TABLE v (id INT PRIMARY KEY); ALTER TABLE v ADD SYSTEM VERSIONING";
-    rows(&client, versioned).await;
+    rows(&client, "CREATE TABLE v (id INT PRIMARY KEY)").await;
+    rows(&client, "ALTER TABLE v ADD SYSTEM VERSIONING").await;
     // Its 72000 stands for writers that replace hundreds of megabytes. A code from `RAISE` would not count.
     let function = "CREATE FUNCTION too_old(v INT) RETURNS INT LANGUAGE plpgsql IMMUTABLE AS $$ BEGIN \
         IF NOT EXISTS (SELECT 1 FROM pg_locks WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock') THEN \
