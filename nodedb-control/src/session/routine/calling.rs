@@ -19,6 +19,7 @@ use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::function::caught::redact;
 use nodedb_expr::routine::{CallOrigin, ProcedureCall};
+use nodedb_planner::plan::small::Mode;
 use nodedb_planner::plan::{Command, Plan};
 use nodedb_query::Bound;
 use nodedb_query::plans::{Kind, Prepared};
@@ -32,7 +33,7 @@ use nodedb_transaction::write::{self, Done};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
-use super::direct::DirectCall;
+use super::direct;
 use super::restricted::{Restricted, check_may_call, domain_owner};
 use crate::session::compute::Planner;
 use crate::session::execution::{Execution, Tag};
@@ -48,9 +49,9 @@ pub(in crate::session) async fn run_calling(
 ) -> Result<Execution> {
     let run = async |session: &mut Session, may_commit| {
         if let Some(columns) = &columns
-            && let Some(call) = DirectCall::of(session, bound, parameters)
+            && let Some(call) = direct_call(session, bound, parameters)
         {
-            return call.run(session, bound, columns, deadline).await;
+            return run_direct(session, call, bound, columns, deadline).await;
         }
         let done = run_to_end(session, bound, parameters, deadline).await?;
         if let Some(procedure) = bound.procedure() {
@@ -74,6 +75,47 @@ pub(in crate::session) async fn run_calling(
         })
     };
     session.in_transaction(deadline, run).await
+}
+
+/// Returns the only call of a query, if the session can make that call without a plan ([`direct`]).
+fn direct_call(session: &Session, bound: &Bound, parameters: &[Value]) -> Option<Invocation> {
+    let is_allowed = session.settings.seek_plans() != Mode::Off
+        && !session.preparing.is_export
+        && !session.info.inputs.is_restricted;
+    if !is_allowed {
+        return None;
+    }
+    direct::invocation(bound, parameters, &|| session.environment())
+}
+
+/// Makes a [`direct_call`] in the open transaction. It has the command and the snapshot that it would have in a planned query.
+fn run_direct<'a>(
+    session: &'a mut Session,
+    call: Invocation,
+    bound: &'a Bound,
+    columns: &'a Arc<[ResultColumn]>,
+    deadline: &'a Deadline,
+) -> LocalBoxFuture<'a, Result<Execution>> {
+    Box::pin(async move {
+        session.check_filled(bound)?;
+        session.assign_id_for(bound);
+        let mut context = session.statement_context(bound.schema_versions().clone(), deadline);
+        context.policies = session.preparing.policies.get();
+        let (statement, snapshot) = context.snapshot();
+        context.check_policies()?;
+        let command = context.require_command()?.clone().at(snapshot);
+        // What the query sees is kept while the routine writes.
+        let _cursor = command.cursor();
+        let reading = Some(command.clone());
+        deadline.check()?;
+        let returned = session.invoke(call, deadline, reading, false).await;
+        // An inner statement has had its own retries.
+        let Returned::Value(value) = returned.map_err(Failure::without_retry)? else {
+            return Err(Failure::internal("a function without a single value"));
+        };
+        deadline.check()?;
+        direct::result(columns, value, Charge::new(statement.account.clone()))
+    })
 }
 
 /// Runs a statement in the open transaction. It runs again after it has waited for an advisory lock.

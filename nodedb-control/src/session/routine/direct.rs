@@ -1,12 +1,11 @@
 //! Queries of the form `SELECT routine(arguments)`, as clients and `PERFORM` send them.
 //!
-//! The session evaluates the arguments and calls the routine itself, without a plan, a call channel or Arrow. The call has
-//! the command and the snapshot that it would have in a planned query ([`super::calling`]).
+//! Such a query needs no plan, no call channel and no Arrow. This module evaluates its arguments and encodes its result.
+//! [`super::calling`] makes the call.
 
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
-use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::catalog::environment::Environment;
@@ -14,15 +13,13 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::simple::{self, Inputs, value_bytes};
 use nodedb_expr::routine::{CallOrigin, Language};
 use nodedb_expr::size::check_length;
-use nodedb_planner::plan::small::Mode;
 use nodedb_query::Bound;
-use nodedb_transaction::node::cancel::Deadline;
-use nodedb_transaction::transaction::routine_calls::{Invocation, Returned};
+use nodedb_transaction::transaction::routine_calls::Invocation;
 use nodedb_types::row::{self, EncodedRows};
 use nodedb_types::{DataType, Failure, Result, Value, budget};
 
 use crate::session::execution::{Execution, Tag};
-use crate::session::{Session, utility};
+use crate::session::utility;
 
 /// The most bytes of the arguments of a direct call, and of a result that is sent as a stored row. Larger values take the
 /// paths that limit their memory and time.
@@ -31,7 +28,7 @@ const VALUE_BYTES_MAX: usize = 16 << 10;
 const FIRST_BYTES: usize = 64;
 
 struct Parameters<'a> {
-    session: &'a Session,
+    environment: &'a dyn Fn() -> Environment,
     types: &'a [DataType],
     values: &'a [Value],
 }
@@ -45,7 +42,7 @@ impl Inputs for Parameters<'_> {
     }
 
     fn environment(&self) -> Environment {
-        self.session.environment()
+        (self.environment)()
     }
 }
 
@@ -65,78 +62,49 @@ fn are_small(values: &[Value]) -> bool {
     values.iter().map(value_bytes).sum::<usize>() <= VALUE_BYTES_MAX
 }
 
-/// The only call of a query, with the values of its arguments.
-pub(super) struct DirectCall(Invocation);
-
-impl DirectCall {
-    /// Returns `None` if the query must be planned. That includes an argument that fails or takes long.
-    pub(super) fn of(session: &Session, bound: &Bound, values: &[Value]) -> Option<DirectCall> {
-        let ((callee, arguments), types) = (bound.only_call()?, bound.parameters());
-        let routine = &callee.routine;
-        let is_function = matches!(routine.language, Language::Sql | Language::PlPgSql)
-            && !routine.returns_set
-            && routine.attributes.aggregate.is_none();
-        let is_allowed = session.settings.seek_plans() != Mode::Off
-            && !session.preparing.is_export
-            && !session.info.inputs.is_restricted
-            && callee.origin == CallOrigin::Statement;
-        let fits = values.len() == types.len() && are_small(values) && is_plain(callee.returns);
-        let is_retyped = |part: &Expr| match part {
-            Expr::Parameter(index, data_type) => types.get(*index) != Some(data_type),
-            _ => false,
-        };
-        if !(is_function && is_allowed && fits) || arguments.iter().any(|e| e.any(is_retyped)) {
-            return None;
-        }
-        let inputs = Parameters {
-            session,
-            types,
-            values,
-        };
-        let value = |e: &Expr| simple::of_inputs(e, &inputs);
-        let all = budget::attempt(|| arguments.iter().map(value).collect::<Result<Vec<_>>>());
-        let arguments = all?.ok().filter(|all| are_small(all))?;
-        Some(DirectCall(Invocation {
-            callee: callee.clone(),
-            arguments,
-            trigger: None,
-            role: None,
-        }))
+/// Returns the only call of a query, with the values of its arguments. Returns `None` if the query must be planned. That
+/// includes an argument that fails or takes long.
+pub(super) fn invocation(
+    bound: &Bound,
+    values: &[Value],
+    environment: &dyn Fn() -> Environment,
+) -> Option<Invocation> {
+    let ((callee, arguments), types) = (bound.only_call()?, bound.parameters());
+    let routine = &callee.routine;
+    let is_function = matches!(routine.language, Language::Sql | Language::PlPgSql)
+        && !routine.returns_set
+        && routine.attributes.aggregate.is_none()
+        && callee.origin == CallOrigin::Statement;
+    let fits = values.len() == types.len() && are_small(values) && is_plain(callee.returns);
+    let is_retyped = |part: &Expr| match part {
+        Expr::Parameter(index, data_type) => types.get(*index) != Some(data_type),
+        _ => false,
+    };
+    if !(is_function && fits) || arguments.iter().any(|e| e.any(is_retyped)) {
+        return None;
     }
-
-    /// Runs the query in the session's open transaction.
-    pub(super) fn run<'a>(
-        self,
-        session: &'a mut Session,
-        bound: &'a Bound,
-        columns: &'a Arc<[ResultColumn]>,
-        deadline: &'a Deadline,
-    ) -> LocalBoxFuture<'a, Result<Execution>> {
-        Box::pin(async move {
-            session.check_filled(bound)?;
-            session.assign_id_for(bound);
-            let mut context = session.statement_context(bound.schema_versions().clone(), deadline);
-            context.policies = session.preparing.policies.get();
-            let (statement, snapshot) = context.snapshot();
-            context.check_policies()?;
-            let command = context.require_command()?.clone().at(snapshot);
-            // What the query sees is kept while the routine writes.
-            let _cursor = command.cursor();
-            let reading = Some(command.clone());
-            deadline.check()?;
-            let returned = session.invoke(self.0, deadline, reading, false).await;
-            // An inner statement has had its own retries.
-            let Returned::Value(value) = returned.map_err(Failure::without_retry)? else {
-                return Err(Failure::internal("a function without a single value"));
-            };
-            deadline.check()?;
-            result(columns, value, Charge::new(statement.account.clone()))
-        })
-    }
+    let inputs = Parameters {
+        environment,
+        types,
+        values,
+    };
+    let value = |e: &Expr| simple::of_inputs(e, &inputs);
+    let all = budget::attempt(|| arguments.iter().map(value).collect::<Result<Vec<_>>>());
+    let arguments = all?.ok().filter(|all| are_small(all))?;
+    Some(Invocation {
+        callee: callee.clone(),
+        arguments,
+        trigger: None,
+        role: None,
+    })
 }
 
 /// Makes the result of a query from its only value.
-fn result(columns: &Arc<[ResultColumn]>, value: Value, mut memory: Charge) -> Result<Execution> {
+pub(super) fn result(
+    columns: &Arc<[ResultColumn]>,
+    value: Value,
+    mut memory: Charge,
+) -> Result<Execution> {
     let (size, mut bytes) = (value_bytes(&value), Vec::with_capacity(FIRST_BYTES));
     check_length(size)?;
     // Only a batch converts a value that has another form than its type.
