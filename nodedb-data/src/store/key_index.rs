@@ -294,8 +294,14 @@ impl KeyIndex {
         max: usize,
         out: &mut Vec<KeyEntry>,
     ) -> Result<(), PageMiss> {
+        if max == 0 {
+            return Ok(());
+        }
         let before = out.len();
-        let done = self.scan_page(store, self.root, from, ascending, max + before, out);
+        let done = self.walk(store, from, ascending, &mut |key: &[u8], id: u32| {
+            out.push((key.into(), id));
+            out.len() - before < max
+        });
         if done.is_err() {
             out.truncate(before);
         }
@@ -304,51 +310,6 @@ impl KeyIndex {
             "a scan returns keys in order"
         );
         done
-    }
-
-    fn scan_page(
-        &self,
-        store: &PageStore,
-        id: PageId,
-        from: Bound<&[u8]>,
-        ascending: bool,
-        end: usize,
-        out: &mut Vec<KeyEntry>,
-    ) -> Result<(), PageMiss> {
-        let page = &*store.read(id)?;
-        let cells = node::count(page);
-        if node::level(page) == 0 {
-            let take = |slot: usize, out: &mut Vec<KeyEntry>| {
-                out.push((node::key(page, slot).into(), node::value(page, slot)));
-            };
-            let (start, stop) = leaf_range(page, from, ascending);
-            let room = end - out.len();
-            if ascending {
-                (start..stop).take(room).for_each(|s| take(s, out));
-            } else {
-                (start..stop).rev().take(room).for_each(|s| take(s, out));
-            }
-            return Ok(());
-        }
-        let start = match from {
-            Bound::Included(key) | Bound::Excluded(key) => node::child_slot(page, key),
-            Bound::Unbounded if ascending => 0,
-            Bound::Unbounded => cells,
-        };
-        let further = if ascending { cells - start } else { start };
-        for step in 0..=further {
-            let slot = if ascending {
-                start + step
-            } else {
-                start - step
-            };
-            if out.len() >= end {
-                break;
-            }
-            let child = PageId(node::child(page, slot));
-            self.scan_page(store, child, from, ascending, end, out)?;
-        }
-        Ok(())
     }
 
     fn descend(&self, store: &PageStore, key: &[u8]) -> Result<(Path, PageId), PageMiss> {
