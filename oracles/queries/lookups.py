@@ -5,8 +5,8 @@
 Relations with the columns (k, a, b) are nested in joins, subqueries, groups, windows and set operations, under
 orders and limits.
 The tables have ties, NULLs and one frequent value, so row goals fall short and lists of lookups overflow. Every other
-query is prepared and run with two sets of parameters. Each runs with and without seek plans. The second
-quarter runs in a transaction that has written, and the second half in a serializable one.
+query is prepared and run with two sets of parameters. The first half runs with and without seek plans. The second
+quarter runs in a transaction that has written. The second half runs in a serializable one, which has no seek plans.
 """
 
 import argparse
@@ -140,7 +140,9 @@ class Generator:
             f"SELECT count(random()) {rows}",
             f"SELECT * {rows} AND k > same($1) {end}",
             f"SELECT * {rows} {self.pick('EXCEPT', 'INTERSECT ALL')} SELECT * FROM {self.relation(1)} u {end}",
-            f"SELECT count(*) k, a, b {rows} GROUP BY ROLLUP (a, b) {end}",
+            # PostgreSQL 15 does not sort by a column that an equality fixes, although ROLLUP adds NULLs to that column.
+            # Any relation in `rows` may have such an equality, so the sort must not see the query.
+            f"WITH totals AS MATERIALIZED (SELECT count(*) k, a, b {rows} GROUP BY ROLLUP (a, b)) SELECT * FROM totals {end}",
         )
 
 
