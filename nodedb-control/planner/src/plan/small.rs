@@ -321,10 +321,22 @@ pub struct Read {
     /// The position in `lookups` of an equality whose outer values are expected to have no gaps. Their range may be read.
     pub consecutive: Option<usize>,
     pub order: Vec<SortKey>,
-    /// The first set query without a row goal, the first with one and the first of a hash join, if later requests can reuse
-    /// them. The last two are like the first two, for requests with more conditions than `lookups`.
-    pub(crate) kept: [OnceLock<Option<Box<KeptFetch>>>; 5],
+    pub(crate) kept: KeptFetches,
     pub(crate) kept_get: OnceLock<KeptGet>,
+}
+
+/// The first set query of one form of request. It is `None` if later requests cannot reuse it.
+type FirstFetch = OnceLock<Option<Box<KeptFetch>>>;
+
+/// The set queries that later requests of a read reuse. Each pair has one without a row goal, and then one with it.
+#[derive(Default)]
+pub(crate) struct KeptFetches {
+    /// For requests with one condition for each of [`Read::lookups`].
+    pub lookups: [FirstFetch; 2],
+    /// For requests with more conditions, such as the bounds of a range.
+    pub narrowed: [FirstFetch; 2],
+    /// For a hash join, which leaves out one lookup.
+    pub hashed: FirstFetch,
 }
 
 impl Read {

@@ -130,7 +130,7 @@ impl<'a> Requests<'a> {
         // A hash join leaves out one lookup. An `OR` of several outer rows' lookups has no shape that is worth keeping.
         let is_hashed = lookups.len() < self.read.lookups.len();
         let is_reusable = !is_hashed || !matches!(lookups[..], [Expr::Or(_)]);
-        let first_kept = 3 * usize::from(lookups.len() > self.read.lookups.len());
+        let is_narrowed = lookups.len() > self.read.lookups.len();
         self.conjuncts.truncate(self.shared);
         for e in lookups {
             let e = super::ranking::with_key_set(&self.read.scan, e)?;
@@ -148,11 +148,13 @@ impl<'a> Requests<'a> {
         let read = self.read;
         let limit = |goal: Option<usize>| Some(goal.unwrap_or(rows_max + 1) as u64);
         let kept = |goal: Option<usize>| {
-            &read.kept[if is_hashed {
-                2
+            if is_hashed {
+                &read.kept.hashed
+            } else if is_narrowed {
+                &read.kept.narrowed[usize::from(goal.is_some())]
             } else {
-                first_kept + usize::from(goal.is_some())
-            }]
+                &read.kept.lookups[usize::from(goal.is_some())]
+            }
         };
         if let Some(Some(kept)) = kept(goal).get()
             && let Some(query) = kept.query.query(&self.conjuncts, limit(goal))?
