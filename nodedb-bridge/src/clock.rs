@@ -314,7 +314,8 @@ impl Clock {
         CommitTs(self.last.load(Ordering::SeqCst))
     }
 
-    /// Returns [`Clock::now`], and advances the clock. Except on a follower, all later snapshots are above the result.
+    /// Returns [`Clock::now`], and advances the clock and [`Clock::visible`] beyond it. Except on a follower, all later
+    /// snapshots are above the result.
     pub fn pass_now(&self) -> CommitTs {
         let now = self.now();
         self.next();

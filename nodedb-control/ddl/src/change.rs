@@ -507,7 +507,7 @@ pub(super) async fn store_index(ddl: &DdlContext, index: &Index) -> Result<()> {
     ddl.write(system::INDEXES, vec![row]).await.map(drop)
 }
 
-/// The kind of collection on which an index is built.
+/// Says who else can write the collection on which an index is built.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Target {
     /// A table that the transaction has locked. For a unique index the lock is exclusive.

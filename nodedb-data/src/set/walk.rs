@@ -49,7 +49,7 @@ const COPIED_LIMIT_MAX: u64 = 1024;
 const SPARSE: usize = 24;
 /// Entries of the primary key that a query with a limit reads in order to learn the size of a range.
 const MEASURED_MAX: u64 = 128;
-/// The same before a walk that is likely to be short. It measures further if it proves sparse.
+/// Replaces [`MEASURED_MAX`] before a walk that is likely to be short. A walk that proves sparse reads the others later.
 const MEASURED_BEFORE_WALK_MAX: u64 = 8;
 
 /// How many entries of a range of the primary key are worth reading before the query runs, to learn the range's size.
@@ -72,7 +72,7 @@ pub(super) fn keys_measured_first(query: &SetQuery, part: &Part) -> u64 {
     }
 }
 
-/// Weighs the part of `entries` that a walk will meet against the `likely` rows that a sort has to read.
+/// Whether a walk over `entries` index entries is expected to find `limit` rows sooner than a sort of all `likely` matches.
 fn is_worth_it(entries: u64, likely: u64, limit: u64) -> bool {
     limit.saturating_mul(entries.max(1)) / likely < likely.saturating_mul(2)
 }

@@ -238,8 +238,8 @@ impl<'a> Sources<'a> {
         paths.retain(|path| {
             let before = used.len();
             used.extend(path.used.range(..(own, 0)).copied());
-            // The cores weigh the range of an ordered scan against the other sources. But if it contains a narrower
-            // range of the key, its set would be collected without excluding a row.
+            // The cores weigh the range of an ordered scan against the other sources. That range excludes no further row if
+            // the primary key answers all its conditions and more.
             let contains_key_range =
                 (1..of_key.len()).contains(&path.used.len()) && path.used.is_subset(&of_key);
             let is_needed = self.outer.is_none() && self.is_walked(path) && !contains_key_range;

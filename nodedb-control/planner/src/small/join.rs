@@ -179,8 +179,10 @@ fn propagate(all: &mut Vec<Term>, own: &Ids, widens: bool) {
     }
 }
 
-/// Bounds the estimated rows of a join that looks up a whole table's rows in partitions, if any few rows are enough.
-/// Each partition is estimated at two rows or more for a search, which would make many empty searches look cheap.
+/// Returns an upper bound for the estimated rows of a join that begins with `start`.
+///
+/// The bound matters if `start` is a whole table, its partner is partitioned, and a limit has no order. A lookup is
+/// estimated at two rows or more in each partition, although most find none. So the limit would seem to be reached at once.
 fn expected_rows_max(start: &Planned, members: &[Member<'_>], demand: &Demand) -> f64 {
     let is_union = |member: &Member<'_>| matches!(member.rel, Rel::SetOperation { .. });
     let is_whole = matches!(&start.node, Node::Read(read) if read.conditions.is_empty())
@@ -298,7 +300,8 @@ impl Planner<'_> {
             }
         }
         if depends_on_values {
-            // A page would read all rows of this start, which suits only rare values. Each execution gets its own plan.
+            // The best plan reads all rows of a parameter's value before it sorts them, which suits only rare values.
+            // Without fuel, no other plan is cached either. So each execution is planned with its own values.
             self.fuel = 0;
             return None;
         }

@@ -54,6 +54,7 @@ pub(super) fn is_large_on_average(node: &Node) -> bool {
         && is_large_by(read, Basis::Average)
 }
 
+/// Whether the estimate of a read rests on `basis`, and is at least [`LARGE_ROWS_MIN`].
 fn is_large_by(read: &Read, basis: Basis) -> bool {
     Estimator::of(&read.scan).is_some_and(|mut estimator| {
         estimator.rows(&read.conditions) >= LARGE_ROWS_MIN && estimator.basis == basis

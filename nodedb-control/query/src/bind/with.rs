@@ -647,8 +647,8 @@ impl Binder<'_> {
     }
 }
 
-/// Replaces `a OR (b AND NULL)` by `a` in the conjuncts of a filter, where unknown counts as false. `(x, y) IN (query)` has
-/// this form, with a copy of the query in `b` that would also be computed.
+/// Replaces `a OR (b AND NULL)` by `a` in the conjuncts of a filter, where unknown counts as false. `(x, y) IN (query)` is
+/// bound in this form. Both `a` and `b` have a copy of the query, so it would be computed twice.
 fn drop_unknown_branches(condition: &mut Expr) {
     let is_null = |e: &Expr| matches!(e, Expr::Constant(Value::Null, _));
     let is_never_true = |e: &Expr| matches!(e, Expr::And(terms) if terms.iter().any(is_null));

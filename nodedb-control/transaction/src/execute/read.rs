@@ -34,7 +34,7 @@ pub fn start(context: StatementContext, plan: Plan) -> LocalBoxFuture<'static, R
 /// Works like [`start`], for the query of a client's statement.
 ///
 /// Outside of a transaction, a search reads at a snapshot without the newest commits that nobody can have seen. So it does
-/// not wait for their flush. Other queries may: a client can rely on them to see all that precedes its position in a stream.
+/// not wait for their flush. Other queries do wait, so that they see all commits before a client's position in a stream.
 pub fn start_statement(
     mut context: StatementContext,
     mut plan: Plan,

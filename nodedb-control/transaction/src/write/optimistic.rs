@@ -44,7 +44,8 @@ struct Constraints {
 /// Tries to write `rows` and to enforce their unique and foreign keys in one round trip to the cores. `changes` has the
 /// values of the rows in the `watched` columns. The write must be the only one of its statement so far.
 ///
-/// With `may_commit`, the write needs no other stage unless it removes a referenced key, and ends its transaction.
+/// `may_commit` says that the write is the whole transaction, and needs no stage but those of unique and foreign keys. The
+/// attempt then commits it, unless it may remove a referenced key.
 pub(super) async fn attempt(
     context: &StatementContext,
     command: &Command,

@@ -123,7 +123,7 @@ struct Upserts {
 /// The rows that each locking query has locked in all attempts of its statement, by the position of its part.
 type LockedByPart = BTreeMap<usize, LockedRows>;
 
-/// Runs the statement in a transaction. `is_alone`: that is made for this statement, and commits after it.
+/// Runs the statement in a transaction. With `is_alone`, the transaction has only this statement, and commits after it.
 async fn within(
     context: &StatementContext,
     command: &Command,

@@ -79,7 +79,7 @@ impl State {
         Ok(writer)
     }
 
-    /// Handles `Op::Lock`, and with `only_first` `Op::LockFirst`: locks rows for an open transaction.
+    /// Handles `Op::Lock`, or `Op::LockFirst` if `only_first` is set: locks rows for an open transaction.
     pub async fn lock_rows(
         &self,
         statement: &Statement,

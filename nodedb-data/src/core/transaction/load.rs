@@ -407,7 +407,7 @@ impl State {
                 Err(failure)
             }
         };
-        // The same holds for these rows. Their locks must stay until they are applied, so that readers wait for them.
+        // A cluster also acknowledges these rows before they are applied. Their locks must stay, so that readers wait for them.
         while owner.commit_ts().is_some() {
             // After the end of the tenure, the rows may or may not be committed.
             committed.clone()?;

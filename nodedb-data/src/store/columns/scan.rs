@@ -81,7 +81,7 @@ pub struct ColumnBatch {
 #[derive(Clone, Copy, Debug)]
 pub struct Zone {
     pub rows: usize,
-    /// No value is less, and no row need have this one.
+    /// A lower bound of the values. It need not be the value of a row.
     pub least: i64,
     pub largest: i64,
     /// Whether a value may be NULL.

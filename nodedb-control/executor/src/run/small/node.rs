@@ -428,8 +428,8 @@ fn next_goal(asked: usize, kept: usize, goal: usize, rounds: usize) -> usize {
     asked + more.max(asked * rounds / 8 + 1).min(2 * GROWTH * asked)
 }
 
-/// Whether the leading input of a node is a list of values. A join that follows the subqueries of one row begins so, and has
-/// the order of its right side.
+/// Whether the leading input of a node is a list of values. That is true of the single row that holds the results of
+/// subqueries. A join with that row on its left has the order of its right side.
 pub(super) fn begins_with_values(node: &Node) -> bool {
     match node {
         Node::Stage { input, .. } => begins_with_values(input),

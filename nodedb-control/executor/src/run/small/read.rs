@@ -26,7 +26,7 @@ use crate::run::ScanRun;
 /// The number of rows that cost as much as one more request.
 pub(super) const ROWS_PER_REQUEST: usize = 32;
 const WORK_PER_REQUEST: usize = 128;
-/// What it counts for to test whether a partition can have the rows of one lookup.
+/// The work of testing whether a partition can have the rows of one lookup.
 const WORK_PER_PRUNING: usize = 4;
 /// The most values of a partition key that are tested one by one.
 const PRUNED_VALUES_MAX: usize = 256;
@@ -36,7 +36,8 @@ const WORK_PER_BRANCH: usize = 16;
 const WORK_PER_SCAN: usize = super::WORK_MAX / 12;
 /// Among so many rows, one is likely to pass the remaining conditions.
 const FIRST_STAGE_ROWS: f64 = 8.0;
-/// So few lookups of the first rows of an order get a request each. A shared request would read all rows of a popular value.
+/// Up to this many ordered lookups with a row goal get one request each. A shared request has no limit for a single value,
+/// so it would read all rows of a frequent one.
 const SEPARATE_LOOKUPS_MAX: usize = 4;
 const FIRST_ROUND: usize = 8;
 const ROUND_MAX: usize = 32;
@@ -45,7 +46,7 @@ const ROUND_MAX: usize = 32;
 pub(super) struct Extent {
     pub goal: Option<usize>,
     /// If set, each core is asked for only so many rows of the goal. If one falls short, there is no result.
-    /// Without a goal, the result has the first rows of the order as far as the shares prove them.
+    /// Without a goal, the result ends where a row that was not sent could come next ([`certain_rows`]).
     pub share: Option<usize>,
     pub rows_max: usize,
     /// If set, the rows of other shards may be left out.
