@@ -187,3 +187,38 @@ async fn a_unique_index_gets_the_rows_that_are_committed_during_its_build() {
         assert_eq!(inserted.is_err(), is_taken, "{sql}: {inserted:?}");
     }
 }
+
+#[tokio::test]
+async fn an_upsert_does_not_trust_the_entries_of_an_unfinished_build() {
+    let folder = Folder::new("sorted-upserts");
+    let server = Server::start(folder.path(), START);
+    let (client, builder) = (server.connect().await, server.connect().await);
+    let (writer, holder) = (server.connect().await, server.connect().await);
+    fill(&client).await;
+    rows(&client, "CREATE TABLE other (n INT)").await;
+    rows(&writer, "BEGIN; UPDATE s SET u = -1 WHERE id = 1").await;
+    rows(&holder, "BEGIN; UPDATE s SET n = 0 WHERE id = 2").await;
+    let build = tokio::spawn(async move { builder.batch_execute(UNIQUE).await });
+    while value(&client, "SELECT count(*) FROM pg_locks WHERE NOT granted").await == "0" {
+        assert!(!build.is_finished(), "the build waits for the writers");
+    }
+    // From now on no row has the value 7,919, but its entry stays until the build gets the table.
+    rows(&writer, "COMMIT").await;
+    rows(&client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await;
+    rows(&client, "SELECT n FROM other").await;
+    rows(&client, "SAVEPOINT tried").await;
+    rows(&holder, "COMMIT").await;
+    build.await.expect("ends").expect("is built");
+
+    assert!(rows(&client, "CHECK COLLECTION s").await.is_empty());
+    let upsert = "INSERT INTO s VALUES (0, 0, '', 7919) ON CONFLICT (u) DO";
+    for action in ["NOTHING", "UPDATE SET t = 'WRONG'"] {
+        let upserted = client.batch_execute(&format!("{upsert} {action}")).await;
+        let refused = upserted.expect_err(action);
+        assert_eq!(refused.code(), Some(&SqlState::T_R_SERIALIZATION_FAILURE));
+        rows(&client, "ROLLBACK TO tried").await;
+    }
+    rows(&client, "ROLLBACK").await;
+    rows(&client, &format!("{upsert} NOTHING")).await;
+    assert_eq!(value(&client, "SELECT id FROM s WHERE u = 7919").await, "0");
+}

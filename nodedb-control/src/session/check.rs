@@ -316,6 +316,11 @@ async fn check_entries(
     let Some(entries) = Entries::of(collection, index) else {
         return Ok(None);
     };
+    // The index did not exist at an older snapshot, which sees only a part of its build.
+    let catalog = context.worker.catalog.load();
+    if catalog.is_filled_after(entries.collection.id, statement.snapshot) {
+        return Ok(None);
+    }
     let of_rows = |sum: &mut Sum, batch: &RecordBatch| {
         for (entry, row_key) in entries.of_batch(batch)? {
             sum.add(&entry.key, row_key);

@@ -332,7 +332,8 @@ async fn compute_updates(
     update.store(&conflicts, &result)
 }
 
-/// The keys of the rows that have these entries in a unique index.
+/// The keys of the rows that have these entries in a unique index. Fails with 40001 if it finds an entry at a snapshot from
+/// before the end of the index's build. The entries lag behind the rows then, so that row may have other values.
 async fn taken(
     context: &StatementContext,
     statement: &Arc<nodedb_bridge::request::Statement>,
@@ -364,5 +365,12 @@ async fn taken(
         let rows = 0..RecordBatch::num_rows(batch);
         rows.map(move |row| (bytes(batch, 0, row), bytes(batch, 1, row)))
     };
-    Ok(batches.iter().flat_map(of_batch).collect())
+    let found: Taken = batches.iter().flat_map(of_batch).collect();
+    if !found.is_empty() {
+        let catalog = context.worker.catalog.load();
+        if catalog.is_filled_after(unique.id, statement.snapshot) {
+            return Err(transaction::changed_meanwhile());
+        }
+    }
+    Ok(found)
 }
