@@ -75,6 +75,8 @@ struct State {
     check: Cell<fn(usize) -> Result<()>>,
     /// Bytes that the last review has granted; `None` before the first one.
     granted: Cell<Option<usize>>,
+    /// The units of all scopes that have ended. The number wraps around.
+    spent: Cell<usize>,
 }
 
 thread_local! {
@@ -87,6 +89,7 @@ thread_local! {
             base: Cell::new(0),
             check: Cell::new(|_| Ok(())),
             granted: Cell::new(None),
+            spent: Cell::new(0),
         }
     };
     static GOVERNOR: RefCell<Option<Rc<dyn Governor>>> = const { RefCell::new(None) };
@@ -210,6 +213,7 @@ fn leave(outer: Outer) {
             None => UNITS_PER_REVIEW.saturating_sub(state.fuel.get()),
         };
         state.fuel.set(outer.fuel.saturating_sub(spent));
+        state.spent.update(|all| all.wrapping_add_signed(spent));
         state.granted.take()
     });
     if granted.is_some()
@@ -282,6 +286,15 @@ pub fn measure<T>(work: impl FnOnce() -> T) -> (T, usize) {
         result,
         allocated().wrapping_sub(before).max(0).unsigned_abs(),
     )
+}
+
+/// Runs `work`, and also returns the units of work of the scopes that it has run. A scope that was reviewed counts as the
+/// work between two reviews, however long it was. The caller must not be in a scope.
+pub fn count_units<T>(work: impl FnOnce() -> T) -> (T, usize) {
+    let spent = || STATE.with(|state| state.spent.get());
+    let before = spent();
+    let result = work();
+    (result, spent().wrapping_sub(before))
 }
 
 /// Aborts the running computation by unwinding the stack, so that the outermost [`scope`] call returns `failure`. It is

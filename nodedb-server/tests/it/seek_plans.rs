@@ -168,6 +168,27 @@ fn a_plan_that_gives_up_is_counted_and_tried_less_often() {
     node.stop().expect("stops");
 }
 
+/// A seek plan never yields, so it must not add up many steps that are each short enough.
+#[test]
+fn a_plan_gives_up_after_a_few_slow_steps() {
+    let folder = Folder::new();
+    let node = open(&folder, 2);
+    block_on(async {
+        let client = connect(&node).await;
+        run(&client, "CREATE TABLE t (id int PRIMARY KEY, n int)").await;
+        run(&client, "INSERT INTO t VALUES (1, 1)").await;
+        run(&client, "SET seek_plans = on").await;
+        let sql = "WITH RECURSIVE r (n, bytes) AS (SELECT n, n FROM t WHERE id = 1 UNION ALL \
+             SELECT n + 1, octet_length(repeat(left(n::text, 1), 70000)) FROM r WHERE n < 100) \
+             SELECT sum(bytes) FROM r";
+        let before = metric(&node, FALLBACKS);
+        let found = client.query_one(sql, &[]).await.expect(sql);
+        assert_eq!(found.get::<_, i64>(0), 6_930_001);
+        assert_eq!(metric(&node, FALLBACKS), before + 1);
+    });
+    node.stop().expect("stops");
+}
+
 #[test]
 fn a_portal_ends_with_its_savepoint_as_without_seek_plans() {
     let folder = Folder::new();

@@ -22,6 +22,7 @@ mod rows;
 mod seek;
 mod shares;
 mod step;
+mod turn;
 mod walk;
 
 use std::cell::{Cell, RefCell};
@@ -155,7 +156,9 @@ fn within(amount: usize, most: usize) -> Outcome<()> {
 
 /// Runs a computation whose time the number of its rows does not bound, and gives up if it is slow.
 fn attempt<T>(work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
-    budget::attempt(|| Ok(work())).ok_or(Abort::TooLarge)??
+    let (done, units) = budget::count_units(|| budget::attempt(|| Ok(work())));
+    turn::add(units);
+    done.ok_or(Abort::TooLarge)??
 }
 
 /// Whether a failure does not depend on the plan: a conflict, a cancellation, or a fault of the system.
@@ -196,6 +199,10 @@ impl<'a> Run<'a> {
         if before % WORK_PER_TURN + units >= WORK_PER_TURN {
             self.context.host.yield_now().await;
         }
+        // After a yield, another branch of the query may be the first to spend the new turn.
+        while turn::is_spent() {
+            self.context.host.yield_now().await;
+        }
         Ok(())
     }
 
@@ -223,7 +230,7 @@ impl<'a> Run<'a> {
             working: None,
             progress: None,
         };
-        let rows = self.node(&plan, scope, None).await?;
+        let rows = turn::counted(self.node(&plan, scope, None)).await?;
         let arrays = of.columns.iter().map(|(id, _)| scope.column(&rows, *id));
         let arrays: Vec<_> = arrays.collect::<Outcome<_>>()?;
         let mut charge = Charge::new(self.context.account.clone());

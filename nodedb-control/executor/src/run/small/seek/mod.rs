@@ -20,13 +20,15 @@ use nodedb_bridge::op::seek::{ByteRange, SEEK_BYTES_MAX};
 use nodedb_expr::catalog::environment::Environment;
 use nodedb_planner::plan::seek::SeekPlan;
 use nodedb_types::row::EncodedRows;
-use nodedb_types::{Result, Value};
+use nodedb_types::{Result, Value, budget};
 
-use super::{Abort, Outcome, SmallContext, is_final, within};
+use super::{Abort, Outcome, SmallContext, attempt, is_final, within};
 use values::Store;
 
 /// The work of an execution after which it is given up. A unit is about 0.1 µs, so it need not yield.
 const WORK_MAX: usize = 20_000;
+/// The same for the work inside expressions, in the units of [`budget`]. A slow step counts as an eighth of it.
+const COMPUTED_UNITS_MAX: usize = 1 << 15;
 
 /// One row of an operator.
 #[derive(Clone, Copy)]
@@ -48,12 +50,21 @@ struct Run<'a> {
     store: RefCell<Store>,
     memory: RefCell<Charge>,
     work: Cell<usize>,
+    computed_units: Cell<usize>,
 }
 
 impl Run<'_> {
     fn worked(&self, units: usize) -> Outcome<()> {
         self.work.set(self.work.get() + units);
         within(self.work.get(), WORK_MAX)
+    }
+
+    /// Runs a step that evaluates expressions. Gives up if it is slow, or if all such steps together are (P5).
+    fn attempt<T>(&self, work: impl FnOnce() -> Outcome<T>) -> Outcome<T> {
+        within(self.computed_units.get(), COMPUTED_UNITS_MAX)?;
+        let (outcome, units) = budget::count_units(|| attempt(work));
+        self.computed_units.set(self.computed_units.get() + units);
+        outcome
     }
 
     /// Charges what the buffers have grown by to the statement's memory.
@@ -109,6 +120,7 @@ pub async fn run_seeks(
         store: RefCell::new(Store::take()),
         memory: RefCell::new(Charge::new(context.account.clone())),
         work: Cell::new(0),
+        computed_units: Cell::new(0),
     };
     let outcome = run.result().await;
     run.store.take().give_back();

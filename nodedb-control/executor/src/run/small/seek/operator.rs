@@ -11,7 +11,7 @@ use nodedb_planner::plan::seek::{Operator, Prefix, RowStep, Subquery};
 use nodedb_types::{Value, threshold};
 
 use super::{Row, Run};
-use crate::run::small::{Abort, Outcome, attempt, within};
+use crate::run::small::{Abort, Outcome, within};
 
 /// What evaluating one operator counts for besides its rows.
 const WORK_PER_OPERATOR: usize = 16;
@@ -93,7 +93,7 @@ impl Run<'_> {
                     let branches = branches.iter();
                     let parts = branches.map(|own| self.operator(own, outer, working, goal));
                     let mut rows = try_join_all(parts).await?.concat();
-                    attempt(|| self.sort(&mut rows, order))?;
+                    self.attempt(|| self.sort(&mut rows, order))?;
                     rows
                 }
                 Operator::Recursive { start, step } => {
@@ -142,7 +142,7 @@ impl Run<'_> {
         let Some(e) = e else {
             return Ok(None);
         };
-        match attempt(|| self.evaluate(e, row))? {
+        match self.attempt(|| self.evaluate(e, row))? {
             Value::Null => Ok(None),
             Value::Int8(rows) => usize::try_from(rows).map(Some).map_err(|_| Abort::TooLarge),
             _ => Err(Abort::TooLarge),
@@ -226,7 +226,7 @@ impl Run<'_> {
         if let Prefix::Runs(keys) = prefix
             && !open.is_empty()
         {
-            attempt(|| self.set_keys(rows, keys))?;
+            self.attempt(|| self.set_keys(rows, keys))?;
             for origin in &open {
                 let end = rows.partition_point(|row| row.origin <= *origin);
                 let last = rows[end - 1];
@@ -247,8 +247,8 @@ impl Run<'_> {
         goal: Option<usize>,
     ) -> Outcome<Vec<Row>> {
         match step {
-            RowStep::Filter(condition) => attempt(|| self.filter(&mut rows, condition))?,
-            RowStep::Compute(list) => attempt(|| {
+            RowStep::Filter(condition) => self.attempt(|| self.filter(&mut rows, condition))?,
+            RowStep::Compute(list) => self.attempt(|| {
                 for row in &rows {
                     for (slot, e) in list {
                         self.compute(*row, *slot, e, *row)?;
@@ -268,24 +268,24 @@ impl Run<'_> {
                 self.recycle(std::mem::replace(&mut rows, joined));
                 self.context.account.examine(rows.len() as u64);
             }
-            RowStep::Sort(order) => attempt(|| self.sort(&mut rows, order))?,
+            RowStep::Sort(order) => self.attempt(|| self.sort(&mut rows, order))?,
             RowStep::Distinct(keys) => {
-                attempt(|| self.group(&mut rows, keys))?;
+                self.attempt(|| self.group(&mut rows, keys))?;
                 rows.dedup_by(|next, first| self.are_peers(next, first));
             }
             RowStep::SetOperation {
                 keys,
                 is_right,
                 rule,
-            } => return attempt(|| self.set_operation(keys, is_right, *rule, rows)),
+            } => return self.attempt(|| self.set_operation(keys, is_right, *rule, rows)),
             RowStep::Aggregate { keys, slots, calls } => {
-                return attempt(|| self.aggregate(keys, slots, calls, rows, scope.outer));
+                return self.attempt(|| self.aggregate(keys, slots, calls, rows, scope.outer));
             }
             RowStep::Window {
                 partition,
                 order,
                 calls,
-            } => attempt(|| self.window(partition, order, calls, &mut rows))?,
+            } => self.attempt(|| self.window(partition, order, calls, &mut rows))?,
         }
         Ok(rows)
     }
@@ -305,7 +305,7 @@ impl Run<'_> {
     async fn subquery(&self, subquery: &Subquery, rows: &[Row], scope: Scope<'_>) -> Outcome<()> {
         let mut asking = self.new_list(rows);
         if let Some(guard) = &subquery.guard {
-            attempt(|| self.filter(&mut asking, guard))?;
+            self.attempt(|| self.filter(&mut asking, guard))?;
         }
         let outer = if subquery.is_correlated {
             &asking[..]

@@ -11,7 +11,7 @@ use nodedb_planner::plan::seek::{Allowed, SeekRead};
 use nodedb_types::Value;
 
 use super::{Row, Run};
-use crate::run::small::{Abort, Outcome, attempt, within};
+use crate::run::small::{Abort, Outcome, within};
 
 /// The most ranges of one seek.
 const RANGES_MAX: usize = 256;
@@ -200,7 +200,7 @@ impl Run<'_> {
         self.worked(WORK_PER_SEEK)?;
         let mut seek = self.store.borrow_mut().new_seek(&read.shape, outer.len());
         let own = Arc::get_mut(&mut seek).expect("a new seek is not shared");
-        attempt(|| self.request(own, read, outer, goal))?;
+        self.attempt(|| self.request(own, read, outer, goal))?;
         self.store.borrow_mut().keep_seek(&seek);
         let (mut rows, mut received): (Vec<Row>, Outcome<()>) = (self.new_list(&[]), Ok(()));
         if seek.ranges.is_empty() {
