@@ -1,13 +1,13 @@
 //! Evaluates an expression for batches of any size, and once for each word of a dictionary.
 //!
-//! If the only input comes as a dictionary array, the expression is evaluated for all words, and the rows look their
-//! results up. A word may belong only to rows that the query does not read. So if a word fails, the results are
-//! discarded and the rows are evaluated one by one.
+//! If the only input comes as a dictionary array, the expression is evaluated for a word when the first row has it, and the
+//! rows look their results up. Other words may belong to hidden or rejected rows, and must not cost any time (S1). If a word
+//! fails, the results are discarded and the rows are evaluated one by one, which decides the order of errors.
 
 use std::sync::Arc;
 
 use arrow::array::types::Int32Type;
-use arrow::array::{Array, ArrayRef, AsArray, Int32Array, RecordBatch, new_null_array};
+use arrow::array::{Array, ArrayRef, AsArray, DictionaryArray, Int32Array, RecordBatch};
 use arrow::compute::{concat, take};
 use arrow::datatypes::{DataType as Arrow, Schema};
 use nodedb_bridge::budget::account::Charge;
@@ -24,6 +24,10 @@ use crate::pace::{EXPRESSION_CALL, ROWS_PER_UNIT};
 const RESULTS_BYTES_MAX: usize = 2 << 20;
 /// The longest text among the results for a dictionary. Each row of a batch may get a copy of it.
 const RESULT_BYTES_MAX: usize = 512;
+/// Bytes of earlier results that are copied for a unit.
+const BYTES_PER_UNIT: usize = 1024;
+/// The position of a result that was not computed yet.
+const UNKNOWN: i32 = -1;
 
 /// An expression, with its results for the dictionary that it has met last.
 pub(super) struct Evaluator {
@@ -33,9 +37,43 @@ pub(super) struct Evaluator {
 }
 
 struct WordResults {
-    /// The result for each word, and then that for NULL.
-    values: ArrayRef,
-    _memory: Charge,
+    /// The results so far. `None` before the first one.
+    values: Option<ArrayRef>,
+    /// The position in `values` for each word, and then that for NULL.
+    positions: Vec<i32>,
+    memory: Charge,
+}
+
+impl WordResults {
+    /// Returns `None` if there is no memory for so many words.
+    fn new(cx: &Context, words: usize) -> Option<WordResults> {
+        let mut memory = Charge::new(cx.statement().account.clone());
+        memory.add((words + 1) * size_of::<i32>()).ok()?;
+        Some(WordResults {
+            values: None,
+            positions: vec![UNKNOWN; words + 1],
+            memory,
+        })
+    }
+
+    fn positions_of(&self, numbers: &[i32]) -> Vec<i32> {
+        let all = numbers.iter();
+        Vec::from_iter(all.map(|number| self.positions[*number as usize]))
+    }
+
+    /// Gives the next positions to those of the words that have none, and returns these words in that order.
+    fn place_new(&mut self, numbers: &[i32]) -> Vec<i32> {
+        let known = self.values.as_ref().map_or(0, |values| values.len());
+        let mut new = Vec::new();
+        for number in numbers {
+            let position = &mut self.positions[*number as usize];
+            if *position == UNKNOWN {
+                *position = (known + new.len()) as i32;
+                new.push(*number);
+            }
+        }
+        new
+    }
 }
 
 impl Evaluator {
@@ -59,24 +97,19 @@ impl Evaluator {
             return self.by_row(cx, batch).await;
         };
         let words = coded.values();
-        if !matches!(&self.known, Some((known, _)) if Arc::ptr_eq(known, words)) {
-            self.known = None;
-            let results = Box::pin(self.by_word(cx, batch, words)).await?;
-            self.known = Some((words.clone(), results));
-        }
-        let Some((_, Some(results))) = &self.known else {
-            let expanded = with_column(batch, by_value(texts)?)?;
-            return self.by_row(cx, &expanded).await;
+        let results = match self.known.take() {
+            Some((known, results)) if Arc::ptr_eq(&known, words) => results,
+            _ => WordResults::new(cx, words.len()),
         };
-        let Some(nulls) = coded.keys().nulls() else {
-            return take(&*results.values, coded.keys(), None).map_err(failure);
-        };
-        let mut numbers = coded.keys().values().to_vec();
-        let missing = !nulls.inner();
-        for row in missing.set_indices() {
-            numbers[row] = words.len() as i32;
+        if let Some(mut results) = results
+            && let Some(values) = self.by_word(cx, batch, coded, &mut results).await?
+        {
+            self.known = Some((words.clone(), Some(results)));
+            return Ok(values);
         }
-        take(&*results.values, &Int32Array::from(numbers), None).map_err(failure)
+        self.known = Some((words.clone(), None));
+        let expanded = with_column(batch, by_value(texts)?)?;
+        self.by_row(cx, &expanded).await
     }
 
     async fn by_row(&self, cx: &Context, batch: &RecordBatch) -> Result<ArrayRef> {
@@ -98,34 +131,64 @@ impl Evaluator {
         joined(&pieces)
     }
 
-    /// Evaluates the expression for all words and for NULL. Returns `None` if that fails or takes too much memory.
+    /// Looks up the result of each row. Returns `None` if a new word fails or takes too much memory.
     async fn by_word(
         &self,
         cx: &Context,
         batch: &RecordBatch,
+        coded: &DictionaryArray<Int32Type>,
+        results: &mut WordResults,
+    ) -> Result<Option<ArrayRef>> {
+        let (words, mut numbers) = (coded.values(), coded.keys().values().to_vec());
+        if let Some(nulls) = coded.keys().nulls() {
+            let missing = !nulls.inner();
+            for row in missing.set_indices() {
+                numbers[row] = words.len() as i32;
+            }
+        }
+        let mut positions = results.positions_of(&numbers);
+        if positions.contains(&UNKNOWN) {
+            let new = results.place_new(&numbers);
+            if !Box::pin(self.add_words(cx, batch, words, &new, results)).await? {
+                return Ok(None);
+            }
+            positions = results.positions_of(&numbers);
+        }
+        let Some(values) = &results.values else {
+            return Ok(None);
+        };
+        let found = take(&**values, &Int32Array::from(positions), None);
+        found.map(Some).map_err(failure)
+    }
+
+    /// Appends the results for the words with these numbers. Returns false if one fails or they take too much memory.
+    async fn add_words(
+        &self,
+        cx: &Context,
+        batch: &RecordBatch,
         words: &ArrayRef,
-    ) -> Result<Option<WordResults>> {
-        let mut memory = Charge::new(cx.statement().account.clone());
-        let starts = (0..words.len()).step_by(EXPRESSION_ROWS_MAX);
-        let slices =
-            starts.map(|from| words.slice(from, EXPRESSION_ROWS_MAX.min(words.len() - from)));
-        let mut pieces = Vec::new();
-        for some in slices.chain([new_null_array(words.data_type(), 1)]) {
+        numbers: &[i32],
+        results: &mut WordResults,
+    ) -> Result<bool> {
+        let (mut pieces, memory) = (Vec::from_iter(results.values.take()), &mut results.memory);
+        for some in numbers.chunks(EXPRESSION_ROWS_MAX) {
             let units = EXPRESSION_CALL + some.len() as u32 / ROWS_PER_UNIT;
-            let Ok(values) = self.call(cx, &with_column(batch, some)?).await else {
-                return cx.check().map(|()| None);
+            let or_null = |number: &i32| (*number < words.len() as i32).then_some(*number);
+            let wanted: Int32Array = some.iter().map(or_null).collect();
+            let texts = take(&**words, &wanted, None).map_err(failure)?;
+            let Ok(values) = self.call(cx, &with_column(batch, texts)?).await else {
+                return cx.check().map(|()| false);
             };
             let fits = copied_bytes(&values).is_some_and(|bytes| memory.add(bytes).is_ok());
             if !fits || memory.bytes() > RESULTS_BYTES_MAX {
-                return Ok(None);
+                return Ok(false);
             }
             pieces.push(values);
             cx.spend(units).await?;
         }
-        Ok(Some(WordResults {
-            values: joined(&pieces)?,
-            _memory: memory,
-        }))
+        cx.spend((memory.bytes() / BYTES_PER_UNIT) as u32).await?;
+        results.values = Some(joined(&pieces)?);
+        Ok(true)
     }
 
     async fn call(&self, cx: &Context, batch: &RecordBatch) -> Result<ArrayRef> {
@@ -141,7 +204,7 @@ impl Evaluator {
 }
 
 impl Part {
-    /// Whether expressions may be evaluated for whole dictionaries. Those have the words of hidden rows too (S1).
+    /// Whether expressions may be evaluated by word. Hidden rows would decide which rows share a dictionary (S1).
     pub(super) fn evaluates_words(&self) -> bool {
         !self.hints.is_oblivious && self.hints.policy.is_none()
     }
