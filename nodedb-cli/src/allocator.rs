@@ -3,6 +3,7 @@
 
 #[cfg(any(test, not(any(feature = "jemalloc", debug_assertions))))]
 mod cache;
+mod free_pages;
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::sync::OnceLock;
@@ -11,6 +12,8 @@ use std::time::{Duration, Instant};
 
 use nodedb_server::{heap_limit, process_memory};
 use nodedb_types::heap;
+
+use free_pages::{EagerRelease, trim};
 
 /// What one thread allocates another frees here, request by request: glibc's allocator pays for that
 /// with locks, and for a large block it merges all its small free ones at once, within one turn of a
@@ -96,8 +99,9 @@ pub fn limit_free_memory() {
 ///
 /// The thread returns freed memory to the operating system, so that it does not pile up in the allocator's arenas. After a
 /// large allocation or a statement's memory peak, it does that if resident memory exceeds half of the limit. Without such a
-/// cause, it acts above seven eighths. If more than fifteen sixteenths remain, it terminates the largest sessions. Beyond
-/// the limit, only superusers may add definitions.
+/// cause, it acts above seven eighths. Above three quarters, while sessions hold much, all threads return what they free
+/// at once. If more than fifteen sixteenths remain, it terminates the largest sessions. Beyond the limit, only superusers may
+/// add definitions.
 pub fn watch_memory(limit: u64) {
     /// Trimming locks the arenas, so it is followed by a pause that is this many times as long.
     const PAUSE_FACTOR: u32 = 10;
@@ -107,10 +111,13 @@ pub fn watch_memory(limit: u64) {
         Duration::from_millis(100),
         Duration::from_secs(2),
     ];
+    /// Eager release stays on for so long, because its own effect ends the condition that has started it.
+    const EAGER_FOR: Duration = Duration::from_secs(10);
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
     process_memory::set_limit(limit);
     let watch = move || {
         let (mut interval, mut trim_due, mut has_cause) = (INTERVALS[1], Instant::now(), false);
+        let (mut eager_release, mut eager_until) = (EagerRelease::default(), Instant::now());
         let last_resort = limit / 16 * 15;
         loop {
             let parked = Instant::now();
@@ -119,6 +126,10 @@ pub fn watch_memory(limit: u64) {
             has_cause |= start - parked < interval;
             let [resident, anonymous] = resident_bytes();
             let is_tight = anonymous > limit / 4 * 3 && heap_limit::holds_much();
+            if is_tight {
+                eager_until = start + EAGER_FOR;
+            }
+            eager_release.set(start < eager_until);
             let is_urgent = is_tight && anonymous > last_resort;
             let trimmed_from = if has_cause { limit / 2 } else { limit / 8 * 7 };
             if is_urgent || resident > trimmed_from && start >= trim_due {
@@ -149,35 +160,4 @@ fn resident_bytes() -> [usize; 2] {
         let kilobytes = line.and_then(|line| line.split_whitespace().next()?.parse::<usize>().ok());
         kilobytes.unwrap_or(0) << 10
     })
-}
-
-/// Returns the allocator's free pages to the operating system. By itself, jemalloc keeps them for up to ten seconds.
-fn trim() {
-    #[cfg(feature = "jemalloc")]
-    {
-        use std::ffi::{c_char, c_int, c_void};
-        use std::ptr::null_mut;
-        unsafe extern "C" {
-            #[link_name = "_rjem_mallctl"]
-            fn mallctl(
-                name: *const c_char,
-                old: *mut c_void,
-                old_len: *mut usize,
-                new: *mut c_void,
-                new_len: usize,
-            ) -> c_int;
-        }
-        // 4096 is MALLCTL_ARENAS_ALL.
-        let name = c"arena.4096.purge".as_ptr();
-        // SAFETY: this control neither reads nor writes a value, and may be called at any time.
-        unsafe { mallctl(name, null_mut(), null_mut(), null_mut(), 0) };
-    }
-    #[cfg(all(target_env = "gnu", not(feature = "jemalloc")))]
-    {
-        unsafe extern "C" {
-            fn malloc_trim(pad: usize) -> std::ffi::c_int;
-        }
-        // SAFETY: malloc_trim takes a number and may be called at any time.
-        unsafe { malloc_trim(0) };
-    }
 }
