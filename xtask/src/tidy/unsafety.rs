@@ -19,7 +19,7 @@ const PLACES: &[&str] = &[
     "nodedb-server/src/local_models/matrix.rs",
     // The global allocator, whose trait is unsafe.
     "nodedb-cli/src/allocator.rs",
-    "nodedb-cli/src/allocator/cache.rs",
+    "nodedb-cli/src/allocator/",
     // Tokio watches that eventfd, and a test of threads polls it.
     "nodedb-control/src/worker/pump.rs",
     "nodedb-event/src/watch.rs",
