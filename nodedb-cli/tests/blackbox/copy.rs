@@ -16,8 +16,6 @@ const TEXT_BYTES: usize = 1000;
 /// Rows of one message.
 const PIECE: u64 = 250;
 const MEMORY: &str = "32MB";
-/// Of the process, bytes: its code, its caches, and what `MEMORY` allows.
-const RESIDENT_MAX: u64 = 256 << 20;
 
 /// When the server is killed.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +46,7 @@ async fn copy(server: Server, client: &Client, table: &str, kill: Kill) -> bool 
     let sink = client.copy_in(&format!("COPY {table} FROM STDIN")).await;
     let sink = sink.expect("begins");
     pin_mut!(sink);
-    let text = "z".repeat(TEXT_BYTES);
+    let (text, before) = ("z".repeat(TEXT_BYTES), server.anonymous_bytes());
     for from in (0..ROWS).step_by(PIECE as usize) {
         if let Kill::After(rows) = kill
             && from >= rows
@@ -60,11 +58,8 @@ async fn copy(server: Server, client: &Client, table: &str, kill: Kill) -> bool 
         let lines = Bytes::from(lines.collect::<String>());
         sink.send(lines).await.expect("is taken");
     }
-    assert!(
-        server.resident_bytes() < RESIDENT_MAX,
-        "{}",
-        server.resident_bytes()
-    );
+    let grown = server.anonymous_bytes().saturating_sub(before);
+    assert!(grown < ROWS * TEXT_BYTES as u64, "{grown} bytes");
     let finished = sink.finish();
     pin_mut!(finished);
     if let Kill::Ending(after) = kill {
