@@ -27,7 +27,7 @@ use values::Store;
 
 /// The work of an execution after which it is given up. A unit is about 0.1 µs, so it need not yield.
 const WORK_MAX: usize = 20_000;
-/// The same for the work inside expressions, in the units of [`budget`]. A slow step counts as an eighth of it.
+/// The limit of the work inside the expressions of an execution, in the units of [`budget`]. A slow step counts as an eighth of it.
 const COMPUTED_UNITS_MAX: usize = 1 << 15;
 
 /// One row of an operator.
