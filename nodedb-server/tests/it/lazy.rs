@@ -99,6 +99,8 @@ fn a_cursor_returns_the_newest_version_of_a_row_that_still_qualifies() {
             )
             .await;
             run(&other, "UPDATE job SET n = 1100 - 100 * id WHERE id < 3").await;
+            // A commit is acknowledged before all cores have released its rows. A read waits for that.
+            run(&other, "SELECT sum(n) FROM job").await;
             assert_eq!(run(&worker, "FETCH 2 c; ROLLBACK").await, ["902", "3"]);
         }
     });
