@@ -169,9 +169,13 @@ impl Lock {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LockWaiting {
     Wait,
-    /// `NOWAIT`: fails with 55P03 instead of waiting for the row lock.
+    /// `NOWAIT`: fails with 55P03 instead of waiting for the row lock. It does wait for a commit that may have been
+    /// acknowledged, because a client gets its answer before all cores have released the rows.
     Fail,
     Skip,
+    /// Like `Skip`, but waits for a commit that may have been acknowledged. A cursor needs this, because its fetch can
+    /// follow commits that its snapshot has not waited for.
+    SkipUncommitted,
 }
 
 /// A request to lock rows that an open transaction has read, all on one core.

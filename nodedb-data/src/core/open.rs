@@ -157,6 +157,13 @@ impl State {
             .is_some_and(|found| found.owner.commit_ts().is_some())
     }
 
+    /// Whether there are `holders`, and the clients of all may have been told that they have committed.
+    fn may_be_acknowledged(&self, holders: &[TxnId]) -> bool {
+        let (all, visible) = (self.transactions.borrow(), self.clock.visible());
+        let may_be = |txn| all.get(txn).is_some_and(|own| own.owner.delays(visible));
+        !holders.is_empty() && holders.iter().all(may_be)
+    }
+
     /// The open transaction of this name, which begins here when it is new.
     fn know(&self, txn: TxnId, statement: &Statement) -> Rc<Transaction> {
         let mut open = self.open.borrow_mut();
@@ -446,7 +453,9 @@ impl Writer<'_> {
                 }
                 match waiting_for {
                     LockWaiting::Wait => {}
-                    LockWaiting::Skip => return Ok(None),
+                    LockWaiting::Fail | LockWaiting::SkipUncommitted
+                        if state.may_be_acknowledged(&held_by()) => {}
+                    LockWaiting::Skip | LockWaiting::SkipUncommitted => return Ok(None),
                     LockWaiting::Fail => {
                         let name = &table.collection().name;
                         let message =

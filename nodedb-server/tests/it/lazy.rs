@@ -90,7 +90,8 @@ fn only_demanded_rows_are_locked() {
 #[test]
 fn a_cursor_returns_the_newest_version_of_a_row_that_still_qualifies() {
     with_jobs(async |worker, other| {
-        for waiting in ["", "SKIP LOCKED"] {
+        // A commit is acknowledged before all cores have released its rows, so the fetch races with that.
+        for waiting in ["", "SKIP LOCKED", "NOWAIT"].repeat(20) {
             let query = "SELECT id + n FROM job WHERE n < 1000 ORDER BY id FOR UPDATE";
             run(&other, "UPDATE job SET n = 0 WHERE id < 3").await;
             run(
@@ -99,8 +100,6 @@ fn a_cursor_returns_the_newest_version_of_a_row_that_still_qualifies() {
             )
             .await;
             run(&other, "UPDATE job SET n = 1100 - 100 * id WHERE id < 3").await;
-            // A commit is acknowledged before all cores have released its rows. A read waits for that.
-            run(&other, "SELECT sum(n) FROM job").await;
             assert_eq!(run(&worker, "FETCH 2 c; ROLLBACK").await, ["902", "3"]);
         }
     });

@@ -180,7 +180,8 @@ impl Writer<'_> {
             }
         }
         // Another transaction has held the row during this statement, so `SKIP LOCKED` may pass it. It stays unlocked.
-        if !is_same && !free.is_own && waiting == LockWaiting::Skip && lock >= Lock::Share {
+        let skips = matches!(waiting, LockWaiting::Skip | LockWaiting::SkipUncommitted);
+        if !is_same && !free.is_own && skips && lock >= Lock::Share {
             return Ok(Locked::Changed);
         }
         if let Some(newest) = free.newest {

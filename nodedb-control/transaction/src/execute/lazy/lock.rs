@@ -90,12 +90,16 @@ impl Locker {
         let (context, command) = (&run.context, run.context.require_command()?);
         let mut outcomes = vec![Outcome::Held; batch.num_rows()];
         for target in &self.targets {
+            let waiting = match target.waiting {
+                LockWaiting::Skip if run.is_suspended => LockWaiting::SkipUncommitted,
+                other => other,
+            };
             for (collection, mut positions) in target.by_collection(batch, 0..batch.num_rows()) {
                 let request = |rows| LockRows {
                     collection,
                     rows,
                     lock: target.lock,
-                    waiting: target.waiting,
+                    waiting,
                 };
                 positions.retain(|at| outcomes[*at] != Outcome::Skipped);
                 if positions.is_empty() {
