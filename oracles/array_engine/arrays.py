@@ -339,7 +339,9 @@ class Run:
             return None
         plan = "\n".join(line for (line,) in self.ask(f"EXPLAIN ANALYZE SELECT sum(v) FROM a WHERE {self.inside(box)}"))
         found = re.search(r"(\d+) of (\d+) tiles by a_tiles \(btree\).*?rows=(\d+)", plan)
-        read, cells = sum(map(int, re.findall(r"(?:fetched|examined)=(\d+)", plan))), array.written[whole].sum()
+        # A cell is examined for the conditions, and then fetched for its value.
+        read = max(sum(map(int, re.findall(rf"{count}=(\d+)", plan))) for count in ("fetched", "examined"))
+        cells = array.written[whole].sum()
         return (*map(int, found.groups()), read <= cells) if found else plan, (tiles, every, cells, True)
 
     WRITES = [overwrite, overwrite, update, delete, move, out_of_bounds, import_file]
