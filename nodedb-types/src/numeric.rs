@@ -28,6 +28,7 @@ use arrow::datatypes::i256;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
+pub use arithmetic::product;
 pub(crate) use digits::Digits;
 
 /// The maximum total number of digits of a numeric that is held in an `i128` (a "narrow" numeric). Digits before and after
@@ -86,6 +87,14 @@ impl<'a> NumericRef<'a> {
     /// Decodes a numeric from its stored bytes. Fails with XX001 if they are malformed.
     #[inline]
     pub fn from_bytes(bytes: &'a [u8]) -> Result<NumericRef<'a>> {
+        match decode_short(bytes) {
+            Some((unscaled, scale)) => Ok(NumericRef(Form::Narrow(unscaled.into(), scale))),
+            None => NumericRef::from_any_bytes(bytes),
+        }
+    }
+
+    #[inline(never)]
+    fn from_any_bytes(bytes: &'a [u8]) -> Result<NumericRef<'a>> {
         let malformed = || Failure::new(SqlState::DataCorrupted, "bytes that are no numeric");
         Ok(NumericRef(match bytes {
             [scale @ ..=DIGITS_MAX, digits @ ..] if digits.len() <= size_of::<i128>() => {
@@ -113,7 +122,12 @@ impl<'a> NumericRef<'a> {
                 let bits = 128 - (unscaled ^ (unscaled >> 127)).leading_zeros() as usize;
                 let length = if unscaled == 0 { 0 } else { bits / 8 + 1 };
                 out.push(scale);
-                out.extend_from_slice(&unscaled.to_le_bytes()[..length]);
+                if out.capacity() - out.len() < size_of::<i128>() {
+                    return out.extend_from_slice(&unscaled.to_le_bytes()[..length]);
+                }
+                // A copy of a fixed length needs no call.
+                out.extend_from_slice(&unscaled.to_le_bytes());
+                out.truncate(out.len() - size_of::<i128>() + length);
             }
             Form::Wide(text) => {
                 out.push(TAG_WIDE);
@@ -137,6 +151,28 @@ impl<'a> NumericRef<'a> {
     }
 }
 
+/// Decodes the stored bytes of a finite numeric whose digits fit 64 bits. Returns the digits and the scale, such as
+/// `(1234, 2)` for 12.34, and `None` for any other bytes.
+#[inline(always)]
+pub fn decode_short(bytes: &[u8]) -> Option<(i64, u8)> {
+    let [scale @ ..=DIGITS_MAX, digits @ ..] = bytes else {
+        return None;
+    };
+    // The loads overlap, so that few branches depend on the length.
+    let (len, byte) = (digits.len(), |at: usize| u64::from(digits[at]) << (8 * at));
+    let word = match len {
+        0 => return Some((0, *scale)),
+        1..4 => byte(0) | byte(len / 2) | byte(len - 1),
+        4..=8 => {
+            let low = u64::from(u32::from_le_bytes(*digits.first_chunk()?));
+            low | u64::from(u32::from_le_bytes(*digits.last_chunk()?)) << (8 * (len - 4))
+        }
+        _ => return None,
+    };
+    let unused = 64 - 8 * len;
+    Some(((word << unused) as i64 >> unused, *scale))
+}
+
 #[inline]
 fn is_narrow(unscaled: i128) -> bool {
     -BOUND < unscaled && unscaled < BOUND
@@ -154,10 +190,16 @@ impl Numeric {
         if scale <= DIGITS_MAX && is_narrow(unscaled) {
             Ok(Numeric(Form::Narrow(unscaled, scale)))
         } else {
-            Digits::of_integer(&unscaled.to_string(), scale.into()).finish()
+            Numeric::new_wide(unscaled, scale)
         }
     }
 
+    #[cold]
+    fn new_wide(unscaled: i128, scale: u8) -> Result<Numeric> {
+        Digits::of_integer(&unscaled.to_string(), scale.into()).finish()
+    }
+
+    #[inline]
     pub const fn from_i64(value: i64) -> Numeric {
         Numeric(Form::Narrow(value as i128, 0))
     }
@@ -283,6 +325,7 @@ impl Numeric {
     }
 
     /// The number of digits that are displayed after the decimal point. Zero for NaN and the infinities.
+    #[inline]
     pub fn scale(&self) -> i32 {
         match &self.0 {
             Form::Narrow(_, scale) => i32::from(*scale),
@@ -303,6 +346,7 @@ impl Numeric {
         matches!(self.0, Form::Infinity | Form::NegativeInfinity)
     }
 
+    #[inline]
     pub fn is_negative(&self) -> bool {
         match &self.0 {
             Form::Narrow(unscaled, _) => *unscaled < 0,
@@ -311,6 +355,7 @@ impl Numeric {
         }
     }
 
+    #[inline]
     pub fn is_zero(&self) -> bool {
         match &self.0 {
             Form::Narrow(unscaled, _) => *unscaled == 0,
@@ -359,6 +404,17 @@ impl Numeric {
     /// large.
     #[inline]
     pub fn to_decimal128(&self, precision: u8, scale: u8) -> Result<i128> {
+        if let Form::Narrow(unscaled, own) = self.0
+            && own == scale
+            && (POW10.get(usize::from(precision))).is_some_and(|bound| unscaled.abs() < *bound)
+        {
+            return Ok(unscaled);
+        }
+        self.rounded_to_decimal128(precision, scale)
+    }
+
+    #[inline(never)]
+    fn rounded_to_decimal128(&self, precision: u8, scale: u8) -> Result<i128> {
         let sized = self.rescale(precision.into(), scale.into())?;
         Ok(sized.narrow().map_or(DECIMAL_NAN, |(unscaled, _)| unscaled))
     }
@@ -393,14 +449,20 @@ impl Numeric {
     }
 
     /// Converts to the nearest double. Overflow gives an infinity, and underflow gives zero.
+    #[inline]
     pub fn to_f64(&self) -> f64 {
         match self.0 {
             // Both operands are exact doubles, so one division rounds once.
-            Form::Narrow(unscaled, scale @ ..=22) if unscaled.unsigned_abs() < 1 << 53 => {
-                unscaled as f64 / POW10[usize::from(scale)] as f64
+            Form::Narrow(unscaled, scale @ ..=18) if unscaled.unsigned_abs() < 1 << 53 => {
+                unscaled as i64 as f64 / POW10[usize::from(scale)] as i64 as f64
             }
-            _ => (self.to_string().parse()).expect("our own spelling is a number"),
+            _ => self.parsed_as_f64(),
         }
+    }
+
+    #[inline(never)]
+    fn parsed_as_f64(&self) -> f64 {
+        (self.to_string().parse()).expect("our own spelling is a number")
     }
 
     /// Returns the value with the smallest possible scale, without trailing zeros after the point.
@@ -416,6 +478,15 @@ impl Numeric {
             }
             Form::Wide(_) => (self.digits().trimmed().finish()).expect("it has no more digits"),
             _ => self.clone(),
+        }
+    }
+
+    #[inline(never)]
+    fn order_of_any(&self, other: &Numeric) -> Ordering {
+        if self.is_finite() && other.is_finite() {
+            self.digits().order(&other.digits())
+        } else {
+            self.rank().cmp(&other.rank())
         }
     }
 
@@ -477,6 +548,7 @@ impl fmt::Display for Numeric {
 }
 
 impl PartialEq for Numeric {
+    #[inline]
     fn eq(&self, other: &Numeric) -> bool {
         self.cmp(other) == Ordering::Equal
     }
@@ -485,6 +557,7 @@ impl PartialEq for Numeric {
 impl Eq for Numeric {}
 
 impl PartialOrd for Numeric {
+    #[inline]
     fn partial_cmp(&self, other: &Numeric) -> Option<Ordering> {
         Some(self.cmp(other))
     }
@@ -495,8 +568,7 @@ impl Ord for Numeric {
     fn cmp(&self, other: &Numeric) -> Ordering {
         match self.aligned(other) {
             Some((a, b, _)) => a.cmp(&b),
-            None if self.is_finite() && other.is_finite() => self.digits().order(&other.digits()),
-            None => self.rank().cmp(&other.rank()),
+            None => self.order_of_any(other),
         }
     }
 }

@@ -2,7 +2,9 @@
 //!
 //! After Howard Hinnant, "chrono-Compatible Low-Level Date Algorithms" (`days_from_civil`,
 //! `civil_from_days`): years start in March, so that the leap day is the last of its year, and
-//! the 400-year era makes every division one of non-negative numbers.
+//! the 400-year era makes every division one of non-negative numbers. Centuries and years are
+//! found in quarter days (Neri and Schneider, "Euclidean affine functions and their application to
+//! calendar algorithms", 2022).
 
 /// Microseconds in a day.
 pub const DAY_US: i64 = 86_400_000_000;
@@ -25,14 +27,14 @@ pub fn days_from_civil(year: i64, month: u32, day: u32) -> i64 {
 pub fn civil_from_days(days: i64) -> (i64, u32, u32) {
     let days = days + 719_468;
     let era = days.div_euclid(146_097);
-    let day_of_era = days.rem_euclid(146_097);
-    let year_of_era =
-        (day_of_era - day_of_era / 1_460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-    let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
+    let quarter_days = 4 * days.rem_euclid(146_097) as u32 + 3;
+    let (century, of_century) = (quarter_days / 146_097, (quarter_days % 146_097) | 3);
+    let (year_of_era, day_of_year) = (100 * century + of_century / 1_461, of_century % 1_461 / 4);
     let month_from_march = (5 * day_of_year + 2) / 153;
-    let day = (day_of_year - (153 * month_from_march + 2) / 5 + 1) as u32;
-    let month = ((month_from_march + 2) % 12 + 1) as u32;
-    let year = era * 400 + year_of_era + i64::from(month <= 2);
+    let day = day_of_year - (153 * month_from_march + 2) / 5 + 1;
+    let is_next_year = month_from_march >= 10;
+    let month = month_from_march + 3 - 12 * u32::from(is_next_year);
+    let year = era * 400 + i64::from(year_of_era) + i64::from(is_next_year);
     (year, month, day)
 }
 

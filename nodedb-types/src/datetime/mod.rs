@@ -75,6 +75,7 @@ fn field_overflow(text: &str) -> Failure {
 
 /// Checks the range of a computed timestamp. Fails with 22008 if it is infinite or outside the years that PostgreSQL
 /// supports.
+#[inline]
 pub fn check_timestamp(micros: i64) -> Result<i64> {
     if !(TIMESTAMP_MIN..=TIMESTAMP_MAX).contains(&micros) {
         return Err(Failure::new(
@@ -86,6 +87,7 @@ pub fn check_timestamp(micros: i64) -> Result<i64> {
 }
 
 /// Returns midnight of a date as a timestamp. Fails with 22008 if the date is outside the range of timestamps.
+#[inline]
 pub fn timestamp_of_date(days: i32) -> Result<i64> {
     if !is_finite_date(days) {
         return Ok(if days < 0 { i64::MIN } else { i64::MAX });
@@ -102,6 +104,7 @@ pub fn timestamp_of_date(days: i32) -> Result<i64> {
 }
 
 /// Returns the date part of a timestamp. It converts microseconds since 1970 to days since 1970.
+#[inline]
 pub fn date_of_timestamp(micros: i64) -> i32 {
     if !is_finite(micros) {
         return if micros < 0 { i32::MIN } else { i32::MAX };

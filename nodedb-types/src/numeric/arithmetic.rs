@@ -75,11 +75,11 @@ impl Numeric {
     #[inline]
     pub(super) fn aligned(&self, other: &Numeric) -> Option<(i128, i128, u8)> {
         let ((a, own), (b, others)) = (self.narrow()?, other.narrow()?);
-        let factor = POW10[usize::from(own.abs_diff(others))];
+        let factor = || POW10[usize::from(own.abs_diff(others))];
         Some(match own.cmp(&others) {
             std::cmp::Ordering::Equal => (a, b, own),
-            std::cmp::Ordering::Less => (a.checked_mul(factor)?, b, others),
-            std::cmp::Ordering::Greater => (a, b.checked_mul(factor)?, own),
+            std::cmp::Ordering::Less => (product(a, factor())?, b, others),
+            std::cmp::Ordering::Greater => (a, product(b, factor())?, own),
         })
     }
 
@@ -91,6 +91,7 @@ impl Numeric {
         (integer(self), integer(other), scale)
     }
 
+    #[inline]
     #[must_use]
     pub fn negated(&self) -> Numeric {
         Numeric(match &self.0 {
@@ -106,12 +107,13 @@ impl Numeric {
         })
     }
 
+    #[inline]
     #[must_use]
     pub fn abs(&self) -> Numeric {
-        if self.is_negative() {
-            self.negated()
-        } else {
-            self.clone()
+        match self.0 {
+            Form::Narrow(unscaled, scale) => Numeric(Form::Narrow(unscaled.abs(), scale)),
+            _ if self.is_negative() => self.negated(),
+            _ => self.clone(),
         }
     }
 
@@ -122,6 +124,11 @@ impl Numeric {
         {
             return Numeric::new(sum, scale);
         }
+        self.add_any(other)
+    }
+
+    #[inline(never)]
+    fn add_any(&self, other: &Numeric) -> Result<Numeric> {
         match (self.is_finite(), other.is_finite()) {
             (true, true) => self.digits().plus(other.digits()).finish(),
             (true, false) => Ok(other.clone()),
@@ -132,16 +139,26 @@ impl Numeric {
 
     #[inline]
     pub fn checked_sub(&self, other: &Numeric) -> Result<Numeric> {
-        self.checked_add(&other.negated())
+        if let Some((a, b, scale)) = self.aligned(other)
+            && let Some(difference) = a.checked_sub(b)
+        {
+            return Numeric::new(difference, scale);
+        }
+        self.add_any(&other.negated())
     }
 
     #[inline]
     pub fn checked_mul(&self, other: &Numeric) -> Result<Numeric> {
         if let (Some((a, own)), Some((b, others))) = (self.narrow(), other.narrow())
-            && let Some(product) = a.checked_mul(b)
+            && let Some(product) = product(a, b)
         {
             return Numeric::new(product, own + others);
         }
+        self.multiply_any(other)
+    }
+
+    #[inline(never)]
+    fn multiply_any(&self, other: &Numeric) -> Result<Numeric> {
         if !self.is_finite() || !other.is_finite() {
             return Ok(if [self, other].iter().any(|n| n.is_nan() || n.is_zero()) {
                 Numeric::NAN
@@ -241,11 +258,28 @@ impl Numeric {
 
     /// Truncates towards zero to `scale` digits after the decimal point. A negative scale truncates to tens, hundreds and
     /// so on: 1299 with scale -2 gives 1200.
+    #[inline]
     pub fn truncate(&self, scale: i32) -> Result<Numeric> {
         self.cut(scale, false)
     }
 
+    #[inline]
     fn cut(&self, scale: i32, rounds: bool) -> Result<Numeric> {
+        // A division of 128 bits is a call, and many times slower.
+        if let Some((unscaled, own)) = self.narrow()
+            && let Ok(size @ ..0x4000_0000_0000_0000) = u64::try_from(unscaled.unsigned_abs())
+            && let Ok(scale) = u8::try_from(scale)
+            && let Some(dropped @ ..=18) = own.checked_sub(scale)
+        {
+            let unit = POW10[usize::from(dropped)] as u64;
+            let size = i128::from((size + if rounds { unit / 2 } else { 0 }) / unit);
+            return Numeric::new(if unscaled < 0 { -size } else { size }, scale);
+        }
+        self.cut_any(scale, rounds)
+    }
+
+    #[inline(never)]
+    fn cut_any(&self, scale: i32, rounds: bool) -> Result<Numeric> {
         if let (Some((unscaled, own)), 0..=38) = (self.narrow(), scale) {
             let unit = POW10[scale.abs_diff(own.into()) as usize];
             let unscaled = match (scale >= own.into(), rounds) {
@@ -263,6 +297,15 @@ impl Numeric {
         } else {
             Ok(self.clone())
         }
+    }
+}
+
+/// Multiplies the digits of two numerics. Returns `None` if the product does not fit.
+#[inline]
+pub fn product(a: i128, b: i128) -> Option<i128> {
+    match (i64::try_from(a), i64::try_from(b)) {
+        (Ok(a), Ok(b)) => Some(i128::from(a) * i128::from(b)),
+        _ => a.checked_mul(b),
     }
 }
 

@@ -74,8 +74,13 @@ pub fn encode(value: &Value, out: &mut Vec<u8>) -> Result<()> {
 /// never stored or decoded.
 pub fn sortable(value: &Value) -> Result<Vec<u8>> {
     let mut out = Vec::new();
-    encode_any(value, true, &mut out)?;
+    append_sortable(value, &mut out)?;
     Ok(out)
+}
+
+/// Appends the key that [`sortable`] returns to `out`.
+pub fn append_sortable(value: &Value, out: &mut Vec<u8>) -> Result<()> {
+    encode_any(value, true, out)
 }
 
 /// Whether the encoded index keys of this type, compared bytewise, sort exactly as SQL sorts the values. This is

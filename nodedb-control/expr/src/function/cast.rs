@@ -189,6 +189,7 @@ fn rounded(x: f64) -> i128 {
     }
 }
 
+#[inline]
 fn float_of(number: Numeric) -> Result<f64> {
     if number.narrow().is_some() {
         return Ok(number.to_f64());

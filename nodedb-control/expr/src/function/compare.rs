@@ -18,6 +18,7 @@ use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, value_at};
 use nodedb_types::datatype::Comparison;
 use nodedb_types::datatype::table::bpchar;
 use nodedb_types::datetime::Interval;
+use nodedb_types::numeric::Numeric;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget, json, key};
 
@@ -123,12 +124,23 @@ pub fn is_compared_by_key(data_type: &DataType) -> bool {
 }
 
 fn keys(array: &ArrayRef, data_type: &DataType) -> ArrayRef {
-    let mut keys = BinaryBuilder::with_capacity(array.len(), 0);
+    let (mut keys, mut key) = (BinaryBuilder::with_capacity(array.len(), 0), Vec::new());
+    let numerics = array.as_binary_opt::<i64>();
+    let numerics = numerics.filter(|_| *data_type == DataType::Numeric(None));
     for row in 0..array.len() {
+        let value = match numerics {
+            _ if array.is_null(row) => {
+                keys.append_null();
+                continue;
+            }
+            Some(numerics) => Numeric::from_bytes(numerics.value(row)).map(Value::Numeric),
+            None => value_at(array, row, data_type),
+        };
+        key.clear();
         // Bytes that are no value cannot come from a builder of ours.
-        match value_at(array, row, data_type).and_then(|value| key::sortable(&value)) {
-            Ok(key) if array.is_valid(row) => keys.append_value(key),
-            _ => keys.append_null(),
+        match value.and_then(|value| key::append_sortable(&value, &mut key)) {
+            Ok(()) => keys.append_value(&key),
+            Err(_) => keys.append_null(),
         }
     }
     Arc::new(keys.finish())

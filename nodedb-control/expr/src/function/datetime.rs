@@ -287,42 +287,119 @@ fn part_of_date(unit: &str, date: i32) -> Result<Value> {
     extract_timestamp(unit, timestamp_of_date(date)?, "date")
 }
 
+/// Returns the function that computes the field `unit` from days since 1970, if that field depends only on the date.
+fn field_of_day(unit: &str) -> Option<fn(i64) -> i64> {
+    /// There is no year 0: 1 BC is -1.
+    fn shown(year: i64) -> i64 {
+        if year > 0 { year } else { year - 1 }
+    }
+    fn period(days: i64, years: i64) -> i64 {
+        shown((civil_from_days(days).0 + years - 1).div_euclid(years))
+    }
+    Some(match unit {
+        "year" => |days| shown(civil_from_days(days).0),
+        "month" => |days| civil_from_days(days).1.into(),
+        "day" => |days| civil_from_days(days).2.into(),
+        "dow" => |days| (days + 4).rem_euclid(7),
+        "isodow" => |days| (days + 3).rem_euclid(7) + 1,
+        "doy" => |days| days - days_from_civil(civil_from_days(days).0, 1, 1) + 1,
+        "week" => |days| iso_week(days).1,
+        "isoyear" => |days| shown(iso_week(days).0),
+        "quarter" => |days| ((civil_from_days(days).1 - 1) / 3 + 1).into(),
+        "decade" => |days| civil_from_days(days).0.div_euclid(10),
+        "century" => |days| period(days, 100),
+        "millennium" => |days| period(days, 1000),
+        _ => return None,
+    })
+}
+
+/// A function that computes the digits of a field from microseconds since 1970, and the scale of the field.
+type TimeField = (fn(i64) -> i64, u8);
+
+/// Returns the field `unit` if it depends on the time of day.
+fn field_of_time(unit: &str) -> Option<TimeField> {
+    Some(match unit {
+        "hour" => (|micros| micros.rem_euclid(DAY_US) / HOUR_US, 0),
+        "minute" => (|micros| micros.rem_euclid(HOUR_US) / MINUTE_US, 0),
+        "second" => (|micros| micros.rem_euclid(MINUTE_US), 6),
+        "millisecond" => (|micros| micros.rem_euclid(MINUTE_US), 3),
+        "microsecond" => (|micros| micros.rem_euclid(MINUTE_US), 0),
+        "epoch" => (|micros| micros, 6),
+        _ => return None,
+    })
+}
+
+/// Computes a numeric or a float, as `returns` says, from the digits that `field` gives for each value.
+fn each_field<'a, T: Operand<'a>>(
+    values: &'a Evaluated,
+    returns: &DataType,
+    scale: u8,
+    field: impl Fn(T) -> Result<i64>,
+) -> Option<ArrayRef> {
+    let number = |value: T| Numeric::new(field(value)?.into(), scale);
+    if *returns == DataType::Float8 {
+        each(values, returns, |value| Ok(number(value)?.to_f64()))
+    } else {
+        each(values, returns, number)
+    }
+}
+
+/// The fast path for the usual fields of finite timestamps, which looks the unit up once. `local` converts a timestamp to
+/// the local time.
+pub(super) fn extract_all_finite(
+    arguments: &[Evaluated],
+    returns: &DataType,
+    local: impl Fn(i64) -> Result<i64>,
+) -> Option<ArrayRef> {
+    let (unit, values) = (known_unit(constant(arguments, 0)?)?, arguments.get(1)?);
+    let is_absolute = unit == "epoch";
+    let local = |at: i64| match at {
+        _ if !is_finite(at) => Err(overflow("timestamp")),
+        _ if is_absolute => Ok(at),
+        _ => local(at),
+    };
+    if let Some((field, scale)) = field_of_time(unit) {
+        return each_field(values, returns, scale, |at| local(at).map(field));
+    }
+    let field = field_of_day(unit)?;
+    each_field(values, returns, 0, |at| {
+        Ok(field(local(at)?.div_euclid(DAY_US)))
+    })
+}
+
+/// The fast path of `extract` and `date_part` for timestamps in UTC. `of` is the name of their type.
+fn extract_all_times(arguments: &[Evaluated], returns: &DataType, of: &str) -> Option<ArrayRef> {
+    let any = |unit: &str, at: i64| extract_timestamp(unit, at, of);
+    extract_all_finite(arguments, returns, Ok).or_else(|| extract_all(arguments, returns, any))
+}
+
+/// The fast path of `extract` and `date_part` for dates. `any` computes a field of one date.
+fn extract_all_dates(
+    arguments: &[Evaluated],
+    returns: &DataType,
+    any: fn(&str, i32) -> Result<Value>,
+) -> Option<ArrayRef> {
+    let of_finite = field_of_day(known_unit(constant(arguments, 0)?)?).and_then(|field| {
+        each_field(arguments.get(1)?, returns, 0, |date: i32| {
+            check_timestamp(timestamp_of_date(date)?).map(|_| field(date.into()))
+        })
+    });
+    of_finite.or_else(|| extract_all(arguments, returns, any))
+}
+
 fn extract_timestamp(unit: &str, micros: i64, of: &str) -> Result<Value> {
     if !is_finite(micros) {
         return extract_infinite(unit, micros, of);
     }
     let days = micros.div_euclid(DAY_US);
     let time = micros.rem_euclid(DAY_US);
-    let (year, month, day) = civil_from_days(days);
-    // There is no year 0: 1 BC is -1.
-    let shown = |year: i64| if year > 0 { year } else { year - 1 };
+    if let Some(field) = field_of_day(unit) {
+        return whole(field(days));
+    }
+    if let Some((field, scale)) = field_of_time(unit) {
+        return decimal(field(micros).into(), scale);
+    }
     match unit {
-        "year" => whole(shown(year)),
-        "month" => whole(i64::from(month)),
-        "day" => whole(i64::from(day)),
-        "hour" => whole(time / HOUR_US),
-        "minute" => whole(time % HOUR_US / MINUTE_US),
-        "second" => decimal(i128::from(time % MINUTE_US), 6),
-        "millisecond" => decimal(i128::from(time % MINUTE_US), 3),
-        "microsecond" => whole(time % MINUTE_US),
-        "epoch" => decimal(i128::from(micros), 6),
-        "dow" => whole((days + 4).rem_euclid(7)),
-        "isodow" => whole((days + 3).rem_euclid(7) + 1),
-        "doy" => whole(days - days_from_civil(year, 1, 1) + 1),
-        "week" => whole(iso_week(days).1),
-        "isoyear" => whole(shown(iso_week(days).0)),
-        "quarter" => whole((i64::from(month) - 1) / 3 + 1),
-        "decade" => whole(year.div_euclid(10)),
-        "century" => whole(if year > 0 {
-            (year + 99) / 100
-        } else {
-            -((99 - (year - 1)) / 100)
-        }),
-        "millennium" => whole(if year > 0 {
-            (year + 999) / 1000
-        } else {
-            -((999 - (year - 1)) / 1000)
-        }),
         "julian" => Numeric::from_i64(time)
             .checked_div(&Numeric::from_i64(DAY_US))?
             .checked_add(&Numeric::from_i64(days + JULIAN_DAY_OF_1970))
@@ -609,7 +686,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         extract,
         "a field of a timestamp",
     )
-    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITHOUT)))
+    .with_fast_path(|a, returns| extract_all_times(a, returns, WITHOUT))
     .quick(true),
     row(
         "extract",
@@ -618,7 +695,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         extract,
         "a field of a timestamp",
     )
-    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITH)))
+    .with_fast_path(|a, returns| extract_all_times(a, returns, WITH))
     .quick(true),
     row(
         "extract",
@@ -627,7 +704,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         extract,
         "a field of a date",
     )
-    .with_fast_path(|a, returns| extract_all(a, returns, extract_date))
+    .with_fast_path(|a, returns| extract_all_dates(a, returns, extract_date))
     .quick(true),
     row(
         "extract",
@@ -645,7 +722,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         date_part,
         "a field of a timestamp",
     )
-    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITHOUT)))
+    .with_fast_path(|a, returns| extract_all_times(a, returns, WITHOUT))
     .quick(true),
     row(
         "date_part",
@@ -654,7 +731,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         date_part,
         "a field of a timestamp",
     )
-    .with_fast_path(|a, returns| extract_all(a, returns, |unit, at: i64| extract_timestamp(unit, at, WITH)))
+    .with_fast_path(|a, returns| extract_all_times(a, returns, WITH))
     .quick(true),
     row(
         "date_part",
@@ -663,7 +740,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |v| arguments!(v, Value::Text(u), Value::Date(d) => part_of_date(unit_name(u), *d)?.coerce(&DataType::Float8)),
         "a field of a date",
     )
-    .with_fast_path(|a, returns| extract_all(a, returns, part_of_date))
+    .with_fast_path(|a, returns| extract_all_dates(a, returns, part_of_date))
     .quick(true),
     row(
         "date_part",

@@ -9,7 +9,7 @@ use arrow::array::types::{Decimal128Type, Int16Type, Int32Type, Int64Type};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::buffer::NullBuffer;
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
+use nodedb_types::numeric::{DECIMAL_NAN, Numeric, product};
 use nodedb_types::{DataType, Result};
 
 use super::typed::{Column, strict};
@@ -89,14 +89,6 @@ fn aligned(operands: &[Evaluated], returns: &DataType) -> Option<Vec<Evaluated>>
         })
     };
     operands.iter().map(align).collect()
-}
-
-#[inline]
-fn product(a: i128, b: i128) -> Option<i128> {
-    match (i64::try_from(a), i64::try_from(b)) {
-        (Ok(a), Ok(b)) => Some(i128::from(a) * i128::from(b)),
-        _ => a.checked_mul(b),
-    }
 }
 
 fn binary(

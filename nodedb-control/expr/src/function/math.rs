@@ -66,6 +66,7 @@ pub fn rounded_type(of: DataType, scale: u8) -> DataType {
     digits(of).map_or(NUMERIC_TYPE, |(all, own)| sized(all - own + 1, scale))
 }
 
+#[inline]
 pub(super) fn floor(n: &Numeric) -> Result<Numeric> {
     match n.truncate(0)? {
         cut if cut > *n => cut.checked_sub(&Numeric::from_i64(1)),
@@ -73,6 +74,7 @@ pub(super) fn floor(n: &Numeric) -> Result<Numeric> {
     }
 }
 
+#[inline]
 pub(super) fn ceiling(n: &Numeric) -> Result<Numeric> {
     Ok(floor(&n.negated())?.negated())
 }

@@ -120,10 +120,12 @@ pub(super) fn compute<O: Output>(
             let is_valid = !is_skipped && kernel(row).ok()?.append_to(&mut buffer)?;
             if !is_valid {
                 buffer.push_default();
+                nulls.append_n_non_nulls(row - nulls.len());
+                nulls.append_null();
             }
-            nulls.append(is_valid);
         }
     }
+    nulls.append_n_non_nulls(rows - nulls.len());
     buffer.into_array(nulls.finish(), returns)
 }
 

@@ -11,7 +11,9 @@ use nodedb_types::text::Style;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::datetime::{add_interval, exact_field, extract_all, extract_in, truncate, unit_name};
+use super::datetime::{
+    add_interval, exact_field, extract_all, extract_all_finite, extract_in, truncate, unit_name,
+};
 use super::typed::{constant, each};
 use super::{
     Argument, Function, INTERVAL, NUMERIC_TYPE, TEXT, TEXT_TYPE, TIMESTAMP, TIMESTAMPTZ, arguments,
@@ -136,9 +138,9 @@ fn at_zone_all(
 /// The fast path of `extract` and `date_part` in the session's zone.
 fn extract_all_in(arguments: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
     let zone = constant_zone(arguments, 2)?;
-    extract_all(arguments, returns, |unit, at: i64| {
-        extract_in(&zone, unit, at)
-    })
+    let any = |unit: &str, at: i64| extract_in(&zone, unit, at);
+    extract_all_finite(arguments, returns, |at| zone.local(at))
+        .or_else(|| extract_all(arguments, returns, any))
 }
 
 /// The fast path of `date_trunc` with a constant unit, in a zone.

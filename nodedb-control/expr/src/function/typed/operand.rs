@@ -188,7 +188,7 @@ impl<'a> Operand<'a> for Numeric {
         ))
     }
 
-    #[inline]
+    #[inline(always)]
     fn read(values: Numerics<'a>, at: usize) -> Result<Numeric> {
         match values {
             Numerics::Fixed(unscaled, scale) => Numeric::from_decimal128(unscaled[at], scale),

@@ -164,7 +164,7 @@ impl Buffer for NumericBuffer {
         }
         let mut offsets = Vec::with_capacity(rows + 1);
         offsets.push(0);
-        NumericBuffer::Encoded(offsets, Vec::with_capacity(4 * rows))
+        NumericBuffer::Encoded(offsets, Vec::with_capacity(4 * rows + 32))
     }
 
     fn push_default(&mut self) {
@@ -193,7 +193,7 @@ impl Output for Numeric {
         Value::Numeric(self)
     }
 
-    #[inline]
+    #[inline(always)]
     fn append_to(self, buffer: &mut NumericBuffer) -> Option<bool> {
         match buffer {
             NumericBuffer::Fixed(unscaled, precision, scale) => {
