@@ -4,6 +4,8 @@
 //! its rows can no longer be among them. Indexes hold only the newest versions. So the entries of rows that changed
 //! after the snapshot, or in the statement's transaction, are skipped, and their visible versions are tested instead.
 //!
+//! Rows are read a few at a time, also across ranges, so that their cache misses overlap.
+//!
 //! The step has a fixed limit of work (P2). Beyond it, at a page miss and at any failure, the seek is declined. A set
 //! query then finds the rows or reports the failure.
 
@@ -21,10 +23,11 @@ use nodedb_types::{CommitTs, Surrogate};
 use crate::index::DynIndexMethod;
 use crate::index::step::{Step, Stop, paced};
 use crate::pace::{BLOCK_OPERATION, Budget, INDEX_STEP, OVERDRAFT_MAX, ROW_READ, Turn};
-use crate::rows::{Rows, Version};
+use crate::rows::{PREFETCHED_ROWS, Rows, Version};
 use crate::shard::own::OwnRows;
 use crate::shard::table::Table;
 use crate::store::buffer_pool::PendingRead;
+use crate::store::node::compare;
 use crate::store::row_log::Location;
 
 /// The most work of one seek on one core.
@@ -39,9 +42,28 @@ const BYTES_PER_UNIT: usize = 128;
 const KEY_BYTES_PER_UNIT: usize = 16;
 /// Ranges that a changed row is compared with for a unit.
 const RANGES_PER_UNIT: usize = 8;
+/// The most rows of a range that are found before its first one is read.
+const FIRST_AHEAD_MAX: u32 = 8;
 /// The room that a reply begins with.
 const FIRST_BYTES: usize = 2048;
 const FIRST_ROWS: usize = 32;
+
+/// Rows of one shard that were found in an index and are not read yet, in the order of their ranges.
+#[derive(Default)]
+struct Queue<'a> {
+    ids: [u32; PREFETCHED_ROWS],
+    ranges: [Option<&'a SeekRange>; PREFETCHED_ROWS],
+    len: usize,
+}
+
+impl<'a> Queue<'a> {
+    /// Adds a row. Returns true if the queue is full now.
+    fn push(&mut self, range: &'a SeekRange, id: u32) -> bool {
+        (self.ids[self.len], self.ranges[self.len]) = (id, Some(range));
+        self.len += 1;
+        self.len == PREFETCHED_ROWS
+    }
+}
 
 /// The state of one seek on one core.
 pub(super) struct Search<'a> {
@@ -84,6 +106,7 @@ impl<'a> Search<'a> {
     ) -> Step<()> {
         let seek = self.seek;
         table.check_snapshot(self.snapshot)?;
+        let mut queue = Queue::default();
         for range in seek.ranges_of(table.shard) {
             self.pay(SEARCH_UNITS as usize)?;
             let key = seek.low(range.bounds);
@@ -97,11 +120,13 @@ impl<'a> Search<'a> {
                         break;
                     }
                 }
-            } else if let Some(id) = table.surrogate_of(key)? {
-                self.read(table, range, id)?;
+            } else if let Some(id) = table.surrogate_of(key)?
+                && queue.push(range, id.get())
+            {
+                self.read_queued(table, &mut queue)?;
             }
         }
-        Ok(())
+        self.read_queued(table, &mut queue).map(drop)
     }
 
     /// Reads the ranges in one shard. `view` is the table as the statement sees it.
@@ -133,12 +158,13 @@ impl<'a> Search<'a> {
             paced(polled)??;
             tested?;
         }
+        let mut queue = Queue::default();
         for range in seek.ranges_of(table.shard) {
             if !self.has_enough(range) {
-                self.walk(table, method, range, &changed)?;
+                self.walk(table, method, range, &changed, &mut queue)?;
             }
         }
-        Ok(())
+        self.read_queued(table, &mut queue).map(drop)
     }
 
     /// Returns the ascending ids of the rows whose index entries may not be those of their visible versions.
@@ -177,28 +203,34 @@ impl<'a> Search<'a> {
         Ok(())
     }
 
-    /// Offers the rows of one range in index order, except those in `changed`.
+    /// Offers the rows of one range in index order, except those in `changed`. The last ones may stay in the queue.
     fn walk(
         &mut self,
         table: &Table,
         method: Option<&dyn DynIndexMethod>,
-        range: &SeekRange,
+        range: &'a SeekRange,
         changed: &[u32],
+        queue: &mut Queue<'a>,
     ) -> Step<()> {
         self.pay(SEARCH_UNITS as usize)?;
         let (seek, mut outcome) = (self.seek, Ok(true));
+        let (low, high) = (seek.low(range.bounds), seek.high(range.bounds));
+        // The row behind the limit shows that the range has no more ties.
+        let (mut queued, mut ahead) = (0, range.limit.saturating_add(1).min(FIRST_AHEAD_MAX));
         let mut see = |entry: &[u8], id: u32| {
-            outcome = match Surrogate::new(id) {
-                _ if !seek.contains(range.bounds, entry) => Ok(false),
-                Some(row) if changed.binary_search(&id).is_err() => {
-                    let offered = self.read(table, range, row);
-                    offered.map(|goes_on| goes_on.unwrap_or(true))
-                }
-                _ => self.pay(INDEX_STEP as usize).map(|()| true),
+            outcome = if compare(entry, low).is_lt() || compare(entry, high).is_ge() {
+                Ok(false)
+            } else if id == 0 || changed.binary_search(&id).is_ok() {
+                self.pay(INDEX_STEP as usize).map(|()| true)
+            } else if queue.push(range, id) || queued + 1 >= ahead {
+                (queued, ahead) = (0, ahead.saturating_mul(2));
+                self.read_queued(table, queue)
+            } else {
+                queued += 1;
+                Ok(true)
             };
             matches!(outcome, Ok(true))
         };
-        let (low, high) = (seek.low(range.bounds), seek.high(range.bounds));
         let direction = seek.shape.direction;
         // No row has the id 0, and none has an id above the largest.
         match (method, direction == Direction::Ascending) {
@@ -208,6 +240,23 @@ impl<'a> Search<'a> {
             (None, false) => table.walk_keys(Bound::Excluded(high), false, &mut see)?,
         }
         outcome.map(drop)
+    }
+
+    /// Offers the rows in the queue, and empties it. Returns false if the range of the last one needs no more rows.
+    fn read_queued(&mut self, table: &Table, queue: &mut Queue<'a>) -> Step<bool> {
+        let ids = &queue.ids[..std::mem::take(&mut queue.len)];
+        Rows::prefetch(table, ids);
+        let (mut last, mut goes_on) = (None, true);
+        for (id, range) in ids.iter().zip(queue.ranges.into_iter().flatten()) {
+            let is_same = last
+                .replace(range)
+                .is_some_and(|last| std::ptr::eq(last, range));
+            goes_on |= !is_same;
+            if goes_on && let Some(id) = Surrogate::new(*id) {
+                goes_on = self.read(table, range, id)?.unwrap_or(true);
+            }
+        }
+        Ok(goes_on)
     }
 
     /// Offers the visible version of a row. Returns `None` if it has none.
@@ -223,6 +272,12 @@ impl<'a> Search<'a> {
     /// Where the rows of a range's group begin and end.
     fn group(&self, range: &SeekRange) -> (usize, usize) {
         let rows = &self.found.rows;
+        if rows.last().is_none_or(|last| last.group < range.group) {
+            return (rows.len(), rows.len());
+        }
+        if rows[0].group == range.group && rows[rows.len() - 1].group == range.group {
+            return (0, rows.len());
+        }
         (
             rows.partition_point(|row| row.group < range.group),
             rows.partition_point(|row| row.group <= range.group),
@@ -231,8 +286,11 @@ impl<'a> Search<'a> {
 
     /// Whether any rows will do, and the range's group has as many as it needs.
     fn has_enough(&self, range: &SeekRange) -> bool {
-        let (shape, (first, end)) = (&self.seek.shape, self.group(range));
-        shape.order.is_empty() && !shape.is_by_id && end - first >= range.limit as usize
+        let (shape, limit) = (&self.seek.shape, range.limit as usize);
+        shape.order.is_empty() && !shape.is_by_id && self.found.rows.len() >= limit && {
+            let (first, end) = self.group(range);
+            end - first >= limit
+        }
     }
 
     /// Appends the key bytes of one column to the reply's buffer.
@@ -278,7 +336,8 @@ impl<'a> Search<'a> {
             }
         }
         let SeekRows { rows, bytes } = &self.found;
-        let is_behind = is_full && bytes[start..walked] > *rows[end - 1].key.of(bytes);
+        let is_behind =
+            is_full && compare(&bytes[start..walked], rows[end - 1].key.of(bytes)).is_gt();
         if is_behind || !self.passes(&row)? {
             self.found.bytes.truncate(start);
             return Ok(!is_behind);
@@ -290,8 +349,12 @@ impl<'a> Search<'a> {
             bytes.extend_from_slice(key);
         }
         let key = ByteRange::new(start, bytes.len());
-        let is_before = |other: &FoundRow| other.key.of(bytes) < key.of(bytes);
-        let place = first + rows[first..end].partition_point(is_before);
+        let is_before = |other: &FoundRow| compare(other.key.of(bytes), key.of(bytes)).is_lt();
+        let place = if rows[first..end].last().is_none_or(is_before) {
+            end
+        } else {
+            first + rows[first..end - 1].partition_point(is_before)
+        };
         if is_full && place == end {
             bytes.truncate(start);
             return Ok(true);

@@ -23,7 +23,7 @@ pub(super) const BEHIND: u32 = 1 << 16;
 pub(super) const FIRST: Key<'static> = (&[], 0);
 pub(super) const LAST: Key<'static> = (&[u8::MAX], 0);
 
-/// The number of keys that [`Node::rank_from`] loads together, and the number of next keys that it tries first.
+/// The number of keys that [`Node::rank`] loads together, and the number of next keys that [`Node::rank_from`] tries first.
 const FANOUT: usize = 8;
 const NEAR: usize = 4;
 
@@ -108,16 +108,22 @@ impl<T> Node<T> {
         Err(self.len())
     }
 
-    /// The position of the first key that is at least `key`, from the position `from` on.
-    ///
-    /// It is made for a node that is not in the processor's cache. A binary search would wait for memory twice in each
-    /// step. This one loads evenly spaced keys together, and then continues between two of them.
+    /// The position of the first key that is at least `key`, from the position `from` on. It is fast if that key is near.
     pub(super) fn rank_from(&self, from: usize, key: Key<'_>) -> usize {
         let is_less = |entry: &Entry<T>| entry.compare(&self.values, key).is_lt();
-        let (mut low, mut high) = (from, self.len());
         if self.entries.get(from + NEAR).is_some_and(|e| !is_less(e)) {
             return from + self.entries[from..from + NEAR].partition_point(is_less);
         }
+        self.rank_far_from(from, key)
+    }
+
+    /// The position of the first key that is at least `key`, from the position `low` on.
+    ///
+    /// It is made for a node that is not in the processor's cache. A binary search would wait for memory twice in each
+    /// step. This one loads evenly spaced keys together, and then continues between two of them.
+    fn rank_far_from(&self, mut low: usize, key: Key<'_>) -> usize {
+        let is_less = |entry: &Entry<T>| entry.compare(&self.values, key).is_lt();
+        let mut high = self.len();
         while low < high {
             let step = (high - low).div_ceil(FANOUT);
             let probes = self.entries[low + step - 1..high].iter().step_by(step);
@@ -132,7 +138,7 @@ impl<T> Node<T> {
 
     /// The number of keys in the node that are smaller than `key`.
     pub(super) fn rank(&self, key: Key<'_>) -> usize {
-        self.search(key).unwrap_or_else(|at| at)
+        self.rank_far_from(0, key)
     }
 
     /// Whether all keys in the node are smaller than `key`.

@@ -221,7 +221,13 @@ impl Values {
         while let Some(at) = next.filter(|at| self.lower_bound(*at) < high) {
             let node = &self.leaf(at)?.node;
             let first = node.rank(low);
-            for entry in first..node.rank_from(first, high) {
+            // A walk usually ends long before its leaf does.
+            let end = if high == LAST {
+                node.len()
+            } else {
+                node.rank_from(first, high)
+            };
+            for entry in first..end {
                 if !see(node.key(entry), node.item(entry))? {
                     return Ok(false);
                 }
@@ -271,6 +277,7 @@ impl Values {
             return self.scan(from.unwrap_or(FIRST), LAST, show);
         }
         if let Some(from) = from
+            && after.is_some_and(|(_, row)| row < u32::MAX)
             && !self.scan(from, (from.0, BEHIND), &mut show)?
         {
             return Ok(false);
