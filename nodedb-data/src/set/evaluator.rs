@@ -34,6 +34,8 @@ pub(super) struct Evaluator {
     expression: Arc<dyn BatchExpression>,
     /// The words, and their results unless the rows must be evaluated instead.
     known: Option<(ArrayRef, Option<WordResults>)>,
+    /// Whether texts that were computed for words may be returned as a dictionary array.
+    pub(super) keeps_words: bool,
 }
 
 struct WordResults {
@@ -81,6 +83,7 @@ impl Evaluator {
         Evaluator {
             expression,
             known: None,
+            keeps_words: false,
         }
     }
 
@@ -157,8 +160,12 @@ impl Evaluator {
         let Some(values) = &results.values else {
             return Ok(None);
         };
-        let found = take(&**values, &Int32Array::from(positions), None);
-        found.map(Some).map_err(failure)
+        let positions = Int32Array::from(positions);
+        if self.keeps_words && *values.data_type() == Arrow::Utf8 && values.null_count() == 0 {
+            let coded = DictionaryArray::try_new(positions, values.clone()).map_err(failure)?;
+            return Ok(Some(Arc::new(coded)));
+        }
+        take(&**values, &positions, None).map(Some).map_err(failure)
     }
 
     /// Appends the results for the words with these numbers. Returns false if one fails or they take too much memory.

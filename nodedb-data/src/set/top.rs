@@ -137,12 +137,23 @@ impl<'a> Best<'a> {
             }
         });
         let terms = Vec::from_iter(terms);
+        // The only input of an expression can stay dictionary codes, unless another term needs its values.
+        let mut columns = Columns::new(&part.collection, &inputs.0)?;
+        let needs_values = |at: usize| {
+            terms.iter().any(|term| match term {
+                Term::Column(own) => *own == at,
+                Term::Computed(_, own) => own.len() > 1 && own.contains(&at),
+            })
+        };
+        for at in (0..inputs.0.len()).filter(|at| part.evaluates_words() && !needs_values(*at)) {
+            columns.take_by_word(at);
+        }
         let orders = top.terms.iter().map(|(_, order)| *order);
         let of_key = top.ends_with_hidden_key.then(ColumnOrder::default);
         Ok(Best {
             cx,
             top,
-            columns: Columns::new(&part.collection, &inputs.0)?,
+            columns,
             terms,
             orders: orders.chain(of_key).collect(),
             converter: None,
@@ -175,6 +186,7 @@ impl<'a> Best<'a> {
         ids: &[u32],
         sender: &mut Sender<'_>,
     ) -> Result<()> {
+        self.columns.expect_rows(ids.len());
         let mut left = ids;
         let rows_max = (4 * ROWS_MAX / self.terms.len()).clamp(1, ROWS_MAX);
         while !left.is_empty() {

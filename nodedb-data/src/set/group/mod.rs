@@ -206,6 +206,12 @@ impl<'a> Groups<'a> {
             .into_iter()
             .map(|(number, keys)| GroupingSet::new(number, keys, &grouping.aggregates, &types));
         let sets = sets.collect::<Result<Vec<_>>>()?;
+        for (at, value) in values.iter_mut().enumerate() {
+            if let Value::Computed(computed) = value {
+                let mut aggregates = grouping.aggregates.iter();
+                computed.evaluator.keeps_words = aggregates.all(|own| own.of != Some(at));
+            }
+        }
         let computed = values.iter().filter_map(|value| match value {
             Value::Computed(computed) => Some(computed),
             Value::Column(_) => None,

@@ -37,6 +37,8 @@ const SLOTS_PER_UNIT: usize = 32;
 const LOOKUP_ROWS: usize = 32;
 /// Minimum number of groups for prefetching.
 const PREFETCHED_MIN: usize = 1024;
+/// The most combinations of the words of several keys whose groups are remembered.
+const COMBINATIONS_MAX: usize = 1 << 14;
 /// In place of the group of a word: it was not seen yet, or is being looked up.
 const UNSEEN: u32 = u32::MAX;
 const PENDING: u32 = u32::MAX - 1;
@@ -52,8 +54,9 @@ pub(super) struct Table {
     used: Vec<u8>,
     /// The long keys of the rows that are looked up together, as the arena has them.
     long: Vec<u8>,
-    /// Where words are the only key: those of the last batch, and the group of each. That of NULL comes last.
-    words: Option<(ArrayRef, Vec<u32>)>,
+    /// Where all keys are words: the dictionaries of the last batch, and the group of each combination of their words.
+    /// NULL counts as the last word of each dictionary.
+    words: Option<(Vec<ArrayRef>, Vec<u32>)>,
 }
 
 /// The key of a row that is looked up.
@@ -260,10 +263,13 @@ impl Table {
         groups: &mut Vec<u32>,
         new: &mut Vec<u32>,
     ) -> Result<()> {
-        if let [key] = keys
-            && let Arrow::Dictionary(..) = key.data_type()
+        let coded = keys.iter().map(|key| key.as_dictionary_opt::<Int32Type>());
+        if let Some(coded) = coded.collect::<Option<Vec<_>>>()
+            && let Some(combinations) =
+                (coded.iter()).try_fold(1usize, |all, key| all.checked_mul(key.values().len() + 1))
+            && (keys.len() == 1 || combinations <= COMBINATIONS_MAX)
         {
-            return self.find_words(key, groups, new);
+            return self.find_words(keys, combinations, groups, new);
         }
         let keys = keys.iter().map(Key::new).collect::<Result<Vec<_>>>()?;
         self.pack(&keys, rows);
@@ -274,27 +280,35 @@ impl Table {
         Ok(())
     }
 
-    /// [`Table::find`] where the only key is words: each of them is looked for once.
+    /// [`Table::find`] where all keys are dictionary arrays. Each combination of words is looked up once.
     fn find_words(
         &mut self,
-        texts: &ArrayRef,
+        texts: &[ArrayRef],
+        combinations: usize,
         groups: &mut Vec<u32>,
         new: &mut Vec<u32>,
     ) -> Result<()> {
-        let words = texts.as_dictionary::<Int32Type>().values();
-        let known = self.words.take();
-        let known = known.filter(|(known, _)| Arc::ptr_eq(known, words));
-        let unseen = || (words.clone(), vec![UNSEEN; words.len() + 1]);
-        let (words, mut known) = known.unwrap_or_else(unseen);
-        let keys = [Key::new(texts)?];
-        let numbers = texts.as_dictionary::<Int32Type>().keys().values();
+        let coded = texts.iter().map(|key| key.as_dictionary::<Int32Type>());
+        let words = Vec::from_iter(coded.clone().map(|key| key.values().clone()));
+        let is_same = |own: &[ArrayRef]| {
+            own.len() == words.len() && own.iter().zip(&words).all(|(a, b)| Arc::ptr_eq(a, b))
+        };
+        let known = self.words.take().filter(|(own, _)| is_same(own));
+        let mut known = known.map_or_else(|| vec![UNSEEN; combinations], |(_, known)| known);
+        let keys = texts.iter().map(Key::new).collect::<Result<Vec<_>>>()?;
         let begun = groups.len();
-        groups.extend(numbers.iter().map(|word| *word as u32));
-        // The word of each row, until it is replaced by the group.
+        groups.resize(begun + texts[0].len(), 0);
+        // The combination of each row, until it is replaced by the group.
         let found = &mut groups[begun..];
-        for nulls in keys[0].nulls.iter().map(|valid| !valid.inner()) {
-            for row in nulls.set_indices() {
-                found[row] = words.len() as u32;
+        for (key, coded) in keys.iter().zip(coded) {
+            let (null, numbers) = (coded.values().len() as u32, coded.keys().values());
+            for (own, word) in found.iter_mut().zip(numbers) {
+                *own = (*own * (null + 1)).wrapping_add(*word as u32);
+            }
+            for nulls in key.nulls.iter().map(|valid| !valid.inner()) {
+                for row in nulls.set_indices() {
+                    found[row] = found[row].wrapping_sub(numbers[row] as u32) + null;
+                }
             }
         }
         let (mut firsts, mut count) = (vec![0; found.len()], 0);
@@ -454,6 +468,11 @@ impl Table {
                     let word = |row: usize| u32::from_le_bytes(words[row]).into();
                     self.append(key, null, |row| (word(row), 4));
                 }
+                Bytes::Fixed(bytes, 2) => {
+                    let (words, _) = bytes.as_chunks::<2>();
+                    self.append(key, null, |row| (u16::from_le_bytes(words[row]).into(), 2));
+                }
+                Bytes::Fixed(bytes, 1) => self.append(key, null, |row| (bytes[row].into(), 1)),
                 Bytes::Fixed(_, width) => {
                     self.append(key, null, |row| (number(key.value(row)), *width));
                 }
@@ -505,7 +524,12 @@ impl Table {
                 *used = TOO_LONG;
                 continue;
             }
-            *packed |= value << (8 * *used);
+            // A shift of 128 bits by a variable is slow, and most groupings have one key.
+            *packed |= if *used == 1 {
+                value << 8
+            } else {
+                value << (8 * *used)
+            };
             *used = end as u8;
         }
     }

@@ -15,7 +15,7 @@ use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, PrimitiveArray, Strin
 use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType as Arrow, i256};
 use nodedb_bridge::plan::Measure;
-use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, open_numerics};
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numerics};
 use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{Failure, Result};
@@ -49,6 +49,7 @@ enum State {
 const CARRIED_NAN: i64 = i64::MIN / 2;
 
 /// Shows the rows that count, ascending.
+#[inline(always)]
 fn each(rows: usize, counted: Option<&BooleanBuffer>, mut add: impl FnMut(usize)) {
     let Some(counted) = counted else {
         for row in 0..rows {
@@ -184,18 +185,7 @@ impl Totals {
                 Arrow::Int64 => rows.sum(sums, values.as_primitive::<Int64Type>().values()),
                 _ => {
                     let values = values.as_primitive::<Decimal128Type>().values();
-                    each(groups.len(), rows.counted, |row| {
-                        let (group, value) = (groups[row] as usize, values[row]);
-                        let (sum, is_over) = sums[group].overflowing_add(value);
-                        sums[group] = sum;
-                        if is_over {
-                            carried[group] += value.signum() as i64;
-                        }
-                        if value == DECIMAL_NAN {
-                            carried[group] = CARRIED_NAN;
-                        }
-                        rows.known[group] = true;
-                    });
+                    rows.sum_decimals(sums, carried, values);
                 }
             },
             (State::Floats(sums), Some(values)) => match values.data_type() {
@@ -373,6 +363,40 @@ impl Rows<'_> {
         });
     }
 
+    fn sum_decimals(self, sums: &mut [i128], carried: &mut [i64], values: &[i128]) {
+        let (sums, carried) = (
+            &mut sums[..self.known.len()],
+            &mut carried[..self.known.len()],
+        );
+        let mut add = |group: usize, value: i128| {
+            let (sum, is_over) = sums[group].overflowing_add(value);
+            sums[group] = sum;
+            if is_over {
+                carried[group] += value.signum() as i64;
+            }
+            if value == DECIMAL_NAN {
+                carried[group] = CARRIED_NAN;
+            }
+        };
+        // A batch of values that fit 64 bits has no NaN, and its sum cannot overflow.
+        if self.known.len() == 1 && values.iter().all(|value| i64::try_from(*value).is_ok()) {
+            let mut sum = 0;
+            each(values.len(), self.counted, |row| sum += values[row]);
+            self.known[0] |= self.count() > 0;
+            return add(0, sum);
+        }
+        each(
+            self.groups.len(),
+            self.counted,
+            #[inline(always)]
+            |row| {
+                let group = self.groups[row] as usize;
+                add(group, values[row]);
+                self.known[group] = true;
+            },
+        );
+    }
+
     fn words<T: ArrowPrimitiveType>(
         self,
         best: &mut [i64],
@@ -429,36 +453,26 @@ impl Rows<'_> {
         bytes: &mut usize,
         measure: Measure,
     ) -> Result<()> {
-        self.fold(values, all, |own, value, is_first| {
+        let (values, mut outcome) = (values.as_binary::<i64>(), Ok(()));
+        let mut add = |row: usize| -> Result<()> {
+            let (group, value) = (self.groups[row] as usize, values.value(row));
+            let (own, value) = (&mut all[group], Numeric::from_bytes(value)?);
             let new = match measure {
-                _ if is_first => value,
+                _ if !std::mem::replace(&mut self.known[group], true) => value,
                 Measure::Sum => own.checked_add(&value)?,
-                _ if value == *own || (value > *own) != (measure == Measure::Greatest) => {
-                    return Ok(());
-                }
-                _ => value,
+                Measure::Greatest if value > *own => value,
+                Measure::Least if value < *own => value,
+                _ => return Ok(()),
             };
             *bytes = *bytes + new.heap_bytes() - own.heap_bytes();
             *own = new;
             Ok(())
-        })
-    }
-
-    /// Of open numerics. `add` is told whether a value is the first of its group.
-    fn fold(
-        self,
-        values: &ArrayRef,
-        states: &mut [Numeric],
-        mut add: impl FnMut(&mut Numeric, Numeric, bool) -> Result<()>,
-    ) -> Result<()> {
-        let mut outcome = Ok(());
+        };
         each(self.groups.len(), self.counted, |row| {
-            let group = self.groups[row] as usize;
-            let added = open_numeric_at(values, row)
-                .and_then(|value| add(&mut states[group], value, !self.known[group]));
-            self.known[group] = true;
-            if outcome.is_ok() {
-                outcome = added;
+            if let Err(failure) = add(row)
+                && outcome.is_ok()
+            {
+                outcome = Err(failure);
             }
         });
         outcome
@@ -481,6 +495,7 @@ fn primitive<T: ArrowPrimitiveType>(
 #[cfg(test)]
 mod tests {
     use arrow::array::Decimal128Array;
+    use nodedb_types::arrow_map::open_numeric_at;
     use proptest::prelude::*;
 
     use super::*;

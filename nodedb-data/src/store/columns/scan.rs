@@ -9,13 +9,15 @@ use arrow::array::types::{
     Int64Type, TimestampMicrosecondType,
 };
 use arrow::array::{
-    ArrayRef, BooleanArray, DictionaryArray, PrimitiveArray, StringArray, new_null_array,
+    ArrayRef, AsArray, BooleanArray, DictionaryArray, Int64Array, PrimitiveArray, StringArray,
+    new_null_array,
 };
 use arrow::buffer::{BooleanBuffer, Buffer, NullBuffer, OffsetBuffer, ScalarBuffer};
 use arrow::compute::take;
 use nodedb_bridge::expression::Bounds;
 use nodedb_types::arrow_map::{BatchBuilder, arrow_type};
 use nodedb_types::datatype::Physical;
+use nodedb_types::numeric::decode_short;
 use nodedb_types::row::RowView;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, ShardId, Surrogate};
@@ -36,6 +38,8 @@ const TEXT_BYTES_MAX: usize = 64 << 10;
 
 /// Words of a dictionary that is copied as a whole.
 const WORDS_MAX: usize = 1 << 15;
+/// The most words of a dictionary of numerics that are decoded for each row of the first batch.
+const NUMERIC_WORDS_PER_ROW: usize = 16;
 /// The most bytes of the texts that a dictionary array stands for, because a reader may expand it.
 const EXPANDED_BYTES_MAX: usize = 1 << 20;
 
@@ -180,14 +184,23 @@ impl ScanColumn {
         }
     }
 
-    /// The words of a column of texts, as they were read before if it is the same one.
+    /// The most words of a dictionary that is decoded once for all rows of its row group, when `rows` rows are read now.
+    fn words_max(&self, rows: usize) -> usize {
+        match (self.data_type, self.data_type.physical()) {
+            (DataType::Text(_) | DataType::Char(_), _) if self.is_by_word => self.rows_expected,
+            (_, Physical::Numeric(Some(_))) => self.rows_expected.min(rows * NUMERIC_WORDS_PER_ROW),
+            _ => 0,
+        }
+    }
+
+    /// The words of a column, as they were read before if it is the same one.
     fn words_of(&mut self, place: (ShardId, u32, usize), column: &Column<'_>) -> Result<ArrayRef> {
         if let Some((known, words)) = &self.words
             && *known == place
         {
             return Ok(words.clone());
         }
-        let words = column.dictionary()?;
+        let words = column.dictionary(&self.data_type)?;
         self.words = Some((place, words.clone()));
         Ok(words)
     }
@@ -265,11 +278,16 @@ impl Columns {
                 let (number, at) = directory.entry(wanted.position);
                 assert!(number > 0 || at > 0, "the column is stored");
                 let column = Column::new(&page.as_ref().unwrap_or(&root).0[at..]);
-                let words_max = rows_likely.min(wanted.rows_expected);
-                if wanted.is_by_word && column.has_dictionary(&data_type, words_max) {
+                if column.has_dictionary(wanted.words_max(picked.count()).min(rows_likely)) {
                     let page = neighbours.row_group.page + number as u32;
                     let words = wanted.words_of((self.share.shard, page, at), &column);
-                    words.and_then(|words| column.by_word(&mut picked, words))
+                    words.and_then(|words| match words.as_primitive_opt::<Int64Type>() {
+                        None => column.by_word(&mut picked, words),
+                        Some(digits) if digits.is_empty() => {
+                            column.array(&mut picked, &data_type, bytes_max)
+                        }
+                        Some(digits) => Ok(column.by_digits(&picked, digits.values(), &data_type)),
+                    })
                 } else {
                     column.array(&mut picked, &data_type, bytes_max)
                 }
@@ -496,16 +514,21 @@ fn gathered<'a>(
 }
 
 /// The digits of a stored numeric (`nodedb_types::row`) of this scale, if they fit. A NULL has no bytes.
-#[inline]
+#[inline(always)]
 fn unscaled(bytes: &[u8], scale: u8) -> Option<i64> {
-    match bytes {
-        [own, digits @ ..] if *own != scale || digits.len() > 8 => None,
-        [_, low @ .., high] => {
-            let low = low.iter().rev();
-            Some(low.fold(i64::from(*high as i8), |n, byte| n << 8 | i64::from(*byte)))
-        }
-        _ => Some(0),
+    match decode_short(bytes) {
+        Some((digits, own)) => (own == scale).then_some(digits),
+        None => bytes.is_empty().then_some(0),
     }
+}
+
+fn decimal_array(
+    digits: impl Iterator<Item = i64>,
+    nulls: Option<NullBuffer>,
+    data_type: &DataType,
+) -> ArrayRef {
+    let numbers = primitive::<Decimal128Type>(digits.map(i128::from), nulls);
+    Arc::new(numbers.with_data_type(arrow_type(data_type)))
 }
 
 fn primitive<T: ArrowPrimitiveType>(
@@ -535,11 +558,7 @@ impl Column<'_> {
             Form::Dictionary | Form::Texts => match data_type.physical() {
                 Physical::Text | Physical::Jsonb => self.strings(rows, nulls, bytes_max),
                 Physical::Numeric(Some((_, scale))) => match self.unscaled(rows, scale) {
-                    Some(numbers) => {
-                        let numbers = numbers.into_iter().map(i128::from);
-                        let numbers = primitive::<Decimal128Type>(numbers, nulls);
-                        Ok(Arc::new(numbers.with_data_type(arrow_type(data_type))))
-                    }
+                    Some(digits) => Ok(decimal_array(digits.into_iter(), nulls, data_type)),
                     None => self.others(rows, data_type, nulls, bytes_max),
                 },
                 _ => self.others(rows, data_type, nulls, bytes_max),
@@ -548,15 +567,19 @@ impl Column<'_> {
     }
 
     /// Whether [`Column::dictionary`] is of use.
-    fn has_dictionary(&self, data_type: &DataType, words_max: usize) -> bool {
-        let is_text = matches!(data_type, DataType::Text(_) | DataType::Char(_));
-        is_text
-            && self.form() == Form::Dictionary
-            && (1..=WORDS_MAX.min(words_max)).contains(&self.words())
+    fn has_dictionary(&self, words_max: usize) -> bool {
+        self.form() == Form::Dictionary && (1..=WORDS_MAX.min(words_max)).contains(&self.words())
     }
 
-    /// The words of a column of texts, in the order of their numbers.
-    fn dictionary(&self) -> Result<ArrayRef> {
+    /// The words of a column of texts, in the order of their numbers. For numerics of a fixed scale it returns their
+    /// digits, or an empty array if those of one word do not fit 64 bits.
+    fn dictionary(&self, data_type: &DataType) -> Result<ArrayRef> {
+        if let Physical::Numeric(Some((_, scale))) = data_type.physical() {
+            let words = self.all_words();
+            let digits = (0..self.words()).map(|word| unscaled(words.get(word), scale));
+            let digits: Option<Vec<i64>> = digits.collect();
+            return Ok(Arc::new(Int64Array::from(digits.unwrap_or_default())));
+        }
         let (mut ends, mut bytes) = (vec![0], Vec::new());
         let words = self.all_words();
         for word in 0..self.words() {
@@ -591,6 +614,13 @@ impl Column<'_> {
         Ok(Arc::new(texts.map_err(|error| {
             malformed(&format!("dictionary of a row group: {error}"))
         })?))
+    }
+
+    /// Returns the selected rows of a column of numerics. `digits` has those of each word.
+    fn by_digits(&self, rows: &RowSelection, digits: &[i64], data_type: &DataType) -> ArrayRef {
+        let words = self.integers_of(rows).into_iter();
+        let digits = words.map(|word| digits[word as usize]);
+        decimal_array(digits, self.validity(rows), data_type)
     }
 
     fn validity(&self, rows: &RowSelection) -> Option<NullBuffer> {
@@ -721,17 +751,12 @@ impl Column<'_> {
 
     /// The digits of numerics; `None` when one has another scale or more than 64 bits.
     fn unscaled(&self, rows: &RowSelection, scale: u8) -> Option<Vec<i64>> {
-        if self.form() == Form::Dictionary && self.words() <= rows.count() {
-            let words = (0..self.words()).map(|word| unscaled(self.word(word), scale));
-            let words = words.collect::<Option<Vec<i64>>>()?;
-            let mut numbers = self.integers_of(rows);
-            numbers.iter_mut().for_each(|n| *n = words[*n as usize]);
-            return Some(numbers);
-        }
         let mut numbers = Vec::with_capacity(rows.count());
-        self.each_value(rows, |_, bytes| {
-            unscaled(bytes, scale).map(|n| numbers.push(n)).is_some()
-        });
+        self.each_value(
+            rows,
+            #[inline(always)]
+            |_, bytes| unscaled(bytes, scale).map(|n| numbers.push(n)).is_some(),
+        );
         (numbers.len() == rows.count()).then_some(numbers)
     }
 
