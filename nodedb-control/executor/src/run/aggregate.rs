@@ -10,8 +10,10 @@ use std::sync::{Arc, LazyLock};
 use arrow::array::types::{Decimal128Type, Decimal256Type, Int64Type};
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Decimal128Array, Decimal256Array, Int64Array,
-    new_empty_array,
+    LargeBinaryArray, UInt32Array, new_empty_array,
 };
+use arrow::buffer::{BooleanBuffer, NullBuffer};
+use arrow::compute::concat;
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef, i256};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
@@ -21,10 +23,11 @@ use datafusion_expr::{
 use nodedb_expr::aggregate::SUMMED_DIGITS_MAX;
 use nodedb_expr::batch::array_of;
 use nodedb_expr::function::compare::order;
-use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at, open_numerics, value_at};
+use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numerics, value_at};
 use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
 use nodedb_types::{DataType, Value, budget};
 
+use super::copy::take;
 use super::distinct::Distinct;
 use super::error::wrap;
 use super::groups::{self, RowAccumulator, passes};
@@ -223,9 +226,11 @@ impl AggregateUDFImpl for First {
         &self,
         arguments: AccumulatorArgs,
     ) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(groups::of(FirstValue::new(
-            arguments.return_field.data_type(),
-        )?))
+        Ok(Box::new(FirstValues {
+            parts: vec![new_empty_array(arguments.return_field.data_type())],
+            groups: 0,
+            bytes: 0,
+        }))
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -297,6 +302,74 @@ impl Accumulator for FirstValue {
 
     fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
         self.merge_rows(states)
+    }
+}
+
+/// The first values of many groups. A group has its first row in the batch in which it begins.
+struct FirstValues {
+    /// The values in the order of the groups, in at least one array.
+    parts: Vec<ArrayRef>,
+    groups: usize,
+    bytes: usize,
+}
+
+impl GroupsAccumulator for FirstValues {
+    fn update_batch(
+        &mut self,
+        values: &[ArrayRef],
+        groups: &[usize],
+        filter: Option<&BooleanArray>,
+        count: usize,
+    ) -> Result<()> {
+        if count == self.groups {
+            return Ok(());
+        }
+        let mut firsts = vec![None; count - self.groups];
+        for (row, group) in groups.iter().enumerate().rev() {
+            if *group >= self.groups && passes(filter, row) {
+                firsts[group - self.groups] = Some(row as u32);
+            }
+        }
+        let part = take(&values[0], &UInt32Array::from(firsts))?;
+        (self.groups, self.bytes) = (count, self.bytes + part.get_array_memory_size());
+        self.parts.push(part);
+        Ok(())
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
+        self.update_batch(states, groups, Some(states[1].as_boolean()), count)
+    }
+
+    fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
+        let all = concat(&Vec::from_iter(self.parts.iter().map(|part| &**part)))?;
+        let taken = match emit_to {
+            EmitTo::All => all.len(),
+            EmitTo::First(groups) => groups,
+        };
+        // A slice would keep all values in memory.
+        let rest = UInt32Array::from_iter_values(taken as u32..all.len() as u32);
+        let rest = take(&all, &rest)?;
+        (self.groups, self.bytes) = (rest.len(), rest.get_array_memory_size());
+        self.parts = vec![rest];
+        Ok(all.slice(0, taken))
+    }
+
+    fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
+        let values = self.evaluate(emit_to)?;
+        self.convert_to_state(&[values], None)
+    }
+
+    fn convert_to_state(
+        &self,
+        values: &[ArrayRef],
+        filter: Option<&BooleanArray>,
+    ) -> Result<Vec<ArrayRef>> {
+        let known = BooleanBuffer::collect_bool(values[0].len(), |row| passes(filter, row));
+        Ok(vec![values[0].clone(), Arc::new(BooleanArray::from(known))])
+    }
+
+    fn size(&self) -> usize {
+        size_of::<FirstValues>() + self.parts.capacity() * size_of::<ArrayRef>() + self.bytes
     }
 }
 
@@ -386,6 +459,30 @@ pub(super) struct ExactSum {
 
 const NAN: i256 = i256::MAX;
 
+/// The values of an array that an [`ExactSum`] can add.
+#[derive(Clone, Copy)]
+enum Addends<'a> {
+    Integers(&'a [i64]),
+    Decimals(&'a [i128]),
+    Sums(&'a [i256]),
+    Open(&'a LargeBinaryArray),
+}
+
+impl Addends<'_> {
+    fn of(values: &ArrayRef) -> Addends<'_> {
+        match values.data_type() {
+            Arrow::Int64 => Addends::Integers(values.as_primitive::<Int64Type>().values()),
+            Arrow::Decimal128(..) => {
+                Addends::Decimals(values.as_primitive::<Decimal128Type>().values())
+            }
+            Arrow::Decimal256(..) => {
+                Addends::Sums(values.as_primitive::<Decimal256Type>().values())
+            }
+            _ => Addends::Open(values.as_binary()),
+        }
+    }
+}
+
 impl ExactSum {
     pub(super) fn heap_bytes(&self) -> usize {
         self.open.heap_bytes()
@@ -395,25 +492,22 @@ impl ExactSum {
     pub(super) fn add(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
         if values.is_valid(row) {
             self.count += 1;
-            self.add_value(values, row)?;
+            self.add_value(Addends::of(values), row)?;
         }
         Ok(())
     }
 
     /// Adds a value, or the sum of several, without counting it.
-    #[inline]
-    fn add_value(&mut self, values: &ArrayRef, row: usize) -> Result<()> {
-        let units = match values.data_type() {
-            Arrow::Int64 => i256::from(values.as_primitive::<Int64Type>().value(row)),
-            Arrow::Decimal128(..) => match values.as_primitive::<Decimal128Type>().value(row) {
-                DECIMAL_NAN => NAN,
-                units => i256::from_i128(units),
-            },
-            Arrow::Decimal256(..) => values.as_primitive::<Decimal256Type>().value(row),
-            _ => {
-                let sum =
-                    open_numeric_at(values, row).and_then(|value| self.open.checked_add(&value));
-                self.open = sum.map_err(wrap)?;
+    #[inline(always)]
+    fn add_value(&mut self, values: Addends<'_>, row: usize) -> Result<()> {
+        let units = match values {
+            Addends::Integers(all) => i256::from(all[row]),
+            Addends::Decimals(all) if all[row] == DECIMAL_NAN => NAN,
+            Addends::Decimals(all) => i256::from_i128(all[row]),
+            Addends::Sums(all) => all[row],
+            Addends::Open(all) => {
+                let value = Numeric::from_bytes(all.value(row)).map_err(wrap)?;
+                self.open = self.open.checked_add(&value).map_err(wrap)?;
                 return Ok(());
             }
         };
@@ -441,7 +535,7 @@ impl ExactSum {
     fn merge_state(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
         if states[0].is_valid(row) && states[1].is_valid(row) {
             self.count += states[1].as_primitive::<Int64Type>().value(row);
-            self.add_value(&states[0], row)?;
+            self.add_value(Addends::of(&states[0]), row)?;
         }
         Ok(())
     }
@@ -588,17 +682,27 @@ impl GroupsAccumulator for RunningGroups {
         filter: Option<&BooleanArray>,
         count: usize,
     ) -> Result<()> {
+        let (addends, nulls) = (Addends::of(&values[0]), values[0].nulls());
         self.add_rows(groups, count, |sum, row| {
-            if passes(filter, row) {
-                sum.add(&values[0], row)
-            } else {
-                Ok(())
+            if !passes(filter, row) || nulls.is_some_and(|nulls| nulls.is_null(row)) {
+                return Ok(());
             }
+            sum.count += 1;
+            sum.add_value(addends, row)
         })
     }
 
     fn merge_batch(&mut self, states: &[ArrayRef], groups: &[usize], count: usize) -> Result<()> {
-        self.add_rows(groups, count, |sum, row| sum.merge_state(states, row))
+        let counts = states[1].as_primitive::<Int64Type>().values();
+        let nulls = NullBuffer::union(states[0].nulls(), states[1].nulls());
+        let addends = Addends::of(&states[0]);
+        self.add_rows(groups, count, |sum, row| {
+            if nulls.as_ref().is_some_and(|nulls| nulls.is_null(row)) {
+                return Ok(());
+            }
+            sum.count += counts[row];
+            sum.add_value(addends, row)
+        })
     }
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {

@@ -2,18 +2,20 @@
 
 use std::sync::Arc;
 
-use arrow::array::ArrayRef;
+use arrow::array::types::Float64Type;
+use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
 use datafusion_expr::function::{AccumulatorArgs, StateFieldsArgs};
 use datafusion_expr::{
     Accumulator, AggregateUDF, AggregateUDFImpl, GroupsAccumulator, Signature, Volatility,
 };
-use nodedb_expr::aggregate::Fold;
+use nodedb_expr::aggregate::{Fold, Moments};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::AggregateCall;
 use nodedb_types::arrow_map::{arrow_type, value_at};
+use nodedb_types::value::one_nan_f64;
 use nodedb_types::{DataType, Value};
 
 use super::error::wrap;
@@ -57,7 +59,11 @@ impl AggregateUDFImpl for Folding {
     }
 
     fn accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        Ok(Box::new(Group::new(&self.0)))
+        Ok(if Moments::is_state_of(self.0.fold) {
+            Box::new(OfPairs::new(self.0.fold))
+        } else {
+            Box::new(Group::new(&self.0))
+        })
     }
 
     fn groups_accumulator_supported(&self, _: AccumulatorArgs) -> bool {
@@ -65,7 +71,11 @@ impl AggregateUDFImpl for Folding {
     }
 
     fn create_groups_accumulator(&self, _: AccumulatorArgs) -> Result<Box<dyn GroupsAccumulator>> {
-        Ok(groups::of(Group::new(&self.0)))
+        Ok(if Moments::is_state_of(self.0.fold) {
+            groups::of(OfPairs::new(self.0.fold))
+        } else {
+            groups::of(Group::new(&self.0))
+        })
     }
 
     fn state_fields(&self, arguments: StateFieldsArgs) -> Result<Vec<FieldRef>> {
@@ -139,5 +149,68 @@ impl Accumulator for Group {
 
     fn size(&self) -> usize {
         size_of::<Group>() + size_of_val(&self.state[..])
+    }
+}
+
+/// The state of one group for a statistic of pairs, such as `corr`. It needs no [`Value`] for a row.
+#[derive(Clone, Debug)]
+struct OfPairs {
+    fold: &'static Fold,
+    moments: Moments,
+}
+
+impl OfPairs {
+    fn new(fold: &'static Fold) -> OfPairs {
+        OfPairs {
+            fold,
+            moments: Moments::default(),
+        }
+    }
+}
+
+impl RowAccumulator for OfPairs {
+    fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        Self::reader(values)(self, row)
+    }
+
+    fn reader(values: &[ArrayRef]) -> impl Fn(&mut OfPairs, usize) -> Result<()> {
+        let [y, x] = [0, 1].map(|at| values[at].as_primitive::<Float64Type>());
+        move |own, row| {
+            if y.is_null(row) || x.is_null(row) {
+                return Ok(());
+            }
+            own.moments.add(y.value(row), x.value(row)).map_err(wrap)
+        }
+    }
+
+    fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
+        let later = std::array::from_fn(|at| states[at].as_primitive::<Float64Type>().value(row));
+        self.moments.merge(Moments(later)).map_err(wrap)
+    }
+}
+
+impl Accumulator for OfPairs {
+    fn update_batch(&mut self, values: &[ArrayRef]) -> Result<()> {
+        self.add_rows(values)
+    }
+
+    fn merge_batch(&mut self, states: &[ArrayRef]) -> Result<()> {
+        self.merge_rows(states)
+    }
+
+    fn state(&mut self) -> Result<Vec<ScalarValue>> {
+        Ok(self.moments.0.map(ScalarValue::from).to_vec())
+    }
+
+    fn evaluate(&mut self) -> Result<ScalarValue> {
+        let result = (self.fold.finish)(&self.moments.0.map(Value::Float8)).map_err(wrap)?;
+        Ok(ScalarValue::Float64(match result {
+            Value::Float8(float) => Some(one_nan_f64(float)),
+            _ => None,
+        }))
+    }
+
+    fn size(&self) -> usize {
+        size_of::<OfPairs>()
     }
 }

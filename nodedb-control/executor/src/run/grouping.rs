@@ -429,7 +429,7 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
     }
     let argument = call.arguments.first().map(Expr::data_type);
     let exact = matches!(argument, Some(DataType::Numeric(_)));
-    match call.kind {
+    let function = match call.kind {
         AggregateKind::CountStar | AggregateKind::Count => aggregates::count::count_udaf(),
         AggregateKind::Sum | AggregateKind::Avg
             if argument.is_some_and(DataType::is_dense_vector) =>
@@ -469,9 +469,6 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         AggregateKind::VariancePopulation => variance::of(Statistic::VariancePopulation),
         AggregateKind::BitAnd => aggregates::bit_and_or_xor::bit_and_udaf(),
         AggregateKind::BitOr => aggregates::bit_and_or_xor::bit_or_udaf(),
-        AggregateKind::BitXor if call.distinct => {
-            super::distinct::for_each_group(aggregates::bit_and_or_xor::bit_xor_udaf())
-        }
         AggregateKind::BitXor => aggregates::bit_and_or_xor::bit_xor_udaf(),
         AggregateKind::First
         | AggregateKind::Last
@@ -482,5 +479,13 @@ fn function(call: &AggregateCall) -> Arc<AggregateUDF> {
         | AggregateKind::ApproxCountDistinct
         | AggregateKind::Rollup => sketch::of(call.kind),
         AggregateKind::Fold(definition) => fold::of(definition, call),
+    };
+    let is_additive = matches!(call.kind, AggregateKind::Sum | AggregateKind::Avg)
+        && argument.is_some_and(|of| !of.is_dense_vector());
+    let counts = matches!(call.kind, AggregateKind::Count | AggregateKind::BitXor);
+    if call.distinct && (is_additive || counts) {
+        super::distinct::of(function)
+    } else {
+        function
     }
 }

@@ -13,12 +13,18 @@ pub(super) trait RowAccumulator: Accumulator + Clone + 'static {
     /// Adds one row of the aggregate's arguments.
     fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()>;
 
+    /// Returns a function that adds a row of `values` to an accumulator. It may look at the types of the arrays only once.
+    fn reader(values: &[ArrayRef]) -> impl Fn(&mut Self, usize) -> Result<()> {
+        |own, row| own.add_row(values, row)
+    }
+
     /// Adds one row of the states of other accumulators.
     fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()>;
 
     /// Adds all rows of the aggregate's arguments.
     fn add_rows(&mut self, values: &[ArrayRef]) -> Result<()> {
-        (0..values[0].len()).try_for_each(|row| self.add_row(values, row))
+        let add = Self::reader(values);
+        (0..values[0].len()).try_for_each(|row| add(self, row))
     }
 
     /// Adds all rows of the states of other accumulators.
@@ -110,9 +116,10 @@ impl<A: RowAccumulator> GroupsAccumulator for Groups<A> {
         filter: Option<&BooleanArray>,
         count: usize,
     ) -> Result<()> {
+        let add = A::reader(values);
         self.each_row(groups, count, |own, row| {
             if passes(filter, row) {
-                own.add_row(values, row)
+                add(own, row)
             } else {
                 Ok(())
             }

@@ -172,6 +172,7 @@ impl KeySet {
         ((key.wrapping_sub(self.least) as u64).wrapping_mul(self.factor) >> self.shift) as usize
     }
 
+    #[inline]
     fn may_contain(&self, key: i64) -> bool {
         let bit = self.bit(key);
         (self.words[bit / 64] >> (bit % 64) & 1 == 1) & (self.least <= key) & (key <= self.largest)
@@ -228,18 +229,20 @@ impl BatchExpression for KeyTest {
 
     fn evaluate(&self, batch: &RecordBatch) -> Result<ArrayRef> {
         let (values, set) = (batch.column(0), self.set.upgrade());
-        let passes = |key| match &set {
-            Some(set) => set.may_contain(key),
-            None => (self.bounds.least..=self.bounds.largest).contains(&key),
-        };
-        Ok(Arc::new(
-            if let Some(values) = values.as_primitive_opt::<Int16Type>() {
-                BooleanArray::from_unary(values, |n| passes(n.into()))
-            } else if let Some(values) = values.as_primitive_opt::<Int32Type>() {
-                BooleanArray::from_unary(values, |n| passes(n.into()))
-            } else {
-                BooleanArray::from_unary(values.as_primitive::<Int64Type>(), passes)
-            },
-        ))
+        let bounds = self.bounds.least..=self.bounds.largest;
+        Ok(Arc::new(match set.as_deref() {
+            Some(set) => test_integers(values, |key| set.may_contain(key)),
+            None => test_integers(values, |key| bounds.contains(&key)),
+        }))
+    }
+}
+
+fn test_integers(values: &ArrayRef, passes: impl Fn(i64) -> bool) -> BooleanArray {
+    if let Some(values) = values.as_primitive_opt::<Int16Type>() {
+        BooleanArray::from_unary(values, |n| passes(n.into()))
+    } else if let Some(values) = values.as_primitive_opt::<Int32Type>() {
+        BooleanArray::from_unary(values, |n| passes(n.into()))
+    } else {
+        BooleanArray::from_unary(values.as_primitive::<Int64Type>(), passes)
     }
 }

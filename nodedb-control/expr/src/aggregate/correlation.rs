@@ -11,15 +11,18 @@ use crate::coercion::is_number;
 
 /// Defines a fold by its result for a state of at least one pair.
 macro_rules! statistics {
-    ($($fold:ident, $name:literal, $result:expr;)*) => {$(
+    ($($fold:ident, $name:literal, $result:expr;)*) => {
+        static ALL: &[&Fold] = &[$(&$fold),*];
+        $(
         pub(super) static $fold: Fold = Fold {
             name: $name,
             initial: &[const { Value::Float8(0.0) }; 6],
             transition,
-            combine: |state, later| add(state, floats(later)?),
+            combine: |state, later| update(state, |own| own.merge(Moments(floats(later)?))),
             finish: |state| finish(state, $result),
         };
-    )*};
+        )*
+    };
 }
 
 statistics! {
@@ -36,11 +39,45 @@ statistics! {
     SQUARES_Y, "regr_syy", |[.., yy, _, _]| Some(yy);
 }
 
+/// The state of a statistic of pairs `(y, x)`: the count, the means of `y` and `x`, and the sums of the squares of `y`, the
+/// squares of `x` and the products, all as deviations from the means.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Moments(pub [f64; 6]);
+
+impl Moments {
+    /// Whether the state of `fold` has these six floats. A caller can then keep it in this form.
+    pub fn is_state_of(fold: &Fold) -> bool {
+        ALL.contains(&fold)
+    }
+
+    /// Adds a pair. Fails with 22003 if finite values overflow.
+    #[inline]
+    pub fn add(&mut self, y: f64, x: f64) -> Result<()> {
+        // The deviation of an infinite value from its own mean is NaN.
+        let [dy, dx] = [y, x].map(|own| if own.is_finite() { 0.0 } else { f64::NAN });
+        self.merge(Moments([1.0, y, x, dy, dx, dy + dx]))
+    }
+
+    /// Adds the state of later pairs. Fails with 22003 if finite values overflow.
+    #[inline]
+    pub fn merge(&mut self, later: Moments) -> Result<()> {
+        combined(self.0, later.0).map(|sum| self.0 = sum)
+    }
+}
+
+/// Changes a state that is kept as values.
+fn update(state: &mut [Value], change: impl FnOnce(&mut Moments) -> Result<()>) -> Result<()> {
+    let mut moments = Moments(floats(state)?);
+    change(&mut moments)?;
+    for (value, float) in state.iter_mut().zip(moments.0) {
+        *value = Value::Float8(float);
+    }
+    Ok(())
+}
+
 fn transition(state: &mut [Value], arguments: &[Value]) -> Result<()> {
     let [y, x] = floats(arguments)?;
-    // The deviation of an infinite value from its own mean is NaN.
-    let [dy, dx] = [y, x].map(|own| if own.is_finite() { 0.0 } else { f64::NAN });
-    add(state, [1.0, y, x, dy, dx, dy + dx])
+    update(state, |moments| moments.add(y, x))
 }
 
 fn finish(state: &[Value], result: fn([f64; 6]) -> Option<f64>) -> Result<Value> {
@@ -76,8 +113,8 @@ fn floats<const N: usize>(values: &[Value]) -> Result<[f64; N]> {
     Ok(floats)
 }
 
-fn add(state: &mut [Value], other: [f64; 6]) -> Result<()> {
-    let own = floats(state)?;
+#[inline(always)]
+fn combined(own: [f64; 6], other: [f64; 6]) -> Result<[f64; 6]> {
     let ([n, y, x, yy, xx, xy], [n2, y2, x2, yy2, xx2, xy2]) = (own, other);
     let (count, dy, dx) = (n + n2, y2 - y, x2 - x);
     let sum = match (n == 0.0, n2 == 0.0) {
@@ -104,14 +141,9 @@ fn add(state: &mut [Value], other: [f64; 6]) -> Result<()> {
         }
     };
     let is_finite = |state: [f64; 6]| state.into_iter().all(f64::is_finite);
-    if is_finite(own) && is_finite(other) && !is_finite(sum) {
+    if !is_finite(sum) && is_finite(own) && is_finite(other) {
         let message = "value out of range: overflow";
         return Err(Failure::new(SqlState::NumericOutOfRange, message));
     }
-    for (value, float) in state.iter_mut().zip(sum) {
-        if let Value::Float8(value) = value {
-            *value = float;
-        }
-    }
-    Ok(())
+    Ok(sum)
 }

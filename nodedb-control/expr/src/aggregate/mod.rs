@@ -17,6 +17,7 @@ use nodedb_types::{DataType, Result};
 use crate::function::bit::Bitwise;
 use crate::spatial::combine::Combination;
 
+pub use correlation::Moments;
 pub use fold::Fold;
 pub use signature::Given;
 pub(crate) use signature::Signature;
