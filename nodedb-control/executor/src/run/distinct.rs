@@ -301,3 +301,41 @@ impl Accumulator for Distinct {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use arrow::array::StringArray;
+    use arrow::array::types::Int64Type;
+    use datafusion_physical_expr::aggregate::AggregateExprBuilder;
+    use datafusion_physical_expr::expressions::Column;
+
+    use super::*;
+
+    fn counter() -> Box<dyn GroupsAccumulator> {
+        let count = of(datafusion_functions_aggregate::count::count_udaf());
+        let schema = Schema::new(vec![Field::new("v", Arrow::Utf8, true)]);
+        let call = AggregateExprBuilder::new(count, vec![Arc::new(Column::new("v", 0))]);
+        let call = call.schema(Arc::new(schema)).alias("n").distinct();
+        call.build().unwrap().create_groups_accumulator().unwrap()
+    }
+
+    /// A spill emits states, and their merge emits the groups a few at a time.
+    #[test]
+    fn states_merge_and_groups_leave_in_parts() -> Result<()> {
+        let texts = [Some("a"), Some("b"), None, Some("a"), Some("a"), Some("c")];
+        let texts: [ArrayRef; 1] = [Arc::new(StringArray::from_iter(texts))];
+        let mut merged = counter();
+        for groups in [[0, 0, 1, 0, 2, 3], [2, 3, 1, 3, 3, 3]] {
+            let mut part = counter();
+            part.update_batch(&texts, &groups, None, 4)?;
+            let states = part.state(EmitTo::All)?;
+            merged.merge_batch(&[states[0].slice(0, 2)], &[0, 1], 4)?;
+            merged.merge_batch(&[states[0].slice(2, 2)], &[2, 3], 4)?;
+        }
+        for (emit_to, counts) in [(EmitTo::First(2), [2, 0]), (EmitTo::All, [1, 3])] {
+            let found = merged.evaluate(emit_to)?;
+            assert_eq!(found.as_primitive::<Int64Type>().values(), &counts);
+        }
+        Ok(())
+    }
+}

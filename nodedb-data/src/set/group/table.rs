@@ -568,38 +568,50 @@ mod tests {
         (number > 0).then(|| format!("{number:0>0$}", number as usize % 40))
     }
 
-    proptest! {
-            #![proptest_config(ProptestConfig::with_cases(16))]
+    /// The texts of `numbers`, as a dictionary array if `words` are given.
+    fn key(numbers: &[i32], words: Option<&ArrayRef>) -> ArrayRef {
+        let Some(words) = words else {
+            return Arc::new(numbers.iter().map(|n| text(*n)).collect::<StringArray>());
+        };
+        let numbers = numbers.iter().map(|n| Some(*n).filter(|n| *n > 0));
+        Arc::new(DictionaryArray::new(
+            numbers.collect::<Int32Array>(),
+            words.clone(),
+        ))
+    }
 
-            #[test]
-            fn groups_are_numbered_as_they_are_met(
-                batches in prop::collection::vec((any::<bool>(), prop::collection::vec(0..3000, 0..1500)), 1..6),
-            ) {
-                let all = (0..3000).map(|number| text(number).unwrap_or_default());
-                let words: ArrayRef = Arc::new(StringArray::from_iter_values(all));
-                let mut table = Table::new();
-                table.slots = vec![0; 8192];
-                let mut model = HashMap::new();
-                for (is_by_word, mut numbers) in batches {
-                    numbers.extend([0, 7, 7, 0]);
-                    let keys: ArrayRef = if is_by_word {
-    let numbers = numbers.iter().map(|n| Some(*n).filter(|n| *n > 0));
-                            Arc::new(DictionaryArray::new(numbers.collect::<Int32Array>(), words.clone()))
-                        } else {
-    Arc::new(numbers.iter().map(|n| text(*n)).collect::<StringArray>())
-    };
-                    let (mut groups, mut new) = (Vec::new(), Vec::new());
-                    table.find(&[keys], numbers.len(), &mut groups, &mut new).unwrap();
-                    let mut wanted = (Vec::new(), Vec::new());
-                    for (row, number) in numbers.iter().enumerate() {
-                        let next = model.len() as u32;
-                        wanted.0.push(*model.entry(*number).or_insert_with(|| {
-                            wanted.1.push(row as u32);
-                            next
-                        }));
-                    }
-                    prop_assert_eq!((groups, new), wanted);
+    proptest! {
+        #![proptest_config(ProptestConfig::with_cases(32))]
+
+        /// A number stands for its digits in the base `words`, each of which is one key.
+        #[test]
+        fn groups_are_numbered_as_they_are_met(
+            (words, count) in prop::sample::select(vec![(3000, 1), (55, 2), (15, 3)]),
+            batches in prop::collection::vec((any::<bool>(), prop::collection::vec(0..3000, 0..1500)), 1..6),
+        ) {
+            let all = (0..words).map(|number| text(number).unwrap_or_default());
+            let dictionary: ArrayRef = Arc::new(StringArray::from_iter_values(all));
+            let mut table = Table::new();
+            table.slots = vec![0; 8192];
+            let mut model = HashMap::new();
+            for (is_by_word, mut numbers) in batches {
+                numbers.extend([0, 7, 7, 0]);
+                let keys = Vec::from_iter((0..count).map(|at| {
+                    let digits = numbers.iter().map(|n| n / i32::pow(words, at) % words);
+                    key(&Vec::from_iter(digits), is_by_word.then_some(&dictionary))
+                }));
+                let (mut groups, mut new) = (Vec::new(), Vec::new());
+                table.find(&keys, numbers.len(), &mut groups, &mut new).unwrap();
+                let mut wanted = (Vec::new(), Vec::new());
+                for (row, number) in numbers.iter().enumerate() {
+                    let next = model.len() as u32;
+                    wanted.0.push(*model.entry(*number).or_insert_with(|| {
+                        wanted.1.push(row as u32);
+                        next
+                    }));
                 }
+                prop_assert_eq!((groups, new), wanted);
             }
         }
+    }
 }
