@@ -20,7 +20,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::Scan;
 use nodedb_types::schema::ColumnOrder;
-use nodedb_types::{Index, IndexId, Result, Value, budget, key, threshold};
+use nodedb_types::{DataType, Index, IndexId, Result, Value, budget, key, threshold};
 
 use super::restriction::Restriction;
 
@@ -308,6 +308,12 @@ impl Condition {
             Expr::Same(inner, other) if truth && let Some(Value::Bool(is)) = other.constant() => {
                 of(inner, *is)
             }
+            Expr::Compare(CompareOp::NotEq, left, right)
+                if truth && right.constant().is_some() && is_in_partial_index(scan, left) =>
+            {
+                let side = |op| one(&Expr::Compare(op, left.clone(), right.clone()));
+                Condition::Or(vec![side(CompareOp::Lt), side(CompareOp::Gt)])
+            }
             _ if truth => one(e),
             Expr::Compare(op, left, right) => {
                 let opposite = match op {
@@ -368,6 +374,19 @@ impl Condition {
         }
         all
     }
+}
+
+/// Whether `e` is a column of a partial index. Such an index has entries for all rows, and its condition usually excludes
+/// most of them. So the two ranges of a condition with `<>` are worth searching.
+fn is_in_partial_index(scan: &Scan, e: &Expr) -> bool {
+    let Expr::Column { id, data_type, .. } = e else {
+        return false;
+    };
+    let has_it = |index: &Arc<Index>| {
+        let position = scan.position(*id);
+        index.condition.is_some() && position.is_some_and(|at| index.columns.contains(&at))
+    };
+    *data_type != DataType::Bool && scan.indexes.iter().any(has_it)
 }
 
 /// Replaces `all` by its conjunction with `other`. Returns false, and changes nothing, if the result would be too large.
