@@ -1,6 +1,6 @@
 //! The groups of one grouping set: its hash table, the keys of its groups, and their aggregates.
 //!
-//! Control hashes every group again. So if a full table has combined hardly any rows, the next rows are sent as groups of
+//! Control hashes every group again. So if a full table has combined too few rows, the next rows are sent as groups of
 //! their own, without hashing. Then the table is tried again.
 
 use std::ops::Range;
@@ -25,7 +25,7 @@ use crate::set::context::Context;
 /// Groups of a frame.
 const FRAME_GROUPS: usize = 1024;
 /// A table is not worth its time unless it saves one of this many rows.
-const ROWS_PER_SAVED_MAX: usize = 8;
+const ROWS_PER_SAVED_MAX: usize = 2;
 /// The rows that are sent without hashing, for each row of a table that was not worth its time.
 const UNHASHED_PER_ROW: usize = 8;
 
