@@ -18,6 +18,7 @@
 mod arithmetic;
 mod binary;
 mod digits;
+mod narrow;
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -28,8 +29,8 @@ use arrow::datatypes::i256;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 
-pub use arithmetic::product;
 pub(crate) use digits::Digits;
+pub use narrow::{Narrow, Rounding, product};
 
 /// The maximum total number of digits of a numeric that is held in an `i128` (a "narrow" numeric). Digits before and after
 /// the decimal point both count.
@@ -87,25 +88,11 @@ impl<'a> NumericRef<'a> {
     /// Decodes a numeric from its stored bytes. Fails with XX001 if they are malformed.
     #[inline]
     pub fn from_bytes(bytes: &'a [u8]) -> Result<NumericRef<'a>> {
-        match decode_short(bytes) {
-            Some((unscaled, scale)) => Ok(NumericRef(Form::Narrow(unscaled.into(), scale))),
-            None => NumericRef::from_any_bytes(bytes),
+        if let Some(narrow) = Narrow::from_bytes(bytes) {
+            return Ok(NumericRef(Form::Narrow(narrow.digits(), narrow.scale())));
         }
-    }
-
-    #[inline(never)]
-    fn from_any_bytes(bytes: &'a [u8]) -> Result<NumericRef<'a>> {
         let malformed = || Failure::new(SqlState::DataCorrupted, "bytes that are no numeric");
         Ok(NumericRef(match bytes {
-            [scale @ ..=DIGITS_MAX, digits @ ..] if digits.len() <= size_of::<i128>() => {
-                let sign = digits.last().map_or(0, |high| i128::from(*high as i8 >> 7));
-                let digits = digits.iter().rev();
-                let unscaled = digits.fold(sign, |n, byte| n << 8 | i128::from(*byte));
-                if !is_narrow(unscaled) {
-                    return Err(malformed());
-                }
-                Form::Narrow(unscaled, *scale)
-            }
             [TAG_NEGATIVE_INFINITY] => Form::NegativeInfinity,
             [TAG_INFINITY] => Form::Infinity,
             [TAG_NAN] => Form::NaN,
@@ -118,17 +105,7 @@ impl<'a> NumericRef<'a> {
     #[inline]
     pub fn write(self, out: &mut Vec<u8>) {
         match self.0 {
-            Form::Narrow(unscaled, scale) => {
-                let bits = 128 - (unscaled ^ (unscaled >> 127)).leading_zeros() as usize;
-                let length = if unscaled == 0 { 0 } else { bits / 8 + 1 };
-                out.push(scale);
-                if out.capacity() - out.len() < size_of::<i128>() {
-                    return out.extend_from_slice(&unscaled.to_le_bytes()[..length]);
-                }
-                // A copy of a fixed length needs no call.
-                out.extend_from_slice(&unscaled.to_le_bytes());
-                out.truncate(out.len() - size_of::<i128>() + length);
-            }
+            Form::Narrow(digits, scale) => Narrow { digits, scale }.write(out),
             Form::Wide(text) => {
                 out.push(TAG_WIDE);
                 out.extend_from_slice(text.as_bytes());
@@ -149,28 +126,6 @@ impl<'a> NumericRef<'a> {
             Form::NaN => Form::NaN,
         })
     }
-}
-
-/// Decodes the stored bytes of a finite numeric whose digits fit 64 bits. Returns the digits and the scale, such as
-/// `(1234, 2)` for 12.34, and `None` for any other bytes.
-#[inline(always)]
-pub fn decode_short(bytes: &[u8]) -> Option<(i64, u8)> {
-    let [scale @ ..=DIGITS_MAX, digits @ ..] = bytes else {
-        return None;
-    };
-    // The loads overlap, so that few branches depend on the length.
-    let (len, byte) = (digits.len(), |at: usize| u64::from(digits[at]) << (8 * at));
-    let word = match len {
-        0 => return Some((0, *scale)),
-        1..4 => byte(0) | byte(len / 2) | byte(len - 1),
-        4..=8 => {
-            let low = u64::from(u32::from_le_bytes(*digits.first_chunk()?));
-            low | u64::from(u32::from_le_bytes(*digits.last_chunk()?)) << (8 * (len - 4))
-        }
-        _ => return None,
-    };
-    let unused = 64 - 8 * len;
-    Some(((word << unused) as i64 >> unused, *scale))
 }
 
 #[inline]
@@ -404,17 +359,10 @@ impl Numeric {
     /// large.
     #[inline]
     pub fn to_decimal128(&self, precision: u8, scale: u8) -> Result<i128> {
-        if let Form::Narrow(unscaled, own) = self.0
-            && own == scale
-            && (POW10.get(usize::from(precision))).is_some_and(|bound| unscaled.abs() < *bound)
+        if let Some(digits) = (self.to_narrow()).and_then(|own| own.to_decimal128(precision, scale))
         {
-            return Ok(unscaled);
+            return Ok(digits);
         }
-        self.rounded_to_decimal128(precision, scale)
-    }
-
-    #[inline(never)]
-    fn rounded_to_decimal128(&self, precision: u8, scale: u8) -> Result<i128> {
         let sized = self.rescale(precision.into(), scale.into())?;
         Ok(sized.narrow().map_or(DECIMAL_NAN, |(unscaled, _)| unscaled))
     }
@@ -449,20 +397,9 @@ impl Numeric {
     }
 
     /// Converts to the nearest double. Overflow gives an infinity, and underflow gives zero.
-    #[inline]
     pub fn to_f64(&self) -> f64 {
-        match self.0 {
-            // Both operands are exact doubles, so one division rounds once.
-            Form::Narrow(unscaled, scale @ ..=18) if unscaled.unsigned_abs() < 1 << 53 => {
-                unscaled as i64 as f64 / POW10[usize::from(scale)] as i64 as f64
-            }
-            _ => self.parsed_as_f64(),
-        }
-    }
-
-    #[inline(never)]
-    fn parsed_as_f64(&self) -> f64 {
-        (self.to_string().parse()).expect("our own spelling is a number")
+        let exact = self.to_narrow().and_then(Narrow::to_f64);
+        exact.unwrap_or_else(|| (self.to_string().parse()).expect("our own spelling is a number"))
     }
 
     /// Returns the value with the smallest possible scale, without trailing zeros after the point.

@@ -5,7 +5,7 @@
 
 use num_bigint::{BigInt, Sign};
 
-use super::{Digits, Form, Numeric, POW10};
+use super::{Digits, Form, Narrow, Numeric, POW10, Rounding};
 use crate::budget;
 use crate::failure::{Failure, Result};
 use crate::limits::{NUMERIC_PRECISION_MAX, NUMERIC_SCALE_MAX, NUMERIC_WHOLE_DIGITS_MAX};
@@ -74,13 +74,17 @@ impl Numeric {
     /// finite or has more than 38 digits, or if a rescaled integer does not fit an `i128`.
     #[inline]
     pub(super) fn aligned(&self, other: &Numeric) -> Option<(i128, i128, u8)> {
-        let ((a, own), (b, others)) = (self.narrow()?, other.narrow()?);
-        let factor = || POW10[usize::from(own.abs_diff(others))];
-        Some(match own.cmp(&others) {
-            std::cmp::Ordering::Equal => (a, b, own),
-            std::cmp::Ordering::Less => (product(a, factor())?, b, others),
-            std::cmp::Ordering::Greater => (a, product(b, factor())?, own),
-        })
+        self.to_narrow()?.aligned(other.to_narrow()?)
+    }
+
+    /// The result of `operation`, if both values and the result are narrow.
+    #[inline(always)]
+    fn narrow_result(
+        &self,
+        other: &Numeric,
+        operation: impl Fn(Narrow, Narrow) -> Option<Narrow>,
+    ) -> Option<Numeric> {
+        operation(self.to_narrow()?, other.to_narrow()?).map(Numeric::from)
     }
 
     /// Converts `self` and `other`, which must be finite, to integers with a common scale. Returns `(self, other, scale)`.
@@ -117,18 +121,10 @@ impl Numeric {
         }
     }
 
-    #[inline]
     pub fn checked_add(&self, other: &Numeric) -> Result<Numeric> {
-        if let Some((a, b, scale)) = self.aligned(other)
-            && let Some(sum) = a.checked_add(b)
-        {
-            return Numeric::new(sum, scale);
+        if let Some(sum) = self.narrow_result(other, Narrow::checked_add) {
+            return Ok(sum);
         }
-        self.add_any(other)
-    }
-
-    #[inline(never)]
-    fn add_any(&self, other: &Numeric) -> Result<Numeric> {
         match (self.is_finite(), other.is_finite()) {
             (true, true) => self.digits().plus(other.digits()).finish(),
             (true, false) => Ok(other.clone()),
@@ -137,28 +133,14 @@ impl Numeric {
         }
     }
 
-    #[inline]
     pub fn checked_sub(&self, other: &Numeric) -> Result<Numeric> {
-        if let Some((a, b, scale)) = self.aligned(other)
-            && let Some(difference) = a.checked_sub(b)
-        {
-            return Numeric::new(difference, scale);
-        }
-        self.add_any(&other.negated())
+        self.checked_add(&other.negated())
     }
 
-    #[inline]
     pub fn checked_mul(&self, other: &Numeric) -> Result<Numeric> {
-        if let (Some((a, own)), Some((b, others))) = (self.narrow(), other.narrow())
-            && let Some(product) = product(a, b)
-        {
-            return Numeric::new(product, own + others);
+        if let Some(product) = self.narrow_result(other, Narrow::checked_mul) {
+            return Ok(product);
         }
-        self.multiply_any(other)
-    }
-
-    #[inline(never)]
-    fn multiply_any(&self, other: &Numeric) -> Result<Numeric> {
         if !self.is_finite() || !other.is_finite() {
             return Ok(if [self, other].iter().any(|n| n.is_nan() || n.is_zero()) {
                 Numeric::NAN
@@ -263,33 +245,14 @@ impl Numeric {
         self.cut(scale, false)
     }
 
-    #[inline]
     fn cut(&self, scale: i32, rounds: bool) -> Result<Numeric> {
-        // A division of 128 bits is a call, and many times slower.
-        if let Some((unscaled, own)) = self.narrow()
-            && let Ok(size @ ..0x4000_0000_0000_0000) = u64::try_from(unscaled.unsigned_abs())
-            && let Ok(scale) = u8::try_from(scale)
-            && let Some(dropped @ ..=18) = own.checked_sub(scale)
-        {
-            let unit = POW10[usize::from(dropped)] as u64;
-            let size = i128::from((size + if rounds { unit / 2 } else { 0 }) / unit);
-            return Numeric::new(if unscaled < 0 { -size } else { size }, scale);
-        }
-        self.cut_any(scale, rounds)
-    }
-
-    #[inline(never)]
-    fn cut_any(&self, scale: i32, rounds: bool) -> Result<Numeric> {
-        if let (Some((unscaled, own)), 0..=38) = (self.narrow(), scale) {
-            let unit = POW10[scale.abs_diff(own.into()) as usize];
-            let unscaled = match (scale >= own.into(), rounds) {
-                (true, _) => unscaled.checked_mul(unit),
-                (false, true) => Some(divide_rounding(unscaled, unit)),
-                (false, false) => Some(unscaled / unit),
-            };
-            if let Some(unscaled) = unscaled {
-                return Numeric::new(unscaled, scale as u8);
-            }
+        let rounding = if rounds {
+            Rounding::HalfAwayFromZero
+        } else {
+            Rounding::TowardsZero
+        };
+        if let Some(rounded) = self.to_narrow().and_then(|own| own.round(scale, rounding)) {
+            return Ok(rounded.into());
         }
         let scale = scale.clamp(-NUMERIC_WHOLE_DIGITS_MAX - 1, NUMERIC_SCALE_MAX);
         if self.is_finite() {
@@ -297,15 +260,6 @@ impl Numeric {
         } else {
             Ok(self.clone())
         }
-    }
-}
-
-/// Multiplies the digits of two numerics. Returns `None` if the product does not fit.
-#[inline]
-pub fn product(a: i128, b: i128) -> Option<i128> {
-    match (i64::try_from(a), i64::try_from(b)) {
-        (Ok(a), Ok(b)) => Some(i128::from(a) * i128::from(b)),
-        _ => a.checked_mul(b),
     }
 }
 

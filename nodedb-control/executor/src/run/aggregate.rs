@@ -24,7 +24,7 @@ use nodedb_expr::aggregate::SUMMED_DIGITS_MAX;
 use nodedb_expr::batch::array_of;
 use nodedb_expr::function::compare::order;
 use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numerics, value_at};
-use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
+use nodedb_types::numeric::{DECIMAL_NAN, Narrow, Numeric};
 use nodedb_types::{DataType, Value, budget};
 
 use super::copy::take;
@@ -506,8 +506,11 @@ impl ExactSum {
             Addends::Decimals(all) => i256::from_i128(all[row]),
             Addends::Sums(all) => all[row],
             Addends::Open(all) => {
-                let value = Numeric::from_bytes(all.value(row)).map_err(wrap)?;
-                self.open = self.open.checked_add(&value).map_err(wrap)?;
+                let bytes = all.value(row);
+                if !(self.open).update_narrow(|own| own.checked_add(Narrow::from_bytes(bytes)?)) {
+                    let value = Numeric::from_bytes(bytes).map_err(wrap)?;
+                    self.open = self.open.checked_add(&value).map_err(wrap)?;
+                }
                 return Ok(());
             }
         };

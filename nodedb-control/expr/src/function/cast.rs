@@ -9,14 +9,14 @@ use nodedb_types::datatype::table::json::{JSON, from_written};
 use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
 use nodedb_types::datetime::{date_of_timestamp, timestamp_of_date};
 use nodedb_types::geo::{Geometry, geojson};
-use nodedb_types::numeric::Numeric;
+use nodedb_types::numeric::{Narrow, Numeric, Rounding};
 use nodedb_types::vector::elements;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use crate::batch::Evaluated;
 use crate::coercion::{is_vector, plain};
 use crate::function::record::internal;
-use crate::function::typed::{Operand, Output, each, operand, written};
+use crate::function::typed::{Operand, Output, each, narrow, operand, written};
 use crate::function::{Argument, Function, bit, vector};
 
 /// The cast from `"char"` to `integer`, which gives the byte as a signed number. [`cast`] cannot do this, because the value
@@ -143,24 +143,30 @@ pub(crate) fn fast_path(from: DataType, to: DataType) -> Option<FastCast> {
         (Date, Text(None)) => |a, to| each(a, to, |date: i32| shown(Value::Date(date))),
         (Timestamp, Text(None)) => |a, to| each(a, to, |at: i64| shown(Value::Timestamp(at))),
         (DataType::Numeric(_), Int4) => |a, to| {
-            each(a, to, |n: Numeric| {
-                narrowed::<i32>(n.round_to_integer(), to)
+            each(a, to, |n: Narrow| {
+                narrowed::<i32>(narrow(n.round(0, Rounding::HalfAwayFromZero))?.digits(), to)
             })
         },
         (DataType::Numeric(_), Int8) => |a, to| {
-            each(a, to, |n: Numeric| {
-                narrowed::<i64>(n.round_to_integer(), to)
+            each(a, to, |n: Narrow| {
+                narrowed::<i64>(narrow(n.round(0, Rounding::HalfAwayFromZero))?.digits(), to)
             })
         },
-        (DataType::Numeric(_), Float8) => |a, to| each(a, to, float_of),
+        (DataType::Numeric(_), Float8) => {
+            |a, to| each(a, to, |n: Narrow| narrow(n.to_f64())).or_else(|| each(a, to, float_of))
+        }
         (DataType::Numeric(_), Text(None)) => {
             |a, to| each(a, to, |n: Numeric| shown(Value::Numeric(n)))
         }
-        (DataType::Numeric(_), DataType::Numeric(_)) => |a, to| each(a, to, |n: Numeric| Ok(n)),
-        (Int4, DataType::Numeric(_)) => {
-            |a, to| each(a, to, |n: i32| Ok(Numeric::from_i64(n.into())))
+        (DataType::Numeric(_), DataType::Numeric(_)) => {
+            |a, to| each(a, to, |n: Narrow| Ok(n)).or_else(|| each(a, to, |n: Numeric| Ok(n)))
         }
-        (Int8, DataType::Numeric(_)) => |a, to| each(a, to, |n: i64| Ok(Numeric::from_i64(n))),
+        (Int4, DataType::Numeric(_)) => {
+            |a, to| each(a, to, |n: i32| narrow(Narrow::new(n.into(), 0)))
+        }
+        (Int8, DataType::Numeric(_)) => {
+            |a, to| each(a, to, |n: i64| narrow(Narrow::new(n.into(), 0)))
+        }
         (Text(None), DataType::Numeric(_)) => {
             |a, to| each(a, to, |text: &str| Numeric::parse(text))
         }
@@ -189,7 +195,6 @@ fn rounded(x: f64) -> i128 {
     }
 }
 
-#[inline]
 fn float_of(number: Numeric) -> Result<f64> {
     if number.narrow().is_some() {
         return Ok(number.to_f64());

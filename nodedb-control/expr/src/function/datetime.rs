@@ -6,10 +6,10 @@ use nodedb_types::datetime::{
     DATE_MAX, DATE_MIN, Interval, TimeZone, check_timestamp, civil_from_days, date_of_timestamp,
     days_from_civil, days_in_month, is_finite, is_finite_date, timestamp_of_date,
 };
-use nodedb_types::numeric::Numeric;
+use nodedb_types::numeric::{Narrow, Numeric};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::typed::{Operand, constant, each, typed};
+use super::typed::{Operand, constant, each, narrow, typed};
 use super::{
     DATE, FLOAT8, Function, INT4, INTERVAL, NUMERIC_TYPE, TEXT, TIMESTAMP, TIMESTAMPTZ, arguments,
     row, stable, wrong_arguments,
@@ -336,9 +336,9 @@ fn each_field<'a, T: Operand<'a>>(
     scale: u8,
     field: impl Fn(T) -> Result<i64>,
 ) -> Option<ArrayRef> {
-    let number = |value: T| Numeric::new(field(value)?.into(), scale);
+    let number = |value: T| narrow(Narrow::new(field(value)?.into(), scale));
     if *returns == DataType::Float8 {
-        each(values, returns, |value| Ok(number(value)?.to_f64()))
+        each(values, returns, |value| narrow(number(value)?.to_f64()))
     } else {
         each(values, returns, number)
     }

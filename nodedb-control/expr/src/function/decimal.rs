@@ -8,37 +8,58 @@ use std::sync::Arc;
 use arrow::array::types::{Decimal128Type, Int16Type, Int32Type, Int64Type};
 use arrow::array::{Array, ArrayRef, AsArray, Decimal128Array};
 use arrow::buffer::NullBuffer;
+use nodedb_types::DataType;
 use nodedb_types::arrow_map::arrow_type;
-use nodedb_types::numeric::{DECIMAL_NAN, Numeric, product};
-use nodedb_types::{DataType, Result};
+use nodedb_types::numeric::{DECIMAL_NAN, Narrow, Rounding, product};
 
-use super::typed::{Column, strict};
+use super::typed::{Column, each, narrow, strict};
 use crate::batch::Evaluated;
 use crate::coercion::{digits, is_widening};
 
 pub(super) fn add(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
     if *returns == DataType::Numeric(None) {
-        return open(operands, Numeric::checked_add);
+        return open(operands, Narrow::checked_add);
     }
     binary(&aligned(operands, returns)?, returns, i128::checked_add)
 }
 
 pub(super) fn subtract(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
     if *returns == DataType::Numeric(None) {
-        return open(operands, Numeric::checked_sub);
+        return open(operands, Narrow::checked_sub);
     }
     binary(&aligned(operands, returns)?, returns, i128::checked_sub)
 }
 
 pub(super) fn multiply(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
     if *returns == DataType::Numeric(None) {
-        return open(operands, Numeric::checked_mul);
+        return open(operands, Narrow::checked_mul);
     }
     let scales = operands.iter().map(|e| Some(decimals(e)?.scale() as u8));
     if scales.sum::<Option<u8>>()? != digits(*returns)?.1 {
         return None;
     }
     binary(operands, returns, product)
+}
+
+pub(super) fn abs(operands: &[Evaluated], returns: &DataType) -> Option<ArrayRef> {
+    each(operands.first()?, returns, |x: Narrow| Ok(x.abs()))
+}
+
+/// Rounds the first operand to the decimal places that the second one gives, or to a whole number if there is none.
+pub(super) fn round(
+    operands: &[Evaluated],
+    returns: &DataType,
+    rounding: Rounding,
+) -> Option<ArrayRef> {
+    let values = Column::<Narrow>::new(operands.first()?)?;
+    let scales = match operands.get(1) {
+        Some(scales) => Some(Column::<i32>::new(scales)?),
+        None => None,
+    };
+    strict(operands, returns, |row| {
+        let scale = scales.as_ref().map_or(Ok(0), |scales| scales.at(row))?;
+        narrow(values.at(row)?.round(scale, rounding))
+    })
 }
 
 /// The fast path for casting a whole Arrow array of integers or numerics to `numeric(p, s)`. Returns `None` if it
@@ -65,16 +86,13 @@ fn decimals(e: &Evaluated) -> Option<&Decimal128Array> {
 }
 
 /// An operation whose result has no fixed scale, or may need more than 38 digits.
-fn open(
-    operands: &[Evaluated],
-    f: impl Fn(&Numeric, &Numeric) -> Result<Numeric>,
-) -> Option<ArrayRef> {
+fn open(operands: &[Evaluated], f: impl Fn(Narrow, Narrow) -> Option<Narrow>) -> Option<ArrayRef> {
     let [l, r] = operands else {
         return None;
     };
-    let (left, right) = (Column::<Numeric>::new(l)?, Column::<Numeric>::new(r)?);
+    let (left, right) = (Column::<Narrow>::new(l)?, Column::<Narrow>::new(r)?);
     strict(operands, &DataType::Numeric(None), |row| {
-        f(&left.at(row)?, &right.at(row)?)
+        narrow(f(left.at(row)?, right.at(row)?))
     })
 }
 

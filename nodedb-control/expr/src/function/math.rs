@@ -1,10 +1,11 @@
 //! Numbers: rounding, powers, logarithms, trigonometry, random numbers.
 
-use nodedb_types::numeric::{Numeric, overflow};
+use nodedb_types::numeric::{Numeric, Rounding, overflow};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use num_bigint::BigInt;
 
 use super::arithmetic::{out_of_range, sized, underflow};
+use super::decimal;
 use super::typed::typed;
 use super::{
     FLOAT4, FLOAT8, Function, INT2, INT4, INT8, Kernel, NUMERIC, NUMERIC_TYPE, Returns, arguments,
@@ -66,7 +67,6 @@ pub fn rounded_type(of: DataType, scale: u8) -> DataType {
     digits(of).map_or(NUMERIC_TYPE, |(all, own)| sized(all - own + 1, scale))
 }
 
-#[inline]
 pub(super) fn floor(n: &Numeric) -> Result<Numeric> {
     match n.truncate(0)? {
         cut if cut > *n => cut.checked_sub(&Numeric::from_i64(1)),
@@ -74,7 +74,6 @@ pub(super) fn floor(n: &Numeric) -> Result<Numeric> {
     }
 }
 
-#[inline]
 pub(super) fn ceiling(n: &Numeric) -> Result<Numeric> {
     Ok(floor(&n.negated())?.negated())
 }
@@ -264,6 +263,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |x: Numeric| Ok(x.abs()),
         "absolute value"
     )
+    .with_fast_path(decimal::abs)
     .returning(same_numeric),
     typed!(
         "abs",
@@ -280,6 +280,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |x: Numeric| x.round(0),
         "nearest whole number, halves away from zero"
     )
+    .with_fast_path(|a, to| decimal::round(a, to, Rounding::HalfAwayFromZero))
     .returning(whole_numeric),
     typed!(
         "round",
@@ -287,7 +288,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         NUMERIC_TYPE,
         |x: Numeric, scale: i32| x.round(scale),
         "rounded to so many digits behind the point"
-    ),
+    )
+    .with_fast_path(|a, to| decimal::round(a, to, Rounding::HalfAwayFromZero)),
     float!(
         "round",
         f64::round_ties_even,
@@ -300,6 +302,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |x: Numeric| x.truncate(0),
         "towards zero"
     )
+    .with_fast_path(|a, to| decimal::round(a, to, Rounding::TowardsZero))
     .returning(whole_numeric),
     typed!(
         "trunc",
@@ -307,7 +310,8 @@ pub(super) static FUNCTIONS: &[Function] = &[
         NUMERIC_TYPE,
         |x: Numeric, scale: i32| x.truncate(scale),
         "cut to so many digits behind the point"
-    ),
+    )
+    .with_fast_path(|a, to| decimal::round(a, to, Rounding::TowardsZero)),
     float!("trunc", f64::trunc, "towards zero"),
     typed!(
         "floor",
@@ -316,6 +320,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |x: Numeric| floor(&x),
         "nearest whole number not above"
     )
+    .with_fast_path(|a, to| decimal::round(a, to, Rounding::Down))
     .returning(whole_numeric),
     float!("floor", f64::floor, "nearest whole number not above"),
     typed!(
@@ -325,6 +330,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |x: Numeric| ceiling(&x),
         "nearest whole number not below"
     )
+    .with_fast_path(|a, to| decimal::round(a, to, Rounding::Up))
     .returning(whole_numeric),
     float!("ceil", f64::ceil, "nearest whole number not below"),
     typed!(
@@ -334,6 +340,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
         |x: Numeric| ceiling(&x),
         "nearest whole number not below"
     )
+    .with_fast_path(|a, to| decimal::round(a, to, Rounding::Up))
     .returning(whole_numeric),
     float!("ceiling", f64::ceil, "nearest whole number not below"),
     float!(

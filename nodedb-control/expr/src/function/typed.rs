@@ -18,7 +18,7 @@ use nodedb_types::{DataType, Result, budget, threshold};
 
 use crate::batch::{Evaluated, nulls_of_any};
 
-pub(super) use operand::{Column, Operand, operand};
+pub(super) use operand::{Column, Operand, narrow, operand};
 use output::Buffer;
 pub(super) use output::{Output, written};
 

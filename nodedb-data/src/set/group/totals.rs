@@ -16,7 +16,7 @@ use arrow::buffer::{BooleanBuffer, NullBuffer};
 use arrow::datatypes::{DataType as Arrow, i256};
 use nodedb_bridge::plan::Measure;
 use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numerics};
-use nodedb_types::numeric::{DECIMAL_NAN, Numeric};
+use nodedb_types::numeric::{DECIMAL_NAN, Narrow, Numeric};
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{Failure, Result};
 
@@ -454,29 +454,60 @@ impl Rows<'_> {
         measure: Measure,
     ) -> Result<()> {
         let (values, mut outcome) = (values.as_binary::<i64>(), Ok(()));
-        let mut add = |row: usize| -> Result<()> {
-            let (group, value) = (self.groups[row] as usize, values.value(row));
-            let (own, value) = (&mut all[group], Numeric::from_bytes(value)?);
-            let new = match measure {
-                _ if !std::mem::replace(&mut self.known[group], true) => value,
-                Measure::Sum => own.checked_add(&value)?,
-                Measure::Greatest if value > *own => value,
-                Measure::Least if value < *own => value,
-                _ => return Ok(()),
-            };
-            *bytes = *bytes + new.heap_bytes() - own.heap_bytes();
-            *own = new;
-            Ok(())
-        };
-        each(self.groups.len(), self.counted, |row| {
-            if let Err(failure) = add(row)
-                && outcome.is_ok()
-            {
-                outcome = Err(failure);
-            }
-        });
+        each(
+            self.groups.len(),
+            self.counted,
+            #[inline(always)]
+            |row| {
+                let (group, value) = (self.groups[row] as usize, values.value(row));
+                let (own, is_first) = (
+                    &mut all[group],
+                    !std::mem::replace(&mut self.known[group], true),
+                );
+                if !is_first
+                    && own.update_narrow(|own| add_narrow(own, Narrow::from_bytes(value)?, measure))
+                {
+                    return;
+                }
+                *bytes -= own.heap_bytes();
+                if let Err(failure) = add_numeric(own, value, measure, is_first)
+                    && outcome.is_ok()
+                {
+                    outcome = Err(failure);
+                }
+                *bytes += own.heap_bytes();
+            },
+        );
         outcome
     }
+}
+
+/// Returns the sum or the extreme after one more value. Of equal values, the first stays.
+#[inline(always)]
+fn add_narrow(own: Narrow, value: Narrow, measure: Measure) -> Option<Narrow> {
+    if measure == Measure::Sum {
+        return own.checked_add(value);
+    }
+    let (a, b, _) = own.aligned(value)?;
+    let is_better = if measure == Measure::Greatest {
+        b > a
+    } else {
+        b < a
+    };
+    Some(if is_better { value } else { own })
+}
+
+/// Like [`add_narrow`], for the stored bytes of any numeric.
+fn add_numeric(own: &mut Numeric, value: &[u8], measure: Measure, is_first: bool) -> Result<()> {
+    let value = Numeric::from_bytes(value)?;
+    *own = match measure {
+        _ if is_first => value,
+        Measure::Sum => own.checked_add(&value)?,
+        Measure::Greatest if value > *own => value,
+        Measure::Least if value < *own => value,
+        _ => return Ok(()),
+    };
+    Ok(())
 }
 
 fn exact(sums: Vec<i256>, nulls: Option<NullBuffer>) -> ArrayRef {

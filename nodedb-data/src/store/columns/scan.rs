@@ -17,7 +17,7 @@ use arrow::compute::take;
 use nodedb_bridge::expression::Bounds;
 use nodedb_types::arrow_map::{BatchBuilder, arrow_type};
 use nodedb_types::datatype::Physical;
-use nodedb_types::numeric::decode_short;
+use nodedb_types::numeric::Narrow;
 use nodedb_types::row::RowView;
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Failure, Result, ShardId, Surrogate};
@@ -516,8 +516,10 @@ fn gathered<'a>(
 /// The digits of a stored numeric (`nodedb_types::row`) of this scale, if they fit. A NULL has no bytes.
 #[inline(always)]
 fn unscaled(bytes: &[u8], scale: u8) -> Option<i64> {
-    match decode_short(bytes) {
-        Some((digits, own)) => (own == scale).then_some(digits),
+    match Narrow::from_bytes(bytes) {
+        Some(own) => i64::try_from(own.digits())
+            .ok()
+            .filter(|_| own.scale() == scale),
         None => bytes.is_empty().then_some(0),
     }
 }

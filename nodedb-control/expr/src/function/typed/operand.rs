@@ -7,6 +7,7 @@
 //! | `i64` | `bigint`, `timestamp`, `timestamptz` |
 //! | `&str` | `text`, `jsonb` |
 //! | [`Numeric`], [`Interval`] | `numeric`, `interval` |
+//! | [`Narrow`] | `numeric`, in a fast path that leaves other values to the row kernel |
 
 use arrow::array::types::{
     Date32Type, Decimal128Type, Float32Type, Float64Type, Int16Type, Int32Type, Int64Type,
@@ -15,7 +16,7 @@ use arrow::array::types::{
 use arrow::array::{Array, AsArray, LargeBinaryArray, StringArray};
 use arrow::buffer::NullBuffer;
 use nodedb_types::datetime::Interval;
-use nodedb_types::numeric::Numeric;
+use nodedb_types::numeric::{Narrow, Numeric};
 use nodedb_types::{Result, Value};
 
 use crate::batch::Evaluated;
@@ -59,7 +60,7 @@ impl<'a, T: Operand<'a>> Column<'a, T> {
     }
 
     /// The value of a row that is not NULL.
-    #[inline]
+    #[inline(always)]
     pub(in crate::function) fn at(&self, row: usize) -> Result<T> {
         T::read(self.values, row & self.mask)
     }
@@ -188,11 +189,37 @@ impl<'a> Operand<'a> for Numeric {
         ))
     }
 
-    #[inline(always)]
+    #[inline]
     fn read(values: Numerics<'a>, at: usize) -> Result<Numeric> {
         match values {
             Numerics::Fixed(unscaled, scale) => Numeric::from_decimal128(unscaled[at], scale),
             Numerics::Encoded(encoded) => Numeric::from_bytes(encoded.value(at)),
         }
     }
+}
+
+impl<'a> Operand<'a> for Narrow {
+    type Values = Numerics<'a>;
+
+    fn from_value(value: &'a Value) -> Option<Narrow> {
+        Numeric::from_value(value)?.to_narrow()
+    }
+
+    fn buffers(array: &'a dyn Array) -> Option<Numerics<'a>> {
+        Numeric::buffers(array)
+    }
+
+    #[inline(always)]
+    fn read(values: Numerics<'a>, at: usize) -> Result<Narrow> {
+        narrow(match values {
+            Numerics::Fixed(unscaled, scale) => Narrow::new(unscaled[at], scale),
+            Numerics::Encoded(encoded) => Narrow::from_bytes(encoded.value(at)),
+        })
+    }
+}
+
+/// Ends a fast path if an operation on [`Narrow`] values has no result.
+#[inline(always)]
+pub(in crate::function) fn narrow<T>(result: Option<T>) -> Result<T> {
+    result.ok_or_else(nodedb_types::numeric::overflow)
 }

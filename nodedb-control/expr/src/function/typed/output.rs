@@ -14,7 +14,7 @@ use arrow::buffer::{NullBuffer, OffsetBuffer};
 use arrow::datatypes::ArrowNativeType;
 use nodedb_types::arrow_map::arrow_type;
 use nodedb_types::datetime::Interval;
-use nodedb_types::numeric::Numeric;
+use nodedb_types::numeric::{Narrow, Numeric};
 use nodedb_types::value::{one_nan_f32, one_nan_f64};
 use nodedb_types::{DataType, Value};
 
@@ -164,7 +164,7 @@ impl Buffer for NumericBuffer {
         }
         let mut offsets = Vec::with_capacity(rows + 1);
         offsets.push(0);
-        NumericBuffer::Encoded(offsets, Vec::with_capacity(4 * rows + 32))
+        NumericBuffer::Encoded(offsets, Vec::with_capacity(8 * rows + 32))
     }
 
     fn push_default(&mut self) {
@@ -193,7 +193,7 @@ impl Output for Numeric {
         Value::Numeric(self)
     }
 
-    #[inline(always)]
+    #[inline]
     fn append_to(self, buffer: &mut NumericBuffer) -> Option<bool> {
         match buffer {
             NumericBuffer::Fixed(unscaled, precision, scale) => {
@@ -206,6 +206,28 @@ impl Output for Numeric {
                 (bytes.len() <= BYTES_MAX).then_some(true)
             }
         }
+    }
+}
+
+impl Output for Narrow {
+    type Buffer = NumericBuffer;
+
+    fn into_value(self, _: &DataType) -> Value {
+        Value::Numeric(self.into())
+    }
+
+    #[inline(always)]
+    fn append_to(self, buffer: &mut NumericBuffer) -> Option<bool> {
+        match buffer {
+            NumericBuffer::Fixed(unscaled, precision, scale) => {
+                unscaled.push(self.to_decimal128(*precision, *scale)?);
+            }
+            NumericBuffer::Encoded(offsets, bytes) => {
+                self.write(bytes);
+                offsets.push(bytes.len() as i64);
+            }
+        }
+        Some(true)
     }
 }
 
