@@ -17,7 +17,7 @@ use datafusion_expr::{
 use datafusion_physical_plan::aggregates::group_values::{GroupValues, new_group_values};
 use datafusion_physical_plan::aggregates::order::GroupOrdering;
 
-use super::copy::take;
+use super::copy::{nulls, take};
 use super::groups::passes;
 
 /// Returns `inner`, an aggregate of one argument that ignores NULLs, for a call with `DISTINCT`. The distinct values of all
@@ -198,6 +198,9 @@ impl GroupsAccumulator for Pairs {
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let taken = self.take(emit_to)?;
+        // The library assumes that every group has a row, and would give 0 as the sum of no values.
+        let (nulls, all) = (nulls(&self.of, taken.count), Vec::from_iter(0..taken.count));
+        (self.inner).update_batch(&[nulls], &all, None, taken.count)?;
         (self.inner).update_batch(&[taken.values], &taken.groups, None, taken.count)?;
         self.inner.evaluate(EmitTo::All)
     }
