@@ -39,21 +39,24 @@ fn run(server: &mut Server, mut client: Client, sql: &str) -> Result<Client, Dow
 }
 
 /// Runs `first`, and then the statements for the numbers from 1 to 32. Returns the counts of requests that occur from the
-/// fifth on, when plans and statistics are cached.
+/// fifth on, when plans and statistics are cached. A count that occurs only once is left out, because a task of the server's
+/// start sends requests of its own when its timer ends.
 fn counts(cores: u16, first: &str, sql: impl Fn(u32) -> String) -> Result<BTreeSet<u64>, Down> {
     let mut machine = Machine::new(u64::from(cores));
     let mut server = machine.start(cores)?;
     server.rows(SHOP)?;
     let mut client = server.connect();
     client = run(&mut server, client, first)?;
-    let mut all = BTreeSet::new();
+    let (mut seen, mut repeated) = (BTreeSet::new(), BTreeSet::new());
     for number in 1..=32 {
         let before = requests(&mut server)?;
         client = run(&mut server, client, &sql(number))?;
         let count = requests(&mut server)? - before;
-        all.extend((number >= 5).then_some(count));
+        if number >= 5 && !seen.insert(count) {
+            repeated.insert(count);
+        }
     }
-    Ok(all)
+    Ok(repeated)
 }
 
 #[test]
