@@ -349,7 +349,10 @@ impl GroupsAccumulator for FirstValues {
         // A slice would keep all values in memory.
         let rest = UInt32Array::from_iter_values(taken as u32..all.len() as u32);
         let rest = take(&all, &rest)?;
-        (self.groups, self.bytes) = (rest.len(), rest.get_array_memory_size());
+        (self.groups, self.bytes) = match rest.len() {
+            0 => (0, 0),
+            groups => (groups, rest.get_array_memory_size()),
+        };
         self.parts = vec![rest];
         Ok(all.slice(0, taken))
     }
