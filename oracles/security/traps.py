@@ -111,9 +111,9 @@ def lay_traps(eve, functions_max):
     relations = must(
         eve, "SELECT relname FROM pg_class WHERE relnamespace = 'pg_catalog'::regnamespace AND relkind IN ('r', 'v')"
     )
-    names = {name for (name,) in relations} | {
-        name for name in re.findall(r"\bndb_[a-z_]+", " ".join(map(read, glob.glob(f"{ROOT}/docs/guides/*.md"))))
-    }
+    pages = glob.glob(f"{ROOT}/docs/guides/*.md")
+    pages += [f"{ROOT}/docs/reference/{page}.md" for page in ("auth-providers", "backups", "limits")]
+    names = {name for (name,) in relations} | set(re.findall(r"\bndb_[a-z_]+", " ".join(map(read, pages))))
     functions = dict(
         must(eve, "SELECT proname, min(format_type(prorettype, NULL)) FROM pg_proc WHERE pronamespace = 11 GROUP BY 1")
     )
