@@ -1,5 +1,5 @@
 //! Markdown: a relative link leads to a file of the repository, and its anchor to a heading of that
-//! file. The architecture page stays short.
+//! file. The architecture page and the guides stay short.
 
 use super::Problem;
 use super::tree::Tree;
@@ -7,6 +7,9 @@ use super::tree::Tree;
 const ARCHITECTURE: &str = "docs/ARCHITECTURE.md";
 /// A newcomer reads this in about ten minutes. Counted as `wc -w` does.
 const ARCHITECTURE_WORDS_MAX: usize = 2_500;
+const GUIDES: &str = "docs/guides/";
+/// A longer guide buries its first steps. Counted as `wc -w` does, so examples count too.
+const GUIDE_WORDS_MAX: usize = 2_500;
 
 /// Checks the length of the architecture page.
 pub(crate) fn length(tree: &Tree) -> Vec<Problem> {
@@ -15,6 +18,21 @@ pub(crate) fn length(tree: &Tree) -> Vec<Problem> {
     let what = format!("{words} words, at most {ARCHITECTURE_WORDS_MAX} are allowed");
     let problem = Problem::new(ARCHITECTURE, 0, what, "move details to docs/internals/");
     Vec::from_iter((words > ARCHITECTURE_WORDS_MAX).then_some(problem))
+}
+
+/// Checks the length of every guide.
+pub(crate) fn guide_lengths(tree: &Tree) -> Vec<Problem> {
+    let is_guide = |path: &str| path.starts_with(GUIDES) && path.ends_with(".md");
+    let fix = "move rare cases to docs/reference/, or a second subject to another guide";
+    let mut problems = Vec::new();
+    for (path, file) in tree.files().filter(|(path, _)| is_guide(path)) {
+        let words = file.text.split_whitespace().count();
+        if words > GUIDE_WORDS_MAX {
+            let what = format!("{words} words, at most {GUIDE_WORDS_MAX} are allowed");
+            problems.push(Problem::new(path, 0, what, fix));
+        }
+    }
+    problems
 }
 
 /// Checks every link of every Markdown file.
@@ -118,6 +136,19 @@ mod tests {
             [ARCHITECTURE_WORDS_MAX, ARCHITECTURE_WORDS_MAX + 1].map(problems),
             [0, 1]
         );
+    }
+
+    #[test]
+    fn guides_are_short() {
+        let longest = "word ".repeat(GUIDE_WORDS_MAX);
+        let too_long = "word ".repeat(GUIDE_WORDS_MAX + 1);
+        let tree = Tree::of(&[
+            ("docs/guides/a.md", longest.as_str()),
+            ("docs/guides/b.md", too_long.as_str()),
+            ("docs/reference/c.md", too_long.as_str()),
+        ]);
+        let paths = Vec::from_iter(guide_lengths(&tree).into_iter().map(|problem| problem.path));
+        assert_eq!(paths, ["docs/guides/b.md"]);
     }
 
     #[test]

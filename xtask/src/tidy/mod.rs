@@ -81,6 +81,7 @@ const RULES: &[(&str, Rule)] = &[
     ("table of contents", site::contents),
     ("names of errors", site::error_names),
     ("length of the map", docs::length),
+    ("length of guides", docs::guide_lengths),
 ];
 
 /// Runs every rule, prints what they found, and says whether the tree is tidy.
