@@ -80,6 +80,9 @@ class Generator:
 
     def condition(self, x, depth):
         c, y = self.column(x), self.alias()
+        if self.random.random() < 0.1:
+            fields = ", ".join(f"{x}.{column}" for column in self.pick("ab", "ak", "bk", "ka"))
+            return f"({fields}) {self.pick('<', '<=', '>', '>=')} ({self.pick('$1, 9', '3, $1', '$1, NULL')})"
         if depth == 0 or self.random.random() < 0.5:
             return self.pick(
                 "true", f"{c} = $1", f"{c} < $1", f"{c} > $1", f"{c} % 5 = 0", f"{c} IN (1, 3, $1)", f"{c} IS NULL"

@@ -81,6 +81,16 @@ const READS: &[&str] = &[
     "SELECT 1",
 ];
 
+/// Other forms that applications send often.
+const MORE_READS: &[&str] = &[
+    "SELECT * FROM items WHERE (order_id, line) > ($1, 2) ORDER BY order_id, line LIMIT 5",
+    "SELECT id FROM products WHERE category_id = $1 AND (price, id) < (60, 900) ORDER BY price DESC, id DESC LIMIT 5",
+    "SELECT id FROM orders WHERE customer_id = $1 AND created_at < now() - interval '30 days' ORDER BY id",
+    "SELECT count(*) FILTER (WHERE status = 'open'), bool_or(total > 50) FROM orders WHERE customer_id = $1",
+    "SELECT json_agg(json_build_object('n', quantity) ORDER BY line)::text FROM items WHERE order_id = $1",
+    "SELECT row_to_json(i)::text FROM items i WHERE order_id = $1 ORDER BY line",
+];
+
 /// The first executions of a statement are planned, and those of a text find out which literals vary.
 const FIRST: [i32; 6] = [21, 22, 23, 24, 25, 26];
 const COUNTED: [i32; 4] = [31, 32, 33, 34];
@@ -122,7 +132,7 @@ fn everyday_reads_take_seek_plans() {
         }
         run(&without, "SET seek_plans = off").await;
         let mut missed = Vec::new();
-        for sql in READS {
+        for sql in READS.iter().chain(MORE_READS) {
             let statement = client.prepare(sql).await.expect(sql);
             let prepared = async |n: i32| {
                 let wide = i64::from(n);

@@ -6,7 +6,7 @@
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use arrow::array::types::{Float64Type, TimestampMicrosecondType};
+use arrow::array::types::{Float64Type, Int64Type, TimestampMicrosecondType};
 use arrow::array::{Array, ArrayRef, AsArray};
 use arrow::datatypes::{DataType as Arrow, Field, FieldRef};
 use datafusion_common::{Result, ScalarValue};
@@ -130,6 +130,38 @@ fn order_of(a: &Value, b: &Value) -> Ordering {
     }
 }
 
+/// The times of an array, if they are integers of 64 bits. Those of NULLs are arbitrary.
+fn integer_times(times: &ArrayRef) -> Option<&[i64]> {
+    match times.as_primitive_opt::<Int64Type>() {
+        Some(numbers) => Some(numbers.values()),
+        None => Some(
+            times
+                .as_primitive_opt::<TimestampMicrosecondType>()?
+                .values(),
+        ),
+    }
+}
+
+impl Extreme {
+    fn time(&self) -> &Value {
+        self.best.as_ref().map_or(&Value::Null, |(time, _)| time)
+    }
+
+    fn value(&self) -> &Value {
+        self.best.as_ref().map_or(&Value::Null, |(_, value)| value)
+    }
+
+    /// Whether a row with this time certainly cannot replace the value.
+    fn has_better_time(&self, time: i64) -> bool {
+        match self.time() {
+            Value::Int8(own) | Value::Timestamp(own) | Value::TimestampTz(own) => {
+                *own != time && (*own > time) == self.is_last
+            }
+            _ => false,
+        }
+    }
+}
+
 impl RowAccumulator for Extreme {
     fn add_row(&mut self, columns: &[ArrayRef], row: usize) -> Result<()> {
         let (values, times) = (&columns[0], &columns[1]);
@@ -162,8 +194,44 @@ impl RowAccumulator for Extreme {
         Ok(())
     }
 
+    fn reader(columns: &[ArrayRef]) -> impl Fn(&mut Extreme, usize) -> Result<()> {
+        let times = integer_times(&columns[1]);
+        move |own, row| match times {
+            Some(times) if own.has_better_time(times[row]) => Ok(()),
+            _ => own.add_row(columns, row),
+        }
+    }
+
+    fn add_rows(&mut self, columns: &[ArrayRef]) -> Result<()> {
+        let (add, rows) = (Self::reader(columns), 0..columns[1].len());
+        // Times mostly ascend, and a row that is not kept costs less.
+        if self.is_last
+            && matches!(
+                self.types.1,
+                DataType::Int8 | DataType::Timestamp | DataType::TimestampTz
+            )
+            && let Some(times) = integer_times(&columns[1])
+        {
+            let known = rows.clone().filter(|row| columns[1].is_valid(*row));
+            let last = known.map(|row| times[row]).max();
+            let mut latest = rows.filter(|row| Some(times[*row]) == last);
+            return latest.try_for_each(|row| add(self, row));
+        }
+        rows.into_iter().try_for_each(|row| add(self, row))
+    }
+
     fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
         self.add_row(states, row)
+    }
+
+    fn results(groups: Vec<Extreme>) -> Result<ArrayRef> {
+        array_of(&groups[0].types.0, groups.iter().map(Extreme::value)).map_err(wrap)
+    }
+
+    fn states(groups: Vec<Extreme>) -> Result<Vec<ArrayRef>> {
+        let times = array_of(&groups[0].types.1, groups.iter().map(Extreme::time));
+        let times = times.map_err(wrap)?;
+        Ok(vec![Self::results(groups)?, times])
     }
 }
 
@@ -173,8 +241,7 @@ impl Accumulator for Extreme {
     }
 
     fn evaluate(&mut self) -> Result<ScalarValue> {
-        let value = self.best.as_ref().map_or(&Value::Null, |(_, value)| value);
-        scalar(value, &self.types.0)
+        scalar(self.value(), &self.types.0)
     }
 
     fn size(&self) -> usize {
@@ -186,10 +253,9 @@ impl Accumulator for Extreme {
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
-        let (time, value) = self.best.as_ref().unwrap_or(&(Value::Null, Value::Null));
         Ok(vec![
-            scalar(value, &self.types.0)?,
-            scalar(time, &self.types.1)?,
+            scalar(self.value(), &self.types.0)?,
+            scalar(self.time(), &self.types.1)?,
         ])
     }
 

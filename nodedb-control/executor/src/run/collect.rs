@@ -6,6 +6,7 @@
 
 mod unordered;
 
+use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
@@ -162,15 +163,25 @@ fn list_of(t: &DataType) -> Arrow {
     Arrow::List(item(t))
 }
 
+/// Divides values into lists of the given lengths.
+fn lists_of<'a>(
+    of: &DataType,
+    values: impl IntoIterator<Item = &'a Value>,
+    lengths: impl IntoIterator<Item = usize>,
+) -> Result<ListArray> {
+    let values = array_of(of, values).map_err(wrap)?;
+    let offsets = OffsetBuffer::from_lengths(lengths);
+    Ok(ListArray::try_new(item(of), offsets, values, None)?)
+}
+
 /// Makes the part of a state that has the values of one argument.
 fn state_list<'a>(
     of: &DataType,
-    values: impl IntoIterator<Item = &'a Value>,
+    values: impl IntoIterator<Item = &'a Value, IntoIter: ExactSizeIterator>,
 ) -> Result<ScalarValue> {
-    let values = array_of(of, values).map_err(wrap)?;
-    let offsets = OffsetBuffer::from_lengths([values.len()]);
-    let list = ListArray::try_new(item(of), offsets, values, None)?;
-    Ok(ScalarValue::List(Arc::new(list)))
+    let values = values.into_iter();
+    let lengths = [values.len()];
+    Ok(ScalarValue::List(Arc::new(lists_of(of, values, lengths)?)))
 }
 
 /// Returns the values of each argument in one row of states.
@@ -182,7 +193,8 @@ fn lists_at(states: &[ArrayRef], row: usize) -> Vec<ArrayRef> {
 #[derive(Clone, Debug)]
 pub(super) struct Collected {
     how: Arc<Collect>,
-    rows: Vec<Vec<Value>>,
+    /// One value for each of [`Collect::types`], row after row.
+    values: Vec<Value>,
     bytes: usize,
 }
 
@@ -215,15 +227,17 @@ fn order_of(a: &Value, b: &Value, (descending, nulls_first): (bool, bool)) -> Or
 const PIECE_ROWS: usize = 1 << 16;
 
 /// Sorts in place, stably. Pieces first, which the last sort finds in order and only merges.
-fn sort<'r>(
-    rows: &mut [&'r Vec<Value>],
-    order: impl Fn(&Vec<Value>, &Vec<Value>) -> Ordering,
+fn sort(
+    rows: &mut [&[Value]],
+    order: impl Fn(&[Value], &[Value]) -> Ordering,
 ) -> nodedb_types::Result<()> {
     for piece in rows.chunks_mut(PIECE_ROWS) {
         stop::check()?;
-        piece.sort_by(|a: &&'r Vec<Value>, b| order(a, b));
+        piece.sort_by(|a, b| order(a, b));
     }
-    rows.sort_by(|a, b| order(a, b));
+    if rows.len() > PIECE_ROWS {
+        rows.sort_by(|a, b| order(a, b));
+    }
     Ok(())
 }
 
@@ -231,7 +245,7 @@ impl Collected {
     fn new(how: Arc<Collect>) -> Collected {
         Collected {
             how,
-            rows: Vec::new(),
+            values: Vec::new(),
             bytes: 0,
         }
     }
@@ -247,44 +261,60 @@ impl Collected {
 
     /// Appends the values collected in `later`, whose rows come after those of this state.
     pub(super) fn append(&mut self, later: &Collected) {
-        self.rows.extend(later.rows.iter().cloned());
+        self.values.extend_from_slice(&later.values);
         self.bytes += later.bytes;
     }
 
     /// Adds the values of a row.
     pub(super) fn push(&mut self, columns: &[ArrayRef], row: usize) -> nodedb_types::Result<()> {
-        let values = columns
-            .iter()
-            .zip(&self.how.types)
-            .map(|(array, t)| value_at(array, row, t))
-            .collect::<nodedb_types::Result<Vec<Value>>>()?;
-        self.push_values(values);
+        let start = self.values.len();
+        for (array, of) in columns.iter().zip(&self.how.types) {
+            let value = value_at(array, row, of).inspect_err(|_| self.values.truncate(start));
+            self.values.push(value?);
+        }
+        self.end_row(start);
         Ok(())
     }
 
     /// Adds a row, given as the values of the call's arguments and then of its `ORDER BY` keys.
-    pub(super) fn push_values(&mut self, values: Vec<Value>) {
-        // What strings are made of leaves NULLs out; JSON has a word for them.
-        let is_left_out =
-            self.how.kind == AggregateKind::StringAgg && values.first().is_some_and(Value::is_null);
-        if !is_left_out {
-            self.bytes += values.iter().map(bytes_of).sum::<usize>();
-            self.rows.push(values);
+    pub(super) fn push_values<E>(
+        &mut self,
+        values: impl Iterator<Item = std::result::Result<Value, E>>,
+    ) -> std::result::Result<(), E> {
+        let start = self.values.len();
+        for value in values {
+            let value = value.inspect_err(|_| self.values.truncate(start));
+            self.values.push(value?);
         }
+        self.end_row(start);
+        Ok(())
+    }
+
+    /// Counts the values from `start` on as a row, or removes them if the aggregate ignores it.
+    fn end_row(&mut self, start: usize) {
+        // Strings leave NULLs out, but arrays and JSON keep them.
+        if self.how.kind == AggregateKind::StringAgg && self.values[start].is_null() {
+            self.values.truncate(start);
+        }
+        self.bytes += self.values[start..].iter().map(bytes_of).sum::<usize>();
+    }
+
+    fn rows(&self) -> impl ExactSizeIterator<Item = &[Value]> {
+        self.values.chunks_exact(self.how.types.len())
     }
 
     /// The rows in the order of the call, without those that DISTINCT drops.
-    fn ordered(&self) -> nodedb_types::Result<Vec<&Vec<Value>>> {
+    fn ordered(&self) -> nodedb_types::Result<Vec<&[Value]>> {
         let how = &self.how;
         let own = how.types.len() - how.order.len();
-        let mut rows: Vec<&Vec<Value>> = self.rows.iter().collect();
-        let by_keys = |a: &Vec<Value>, b: &Vec<Value>| {
+        let mut rows = Vec::from_iter(self.rows());
+        let by_keys = |a: &[Value], b: &[Value]| {
             let keys = a[own..].iter().zip(&b[own..]).zip(&how.order);
             keys.map(|((a, b), order)| order_of(a, b, *order))
                 .find(|o| o.is_ne())
                 .unwrap_or(Ordering::Equal)
         };
-        let by_values = |a: &Vec<Value>, b: &Vec<Value>| {
+        let by_values = |a: &[Value], b: &[Value]| {
             let values = a[..own].iter().zip(&b[..own]);
             values
                 .map(|(a, b)| order_of(a, b, (false, false)))
@@ -308,16 +338,20 @@ impl Collected {
     }
 
     fn combined(&self) -> nodedb_types::Result<Value> {
-        if self.rows.is_empty() {
+        if self.values.is_empty() {
             return Ok(Value::Null);
         }
         let rows = self.ordered()?;
-        budget::reserve(self.bytes - size_of::<Value>() * self.rows.len() * self.how.types.len());
+        budget::reserve(self.bytes - size_of_val(&self.values[..]));
         match (self.how.kind, self.how.returns) {
             (AggregateKind::StringAgg, DataType::Bytea) => bytes(&rows),
             (AggregateKind::StringAgg, _) => text(&rows),
             (AggregateKind::ArrayAgg, returns) => {
-                let items: Vec<Value> = rows.iter().map(|row| row[0].clone()).collect();
+                let items = if self.how.order.is_empty() && !self.how.distinct {
+                    Cow::Borrowed(&self.values[..])
+                } else {
+                    rows.iter().map(|row| row[0].clone()).collect()
+                };
                 match self.how.types[0] {
                     DataType::Array(_) => {
                         nodedb_expr::function::array::accumulated(&items, &returns)
@@ -359,7 +393,7 @@ impl Collected {
     }
 }
 
-fn text(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
+fn text(rows: &[&[Value]]) -> nodedb_types::Result<Value> {
     let mut out = String::new();
     for (i, row) in rows.iter().enumerate() {
         if let (true, Value::Text(separator)) = (i > 0, &row[1]) {
@@ -372,7 +406,7 @@ fn text(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
     Ok(Value::Text(out))
 }
 
-fn bytes(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
+fn bytes(rows: &[&[Value]]) -> nodedb_types::Result<Value> {
     let mut out = Vec::new();
     for (i, row) in rows.iter().enumerate() {
         if let (true, Value::Bytea(separator)) = (i > 0, &row[1]) {
@@ -386,9 +420,12 @@ fn bytes(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
 }
 
 /// Appends the canonical text of a value as `jsonb`.
-fn write_jsonb(value: &Value, out: &mut String) -> nodedb_types::Result<()> {
+pub(super) fn write_jsonb(value: &Value, out: &mut String) -> nodedb_types::Result<()> {
     match value {
-        Value::Null => out.push_str("null"),
+        Value::Null | Value::Bool(_) | Value::Int2(_) | Value::Int4(_) | Value::Int8(_) => {
+            json::write_value(value, out);
+        }
+        Value::Text(text) => json::quote(text, out),
         Value::Jsonb(text) => {
             budget::scan(text.len());
             out.push_str(text);
@@ -398,7 +435,7 @@ fn write_jsonb(value: &Value, out: &mut String) -> nodedb_types::Result<()> {
     Ok(())
 }
 
-fn list(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
+fn list(rows: &[&[Value]]) -> nodedb_types::Result<Value> {
     let mut out = String::from("[");
     for (i, row) in rows.iter().enumerate() {
         if i > 0 {
@@ -410,7 +447,7 @@ fn list(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
     jsonb_from_written(out)
 }
 
-fn object(rows: &[&Vec<Value>]) -> nodedb_types::Result<Value> {
+fn object(rows: &[&[Value]]) -> nodedb_types::Result<Value> {
     let mut out = String::from("{");
     for (i, row) in rows.iter().enumerate() {
         if i > 0 {
@@ -433,6 +470,22 @@ impl RowAccumulator for Collected {
     fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
         self.update_batch(&lists_at(states, row))
     }
+
+    fn results(groups: Vec<Collected>) -> Result<ArrayRef> {
+        let returns = groups[0].how.returns;
+        let values = budget::ticking(groups).map(|own| own.value().map_err(wrap));
+        array_of(&returns, &values.collect::<Result<Vec<_>>>()?).map_err(wrap)
+    }
+
+    fn states(groups: Vec<Collected>) -> Result<Vec<ArrayRef>> {
+        let types = groups[0].how.types.iter().enumerate();
+        let lists = types.map(|(at, of)| {
+            let values = groups.iter().flat_map(Collected::rows).map(|row| &row[at]);
+            let lengths = groups.iter().map(|own| own.rows().len());
+            Ok(Arc::new(lists_of(of, values, lengths)?) as ArrayRef)
+        });
+        lists.collect()
+    }
 }
 
 impl Accumulator for Collected {
@@ -450,12 +503,13 @@ impl Accumulator for Collected {
     }
 
     fn size(&self) -> usize {
-        size_of::<Collected>() + self.bytes
+        let unused = self.values.capacity() - self.values.len();
+        size_of::<Collected>() + self.bytes + unused * size_of::<Value>()
     }
 
     fn state(&mut self) -> Result<Vec<ScalarValue>> {
         let types = self.how.types.iter().enumerate();
-        let lists = types.map(|(at, of)| state_list(of, self.rows.iter().map(|row| &row[at])));
+        let lists = types.map(|(at, of)| state_list(of, self.rows().map(|row| &row[at])));
         lists.collect()
     }
 

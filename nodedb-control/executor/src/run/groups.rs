@@ -31,6 +31,33 @@ pub(super) trait RowAccumulator: Accumulator + Clone + 'static {
     fn merge_rows(&mut self, states: &[ArrayRef]) -> Result<()> {
         (0..states[0].len()).try_for_each(|row| self.merge_row(states, row))
     }
+
+    /// Returns the result of each of some groups. There is at least one.
+    fn results(groups: Vec<Self>) -> Result<ArrayRef> {
+        Ok(arrays(groups, |own| Ok(vec![own.evaluate()?]))?.remove(0))
+    }
+
+    /// Returns the states of some groups, with one row for each. There is at least one.
+    fn states(groups: Vec<Self>) -> Result<Vec<ArrayRef>> {
+        arrays(groups, Self::state)
+    }
+}
+
+/// Makes an array of each of the values that `values_of` returns for a group.
+fn arrays<A>(
+    groups: Vec<A>,
+    values_of: impl Fn(&mut A) -> Result<Vec<ScalarValue>>,
+) -> Result<Vec<ArrayRef>> {
+    let mut columns: Vec<Vec<ScalarValue>> = Vec::new();
+    for mut group in budget::ticking(groups) {
+        let values = values_of(&mut group)?;
+        columns.resize_with(values.len(), Vec::new);
+        for (column, value) in columns.iter_mut().zip(values) {
+            column.push(value);
+        }
+    }
+    let arrays = columns.into_iter().map(ScalarValue::iter_to_array);
+    arrays.collect()
 }
 
 /// Creates the accumulator of many groups, each of which begins as a copy of `empty`.
@@ -81,31 +108,6 @@ impl<A: RowAccumulator> Groups<A> {
         self.bytes -= taken.iter().map(|own| own.size()).sum::<usize>();
         taken
     }
-
-    /// Makes an array of each of the values that `values_of` returns for a group.
-    fn arrays(
-        &self,
-        groups: Vec<A>,
-        values_of: impl Fn(&mut A) -> Result<Vec<ScalarValue>>,
-    ) -> Result<Vec<ArrayRef>> {
-        if groups.is_empty() {
-            // Only values tell the types of the arrays.
-            let values = values_of(&mut self.empty.clone())?;
-            return values.iter().map(|own| own.to_array_of_size(0)).collect();
-        }
-        let mut columns: Vec<Vec<ScalarValue>> = Vec::new();
-        for mut group in budget::ticking(groups) {
-            let values = values_of(&mut group)?;
-            columns.resize_with(values.len(), Vec::new);
-            for (column, value) in columns.iter_mut().zip(values) {
-                column.push(value);
-            }
-        }
-        columns
-            .into_iter()
-            .map(ScalarValue::iter_to_array)
-            .collect()
-    }
 }
 
 impl<A: RowAccumulator> GroupsAccumulator for Groups<A> {
@@ -132,13 +134,20 @@ impl<A: RowAccumulator> GroupsAccumulator for Groups<A> {
 
     fn evaluate(&mut self, emit_to: EmitTo) -> Result<ArrayRef> {
         let groups = self.take(emit_to);
-        let mut arrays = self.arrays(groups, |own| Ok(vec![own.evaluate()?]))?;
-        Ok(arrays.remove(0))
+        if groups.is_empty() {
+            // Only values tell the types of the arrays.
+            return Ok(A::results(vec![self.empty.clone()])?.slice(0, 0));
+        }
+        A::results(groups)
     }
 
     fn state(&mut self, emit_to: EmitTo) -> Result<Vec<ArrayRef>> {
         let groups = self.take(emit_to);
-        self.arrays(groups, |own| own.state())
+        if groups.is_empty() {
+            let states = A::states(vec![self.empty.clone()])?;
+            return Ok(Vec::from_iter(states.iter().map(|own| own.slice(0, 0))));
+        }
+        A::states(groups)
     }
 
     fn convert_to_state(

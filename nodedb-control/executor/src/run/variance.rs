@@ -18,7 +18,7 @@ use datafusion_expr::{
 };
 use nodedb_expr::function::power::square_root;
 use nodedb_types::arrow_map::{OPEN_NUMERIC, open_numeric_at};
-use nodedb_types::numeric::Numeric;
+use nodedb_types::numeric::{Narrow, Numeric};
 use nodedb_types::{Failure, SqlState};
 
 use super::aggregate::open_numeric;
@@ -230,11 +230,17 @@ impl Floats {
 
 impl RowAccumulator for Floats {
     fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
+        Self::reader(values)(self, row)
+    }
+
+    fn reader(values: &[ArrayRef]) -> impl Fn(&mut Floats, usize) -> Result<()> {
         let values = values[0].as_primitive::<Float64Type>();
-        if values.is_valid(row) {
-            self.add(values.value(row))?;
+        move |own, row| {
+            if values.is_valid(row) {
+                own.add(values.value(row))?;
+            }
+            Ok(())
         }
-        Ok(())
     }
 
     fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {
@@ -314,6 +320,21 @@ impl Exact {
         added.map_err(wrap)
     }
 
+    /// Adds a value without leaving 38 digits. Returns false, and changes nothing, if the sums have no room for it.
+    #[inline(always)]
+    fn add_narrow(&mut self, value: Narrow) -> bool {
+        let Some(sum) = self.sum.to_narrow().and_then(|own| own.checked_add(value)) else {
+            return false;
+        };
+        let is_added =
+            (self.squares).update_narrow(|own| own.checked_add(value.checked_mul(value)?));
+        if is_added {
+            self.sum.update_narrow(|_| Some(sum));
+            self.count += 1;
+        }
+        is_added
+    }
+
     fn add_sums(
         &mut self,
         count: i64,
@@ -366,6 +387,27 @@ impl Exact {
 impl RowAccumulator for Exact {
     fn add_row(&mut self, values: &[ArrayRef], row: usize) -> Result<()> {
         self.add(&values[0], row)
+    }
+
+    fn reader(values: &[ArrayRef]) -> impl Fn(&mut Exact, usize) -> Result<()> {
+        let (values, nulls) = (&values[0], values[0].nulls());
+        let integers = values.as_primitive_opt::<Int64Type>();
+        let decimals = values.as_primitive_opt::<Decimal128Type>();
+        move |own, row| {
+            if nulls.is_some_and(|nulls| nulls.is_null(row)) {
+                return Ok(());
+            }
+            let value = match (integers, decimals) {
+                (Some(all), _) => Narrow::new(all.value(row).into(), 0),
+                // NaN has more than 38 digits.
+                (_, Some(all)) => Narrow::new(all.value(row), all.scale() as u8),
+                _ => None,
+            };
+            if value.is_some_and(|value| own.add_narrow(value)) {
+                return Ok(());
+            }
+            own.add(values, row)
+        }
     }
 
     fn merge_row(&mut self, states: &[ArrayRef], row: usize) -> Result<()> {

@@ -222,20 +222,16 @@ fn value(expr: &Expr, inputs: &impl Inputs) -> Result<Value> {
             compare(*op, values, left)
         }
         Expr::InList(operand, items) => {
-            let (wanted, mut result) = (value(operand, inputs)?, Value::Bool(false));
-            for item in items {
-                match compare(
-                    CompareOp::Eq,
-                    (wanted.clone(), value(item, inputs)?),
-                    operand,
-                )? {
-                    Value::Bool(true) => return Ok(Value::Bool(true)),
-                    Value::Bool(false) => {}
-                    _ => result = Value::Null,
+            let items = items.iter().map(|item| value(item, inputs));
+            is_among(&value(operand, inputs)?, items, operand)
+        }
+        Expr::InArray(operand, array) if are_elements_alike(operand, array) => {
+            match (value(operand, inputs)?, value(array, inputs)?) {
+                (wanted, Value::Array(all)) => {
+                    is_among(&wanted, all.items()?.into_iter().map(Ok), operand)
                 }
-                budget::scan(heap_bytes(&wanted));
+                _ => Ok(Value::Null),
             }
-            Ok(result)
         }
         Expr::And(terms) => junction(terms, false, inputs),
         Expr::Or(terms) => junction(terms, true, inputs),
@@ -382,6 +378,32 @@ fn compare(op: CompareOp, values: (Value, Value), left: &Expr) -> Result<Value> 
     }
     let constant = |value| Box::new(Expr::Constant(value, left.data_type()));
     of_constants(&Expr::Compare(op, constant(values.0), constant(values.1)))
+}
+
+/// Whether `operand = ANY (array)` needs no conversion of the elements.
+pub fn are_elements_alike(operand: &Expr, array: &Expr) -> bool {
+    use DataType::{Array, Date, Int2, Int4, Int8, Text, Uuid};
+    let of = operand.data_type().without_modifier();
+    matches!(of, Int2 | Int4 | Int8 | Text(_) | Uuid | Date)
+        && matches!(array.data_type(), Array(element) if DataType::from(element) == of)
+}
+
+/// `wanted IN (items)`. `operand` is the expression of `wanted`.
+fn is_among(
+    wanted: &Value,
+    items: impl Iterator<Item = Result<Value>>,
+    operand: &Expr,
+) -> Result<Value> {
+    let mut result = Value::Bool(false);
+    for item in budget::ticking(items) {
+        match compare(CompareOp::Eq, (wanted.clone(), item?), operand)? {
+            Value::Bool(true) => return Ok(Value::Bool(true)),
+            Value::Bool(false) => {}
+            _ => result = Value::Null,
+        }
+        budget::scan(heap_bytes(wanted));
+    }
+    Ok(result)
 }
 
 /// `AND` or `OR`, which stops at the first term that has the value `deciding`.

@@ -6,7 +6,7 @@
 use std::f64::consts::{LN_2, LN_10, LOG2_10, LOG10_E};
 
 use nodedb_types::limits::{NUMERIC_PRECISION_MAX, NUMERIC_WHOLE_DIGITS_MAX};
-use nodedb_types::numeric::{Numeric, overflow};
+use nodedb_types::numeric::{Narrow, Numeric, overflow};
 use nodedb_types::{Failure, Result, SqlState, Value, budget};
 use num_bigint::{BigInt, Sign};
 
@@ -129,6 +129,18 @@ fn sign(n: &Numeric) -> f64 {
 /// Returns the square root of a finite, non-negative number, rounded to `scale` digits after the point.
 pub fn square_root(n: &Numeric, scale: i32) -> Result<Numeric> {
     // √(u / 10^s) · 10^scale = √(u · 10^(2·scale - s)), with one digit more to round by.
+    if let Some(narrow) = n.to_narrow()
+        && let Ok(scale) = u8::try_from(scale)
+        && let Some(shift) = (2 * (u32::from(scale) + 1)).checked_sub(narrow.scale().into())
+        && let Some(square) = 10_i128
+            .checked_pow(shift)
+            .and_then(|unit| unit.checked_mul(narrow.digits()))
+        && let Some(root) = square
+            .checked_isqrt()
+            .and_then(|own| Narrow::new((own + 5) / 10, scale))
+    {
+        return Ok(root.into());
+    }
     let square = product(&n.to_big(), &ten_to(2 * (scale + 1))) / ten_to(n.scale());
     Numeric::from_big(&((square.sqrt() + 5) / 10), scale)
 }

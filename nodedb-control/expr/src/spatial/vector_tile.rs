@@ -125,7 +125,7 @@ struct Layer {
 
 /// Computes the aggregate `ST_AsMVT`. Each of `rows` has the call's arguments: a row value, and optionally the layer's name,
 /// its extent, and the names of the geometry column and of the id column. The other columns become properties.
-pub fn layer(rows: &[&Vec<Value>], arguments: usize) -> Result<Value> {
+pub fn layer(rows: &[&[Value]], arguments: usize) -> Result<Value> {
     let option = |at: usize| rows.first().and_then(|row| row[..arguments].get(at));
     let name = |at: usize| match option(at) {
         Some(Value::Text(name)) => Some(name.as_str()),

@@ -1,13 +1,13 @@
 //! Key templates: the access path of a read, derived before the values of its conditions are known.
 //!
-//! A template has values or lists for the first columns of one index, and then at most one range. Other comparisons of a
-//! column become tests on the cores. The remaining conditions are left to a filter.
+//! A template has values or lists for the first columns of one index, and then at most one range or row comparison. Other
+//! comparisons of a column become tests on the cores. The remaining conditions are left to a filter.
 //!
 //! No template is made if the best path could depend on the values: if a condition that the index does not answer reads an
 //! indexed column that the ranges do not fix. A set query then compares the sizes of the paths on the cores.
 
 use std::cmp::Reverse;
-use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::Bound::{self, Included, Unbounded};
 use std::sync::Arc;
 
 use nodedb_bridge::op::seek::{SeekColumn, SeekShape};
@@ -22,7 +22,7 @@ use nodedb_types::{DataType, Value, key};
 
 use super::expression_index::IndexedExpressions;
 use super::path::Tree;
-use crate::plan::seek::{Allowed, SeekRead};
+use crate::plan::seek::{Allowed, RowField, SeekRead, bounds_of};
 use crate::plan::small::Read;
 
 /// A read as a seek. Its expressions are still those of the read.
@@ -47,6 +47,8 @@ struct Path<'a> {
     fixed: usize,
     /// The positions of the conditions that the ranges answer.
     used: Vec<usize>,
+    /// The position of a row comparison that narrows the ranges, but has fields that the index lacks.
+    narrowing: Option<usize>,
     /// The number of leading sort keys by which each range is sorted.
     walked: usize,
     direction: Direction,
@@ -92,32 +94,88 @@ fn between(low: Bound<Expr>, high: Bound<Expr>) -> Allowed {
     Allowed::Between(Box::new([low, high]))
 }
 
-fn restriction(scan: &Scan, e: &Expr) -> Restriction {
+/// Whether an expression reads no column of the table.
+fn is_known(scan: &Scan, e: &Expr) -> bool {
     let is_own = |id: &ColumnId| scan.position(*id).is_some() || scan.identity.contains(id);
-    let is_known = |e: &Expr| !e.columns().iter().any(|(id, _)| is_own(id));
+    !e.columns().iter().any(|(id, _)| is_own(id))
+}
+
+/// Reads a comparison of a column with a known value.
+fn comparison(scan: &Scan, e: &Expr) -> Option<RowField> {
+    let (op, operand, value) = match e {
+        Expr::Compare(op, left, right) if is_known(scan, right) => (*op, left, right),
+        Expr::Compare(op, left, right) if is_known(scan, left) => (op.flipped(), right, left),
+        _ => return None,
+    };
+    let (column, value) = (column_of(scan, operand)?, Expr::clone(value));
+    Some(RowField { column, op, value })
+}
+
+/// Reads a row comparison in the form that the binder gives it: `a < x OR (a = x AND (b < y OR …))`.
+fn row_comparison(scan: &Scan, mut e: &Expr) -> Option<Vec<RowField>> {
+    let mut fields = Vec::new();
+    while let Expr::Or(branches) = e {
+        let [strict, Expr::And(terms)] = &branches[..] else {
+            return None;
+        };
+        let [tie, rest] = &terms[..] else {
+            return None;
+        };
+        let (field, tie) = (comparison(scan, strict)?, comparison(scan, tie)?);
+        let is_same = field.column.position == tie.column.position && field.value == tie.value;
+        if !is_same || tie.op != CompareOp::Eq || !matches!(field.op, CompareOp::Lt | CompareOp::Gt)
+        {
+            return None;
+        }
+        fields.push(field);
+        e = rest;
+    }
+    fields.push(comparison(scan, e).filter(|last| bounds_of(last.op, ()).is_some())?);
+    Some(fields)
+}
+
+/// Returns the leading fields of a row comparison that an index has from its column `place` on. If fields are left out, the
+/// last one includes its value.
+fn indexed_fields(tree: &Tree<'_>, place: usize, fields: &[RowField]) -> Vec<RowField> {
+    let mut own = Vec::new();
+    for (field, at) in fields.iter().zip(place..) {
+        if tree.columns.get(at) != Some(&field.column.position) {
+            break;
+        }
+        let mut field = field.clone();
+        field.column.order = tree.order(at);
+        own.push(field);
+    }
+    if own.len() < fields.len()
+        && let Some(last) = own.last_mut()
+    {
+        last.op = match last.op {
+            CompareOp::Lt => CompareOp::LtEq,
+            _ => CompareOp::GtEq,
+        };
+    }
+    own
+}
+
+fn restriction(scan: &Scan, e: &Expr) -> Restriction {
+    let is_known = |e: &Expr| is_known(scan, e);
     let (operand, allowed): (&Expr, Allowed) = match e {
         Expr::Column { .. } => (e, Allowed::One(Expr::bool(true))),
         Expr::Not(inner) => match &**inner {
             Expr::IsNull(operand) => (&**operand, between(Unbounded, Unbounded)),
             operand => (operand, Allowed::One(Expr::bool(false))),
         },
-        Expr::Compare(op, left, right) => {
-            let (op, operand, value) = if is_known(right) {
-                (*op, &**left, Expr::clone(right))
-            } else if is_known(left) {
-                (op.flipped(), &**right, Expr::clone(left))
-            } else {
-                return None;
-            };
+        Expr::Compare(..) => {
+            let RowField { column, op, value } = comparison(scan, e)?;
             let allowed = match op {
                 CompareOp::Eq => Allowed::One(value),
-                CompareOp::NotEq => return None,
-                CompareOp::Lt => between(Unbounded, Excluded(value)),
-                CompareOp::LtEq => between(Unbounded, Included(value)),
-                CompareOp::Gt => between(Excluded(value), Unbounded),
-                CompareOp::GtEq => between(Included(value), Unbounded),
+                _ => Allowed::Between(Box::new(bounds_of(op, value)?)),
             };
-            (operand, allowed)
+            return Some((column, allowed));
+        }
+        Expr::Or(_) => {
+            let fields = row_comparison(scan, e)?;
+            return Some((fields[0].column, Allowed::Beyond(fields)));
         }
         Expr::InList(operand, list) if list.iter().all(is_known) => {
             (&**operand, Allowed::List(list.clone()))
@@ -133,6 +191,7 @@ fn restriction(scan: &Scan, e: &Expr) -> Restriction {
 impl<'a> Path<'a> {
     fn new(tree: Tree<'a>, restrictions: &[Restriction]) -> Path<'a> {
         let (mut key, mut used, mut fixed) = (Vec::new(), Vec::new(), 0);
+        let mut narrowing = None;
         for (place, position) in tree.columns.iter().enumerate() {
             let mut own: Vec<(usize, SeekColumn, &Allowed)> = Vec::new();
             for (at, restriction) in restrictions.iter().enumerate() {
@@ -150,11 +209,22 @@ impl<'a> Path<'a> {
                 .min_by_key(|(_, _, allowed)| match allowed {
                     Allowed::One(_) => 0,
                     Allowed::List(_) | Allowed::Elements(_) => 1,
-                    Allowed::Between(_) => 2,
+                    Allowed::Beyond(_) => 2,
+                    Allowed::Between(_) => 3,
                 });
             let Some(&(at, column, allowed)) = narrowest else {
                 break;
             };
+            if let Allowed::Beyond(fields) = allowed {
+                let own = indexed_fields(&tree, place, fields);
+                if own.len() == fields.len() {
+                    used.push(at);
+                } else {
+                    narrowing = Some(at);
+                }
+                key.push((column, Allowed::Beyond(own)));
+                break;
+            }
             if !matches!(allowed, Allowed::Between(_)) {
                 key.push((column, allowed.clone()));
                 used.push(at);
@@ -182,6 +252,7 @@ impl<'a> Path<'a> {
             key,
             fixed,
             used,
+            narrowing,
             walked: 0,
             direction: Direction::Ascending,
         }
@@ -256,7 +327,8 @@ fn best_path<'a>(
 ) -> Option<Path<'a>> {
     let paths = Tree::all(scan).map(|tree| Path::new(tree, restrictions).sorted(scan, order));
     let path = paths.max_by_key(|path| {
-        let worth = (path.is_unique(), path.used.len(), path.walked);
+        let conditions = path.used.len() + usize::from(path.narrowing.is_some());
+        let worth = (path.is_unique(), conditions, path.walked);
         let width = Reverse(path.tree.columns.len());
         (path.is_by_key(), worth, width, path.tree.index.is_none())
     })?;
@@ -268,7 +340,8 @@ fn best_path<'a>(
             is_in_index && !path.tree.columns[..path.fixed].contains(&at)
         })
     };
-    let unused = (0..terms.len()).filter(|at| !path.used.contains(at));
+    let unused =
+        (0..terms.len()).filter(|at| !path.used.contains(at) && path.narrowing != Some(*at));
     let has_rival = unused.flat_map(|at| terms[at].columns()).any(is_indexed);
     let is_useful = !path.key.is_empty() || path.walked > 0;
     (is_useful && (path.is_unique() || !has_rival)).then_some(path)

@@ -11,6 +11,7 @@ use std::sync::{Arc, RwLock};
 
 use nodedb_bridge::op::seek::{SeekColumn, SeekShape};
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::{AggregateCall, SortKey};
 use nodedb_types::{Collection, DataType};
 
@@ -44,6 +45,8 @@ pub struct SeekPlan {
     pub padding: usize,
     /// Whether a read could find its shard through a unique index, but asks all cores.
     pub has_unique_lookup: bool,
+    /// Whether the plan is right only if all visible rows satisfy their foreign keys. A graph pattern skips vertices then.
+    pub needs_foreign_keys: bool,
     /// The number of executions that are still to skip this plan.
     pub(crate) skips: AtomicU32,
     /// The length of the last pause. It doubles when the plan gives up, and halves when it succeeds.
@@ -180,4 +183,27 @@ pub enum Allowed {
     Elements(Expr),
     /// A lower and an upper bound.
     Between(Box<[Bound<Expr>; 2]>),
+    /// A comparison of this and the next columns with a row, as in keyset pagination. Each field gives one range, in which
+    /// the columns before it equal their values.
+    Beyond(Vec<RowField>),
+}
+
+/// The comparison of one column in a row comparison. Only that of the last field can include its value.
+#[derive(Clone)]
+pub struct RowField {
+    pub column: SeekColumn,
+    pub op: CompareOp,
+    pub value: Expr,
+}
+
+/// The lower and the upper bound of the values `x` for which `x op value` holds. Returns `None` for `=` and `<>`.
+pub fn bounds_of<T>(op: CompareOp, value: T) -> Option<[Bound<T>; 2]> {
+    use Bound::{Excluded, Included, Unbounded};
+    Some(match op {
+        CompareOp::Eq | CompareOp::NotEq => return None,
+        CompareOp::Lt => [Unbounded, Excluded(value)],
+        CompareOp::LtEq => [Unbounded, Included(value)],
+        CompareOp::Gt => [Excluded(value), Unbounded],
+        CompareOp::GtEq => [Included(value), Unbounded],
+    })
 }

@@ -7,13 +7,14 @@ use std::ops::Bound;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, PoisonError};
 
-use nodedb_expr::expr::simple::is_same_in_arrow;
+use nodedb_expr::expr::simple::{are_elements_alike, is_same_in_arrow};
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::Kernel;
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, OnError, Query, Rel, SortKey, WindowCall, WindowKind, search,
 };
 use nodedb_expr::size::encoded::may_expand;
+use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::{DataType, Value, budget};
 
 use super::term::sort_key;
@@ -57,7 +58,7 @@ fn plan(query: &Query) -> Option<Arc<SeekPlan>> {
         Rel::Project { input, .. } if matches!(**input, Rel::Values { .. }) => Mode::On,
         _ => Mode::Auto,
     };
-    let node = super::plan_query(query, mode, &[], false)?;
+    let node = super::plan_query(query, mode, &[], true)?;
     let mut translator = Translator::default();
     let (root, own) = translator.node(&node, &[])?;
     let (mut output, mut padding) = (Vec::new(), 0);
@@ -78,6 +79,7 @@ fn plan(query: &Query) -> Option<Arc<SeekPlan>> {
         output,
         padding,
         has_unique_lookup: translator.has_unique_lookup,
+        needs_foreign_keys: super::walk::has_pattern(&query.rel),
         skips: AtomicU32::new(0),
         pause: AtomicU32::new(0),
     }))
@@ -108,16 +110,18 @@ fn computing(input: Operator, list: Vec<(usize, Expr)>) -> Operator {
     }
 }
 
-/// Whether computing with single values of this type gives what computing with arrays does.
-fn is_scalar(data_type: DataType) -> bool {
-    use DataType::{
-        Bool, Bytea, Char, Date, Float4, Float8, Int2, Int4, Int8, Jsonb, Numeric, Text, Timestamp,
-        TimestampTz, Uuid,
-    };
-    let is_number = matches!(data_type, Int2 | Int4 | Int8 | Float4 | Float8 | Numeric(_));
-    is_number
-        || matches!(data_type, Text(_) | Char(_) | Jsonb | Bytea)
-        || matches!(data_type, Bool | Uuid | Date | Timestamp | TimestampTz)
+/// Whether computing with single values gives the value of an expression that computing with arrays does.
+fn has_scalar_type(e: &Expr) -> bool {
+    use DataType::{Array, Geography, Geometry, Interval, Logical, Rounded, Vector, WideNumeric};
+    match e.data_type().unrounded() {
+        WideNumeric(..) | Rounded(..) | Vector(_) | Geometry(_) | Geography(_) => false,
+        // Arrow has another range of intervals, but the ordinary plan folds such an expression.
+        Interval => e.columns().is_empty(),
+        // A function may return a plain string, which only an array converts to its type.
+        of @ Logical(_) => of == JSON || !matches!(e, Expr::Call { .. }),
+        Array(element) => is_same_in_arrow(&element.into()),
+        _ => true,
+    }
 }
 
 /// Whether the scalar evaluator computes an expression. A value of any type may be passed on unchanged.
@@ -131,29 +135,33 @@ pub fn is_supported(e: &Expr) -> bool {
             Kernel::Stable(_) => e.columns().is_empty(),
             _ => false,
         },
+        Expr::InArray(operand, array) => are_elements_alike(operand, array),
         Expr::Cast { .. } | Expr::Case { .. } | Expr::Coalesce(..) => true,
         Expr::Compare(..) | Expr::Same(..) | Expr::InList(..) => true,
         Expr::And(_) | Expr::Or(_) | Expr::Not(_) => true,
         _ => false,
     };
-    let is_operand = |own: &Expr| is_scalar(own.data_type()) && is_supported(own);
-    has_form && is_scalar(e.data_type()) && e.children().all(is_operand)
+    let is_operand = |own: &Expr| has_scalar_type(own) && is_supported(own);
+    has_form && has_scalar_type(e) && e.children().all(is_operand)
 }
 
 /// Whether a call is computed from single values. `is_window`: its result is needed after each run of rows.
 fn is_supported_call(call: &AggregateCall, is_window: bool) -> bool {
-    use AggregateKind::{ArrayAgg, Avg, Count, CountStar, JsonbAgg, Max, Min, StringAgg, Sum};
-    use DataType::{Date, Int2, Int4, Int8, Numeric, Text, Timestamp, TimestampTz};
-    let of = call.arguments.first().map(Expr::data_type);
-    match (call.kind, of, call.returns) {
-        _ if call.filter.is_some() || call.on_error != OnError::Fail => false,
-        (ArrayAgg | JsonbAgg | StringAgg, ..) => {
-            !is_window && call.expressions().all(|e| is_scalar(e.data_type()))
+    use AggregateKind::{
+        ArrayAgg, Avg, BoolAnd, BoolOr, Count, CountStar, Max, Min, StringAgg, Sum,
+    };
+    use DataType::{Bool, Date, Int2, Int4, Int8, Numeric, Text, Timestamp, TimestampTz};
+    let of = call.arguments.first().map(|e| e.data_type().unrounded());
+    match (call.kind, of, call.returns.unrounded()) {
+        _ if is_window && call.filter.is_some() || call.on_error != OnError::Fail => false,
+        (kind, ..) if matches!(kind, ArrayAgg | StringAgg) || kind.is_json() => {
+            !is_window && call.expressions().all(has_scalar_type)
         }
         _ if !call.order.is_empty() || call.arguments.len() > 1 => false,
         (Count, Some(of), Int8) => !call.distinct || has_key_order(of),
         _ if call.distinct => false,
         (CountStar, None, Int8) | (Sum, Some(Int8), Int8) => true,
+        (BoolAnd | BoolOr, Some(Bool), Bool) => true,
         (Sum | Avg, Some(Int8 | Numeric(_)), Numeric(_)) => true,
         (Min | Max, Some(of), returns) => {
             let is_exact = matches!(of, Int2 | Int4 | Int8 | Numeric(Some(_)) | Text(_));
@@ -239,7 +247,8 @@ impl Translator {
         visible: Visible<'_>,
     ) -> Option<AggregateCall> {
         let order = call.order.iter_mut().map(|key| &mut key.expr);
-        self.in_place(call.arguments.iter_mut().chain(order), visible)?;
+        let operands = call.arguments.iter_mut().chain(order);
+        self.in_place(operands.chain(&mut call.filter), visible)?;
         is_supported_call(&call, is_window).then_some(call)
     }
 
@@ -317,6 +326,10 @@ impl Translator {
                 Allowed::One(e) | Allowed::Elements(e) => self.in_place([e], outer)?,
                 Allowed::List(list) => self.in_place(list.iter_mut(), outer)?,
                 Allowed::Between(bounds) => self.in_place(ends(bounds), outer)?,
+                Allowed::Beyond(fields) => {
+                    let values = fields.iter_mut().map(|field| &mut field.value);
+                    self.in_place(values, outer)?;
+                }
             }
         }
         for bounds in &mut template.read.tests {

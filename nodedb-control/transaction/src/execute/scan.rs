@@ -161,13 +161,16 @@ pub fn seeks<'a>(
         if context.reads().is_some() || is_located && mode != Mode::On {
             return Ok(None);
         }
+        if plan.needs_foreign_keys && !foreign_keys_hold(context) {
+            return Ok(None);
+        }
         let (statement, _guard) = context.snapshot();
         context.check_policies()?;
         let small = SmallContext {
             host: &Direct(context, &statement),
             account: &statement.account,
             mode,
-            foreign_keys_hold: false,
+            foreign_keys_hold: plan.needs_foreign_keys,
             reports: None,
         };
         let run = std::pin::pin!(run_seeks(plan, parameters, environment, &small));

@@ -14,7 +14,7 @@ use super::{Row, Run};
 use crate::run::collect::{Collected, is_collecting};
 use crate::run::small::{Abort, Outcome};
 
-/// The state of `count`, `sum`, `avg`, `min` or `max`.
+/// The state of `count`, `sum`, `avg`, `min`, `max`, `bool_and` or `bool_or`.
 struct Total<'a> {
     call: &'a AggregateCall,
     /// The number of values that were not NULL.
@@ -32,7 +32,7 @@ impl<'a> Total<'a> {
     }
 
     fn add(&mut self, run: &Run<'_>, row: Row) -> Outcome<()> {
-        use AggregateKind::{Avg, Count, Max, Min, Sum};
+        use AggregateKind::{Avg, BoolAnd, BoolOr, Count, Max, Min, Sum};
         let Some(argument) = self.call.arguments.first() else {
             self.count += 1;
             return Ok(());
@@ -53,6 +53,8 @@ impl<'a> Total<'a> {
                 (Min, Ordering::Less) | (Max, Ordering::Greater) => new,
                 _ => known,
             },
+            (BoolAnd, Value::Bool(a), Value::Bool(b)) => Value::Bool(a && b),
+            (BoolOr, Value::Bool(a), Value::Bool(b)) => Value::Bool(a || b),
             (_, Value::Int8(a), Value::Int8(b)) => {
                 Value::Int8(a.checked_add(b).ok_or(Abort::TooLarge)?)
             }
@@ -89,11 +91,14 @@ impl Run<'_> {
                 self.compute(row, *slot, &key.expr, group[0])?;
             }
             for (slot, call) in calls {
-                if super::json::is_written(call) {
-                    self.set_list(row, *slot, call, group)?;
-                } else {
-                    self.set(row, *slot, self.call(call, group)?)?;
-                }
+                let Some(condition) = &call.filter else {
+                    self.set_result(row, *slot, call, group)?;
+                    continue;
+                };
+                let mut passed = self.new_list(group);
+                self.filter(&mut passed, condition)?;
+                self.set_result(row, *slot, call, &passed)?;
+                self.recycle(passed);
             }
             Ok(row)
         };
@@ -114,14 +119,28 @@ impl Run<'_> {
         Ok(results)
     }
 
+    /// Fills a slot of `target` with the result of a call for `rows`.
+    fn set_result(
+        &self,
+        target: Row,
+        slot: usize,
+        call: &AggregateCall,
+        rows: &[Row],
+    ) -> Outcome<()> {
+        if super::json::is_written(call) {
+            self.set_list(target, slot, call, rows)
+        } else {
+            self.set(target, slot, self.call(call, rows)?)
+        }
+    }
+
     fn call(&self, call: &AggregateCall, rows: &[Row]) -> Outcome<Value> {
         if is_collecting(call.kind) {
             let mut all = Collected::of(call);
             for row in rows {
                 let keys = call.order.iter().map(|key| &key.expr);
                 let operands = call.arguments.iter().chain(keys);
-                let values = operands.map(|e| self.evaluate(e, *row));
-                all.push_values(values.collect::<Outcome<_>>()?);
+                all.push_values(operands.map(|e| self.evaluate(e, *row)))?;
             }
             return Ok(all.value()?);
         }

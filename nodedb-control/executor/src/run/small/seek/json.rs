@@ -5,7 +5,6 @@
 
 use nodedb_bridge::op::seek::ByteRange;
 use nodedb_expr::expr::Expr;
-use nodedb_expr::function::jsonb_of;
 use nodedb_expr::rel::{AggregateCall, AggregateKind};
 use nodedb_types::datatype::table::json::check_depth;
 use nodedb_types::row::ValueRef;
@@ -13,6 +12,7 @@ use nodedb_types::{Value, json, key};
 
 use super::values::STORE_BYTES_MAX;
 use super::{Row, Run};
+use crate::run::collect::write_jsonb;
 use crate::run::small::{Outcome, within};
 
 const OBJECT: &str = "jsonb_build_object";
@@ -65,17 +65,6 @@ fn members<'e, 'r>(
     members.sort_unstable_by(|a, b| json::key_order(a.0, b.0));
     let are_distinct = members.is_sorted_by(|a, b| json::key_order(a.0, b.0).is_lt());
     are_distinct.then_some(&*members)
-}
-
-/// Appends a computed value as `jsonb`.
-fn write_value(value: &Value, out: &mut String) -> Outcome<()> {
-    use Value::{Bool, Int2, Int4, Int8, Jsonb, Null, Text};
-    match value {
-        Text(text) => json::quote(text, out),
-        Null | Bool(_) | Int2(_) | Int4(_) | Int8(_) | Jsonb(_) => json::write_value(value, out),
-        other => json::write_value(&jsonb_of(other)?, out),
-    }
-    Ok(())
 }
 
 impl Run<'_> {
@@ -160,7 +149,7 @@ impl Run<'_> {
             out.push('}');
             return Ok(());
         }
-        write_value(&self.evaluate(e, row)?, out)
+        Ok(write_jsonb(&self.evaluate(e, row)?, out)?)
     }
 
     fn write_slot(&self, row: Row, slot: usize, out: &mut String) -> Outcome<()> {
@@ -172,7 +161,7 @@ impl Run<'_> {
         match value {
             ValueRef::Text(text) => json::quote(text, out),
             ValueRef::Jsonb(text) => out.push_str(text),
-            other => write_value(&other.to_owned(), out)?,
+            other => write_jsonb(&other.to_owned(), out)?,
         }
         Ok(())
     }

@@ -290,7 +290,7 @@ impl Run<'_> {
         Ok(rows)
     }
 
-    fn filter(&self, rows: &mut Vec<Row>, condition: &Expr) -> Outcome<()> {
+    pub(super) fn filter(&self, rows: &mut Vec<Row>, condition: &Expr) -> Outcome<()> {
         let mut kept = 0;
         for at in 0..rows.len() {
             if self.holds(condition, rows[at])? {

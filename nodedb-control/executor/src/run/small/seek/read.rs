@@ -7,7 +7,7 @@ use nodedb_bridge::op::key_ranges;
 use nodedb_bridge::op::ordered::exact;
 use nodedb_bridge::op::seek::{KeyBounds, SEEK_BYTES_MAX, Seek, SeekColumn, SeekRange, SeekRows};
 use nodedb_expr::expr::Expr;
-use nodedb_planner::plan::seek::{Allowed, SeekRead};
+use nodedb_planner::plan::seek::{Allowed, RowField, SeekRead, bounds_of};
 use nodedb_types::Value;
 
 use super::{Row, Run};
@@ -88,8 +88,26 @@ impl Writer<'_> {
                     self.add(bounds)?;
                 }
             }
+            Allowed::Beyond(fields) => self.beyond(fields)?,
         }
         Ok(())
+    }
+
+    /// Adds the ranges of a row comparison. Those nearest to the row come first, so that a limit ends the others early.
+    fn beyond(&mut self, fields: &[RowField]) -> Outcome<()> {
+        let Some((RowField { column, op, value }, later)) = fields.split_first() else {
+            return Ok(());
+        };
+        let Some(value) = converted(&self.run.evaluate(value, self.row)?, column)? else {
+            return Ok(());
+        };
+        let length = self.prefix.len();
+        key_ranges::encode(&value, column.order, &mut self.prefix)?;
+        self.beyond(later)?;
+        self.prefix.truncate(length);
+        let ends = bounds_of(*op, value).ok_or(Abort::TooLarge)?;
+        let bounds = self.seek.between(&self.prefix, column.order, &ends)?;
+        self.add(bounds)
     }
 
     /// Adds the ranges that have `value` in the index column `at`, which begins at `length` in the prefix.
