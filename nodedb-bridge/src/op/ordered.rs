@@ -91,25 +91,34 @@ impl List {
 /// or intervals, because equal values such as `1.0` and `1.00` share one key.
 pub fn readable_columns(collection: &Collection, index: &Index) -> usize {
     let is_readable = |(at, column): &(usize, &usize)| {
-        let data_type = collection.columns[**column].data_type;
-        let is_exact = !data_type.has_normal_form()
-            && matches!(
-                data_type.physical(),
-                Physical::Bool
-                    | Physical::Int2
-                    | Physical::Int4
-                    | Physical::Int8
-                    | Physical::Text
-                    | Physical::Bytea
-                    | Physical::Uuid
-                    | Physical::Date
-                    | Physical::Timestamp
-                    | Physical::TimestampTz
-            );
-        is_exact && !index.walk_order(*at).descending
+        is_readable(collection.columns[**column].data_type) && !index.walk_order(*at).descending
     };
     let columns = index.columns.iter().enumerate();
     columns.take_while(is_readable).count()
+}
+
+/// Like [`readable_columns`], for the primary key. Returns the positions of these columns in the table.
+pub fn readable_key(collection: &Collection) -> &[usize] {
+    let key = collection.key.iter();
+    let readable = key.take_while(|at| is_readable(collection.columns[**at].data_type));
+    &collection.key[..readable.count()]
+}
+
+fn is_readable(data_type: DataType) -> bool {
+    !data_type.has_normal_form()
+        && matches!(
+            data_type.physical(),
+            Physical::Bool
+                | Physical::Int2
+                | Physical::Int4
+                | Physical::Int8
+                | Physical::Text
+                | Physical::Bytea
+                | Physical::Uuid
+                | Physical::Date
+                | Physical::Timestamp
+                | Physical::TimestampTz
+        )
 }
 
 /// The first values of a list, as SQL says it.

@@ -70,6 +70,8 @@ pub struct SeekShape {
     pub order: Vec<SeekColumn>,
     /// By how many leading columns of `order` the entries of one range are sorted.
     pub walked: usize,
+    /// Whether `walked` covers the order, and rows that tie return the same values. A limit then takes any of them.
+    pub takes_any_ties: bool,
     /// Whether the rows are sorted by row id, as a table with one shard returns them. `order` is empty then.
     pub is_by_id: bool,
     /// The columns that must lie within [`Seek::tests`].
@@ -261,6 +263,7 @@ mod tests {
             direction: Direction::Ascending,
             order: Vec::new(),
             walked: 0,
+            takes_any_ties: false,
             is_by_id: false,
             tested: Vec::new(),
             columns: Vec::new(),

@@ -253,6 +253,24 @@ impl SortedCursor {
         self.load();
     }
 
+    /// Moves past the keys that are less than `entry` and do not begin it. So a list that is denser than an index costs
+    /// one search for each entry. A bitmap may stop early, after some hundred keys.
+    pub fn skip_below(&mut self, entry: &[u8]) {
+        let is_below = |key: &[u8]| key < entry && !entry.starts_with(key);
+        if !self.key().is_some_and(is_below) {
+            return;
+        }
+        self.passed += match &self.keys.0 {
+            Form::Bytes(keys) => keys[self.passed..].partition_point(|key| is_below(key)),
+            Form::Integers(set) => {
+                let key = |n: &u32| encoded(set.least + u64::from(*n), set.width);
+                let rest = &self.chunk[self.passed % CHUNK..];
+                rest.partition_point(|n| is_below(&key(n)[..=set.width]))
+            }
+        };
+        self.load();
+    }
+
     fn load(&mut self) {
         let set = match &self.keys.0 {
             Form::Integers(set) if self.passed < set.len => set,
@@ -296,6 +314,13 @@ mod tests {
                 cursor.advance();
             }
             prop_assert_eq!(cursor.key(), None);
+            let mut cursor = keys.cursor();
+            for (at, key) in wanted.iter().enumerate().step_by(97) {
+                while cursor.passed() < at {
+                    cursor.skip_below(&[&key[..], &[1, 2]].concat());
+                }
+                prop_assert_eq!(cursor.key(), Some(&key[..]));
+            }
             for key in integers.iter().filter_map(|n| bytes(n ^ 1)) {
                 let longer = [&key[..], &[1, 2]].concat();
                 prop_assert_eq!(keys.begins(&longer), wanted.binary_search(&key).is_ok());

@@ -336,8 +336,10 @@ impl<'a> Search<'a> {
             }
         }
         let SeekRows { rows, bytes } = &self.found;
-        let is_behind =
-            is_full && compare(&bytes[start..walked], rows[end - 1].key.of(bytes)).is_gt();
+        let is_behind = is_full && {
+            let (own, last) = (&bytes[start..walked], rows[end - 1].key.of(bytes));
+            compare(own, last).is_gt() || shape.takes_any_ties && last.starts_with(own)
+        };
         if is_behind || !self.passes(&row)? {
             self.found.bytes.truncate(start);
             return Ok(!is_behind);

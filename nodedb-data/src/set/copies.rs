@@ -1,4 +1,4 @@
-//! Copies of short rows. An ordered scan reads a row once, and then tests, sorts and sends its copy.
+//! Copies of short rows. An ordered scan or a lookup reads a row once, and then tests, sorts and sends its copy.
 
 use nodedb_bridge::plan::SetExpr;
 use nodedb_types::row::RowView;
@@ -7,6 +7,7 @@ use nodedb_types::{CommitTs, Failure, Result, Surrogate};
 use super::context::Context;
 use super::evaluate::{EvaluatedState, Scope};
 use super::part::{Form, Leaf, Part, truth_at};
+use super::scan::Scan;
 use crate::pace::EXPRESSION_CALL;
 use crate::row_set::BlockSet;
 use crate::rows::{PREFETCHED_ROWS, Version};
@@ -15,6 +16,8 @@ use crate::rows::{PREFETCHED_ROWS, Version};
 const ROW_BYTES_MAX: usize = 1024;
 /// The most rows that are copied and tested together.
 pub(super) const ROWS_MAX: usize = 4 * PREFETCHED_ROWS;
+/// The most rows that an index may be expected to leave in a shard, for a lookup to copy them.
+const LOOKUP_ROWS_MAX: u64 = 256;
 
 /// The version of a row that the snapshot sees. It has no out-of-line values.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
@@ -59,6 +62,74 @@ pub(super) struct Copied {
     pub(super) matches: Vec<RowCopy>,
     /// The rows that are too long to copy. They have not been tested.
     pub(super) long: BlockSet,
+}
+
+/// A query whose indexes leave few rows, which its other terms then test one by one.
+pub(super) struct Lookup<'a> {
+    part: &'a Part,
+    indexed: SetExpr,
+    tested: Vec<&'a Leaf>,
+}
+
+impl<'a> Lookup<'a> {
+    /// Returns `None` if the query is of another kind.
+    pub(super) fn of(part: &'a Part) -> Option<Lookup<'a>> {
+        let is_plain = !part.is_observable
+            && part.hints.shared.is_none()
+            && !part.collection.engine.has_columns();
+        let terms = part.set.terms();
+        if terms.len() < 2 || !is_plain || !part.is_narrowed_to(LOOKUP_ROWS_MAX) {
+            return None;
+        }
+        let needs_rows = |leaf: &&Leaf| match leaf.form() {
+            Form::Keys(keys) => keys.borrow().is_size_unknown(),
+            _ => leaf.is_expression(),
+        };
+        let last = terms[1..].iter().rev();
+        let mut tested =
+            Vec::from_iter(last.map_while(|term| part.leaf_for_copies(term).filter(needs_rows)));
+        tested.reverse();
+        let indexed = match &terms[..terms.len() - tested.len()] {
+            _ if tested.is_empty() => return None,
+            [only] => only.clone(),
+            several => SetExpr::And(several.to_vec()),
+        };
+        Some(Lookup {
+            part,
+            indexed,
+            tested,
+        })
+    }
+
+    /// Starts the scan whose chunks [`Lookup::matches`] completes.
+    pub(super) fn scan<'s>(&'s self, cx: &'s Context) -> Scan<'s> {
+        Scan::of_set(self.part, cx, &self.indexed)
+    }
+
+    /// Tests at most [`ROWS_MAX`] `rows` of a chunk. Those in `changed` are known to match. Returns the matches that have a
+    /// copy, in the order of their ids, and the others.
+    pub(super) async fn matches(
+        &self,
+        cx: &Context,
+        block: u16,
+        rows: &[u16],
+        changed: &BlockSet,
+    ) -> Result<(Vec<RowCopy>, BlockSet)> {
+        let (mut steady, mut others): (BlockSet, BlockSet) =
+            (rows.iter().copied().collect(), changed.clone());
+        others.intersect(&steady);
+        steady.subtract(changed);
+        let mut copied = self.part.copy(cx, block, &steady).await?;
+        for leaf in &self.tested {
+            if !copied.matches.is_empty() {
+                leaf.retain_true(cx, &mut copied.matches).await?;
+            }
+        }
+        if !copied.long.is_empty() {
+            others.union(&Box::pin(self.part.test_visible(cx, block, &copied.long)).await?);
+        }
+        Ok((copied.matches, others))
+    }
 }
 
 impl Part {

@@ -1,24 +1,26 @@
-//! Index-only reads: a query that looks up keys in an ordered index, and needs only columns of that index, takes their
-//! values from the entries.
+//! Index-only reads: a query that looks up keys in an ordered index, or reads ranges of the primary key, and needs only
+//! columns of that index, takes their values from the entries.
 //!
 //! An entry is that of the applied version of its row. So it is taken only if the row is not in U at that moment. U is
 //! brought up to date in each step, before the index is read. At the end, the rows of U that were not taken before they
 //! changed are tested and read in their visible versions. Each row of the set thus comes exactly once.
 
-use std::cell::RefCell;
 use std::rc::Rc;
+use std::task::Poll;
 
 use arrow::array::RecordBatch;
 use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::IndexOp;
+use nodedb_bridge::op::ordered::readable_key;
 use nodedb_bridge::plan::{SetExpr, SetQuery, Source};
 use nodedb_types::arrow_map::BatchBuilder;
+use nodedb_types::sharding::Sharding;
 use nodedb_types::{Failure, Result};
 
 use super::columns::{Columns, named};
 use super::context::Context;
-use super::part::{Form, Leaf, Part};
-use crate::index::{self, EntrySink, SharedIndex, step};
+use super::part::{Form, Part};
+use crate::index::{EntrySink, step};
 use crate::pace::{BLOCK_OPERATION, INDEX_STEP};
 use crate::row_set::{RowSet, RowSetBuilder};
 use crate::rows::{Mark, Rows};
@@ -36,19 +38,10 @@ pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Opti
     let Some(at) = query.sole_lookup() else {
         return Ok(None);
     };
-    let Source::Index {
-        index,
-        op: op @ IndexOp::Ordered(_),
-    } = &query.sources[at]
-    else {
-        return Ok(None);
-    };
-    let Some(method) = shards.first().and_then(|rows| rows.index(*index)) else {
-        return Ok(None);
-    };
-    // Most indexes cover nothing, and this first test allocates nothing.
-    let covers = |columns: &[usize]| method.borrow().covers(op, columns);
-    if !covers(&[]) || !query.columns_read().is_some_and(|read| covers(&read)) {
+    if !shards
+        .first()
+        .is_some_and(|rows| is_covered(query, &query.sources[at], &**rows))
+    {
         return Ok(None);
     }
     let listed = SetQuery {
@@ -60,6 +53,33 @@ pub(super) fn parts_of(query: &SetQuery, shards: &[Rc<dyn Rows>]) -> Result<Opti
     let parts = wanted.map(|rows| Part::new(&listed, rows.clone()));
     let parts = parts.collect::<Result<Vec<_>>>()?;
     Ok((!parts.is_empty()).then_some(parts))
+}
+
+/// Whether the entries that answer `source` have all columns that the query reads.
+fn is_covered(query: &SetQuery, source: &Source, rows: &dyn Rows) -> bool {
+    match source {
+        Source::Index {
+            index,
+            op: op @ IndexOp::Ordered(_),
+        } => rows.index(*index).is_some_and(|method| {
+            // Most indexes cover nothing, and this first test allocates nothing.
+            let covers = |columns: &[usize]| method.borrow().covers(op, columns);
+            covers(&[]) && query.columns_read().is_some_and(|read| covers(&read))
+        }),
+        Source::Keys(_) if !query.hints.breaks_ties_by_id => {
+            let table = rows.collection();
+            // Columns are read faster than keys. A table with one shard returns its rows in the order of their ids.
+            let is_plain = table.has_primary_key()
+                && !table.engine.has_columns()
+                && table.properties.sharding != Sharding::Single;
+            let covers = |read: Vec<usize>| {
+                let key = readable_key(&table);
+                read.iter().all(|at| key.contains(at))
+            };
+            is_plain && query.columns_read().is_some_and(covers)
+        }
+        _ => false,
+    }
 }
 
 /// Runs an index-only read over the parts that [`parts_of`] returns. A batch may have rows of several shards.
@@ -157,19 +177,27 @@ impl<'a> Reader<'a> {
     }
 
     async fn read_entries(&mut self, part: &Part, mut mark: Mark) -> Result<()> {
-        let (leaf, method, source) = part.index_source()?;
-        let (cx, sink) = (self.cx, &mut self.sink);
+        let SetExpr::Source(at) = part.set else {
+            return Err(Failure::internal("an index-only read without an index"));
+        };
+        let (cx, sink, leaf) = (self.cx, &mut self.sink, part.leaf(at)?);
         let (before, from_ns) = (sink.batch.rows(), cx.metered_ns());
         let is_over = cx.drive(|turn| {
-            step::poll(turn, || {
-                if part.rows.mark() != mark {
-                    sink.skipped
-                        .union(&part.rows.changed_after(mark, cx.snapshot())?);
-                    mark = part.rows.mark();
+            if part.rows.mark() != mark {
+                let changed = part.rows.changed_after(mark, cx.snapshot())?;
+                sink.skipped.union(&changed);
+                mark = part.rows.mark();
+            }
+            match leaf.form() {
+                Form::Index { method, source } => step::poll(turn, || {
+                    let source = &mut source.borrow_mut();
+                    method.borrow().read_entries(source, sink, turn.budget)
+                }),
+                Form::Keys(keys) => keys.borrow_mut().poll_entries(&*part.rows, sink, turn),
+                Form::RowIds(_) | Form::Expression(_) => {
+                    Poll::Ready(Err(Failure::internal("a source without entries")))
                 }
-                let source = &mut source.borrow_mut();
-                method.borrow().read_entries(source, sink, turn.budget)
-            })
+            }
         });
         let is_over = is_over.await?;
         leaf.add_to_tally(sink.batch.rows() - before, 0);
@@ -197,18 +225,5 @@ impl<'a> Reader<'a> {
         let found = part.visible(self.cx, block, rows).await?;
         self.phase = Phase::Changed(block.checked_add(1), found.to_surrogates(block));
         Ok(())
-    }
-}
-
-impl Part {
-    /// The source that is the whole set.
-    fn index_source(&self) -> Result<(&Leaf, &SharedIndex, &RefCell<index::Source>)> {
-        if let SetExpr::Source(at) = self.set
-            && let leaf = self.leaf(at)?
-            && let Form::Index { method, source } = leaf.form()
-        {
-            return Ok((leaf, method, source));
-        }
-        Err(Failure::internal("an index-only read without an index"))
     }
 }

@@ -11,11 +11,11 @@ use std::ops::Bound;
 use std::task::{Poll, ready};
 
 use nodedb_bridge::op::key_ranges::KeyRanges;
-use nodedb_bridge::op::ordered::Op;
+use nodedb_bridge::op::ordered::{Op, readable_key};
 use nodedb_bridge::plan::SortedKeys;
 use nodedb_types::{Result, Value};
 
-use crate::index::{Estimate, Truth};
+use crate::index::{EntrySink, Estimate, Truth};
 use crate::pace::{BLOCK_OPERATION, INDEX_STEP, Turn};
 use crate::row_set::{BlockSet, RowSet, RowSetBuilder};
 use crate::rows::Rows;
@@ -179,6 +179,40 @@ impl Keys {
         }))
     }
 
+    /// Decodes the next keys in the ranges into `sink`, for an index-only read. Returns true after the last key, and false
+    /// if the sink is full. It must not be mixed with the methods that collect rows.
+    pub(super) fn poll_entries(
+        &mut self,
+        rows: &dyn Rows,
+        sink: &mut EntrySink,
+        turn: &Turn<'_>,
+    ) -> Poll<Result<bool>> {
+        let table = rows.collection();
+        let columns = readable_key(&table).iter();
+        let fields = sink.fields(columns.map(|at| (*at, table.columns[*at].data_type)));
+        while self.cursor.low().is_some() && !sink.is_full() {
+            let (piece, mut decoded) = (PIECE.min(sink.rows_max - sink.batch.rows()), Ok(0));
+            let mut step = RangeStep {
+                left: piece,
+                pages: 0,
+                see: &mut |key, row| {
+                    if let Ok(units) = decoded {
+                        decoded = sink.push(&fields, key, row).map(|more| units + more);
+                    }
+                },
+            };
+            let polled = rows.poll_ranges(&mut self.cursor, &mut step, &mut self.reading, turn);
+            let (entries, pages) = ((piece - step.left) as u32, step.pages);
+            turn.budget.examine(entries.into());
+            let has_budget = turn.spend(INDEX_STEP * entries + LOOKUP * pages + decoded?);
+            ready!(polled)?;
+            if !has_budget {
+                return Poll::Pending;
+            }
+        }
+        Poll::Ready(Ok(self.cursor.low().is_none()))
+    }
+
     /// Collects the matching rows. The walk of a range stops early when it has found more than `enough`.
     pub(super) fn poll_gather(
         &mut self,
@@ -204,7 +238,7 @@ impl Keys {
             let mut step = RangeStep {
                 left: self.piece,
                 pages: 0,
-                see: &mut |row| {
+                see: &mut |_, row| {
                     builder.insert(row);
                     *met += 1;
                 },

@@ -19,7 +19,7 @@ use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{DataType, Failure, IndexId, Result};
 
 use super::context::Context;
-use super::copies::RowCopy;
+use super::copies::{self, Lookup, RowCopy};
 use super::part::{Part, index_of};
 use super::scan::Scan;
 use super::send::{MemoryCharge, Sender};
@@ -265,7 +265,10 @@ impl<'a> Gather<'a> {
 
     /// Adds all matching rows of a shard to the sort, except those in `taken`. Returns the number of matching rows.
     pub(super) async fn add_all(&mut self, at: usize, part: &Part, taken: &RowSet) -> Result<u64> {
-        let (mut scan, mut found) = (Scan::new(part, self.cx, false), 0);
+        if let Some(lookup) = Lookup::of(part).filter(|_| taken.is_empty()) {
+            return Box::pin(self.add_lookup(at, part, &lookup)).await;
+        }
+        let (mut scan, mut found) = (Scan::new(part, self.cx, None), 0);
         while let Some(piece) = scan.next().await? {
             found += piece.len();
             let block = piece.block;
@@ -274,6 +277,21 @@ impl<'a> Gather<'a> {
                 rows.subtract(taken);
             }
             self.add(at, part, block, &rows).await?;
+        }
+        Ok(found)
+    }
+
+    /// Like [`Gather::add_all`], but reads each row once.
+    async fn add_lookup(&mut self, at: usize, part: &Part, lookup: &Lookup<'_>) -> Result<u64> {
+        let (mut scan, mut found) = (lookup.scan(self.cx), 0);
+        while let Some(chunk) = scan.next().await? {
+            for some in chunk.positions().chunks(copies::ROWS_MAX) {
+                let matches = lookup.matches(self.cx, chunk.block, some, &chunk.changed);
+                let (copies, others) = matches.await?;
+                found += (copies.len() + others.len()) as u64;
+                self.add_copies(at, part, copies).await?;
+                self.add(at, part, chunk.block, &others).await?;
+            }
         }
         Ok(found)
     }

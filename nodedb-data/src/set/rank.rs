@@ -412,7 +412,7 @@ async fn rank_part(
         .and_then(|(method, ranking)| restrict(part, method, ranking));
     let mut scan = match &remaining {
         Some(remaining) => Scan::of_set(part, cx, remaining),
-        None => Scan::new(part, cx, false),
+        None => Scan::new(part, cx, None),
     };
     while let Some(piece) = scan.next().await? {
         set.steady.add_block(piece.block, piece.steady);

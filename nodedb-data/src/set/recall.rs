@@ -35,7 +35,7 @@ pub(super) async fn sample(
             continue;
         }
         let (mut allowed, mut held) = (RowSet::new(), MemoryCharge::new(cx));
-        let mut scan = Scan::new(part, cx, false);
+        let mut scan = Scan::new(part, cx, None);
         while let Some(piece) = scan.next().await? {
             allowed.add_block(piece.block, piece.steady);
             held.set(allowed.heap_bytes())?;

@@ -15,6 +15,7 @@ use nodedb_types::{Collection, Failure, Result};
 
 use super::columns::ROWS_MAX;
 use super::context::Context;
+use super::copies::{self, Lookup};
 use super::filter::Filters;
 use super::group::{Conditions, GroupInputs, Groups};
 use super::part::Part;
@@ -135,7 +136,7 @@ async fn count(query: &SetQuery, parts: &[Part], cx: &Context) -> Result<Totals>
             rows += counted;
             continue;
         }
-        let mut scan = Scan::new(part, cx, query.limit.is_some());
+        let mut scan = Scan::new(part, cx, query.limit.map(|limit| limit - rows));
         while rows < limit {
             match scan.next().await? {
                 Some(piece) => rows += piece.len(),
@@ -211,7 +212,7 @@ async fn groups(
             (groups.fetched, totals.from_index) = (reader.fetched, reader.from_index);
         } else {
             for part in &parts {
-                let mut scan = Scan::new(part, cx, false);
+                let mut scan = Scan::new(part, cx, None);
                 while let Some(piece) = scan.next().await? {
                     let block = piece.block;
                     let ids = piece.into_rows().to_surrogates(block);
@@ -356,8 +357,13 @@ async fn any(
     }
     let mut set_rows = 0;
     for part in parts {
+        if let Some(lookup) = Lookup::of(part) {
+            set_rows += Box::pin(send_lookup(cx, part, &lookup, sender)).await?;
+            continue;
+        }
         let may_stop = |limit| !part.is_row_wise(&part.set) || !part.is_narrowed_to(limit);
-        let mut scan = Scan::new(part, cx, query.limit.is_some_and(may_stop));
+        let limit = sender.limit().filter(|_| query.limit.is_some_and(may_stop));
+        let mut scan = Scan::new(part, cx, limit);
         while !sender.is_done()
             && let Some(piece) = scan.next().await?
         {
@@ -371,6 +377,41 @@ async fn any(
         set_rows: query.limit.is_none().then_some(set_rows),
         ..Totals::default()
     })
+}
+
+/// Sends the matches of a lookup in the order of their ids, until the limit is reached. Returns how many it has found.
+async fn send_lookup(
+    cx: &Context,
+    part: &Part,
+    lookup: &Lookup<'_>,
+    sender: &mut Sender<'_>,
+) -> Result<u64> {
+    let (mut scan, mut found) = (lookup.scan(cx), 0);
+    let mut length = sender.limit().map_or(usize::MAX, |limit| limit as usize);
+    while !sender.is_done()
+        && let Some(chunk) = scan.next().await?
+    {
+        let positions = chunk.positions();
+        let mut left = &positions[..];
+        while !left.is_empty() && !sender.is_done() {
+            length = copies::ROWS_MAX.min(length.saturating_mul(2));
+            let (some, rest) = left.split_at(length.min(left.len()));
+            let (copies, others) = lookup
+                .matches(cx, chunk.block, some, &chunk.changed)
+                .await?;
+            found += (copies.len() + others.len()) as u64;
+            let mut copies = copies.iter().peekable();
+            for low in some {
+                let id = u32::from(chunk.block) << 16 | u32::from(*low);
+                let copy = copies.next_if(|own| own.version().surrogate.get() == id);
+                if copy.is_some() || others.contains(*low) {
+                    sender.row_or_copy(part, id, copy, None).await?;
+                }
+            }
+            left = rest;
+        }
+    }
+    Ok(found)
 }
 
 fn report(query: &SetQuery, parts: &[Part], cx: &Context, totals: Totals) -> ScanReport {

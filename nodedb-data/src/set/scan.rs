@@ -14,8 +14,11 @@ use super::part::{Form, Part};
 use crate::pace::BLOCK_OPERATION;
 use crate::row_set::{BlockSet, RowSet};
 
-/// Ids of a first piece where rows are evaluated one by one and few may be enough.
-const PIECE_MIN: u32 = 32;
+/// The fewest ids of a piece, and the most of a first one, where rows are evaluated one by one and few may be enough.
+const PIECE_MIN: u64 = 8;
+const FIRST_PIECE_MAX: u64 = 32;
+/// The ids of a block.
+const PIECE_MAX: u64 = 1 << 16;
 /// If an index leaves at most this many rows, testing them all is cheaper than dividing blocks into pieces.
 const UNDIVIDED_ROWS_MAX: u64 = 32;
 
@@ -26,12 +29,34 @@ pub(super) struct Scan<'a> {
     set: &'a SetExpr,
     /// First surrogate of the next piece; 2^32 at the end.
     from: u64,
-    /// Ids of the next piece; a whole block unless rows are evaluated and a limit may stop us.
-    piece: u32,
+    /// Set if rows are evaluated one by one and a limit may stop the scan. Otherwise each piece is a whole block.
+    goal: Option<Goal>,
     /// The set as an earlier query has evaluated it.
     stored: Option<&'a RowSet>,
     /// The rows so far, if the set is to be stored. Only a scan that tests the whole predicate may store it.
     found: Option<RowSet>,
+}
+
+/// How far a scan with a limit has come.
+struct Goal {
+    wanted: u64,
+    found: u64,
+    /// The ids of all pieces so far.
+    tested: u64,
+}
+
+impl Goal {
+    /// The ids of the next piece: a little more than the matches so far predict, and at most four times those tested.
+    fn next_piece(&self) -> u64 {
+        let missing = self.wanted.saturating_sub(self.found).min(PIECE_MAX);
+        let most = FIRST_PIECE_MAX.max(4 * self.tested).min(PIECE_MAX);
+        let predicted = match self.found {
+            0 if self.tested > 0 => most,
+            found => (missing + missing.isqrt() + 1) * self.tested.max(1) / found.max(1),
+        };
+        // The least size grows too, so that matches which end early cannot keep the pieces small.
+        predicted.max(PIECE_MIN + self.tested / 8).min(most)
+    }
 }
 
 /// One chunk of a scan's result: rows of one block that satisfy the predicate at the snapshot.
@@ -48,6 +73,13 @@ impl ScanChunk {
         (self.steady.len() + self.changed.len()) as u64
     }
 
+    /// Returns the positions of all its rows in the block, in ascending order.
+    pub(super) fn positions(&self) -> Vec<u16> {
+        let mut all = Vec::from_iter(self.steady.iter().chain(self.changed.iter()));
+        all.sort();
+        all
+    }
+
     /// Returns all matching rows of the chunk, changed or not.
     pub(super) fn into_rows(self) -> BlockSet {
         let mut rows = self.steady;
@@ -57,15 +89,16 @@ impl ScanChunk {
 }
 
 impl<'a> Scan<'a> {
-    /// Starts a scan for the query's matching rows on one shard. `limited` is true if the caller may stop before the end.
-    pub(super) fn new(part: &'a Part, cx: &'a Context, limited: bool) -> Scan<'a> {
-        let small = limited
-            && !part.is_observable
-            && part.is_row_wise(&part.set)
-            && !part.is_narrowed_to(UNDIVIDED_ROWS_MAX);
+    /// Starts a scan for the query's matching rows on one shard. The caller may stop after `limit` rows.
+    pub(super) fn new(part: &'a Part, cx: &'a Context, limit: Option<u64>) -> Scan<'a> {
+        let wanted = limit.filter(|_| {
+            !part.is_observable
+                && part.is_row_wise(&part.set)
+                && !part.is_narrowed_to(UNDIVIDED_ROWS_MAX)
+        });
         let stored = part.stored_set(cx);
         part.is_set_reused.set(stored.is_some());
-        let is_first = part.hints.shared.is_some() && stored.is_none() && !limited;
+        let is_first = part.hints.shared.is_some() && stored.is_none() && limit.is_none();
         Scan {
             stored,
             found: is_first.then(RowSet::new),
@@ -73,7 +106,11 @@ impl<'a> Scan<'a> {
             cx,
             set: &part.set,
             from: 0,
-            piece: if small { PIECE_MIN } else { 1 << 16 },
+            goal: wanted.map(|wanted| Goal {
+                wanted,
+                found: 0,
+                tested: 0,
+            }),
         }
     }
 
@@ -85,7 +122,7 @@ impl<'a> Scan<'a> {
             cx,
             set,
             from: 0,
-            piece: 1 << 16,
+            goal: None,
             stored: None,
             found: None,
         }
@@ -103,6 +140,9 @@ impl<'a> Scan<'a> {
                 break;
             };
             if piece.len() > 0 {
+                if let Some(goal) = &mut self.goal {
+                    goal.found += piece.len();
+                }
                 if let Some(found) = &mut self.found {
                     found.union_block(piece.block, &piece.steady);
                     found.union_block(piece.block, &piece.changed);
@@ -175,8 +215,10 @@ impl<'a> Scan<'a> {
     fn take(&mut self, block: u16) -> Option<(u16, u16)> {
         let first = self.from.max(u64::from(block) << 16);
         let end = (u64::from(block) + 1) << 16;
-        self.from = end.min(first + u64::from(self.piece));
-        self.piece = (self.piece * 4).min(1 << 16);
+        self.from = end.min(first + self.goal.as_ref().map_or(PIECE_MAX, Goal::next_piece));
+        if let Some(goal) = &mut self.goal {
+            goal.tested += self.from - first;
+        }
         let whole = self.from - first == 1 << 16;
         (!whole).then_some((first as u16, (self.from - 1) as u16))
     }

@@ -97,7 +97,7 @@ async fn correct(
 /// The rows of a set in one shard.
 async fn rows_of(query: &SetQuery, rows: Rc<dyn Rows>, cx: &Context) -> Result<RowSet> {
     let part = Part::prepare(query, rows, cx).await?;
-    let (mut scan, mut found) = (Scan::new(&part, cx, false), RowSet::new());
+    let (mut scan, mut found) = (Scan::new(&part, cx, None), RowSet::new());
     while let Some(piece) = scan.next().await? {
         let block = piece.block;
         found.add_block(block, piece.into_rows());

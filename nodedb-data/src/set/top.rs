@@ -77,7 +77,7 @@ pub(super) async fn send(
         _ => None,
     };
     for (at, part) in parts.iter().enumerate() {
-        let mut scan = Scan::new(part, cx, false);
+        let mut scan = Scan::new(part, cx, None);
         while let Some(piece) = scan.next().await? {
             let block = piece.block;
             let ids = piece.into_rows().to_surrogates(block);

@@ -47,7 +47,7 @@ const GIVE_UP_PART: u64 = 4;
 const COPIED_LIMIT_MAX: u64 = 1024;
 /// If fewer than one of so many entries match, the walk is sparse: most copies would be discarded.
 const SPARSE: usize = 24;
-/// Entries of the primary key that a query with a limit reads in order to learn the size of a range.
+/// Entries of the primary key that a query with a short limit reads in order to learn the size of a range.
 const MEASURED_MAX: u64 = 128;
 /// Replaces [`MEASURED_MAX`] before a walk that is likely to be short. A walk that proves sparse reads the others later.
 const MEASURED_BEFORE_WALK_MAX: u64 = 8;
@@ -61,14 +61,19 @@ pub(super) fn keys_measured_first(query: &SetQuery, part: &Part) -> u64 {
         let likely = part.likely_rows(&part.set);
         likely > 4 * MEASURED_MAX && is_worth_it(part.rows.rows_alive(), likely, limit)
     };
-    let is_walked = matches!(query.order, Order::Key(_) | Order::Index { .. })
+    let has_walk = match query.order {
+        Order::Key(_) | Order::Index { .. } => true,
+        Order::Any => !query.hints.is_oblivious && !query.hints.breaks_ties_by_id,
+        Order::Rank(_) => false,
+    };
+    let is_walked = has_walk
         && matches!(query.output, Output::Rows(_))
         && part.keys().is_some()
         && !part.is_observable;
     if is_walked && limit <= threshold(MEASURED_MAX, 2) && is_short_walk() {
         MEASURED_BEFORE_WALK_MAX
     } else {
-        MEASURED_MAX
+        MEASURED_MAX.max(limit)
     }
 }
 
@@ -185,7 +190,7 @@ async fn walk_all(
         if walk.entries_left == 0 {
             return Ok(false);
         }
-        if walk.is_sparse() && Box::pin(walk.has_few_keys(&way)).await? {
+        if walk.is_sparse() && Box::pin(walk.has_few_keys(&way, limit)).await? {
             Box::pin(gather.add_all(walk.at, walk.part, &walk.taken)).await?;
         } else if walk.advance(gather, &way, first, walks.len() + 1).await? {
             walks.push_back((walk, way));
@@ -428,8 +433,9 @@ impl Walk<'_> {
         self.read >= SPARSE * (self.matched + 1)
     }
 
-    /// Whether a range of the primary key, which is not walked and had an unknown size, proves to be short.
-    async fn has_few_keys(&self, way: &WalkPlan) -> Result<bool> {
+    /// Whether a range of the primary key, which is not walked and had an unknown size, proves short enough to be sorted.
+    /// Measuring it may cost as much as the walk has so far.
+    async fn has_few_keys(&self, way: &WalkPlan, limit: u64) -> Result<bool> {
         let part = self.part;
         let Some(keys) = part.keys().filter(|_| way.index.is_some()) else {
             return Ok(false);
@@ -437,13 +443,13 @@ impl Walk<'_> {
         if !keys.borrow().is_size_unknown() {
             return Ok(false);
         }
+        let enough = MEASURED_MAX.max(self.read as u64 * u64::from(ROW_READ));
         self.cx
-            .drive(|turn| {
-                keys.borrow_mut()
-                    .poll_gather(&*part.rows, MEASURED_MAX, turn)
-            })
+            .drive(|turn| keys.borrow_mut().poll_gather(&*part.rows, enough, turn))
             .await?;
-        Ok(!keys.borrow().is_size_unknown())
+        let likely = part.likely_rows(&part.set);
+        let is_few = likely <= MEASURED_MAX || !is_worth_it(way.entries, likely, limit);
+        Ok(is_few && !keys.borrow().is_size_unknown())
     }
 
     /// Looks at the first rows that the query's own transaction has written, in the order of the walk. If these show that

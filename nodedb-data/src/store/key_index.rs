@@ -538,7 +538,7 @@ mod tests {
             for ranges in [between, KeyRanges::Prefixes(SortedKeys::of_bytes(ends))] {
                 let (mut cursor, mut seen) = (RangeCursor::new(&ranges), Vec::new());
                 while cursor.low().is_some() {
-                    let see = &mut |id: u32| seen.push(id);
+                    let see = &mut |_: &[u8], id: u32| seen.push(id);
                     let mut step = RangeStep { left: step_max, pages: 0, see };
                     retry(&store, |s| index.scan_ranges(s, &mut cursor, &mut step));
                 }

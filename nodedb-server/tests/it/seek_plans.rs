@@ -86,6 +86,7 @@ const MORE_READS: &[&str] = &[
     "SELECT * FROM items WHERE (order_id, line) > ($1, 2) ORDER BY order_id, line LIMIT 5",
     "SELECT id FROM products WHERE category_id = $1 AND (price, id) < (60, 900) ORDER BY price DESC, id DESC LIMIT 5",
     "SELECT id FROM orders WHERE customer_id = $1 AND created_at < now() - interval '30 days' ORDER BY id",
+    "SELECT id FROM orders WHERE customer_id = $1 AND id > 100 AND id % 2 = 0 ORDER BY id",
     "SELECT count(*) FILTER (WHERE status = 'open'), bool_or(total > 50) FROM orders WHERE customer_id = $1",
     "SELECT json_agg(json_build_object('n', quantity) ORDER BY line)::text FROM items WHERE order_id = $1",
     "SELECT row_to_json(i)::text FROM items i WHERE order_id = $1 ORDER BY line",

@@ -17,12 +17,12 @@ use arrow::array::ArrayRef;
 use futures::{StreamExt, stream};
 use nodedb_bridge::budget::account::MemoryAccount;
 use nodedb_bridge::op::ordered::{List, Op};
-use nodedb_bridge::plan::{SetExpr, SetQuery, Source};
+use nodedb_bridge::plan::{SetExpr, SetQuery, SortedKeys, Source};
 use nodedb_expr::array::is_array;
 use nodedb_expr::coercion::is_integer;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::rel::{JoinKind, Rel, Scan, SetKind};
-use nodedb_planner::access::lookup::{FEW_KEYS, Lookup, covers};
+use nodedb_planner::access::lookup::{FEW_KEYS, Lookup, combinations, combined_columns, covers};
 use nodedb_planner::access::routing::{ROUTED_VALUES_MAX, shards_of_values, split_lists};
 use nodedb_planner::access::slice::tiles_of_keys;
 use nodedb_planner::relational::{counted_rows, visible};
@@ -273,8 +273,16 @@ impl ScanFilters {
         match (rel, &rel.inputs()[..]) {
             _ if filters.is_empty() => ScanFilters::default(),
             (Rel::Scan(scan), _) => {
+                let columns = filters.iter().filter_map(|f| scan.position(f.column));
+                let combined = combined_columns(scan, &Vec::from_iter(columns));
                 let is_usable = |f: &&KeyFilter| {
-                    f.is_testable(scan) || f.lookup(scan).is_some() || f.selects_shards(scan)
+                    let is_combined = scan
+                        .position(f.column)
+                        .is_some_and(|at| combined.contains(&at));
+                    is_combined
+                        || f.is_testable(scan)
+                        || f.lookup(scan).is_some()
+                        || f.selects_shards(scan)
                 };
                 ScanFilters(Some(Arc::new(Reached {
                     scan: Scan::clone(scan),
@@ -308,6 +316,15 @@ impl ScanFilters {
         tiles
             .into_iter()
             .for_each(|tiles| add_conjunct(query, tiles));
+        let columns = Vec::from_iter(known.iter().map(|(_, at, _)| *at));
+        let keys_of = |column: usize, most| {
+            let own = known.iter().find(|(_, at, _)| *at == column);
+            own.map_or(Ok(None), |(_, at, keys)| reached.sorted(*at, keys, most))
+        };
+        if let Some((source, used)) = combinations(scan, &columns, reached.rows, keys_of)? {
+            add_conjunct(query, source);
+            known.retain(|(_, at, _)| !used.contains(at));
+        }
         let (mut tests, mut covering) = (Vec::new(), None);
         for (filter, at, keys) in known {
             // Another lookup, or a test of another column, would make an index-only read fetch rows.
@@ -383,13 +400,18 @@ impl Reached {
             return Ok(None);
         };
         let most = lookup.keys_max(&self.scan, self.rows, filter.is_selective);
+        let sorted = self.sorted(at, keys, most)?;
+        Ok(sorted.map(|sorted| (lookup, lookup.source(&self.scan, sorted))))
+    }
+
+    /// The distinct keys as values of the column at `at`, if they are at most `most`.
+    fn sorted(&self, at: usize, keys: &JoinKeys, most: usize) -> Result<Option<SortedKeys>> {
         // Some of them may be repeated, but sorting many more in vain would cost as much as the scan.
         if keys.len() > most.saturating_mul(2).max(8 * FEW_KEYS) {
             return Ok(None);
         }
         let sorted = keys.sorted(self.scan.collection.columns[at].data_type)?;
-        let sorted = sorted.filter(|sorted| sorted.len() <= most);
-        Ok(sorted.map(|sorted| (lookup, lookup.source(&self.scan, sorted))))
+        Ok(sorted.filter(|sorted| sorted.len() <= most))
     }
 }
 

@@ -7,11 +7,12 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::IndexOp;
-use nodedb_bridge::op::ordered::{List, Op, readable_columns};
+use nodedb_bridge::op::ordered::{Leading, List, Op, readable_columns};
 use nodedb_bridge::plan::{KeyList, SetQuery, SortedKeys, Source};
 use nodedb_expr::rel::Scan;
 use nodedb_types::{DataType, Index, IndexId, Result, Value, threshold};
 
+use super::path::Tree;
 use super::within;
 
 /// The number of keys up to which lookups are always preferred to a full scan, whatever the size of the table.
@@ -24,6 +25,9 @@ const ROWS_PER_INDEX_VALUE: u64 = 2;
 const ROWS_PER_KEY_PREFIX: u64 = 12;
 /// How many times faster columns are scanned.
 const COLUMNAR_SPEED: u64 = 16;
+/// The most combinations of several columns' keys that are looked up: in all, and for each key of the column with the most.
+const COMBINATIONS_MAX: usize = 1 << 16;
+const COMBINATIONS_PER_KEY_MAX: usize = 16;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Lookup {
@@ -131,6 +135,63 @@ impl Lookup {
             },
         }
     }
+}
+
+/// The primary key or the ordered index that begins with the most of `columns`, and these columns. It needs at least two.
+fn widest_prefix<'s>(scan: &'s Scan, columns: &[usize]) -> Option<(Tree<'s>, &'s [usize])> {
+    let prefixes = Tree::all(scan).map(|tree| {
+        let known = tree.columns.iter().take_while(|at| columns.contains(at));
+        (tree, &tree.columns[..known.count()])
+    });
+    let widest = prefixes.max_by_key(|(_, used)| used.len());
+    widest.filter(|(_, used)| used.len() > 1 && !scan.collection.engine.has_columns())
+}
+
+/// Returns those of `columns` whose keys [`combinations`] can use. Both are positions in the table.
+pub fn combined_columns<'s>(scan: &'s Scan, columns: &[usize]) -> &'s [usize] {
+    widest_prefix(scan, columns).map_or(&[], |(_, used)| used)
+}
+
+/// Looks up every combination of the keys of several columns that begin an index, as in a join on `(tenant, id)`. The first
+/// of them alone would find far more rows.
+///
+/// `keys_of` returns the keys of the column at a position, unless it has none or more than a given number. `rows` is as
+/// for [`Lookup::keys_max`]. The result has the source and the positions of the columns that it restricts.
+pub fn combinations<'s>(
+    scan: &'s Scan,
+    columns: &[usize],
+    rows: Option<u64>,
+    keys_of: impl Fn(usize, usize) -> Result<Option<SortedKeys>>,
+) -> Result<Option<(Source, &'s [usize])>> {
+    let Some((tree, used)) = widest_prefix(scan, columns) else {
+        return Ok(None);
+    };
+    // The combinations are sorted and dense, so the primary key needs no more for each than an index does.
+    let most = rows.map_or(COMBINATIONS_MAX, |rows| {
+        let shards = u64::from(scan.shards.map_or(1, |(shards, _)| shards));
+        ((rows / (ROWS_PER_INDEX_VALUE * shards)) as usize).clamp(FEW_KEYS, COMBINATIONS_MAX)
+    });
+    let (mut span, mut product, mut longest) = (Vec::new(), 1_usize, 0);
+    for column in used {
+        let Some(keys) = keys_of(*column, most)? else {
+            return Ok(None);
+        };
+        (product, longest) = (product.saturating_mul(keys.len()), longest.max(keys.len()));
+        span.push(Op::Listed(List::of_sorted(keys)));
+    }
+    if product > most.min(COMBINATIONS_PER_KEY_MAX * longest) {
+        return Ok(None);
+    }
+    let orders = Vec::from_iter((0..used.len()).map(|at| tree.order(at)));
+    let op = Leading::op(&orders, vec![span])?;
+    let source = match tree.id() {
+        Some(index) => Source::Index {
+            index,
+            op: IndexOp::Ordered(op),
+        },
+        None => Source::Keys(op),
+    };
+    Ok(Some((source, used)))
 }
 
 /// Encodes `values` as sorted keys, for looking them up in a column of `data_type`. Values that cannot occur in the

@@ -16,6 +16,7 @@ use nodedb_expr::rel::Scan;
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datetime::{date_of_timestamp, timestamp_of_date};
 use nodedb_types::numeric::Numeric;
+use nodedb_types::value::Array;
 use nodedb_types::{DataType, Value, key};
 
 use super::{bare_column, text_prefix};
@@ -71,6 +72,10 @@ impl Restriction {
                 (op, call @ Expr::Call { arguments, .. }, Value::TimestampTz(moment)) => {
                     let (at, data_type) = column(arguments.first()?)?;
                     (at, in_local_time(op, call, *moment, data_type)?, false)
+                }
+                (op, operand, Value::Array(array)) if op != CompareOp::Eq => {
+                    let (at, data_type) = column(operand)?;
+                    (at, by_first_element(op, array, data_type)?, false)
                 }
                 (op, operand, value) => {
                     let (at, data_type) = column(operand)?;
@@ -263,6 +268,32 @@ fn compared(op: CompareOp, value: &Value, data_type: DataType) -> Option<Op> {
         (GtEq, Floor::Equal(own)) => range(Included(own), Unbounded),
         (Lt | LtEq, Floor::Equal(own) | Floor::Above(own)) => range(Unbounded, Included(own)),
         (Gt | GtEq, Floor::Equal(own) | Floor::Above(own)) => range(Excluded(own), Unbounded),
+    })
+}
+
+/// A range with all arrays that compare with `array` as `op` says. The keys of arrays with other bounds or dimensions are
+/// out of order, but only among those with the same first element. So the range has all or none of these.
+fn by_first_element(op: CompareOp, array: &Array, data_type: DataType) -> Option<Op> {
+    let element = array.element();
+    let first = array.items().ok()?.into_iter().next()?;
+    let alone = |first: Value| Array::new(element, [&first]).ok().map(Value::Array);
+    Some(match op {
+        _ if data_type != DataType::Array(element) => return None,
+        CompareOp::Eq | CompareOp::NotEq => return None,
+        CompareOp::Gt | CompareOp::GtEq => range(Included(alone(first)?), Unbounded),
+        CompareOp::Lt | CompareOp::LtEq => {
+            let next = match first {
+                Value::Int2(n) => Value::Int2(n.checked_add(1)?),
+                Value::Int4(n) => Value::Int4(n.checked_add(1)?),
+                Value::Int8(n) => Value::Int8(n.checked_add(1)?),
+                // A text has no zero byte.
+                Value::Text(text) if DataType::from(element) == DataType::Text(None) => {
+                    Value::Text(text + "\u{1}")
+                }
+                _ => return None,
+            };
+            range(Unbounded, Excluded(alone(next)?))
+        }
     })
 }
 

@@ -4,7 +4,8 @@
 //! comparisons of a column become tests on the cores. The remaining conditions are left to a filter.
 //!
 //! No template is made if the best path could depend on the values: if a condition that the index does not answer reads an
-//! indexed column that the ranges do not fix. A set query then compares the sizes of the paths on the cores.
+//! indexed column that the ranges do not fix. A set query then compares the sizes of the paths on the cores. The
+//! exception is an index whose equalities leave few rows by the table's sample.
 
 use std::cmp::Reverse;
 use std::ops::Bound::{self, Included, Unbounded};
@@ -14,7 +15,7 @@ use nodedb_bridge::op::seek::{SeekColumn, SeekShape};
 use nodedb_bridge::plan::Direction;
 use nodedb_expr::array::is_array;
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::function::compare::CompareOp;
+use nodedb_expr::function::compare::{CompareOp, is_its_key};
 use nodedb_expr::rel::{Scan, SortKey};
 use nodedb_types::schema::ColumnOrder;
 use nodedb_types::sharding::Sharding;
@@ -22,8 +23,12 @@ use nodedb_types::{DataType, Value, key};
 
 use super::expression_index::IndexedExpressions;
 use super::path::Tree;
+use super::selectivity::{Basis, Estimator};
 use crate::plan::seek::{Allowed, RowField, SeekRead, bounds_of};
 use crate::plan::small::Read;
+
+/// Reading so many rows costs about as much as a set query does without any.
+const SHORT_ROWS_MAX: f64 = 100.0;
 
 /// A read as a seek. Its expressions are still those of the read.
 pub(crate) struct Template {
@@ -344,7 +349,30 @@ fn best_path<'a>(
         (0..terms.len()).filter(|at| !path.used.contains(at) && path.narrowing != Some(*at));
     let has_rival = unused.flat_map(|at| terms[at].columns()).any(is_indexed);
     let is_useful = !path.key.is_empty() || path.walked > 0;
-    (is_useful && (path.is_unique() || !has_rival)).then_some(path)
+    if has_rival && !path.is_unique() {
+        return short_path(scan, terms, restrictions, order);
+    }
+    is_useful.then_some(path)
+}
+
+/// Returns the path with the fewest estimated rows, if no other path could save much.
+fn short_path<'a>(
+    scan: &'a Scan,
+    terms: &[Expr],
+    restrictions: &[Restriction],
+    order: &[SeekColumn],
+) -> Option<Path<'a>> {
+    let paths = Tree::all(scan).map(|tree| Path::new(tree, restrictions).sorted(scan, order));
+    let estimated = paths.filter(|path| path.fixed > 0).filter_map(|path| {
+        let mut estimator = Estimator::of(scan)?;
+        let rows = estimator.rows(path.used[..path.fixed].iter().map(|at| &terms[*at]));
+        (estimator.basis != Basis::Guess && rows <= SHORT_ROWS_MAX).then_some((rows, path))
+    });
+    let fewest = estimated.min_by(|(rows, path), (others, other)| {
+        let worth = |path: &Path<'_>| Reverse((path.used.len(), path.walked));
+        rows.total_cmp(others).then(worth(path).cmp(&worth(other)))
+    });
+    fewest.map(|(_, path)| path)
 }
 
 fn sort_column(scan: &Scan, indexed: &IndexedExpressions<'_>, key: &SortKey) -> Option<SeekColumn> {
@@ -403,12 +431,20 @@ impl Template {
         let is_single = scan.collection.properties.sharding == Sharding::Single;
         let is_spread = !is_routed && !is_by_key && !is_single;
         let is_unique_lookup = is_spread && path.is_unique() && read.lookups.is_empty();
+        let is_same_in_ties = |(id, data_type): &(ColumnId, DataType)| {
+            let is_sorted = order
+                .iter()
+                .any(|own| Some(own.position) == scan.position(*id));
+            is_sorted && is_its_key(*data_type)
+        };
+        let is_in_order = !order.is_empty() && path.walked == order.len();
         let shape = SeekShape {
             collection: scan.collection.id,
             index: path.tree.id(),
             is_by_key,
             direction: path.direction,
             walked: path.walked,
+            takes_any_ties: is_in_order && columns.iter().all(is_same_in_ties),
             is_by_id: is_single && order.is_empty(),
             order,
             tested,

@@ -7,6 +7,7 @@
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::{Rel, SetKind};
 
+use super::estimate::WEAK_ROWS;
 use super::term::{self, Ids, Term};
 use super::{Demand, Planned, Planner};
 use crate::plan::small::{Node, Step};
@@ -22,6 +23,11 @@ impl Planner<'_> {
         let safe = keys.take_while(|key| passes(&key.expr)).count();
         demand.order.truncate(safe);
         let planned = self.rel(input, demand)?;
+        // A plan for one execution has the values of such parts, so these conditions pass the barrier.
+        let passes_later = |term: &Term| passes(&without_computed_values(&term.expr));
+        if self.is_for_all_values && planned.rows >= WEAK_ROWS && above.iter().any(passes_later) {
+            return None;
+        }
         self.filter(planned, &above)
     }
 
@@ -53,6 +59,15 @@ impl Planner<'_> {
         let is_own = terms.iter().all(|term| term.uses.is_subset(own));
         (is_own && is_bounded(&planned.node, true)).then_some(planned)
     }
+}
+
+/// Replaces each part that reads no row, such as `now() - interval '1 day'`, by a parameter.
+fn without_computed_values(e: &Expr) -> Expr {
+    e.clone().replace(&|part| {
+        let is_computed = matches!(part, Expr::Call { .. } | Expr::Cast { .. });
+        (is_computed && part.columns().is_empty() && !part.has_subquery())
+            .then(|| Expr::Parameter(0, part.data_type()))
+    })
 }
 
 /// Whether a node finds its first row with a fixed number of requests. With `is_single` it must have no further row.

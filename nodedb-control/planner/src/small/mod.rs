@@ -70,7 +70,7 @@ pub fn plan(
     let cached = of.cached.as_deref().filter(|_| overflows.is_empty());
     cached
         .and_then(|cached| cached_plan(cached, foreign_keys_hold))
-        .or_else(|| plan_query(&of.query, mode, overflows, foreign_keys_hold))
+        .or_else(|| plan_query(&of.query, Planner::new(mode, overflows, foreign_keys_hold)))
 }
 
 /// Returns the small executor's plan for all values of a query's parameters, or `None` if there is no such plan. The first
@@ -89,29 +89,18 @@ pub fn cached_plan(cached: &CachedQuery, foreign_keys_hold: bool) -> Option<Arc<
     // Planning may be interrupted, so it runs outside of the lock. Any thread's result is as good.
     let stamp = Stamp::of(&cached.query.rel);
     let plan = if_small(PLAN_BYTES_MAX, || {
-        plan_query(&cached.query, Mode::Auto, &[], foreign_keys_hold)
+        let planner = Planner {
+            is_for_all_values: true,
+            ..Planner::new(Mode::Auto, &[], foreign_keys_hold)
+        };
+        plan_query(&cached.query, planner)
     });
     *slot.write().unwrap_or_else(PoisonError::into_inner) = Some((stamp, plan.clone()));
     plan
 }
 
-fn plan_query(
-    query: &Query,
-    mode: Mode,
-    overflows: &[Overflow],
-    foreign_keys_hold: bool,
-) -> Option<Arc<Node>> {
-    let mut planner = Planner {
-        mode,
-        overflows,
-        foreign_keys_hold,
-        fuel: FUEL,
-        last_id: FIRST_ID,
-        recursion: None,
-        tables: 0,
-        fenced: BTreeSet::new(),
-        rankings: Vec::new(),
-    };
+fn plan_query(query: &Query, mut planner: Planner<'_>) -> Option<Arc<Node>> {
+    let mode = planner.mode;
     planner.check(&query.rel, 0)?;
     if mode == Mode::Auto && planner.tables == 0 {
         return None;
@@ -128,6 +117,8 @@ struct Planner<'a> {
     mode: Mode,
     overflows: &'a [Overflow],
     foreign_keys_hold: bool,
+    /// Whether the query's parameters and stable calls have no values yet.
+    is_for_all_values: bool,
     fuel: usize,
     last_id: u32,
     /// The name of the innermost recursion around the current operator.
@@ -247,7 +238,22 @@ fn runs(sorted_by: &[SortKey]) -> Needs {
     }
 }
 
-impl Planner<'_> {
+impl<'a> Planner<'a> {
+    fn new(mode: Mode, overflows: &'a [Overflow], foreign_keys_hold: bool) -> Planner<'a> {
+        Planner {
+            mode,
+            overflows,
+            foreign_keys_hold,
+            is_for_all_values: false,
+            fuel: FUEL,
+            last_id: FIRST_ID,
+            recursion: None,
+            tables: 0,
+            fenced: BTreeSet::new(),
+            rankings: Vec::new(),
+        }
+    }
+
     fn fresh(&mut self) -> ColumnId {
         self.last_id += 1;
         ColumnId(self.last_id)

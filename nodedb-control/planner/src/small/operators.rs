@@ -9,6 +9,8 @@ use super::term::{self, Ids, Term, add_uses, common_prefix, free, ids, keys_with
 use super::{DEPTH_MAX, Demand, FUEL_PER_OPERATOR, Planned, Planner};
 use crate::plan::small::{Needs, Node, SetRule, Step, Subplan};
 
+/// The most branches of a union whose lookups are merged in one step.
+const MERGED_LOOKUPS_MAX: usize = 4;
 /// The estimated rows of a set-returning call, of a limit that is a parameter, and the rounds of a recursion.
 const SOME: f64 = 10.0;
 /// Most rows of a table in memory.
@@ -364,9 +366,16 @@ impl Planner<'_> {
         }
         // One merge of all branches can ask each for a share of the goal. For lookups, nested merges hold fewer rows.
         let own: Ids = columns.iter().map(|(id, _)| *id).collect();
+        let is_short = || {
+            sides
+                .map(|side| branches_of(side).len())
+                .iter()
+                .sum::<usize>()
+                <= MERGED_LOOKUPS_MAX
+        };
         let is_page = demand.goal.is_some()
             && !demand.order.is_empty()
-            && demand.terms.iter().all(|term| term.uses.is_subset(&own));
+            && (demand.terms.iter().all(|term| term.uses.is_subset(&own)) || is_short());
         let mut branches = Vec::new();
         for side in sides.into_iter().flat_map(|side| {
             if is_page {

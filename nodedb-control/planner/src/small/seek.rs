@@ -58,7 +58,7 @@ fn plan(query: &Query) -> Option<Arc<SeekPlan>> {
         Rel::Project { input, .. } if matches!(**input, Rel::Values { .. }) => Mode::On,
         _ => Mode::Auto,
     };
-    let node = super::plan_query(query, mode, &[], true)?;
+    let node = super::plan_query(query, super::Planner::new(mode, &[], true))?;
     let mut translator = Translator::default();
     let (root, own) = translator.node(&node, &[])?;
     let (mut output, mut padding) = (Vec::new(), 0);

@@ -43,6 +43,7 @@ fn seek(
             },
         }],
         walked: 1,
+        takes_any_ties: false,
         is_by_id: false,
         tested: Vec::new(),
         columns: vec![0],

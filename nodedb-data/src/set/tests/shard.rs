@@ -330,8 +330,8 @@ impl Rows for Shard {
         {
             let next = state.keys.range(low.to_vec()..);
             let next = Vec::from_iter(next.take_while(|(key, _)| cursor.reaches(key)).take(2));
-            if let Some((_, row)) = next.first() {
-                (step.see)(**row);
+            if let Some((key, row)) = next.first() {
+                (step.see)(key, **row);
             }
             match next.get(1) {
                 Some((key, _)) => cursor.skip_to(key),

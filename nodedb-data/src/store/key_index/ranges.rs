@@ -32,8 +32,8 @@ pub struct RangeStep<'a> {
     pub left: usize,
     /// The number of pages that the step has entered.
     pub pages: u32,
-    /// Takes the id of each row in the ranges.
-    pub see: &'a mut dyn FnMut(u32),
+    /// Takes the key and the id of each row in the ranges.
+    pub see: &'a mut dyn FnMut(&[u8], u32),
 }
 
 impl RangeCursor {
@@ -79,6 +79,16 @@ impl RangeCursor {
         match &mut self.ranges {
             Remaining::Between(_, passed) => *passed += 1,
             Remaining::Prefixes(keys) => keys.advance(),
+        }
+    }
+
+    /// Finishes ranges that lie wholly below `key`. It must follow [`RangeCursor::advance`].
+    fn pass_below(&mut self, key: &[u8]) {
+        match &mut self.ranges {
+            Remaining::Between(ranges, passed) => {
+                *passed += ranges[*passed..].partition_point(|range| *range.1 <= *key);
+            }
+            Remaining::Prefixes(keys) => keys.skip_below(key),
         }
     }
 
@@ -149,13 +159,16 @@ fn scan_leaf(
             cursor.skip_to(node::key(page, slot));
             return;
         }
-        (step.see)(node::value(page, slot));
+        (step.see)(node::key(page, slot), node::value(page, slot));
         (slot, step.left) = (slot + 1, step.left - 1);
     }
     match fence.filter(|fence| slot == cells && cursor.reaches(fence)) {
         Some(fence) => cursor.skip_to(fence),
         None => {
             cursor.advance();
+            if let Some(next) = (slot < cells).then(|| node::key(page, slot)).or(fence) {
+                cursor.pass_below(next);
+            }
             step.left = step.left.saturating_sub(1);
         }
     }

@@ -130,14 +130,19 @@ impl Run<'_> {
         scope: Scope<'_>,
         goal: Option<usize>,
     ) -> Outcome<Rows> {
-        if let Some(goal) = goal.filter(|_| scope.outer.len() == 1 && !order.is_empty())
-            && let Some(share) = shares::of_branch(goal, branches)
-        {
-            return Box::pin(self.first_of_branches(branches, order, scope, goal, share)).await;
+        if let Some(goal) = goal.filter(|_| scope.outer.len() == 1 && !order.is_empty()) {
+            return Box::pin(self.first_of_branches(branches, order, scope, goal)).await;
         }
-        let parts = match goal.filter(|_| scope.outer.len() > 1 && order.is_empty()) {
-            Some(goal) => Box::pin(self.branches_until(branches, scope, goal)).await?,
-            None => self.branches(branches, scope, goal).await?,
+        let is_likely_met = |goal: usize| {
+            let first = branches.first().and_then(shares::leading_read);
+            first.is_some_and(|read| read.rows_each >= (GROWTH * goal) as f64)
+        };
+        let is_in_turn = |goal: &usize| scope.outer.len() > 1 || is_likely_met(*goal);
+        let parts = if let Some(goal) = goal.filter(|goal| order.is_empty() && is_in_turn(goal)) {
+            Box::pin(self.branches_until(branches, scope, goal)).await?
+        } else {
+            let all = Vec::from_iter(branches.iter().map(|branch| (branch, goal)));
+            self.branches(&all, scope).await?
         };
         scope.sort(Rows::concat(parts)?, order)
     }
@@ -165,20 +170,21 @@ impl Run<'_> {
         Ok(parts)
     }
 
-    /// Evaluates the branches of a union. They run together only if each table gets one request at a time.
+    /// Evaluates branches of a union, each with its goal. They run together only if each table gets one request at a time.
     pub(super) async fn branches(
         &self,
-        all: &[Node],
+        all: &[(&Node, Option<usize>)],
         scope: Scope<'_>,
-        goal: Option<usize>,
     ) -> Outcome<Vec<Rows>> {
         fn has_lookups(node: &Node) -> bool {
             let inputs = node.inputs();
             inputs.len() > 1 && !matches!(node, Node::Append { .. })
                 || inputs.into_iter().any(has_lookups)
         }
-        let branches = all.iter().map(|branch| self.node(branch, scope, goal));
-        if scope.outer.len() == 1 && !all.iter().any(has_lookups) {
+        let branches = all
+            .iter()
+            .map(|(branch, goal)| self.node(branch, scope, *goal));
+        if scope.outer.len() == 1 && !all.iter().any(|(branch, _)| has_lookups(branch)) {
             return try_join_all(branches).await;
         }
         let mut parts = Vec::new();
@@ -278,7 +284,7 @@ impl Run<'_> {
             }
             (Needs::Prefix(rows), _) => rows.saturating_add(1),
             _ if matches!(join, Some(Step::Join { is_left: true, .. })) => goal + 1,
-            (_, Step::Aggregate { .. }) if join.is_none() => GROWTH * goal + 1,
+            (_, Step::Aggregate { .. }) if join.is_none() => 2 * (goal + 1),
             _ => goal + goal.max(1).isqrt(),
         };
         let (mut pending, mut parts) = (scope.each().origins, Vec::new());

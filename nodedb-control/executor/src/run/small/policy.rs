@@ -15,11 +15,12 @@ use nodedb_planner::plan::small::{Read, Subplan};
 use nodedb_planner::small::{Fetch, Request};
 use nodedb_types::{Failure, threshold};
 
+use super::progress::certain_rows;
 use super::rows::{Rows, Scope};
 use super::{Abort, BYTES_MAX, Outcome, Run, is_final};
 
 /// The fewest and the most rows that are tested together.
-const CHUNK_MIN: usize = 16;
+const CHUNK_MIN: usize = 8;
 const CHUNK_MAX: usize = 256;
 /// The factor by which the limit of an ordered request exceeds the goal, and grows if too few rows are visible.
 const GROWTH: usize = 4;
@@ -42,7 +43,13 @@ struct Visible {
 
 impl PolicyRead<'_> {
     /// Returns the visible rows of a request, or at least the first `goal` of them. Returns `None` if they are too many.
-    pub(super) async fn rows(&self, fetch: Fetch, goal: Option<usize>) -> Outcome<Option<Rows>> {
+    /// If `keeps_order` is set, the result ends where a row that was not read could come next ([`certain_rows`]).
+    pub(super) async fn rows(
+        &self,
+        fetch: Fetch,
+        goal: Option<usize>,
+        keeps_order: bool,
+    ) -> Outcome<Option<Rows>> {
         let goal = goal.filter(|_| fetch.has_goal || self.read.order.is_empty());
         let is_ordered =
             matches!(&fetch.request, Request::Query(query) if !matches!(query.order, Order::Any));
@@ -55,7 +62,7 @@ impl PolicyRead<'_> {
             if let Request::Query(query) = &mut request {
                 Arc::make_mut(query).limit = limit.map(|rows| rows as u64);
             }
-            let mut visible = Visible::default();
+            let (mut visible, mut of_cores) = (Visible::default(), Vec::new());
             for reply in self.run.context.host.send(request).await {
                 // In an order, the first rows may all be on one core.
                 let wanted = goal.saturating_add(if is_ordered { visible.rows } else { 0 });
@@ -68,10 +75,16 @@ impl PolicyRead<'_> {
                 if visible.rows < wanted && limit.is_some_and(|limit| tested >= limit) {
                     continue 'request;
                 }
+                if !visible.parts.is_empty() {
+                    of_cores.push(Rows::concat(std::mem::take(&mut visible.parts))?);
+                }
             }
             return Ok(Some(match visible.rows {
                 0 => Rows::empty(&self.read.columns),
-                _ => Rows::concat(visible.parts)?,
+                _ if keeps_order && is_ordered => {
+                    certain_rows(&of_cores, goal, &self.read.order, self.scope)?
+                }
+                _ => Rows::concat(of_cores)?,
             }));
         }
     }

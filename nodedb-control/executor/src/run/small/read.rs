@@ -36,7 +36,7 @@ const WORK_PER_BRANCH: usize = 16;
 const WORK_PER_SCAN: usize = super::WORK_MAX / 12;
 /// Among so many rows, one is likely to pass the remaining conditions.
 const FIRST_STAGE_ROWS: f64 = 8.0;
-/// Up to this many ordered lookups with a row goal get one request each. A shared request has no limit for a single value,
+/// Up to this many lookups of one row or of the first rows of an order get one request each. A shared request has no limit for a single value,
 /// so it would read all rows of a frequent one.
 const SEPARATE_LOOKUPS_MAX: usize = 4;
 const FIRST_ROUND: usize = 8;
@@ -129,11 +129,12 @@ impl Run<'_> {
             is_seek: read.is_seek,
             had_goal: pushed.is_some(),
         });
-        let is_short = read.has_few_rows
-            && count > threshold(SEPARATE_LOOKUPS_MAX, 1)
-            && read.lookups.iter().all(|(_, key)| key.is_some());
+        let is_many = count > threshold(SEPARATE_LOOKUPS_MAX, 1);
+        let is_separate = !is_many && read.rows_each > 1.0 && pushed == Some(1);
+        let is_short =
+            read.has_few_rows && is_many && read.lookups.iter().all(|(_, key)| key.is_some());
         if count > 1
-            && (pushed.is_none() || read.order.is_empty() || is_short)
+            && (pushed.is_none() || read.order.is_empty() && !is_separate || is_short)
             && let Some(batch) = Batch::new(read, scope)?
         {
             let rows_max = pushed.map_or(ROWS_MAX, |goal| {
@@ -163,7 +164,6 @@ impl Run<'_> {
         let only = pushed.filter(|_| groups.firsts.len() == 1);
         if let Some((goal, progress)) = only.zip(scope.progress)
             && !read.order.is_empty()
-            && read.policy.is_none()
         {
             let continued = self.continue_read(progress, read, conditions(0)?, scope, goal);
             if let Some(rows) = Box::pin(continued).await? {
@@ -239,7 +239,9 @@ impl Run<'_> {
                         scope,
                         rows_max,
                     };
-                    let Some(mut own) = Box::pin(visible.rows(fetch, goal)).await? else {
+                    let Some(mut own) =
+                        Box::pin(visible.rows(fetch, asked, extent.share.is_some())).await?
+                    else {
                         return Ok(None);
                     };
                     own.origins.fill(at as u32);

@@ -4,8 +4,8 @@
 //! share, and all of it lies within the goal: it may have more rows that belong there. If no source is short, the result is
 //! the same as if each had been asked for the whole goal.
 //!
-//! Range partitions often follow each other in the order. So they are first *probed* for a few rows each. If these show one
-//! partition ahead of all others, it is asked for the whole goal, and the others only if it has too few rows.
+//! A short branch continues with as many rows as the merge so far predicts. Range and list partitions often follow each
+//! other in the order, so they begin with a *probe* of a few rows instead of a share.
 
 use nodedb_expr::rel::SortKey;
 use nodedb_planner::plan::small::{Node, Read, Step};
@@ -14,6 +14,7 @@ use nodedb_types::sharding::Sharding;
 use nodedb_types::threshold;
 
 use super::node::begins_with_values;
+use super::progress::Progress;
 use super::rows::{Rows, Scope};
 use super::{Outcome, Run};
 
@@ -21,20 +22,26 @@ use super::{Outcome, Run};
 const DEVIATIONS: f64 = 2.5;
 /// The rows of a probe. By chance, so many first rows are rarely all of one partition.
 const PROBE_ROWS: usize = 4;
-
-/// The result of a merge.
-pub(super) enum Merged {
-    /// The first rows, up to the goal.
-    Complete(Rows),
-    /// The position of the source that falls short first.
-    Short(usize),
-}
+/// The fewest rows of all branches that a probe must be able to save.
+const PROBE_SAVING_MIN: usize = 24;
+/// A branch with at most so many estimated rows is expected to be sorted by the cores.
+const SORTED_ROWS_MAX: f64 = 256.0;
+/// The most rows of a merge that one row predicts.
+const PREDICTED_MAX: usize = 16;
 
 /// The rows to ask of a source that has this fraction of all rows, at random places in the order.
 fn share(goal: usize, fraction: f64) -> usize {
     let mean = goal as f64 * fraction;
     let spare = DEVIATIONS * (mean * (1.0 - fraction)).sqrt();
     (mean + threshold(spare, 0.0)).ceil() as usize + 1
+}
+
+/// The result of a merge.
+pub(super) enum Merged {
+    /// The first rows, up to the goal.
+    Complete(Rows),
+    /// A source is short. It has the number of rows of each part up to the last row of that source.
+    Short(Vec<usize>),
 }
 
 /// Merges the sorted `parts` of one outer row. `is_cut` tells whether the part at a position may lack its last rows.
@@ -48,46 +55,49 @@ pub(super) fn merge(
     let all = Rows::concat(parts.to_vec())?;
     let mut first = scope.sorted(&all, order)?;
     first.truncate(goal);
-    // For the last row of each part that is cut, the position of that part.
-    let (mut ends, mut end) = (vec![None; all.len()], 0);
-    for (at, part) in parts.iter().enumerate() {
-        end += part.len();
-        if is_cut(at) && !part.origins.is_empty() {
-            ends[end - 1] = Some(at);
+    let places = parts.iter().enumerate();
+    let part_of = Vec::from_iter(places.flat_map(|(at, part)| std::iter::repeat_n(at, part.len())));
+    let mut counts = vec![0; parts.len()];
+    for row in &first {
+        let at = part_of[*row as usize];
+        counts[at] += 1;
+        if counts[at] == parts[at].len() && is_cut(at) {
+            return Ok(Merged::Short(counts));
         }
     }
-    Ok(match first.iter().find_map(|row| ends[*row as usize]) {
-        Some(part) => Merged::Short(part),
-        None => Merged::Complete(all.take(first)?),
-    })
+    Ok(Merged::Complete(all.take(first)?))
 }
 
-/// Returns the share of each branch, if the shares and one whole goal are no more than a goal for each. Otherwise returns
-/// the goal if a probe is worth its round, or `None`.
-pub(super) fn of_branch(goal: usize, branches: &[Node]) -> Option<usize> {
-    let count = branches.len();
-    let share = share(goal, 1.0 / count as f64);
-    if count * share + goal <= count * goal {
-        return Some(share);
+/// The rows that each branch is asked for first.
+fn first_goal(goal: usize, branches: &[Node]) -> usize {
+    let (probe, count) = (threshold(PROBE_ROWS, 1), branches.len());
+    let is_uneven = |branch: &Node| {
+        let table = leading_read(branch).map(|read| &read.scan.collection);
+        let partition = table.and_then(|table| table.properties.partition.as_ref());
+        partition.is_some_and(|own| !matches!(own.bound, Bound::Hash { .. }))
+    };
+    // The cores sort few rows instead of walking an index, and would sort them again in a second round.
+    let is_sorted = |read: &Read| read.rows_each <= threshold(SORTED_ROWS_MAX, 0.0);
+    if branches.iter().filter_map(leading_read).any(is_sorted) {
+        return goal.min(share(goal, 1.0 / count as f64));
     }
-    let is_long = goal >= 4 * threshold(PROBE_ROWS, 1);
-    (is_long && branches.iter().any(is_range_partition)).then_some(goal)
+    let saving = count * goal.saturating_sub(probe);
+    if saving >= threshold(PROBE_SAVING_MIN, 1) && branches.iter().any(is_uneven) {
+        return probe;
+    }
+    // The rows that the cores send beyond their shares are its margin.
+    goal.min(probe.max(goal.div_ceil(count) + 1))
 }
 
-/// Whether the leading table of a branch is a range partition.
-fn is_range_partition(branch: &Node) -> bool {
+/// The read whose order a branch has.
+pub(super) fn leading_read(branch: &Node) -> Option<&Read> {
     match branch {
-        Node::Read(read) => {
-            let partition = read.scan.collection.properties.partition.as_ref();
-            partition.is_some_and(|own| matches!(own.bound, Bound::Range(..)))
-        }
+        Node::Read(read) => Some(read),
         Node::Stage { input, step, .. } => match &**step {
-            Step::Join { right, .. } if begins_with_values(input) => {
-                is_range_partition(&right.node)
-            }
-            _ => is_range_partition(input),
+            Step::Join { right, .. } if begins_with_values(input) => leading_read(&right.node),
+            _ => leading_read(input),
         },
-        _ => false,
+        _ => None,
     }
 }
 
@@ -117,35 +127,38 @@ impl Run<'_> {
         order: &[SortKey],
         scope: Scope<'_>,
         goal: usize,
-        share: usize,
     ) -> Outcome<Rows> {
-        let probe = threshold(PROBE_ROWS, 1);
-        let is_probed = share >= 2 * probe && branches.iter().any(is_range_partition);
-        let first = if is_probed { probe } else { share };
-        let mut parts = self.branches(branches, scope, Some(first)).await?;
-        let cut = |parts: &[Rows], asked: usize| {
-            Vec::from_iter(parts.iter().map(|part| asked < goal && part.len() >= asked))
-        };
-        let mut is_cut = cut(&parts, first);
-        if is_probed
-            && is_cut.contains(&true)
-            && matches!(
-                merge(&parts, |at| is_cut[at], order, scope, probe)?,
-                Merged::Complete(_)
-            )
-        {
-            parts = self.branches(branches, scope, Some(share)).await?;
-            is_cut = cut(&parts, share);
-        }
+        let own = Progress::default();
+        let progress = scope.progress.or(Some(&own));
+        let scope = Scope { progress, ..scope };
+        let first = first_goal(goal, branches);
+        let mut asked = vec![first; branches.len()];
+        let all = Vec::from_iter(branches.iter().map(|branch| (branch, Some(first))));
+        let mut parts = self.branches(&all, scope).await?;
+        // Each round asks a short branch for a fixed part more, so their number is small.
         loop {
             self.worked(parts.iter().map(Rows::len).sum()).await?;
-            match merge(&parts, |at| is_cut[at], order, scope, goal)? {
+            let is_cut = |at: usize| asked[at] < goal && parts[at].len() >= asked[at];
+            let counts = match merge(&parts, is_cut, order, scope, goal)? {
                 Merged::Complete(rows) => return Ok(rows),
-                // Its further rows may push the other branches beyond the goal, so only one is asked at a time.
-                Merged::Short(at) => {
-                    parts[at] = self.node(&branches[at], scope, Some(goal)).await?;
-                    is_cut[at] = false;
+                Merged::Short(counts) => counts,
+            };
+            let cut = Vec::from_iter((0..parts.len()).filter(|at| is_cut(*at)));
+            let of_cut: usize = cut.iter().map(|at| counts[*at]).sum();
+            let missing = goal - counts.iter().sum::<usize>();
+            let ahead = missing.min(PREDICTED_MAX * of_cut);
+            let (mut places, mut again) = (Vec::new(), Vec::new());
+            for at in cut {
+                // It needs no margin, because the cores send more rows than they are asked for, and those are kept.
+                let wanted = counts[at] + (ahead * counts[at]).div_ceil(of_cut) + 1;
+                if wanted > asked[at] {
+                    asked[at] = goal.min(wanted.max(asked[at] + asked[at] / 8));
+                    places.push(at);
+                    again.push((&branches[at], Some(asked[at])));
                 }
+            }
+            for (at, rows) in places.into_iter().zip(self.branches(&again, scope).await?) {
+                parts[at] = rows;
             }
         }
     }

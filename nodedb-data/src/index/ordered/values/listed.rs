@@ -97,6 +97,7 @@ impl ListWalk {
                 continue;
             }
             self.next_key();
+            self.keys.skip_below(value);
             budget.examine(1);
             pay(budget, INDEX_STEP)?;
             match self.keys.key() {
