@@ -92,13 +92,20 @@ class Reference(Side):
     after_load = "VACUUM ANALYZE"
 
     def examined(self, statement):
-        """The rows that the plan examines. A call of a trigger, as for a foreign key, counts as one."""
+        """The rows that the plan examines. A call of a trigger, as for a foreign key, counts as one.
+
+        The plan does not show the statements of a cascade. Each row that they change counts as one too.
+        """
+        changes = "SELECT relname, n_tup_upd + n_tup_del FROM pg_stat_xact_user_tables"
         with self.transaction(statement):
+            before = dict(self.run(changes)[1])
             sql = f"EXPLAIN (ANALYZE, TIMING OFF, FORMAT JSON) {statement.sql}"
             plan = self.value(sql, statement.parameters)
+            changed = {table: int(rows) - int(before[table]) for table, rows in self.run(changes)[1]}
         # For a MERGE into partitions, PostgreSQL 15 writes these members into an array, which is invalid JSON.
         [top] = json.loads(re.sub(rb',\s*"Tuples \w+": \d+', b"", plan))
-        return rows_of(top["Plan"]) + sum(trigger["Calls"] for trigger in top["Triggers"])
+        cascaded = sum(rows for table, rows in changed.items() if b'"Relation Name": "%s"' % table not in plan)
+        return rows_of(top["Plan"]) + sum(trigger["Calls"] for trigger in top["Triggers"]) + cascaded
 
 
 def rows_of(node):
