@@ -115,7 +115,7 @@ fn has_scalar_type(e: &Expr) -> bool {
     use DataType::{Array, Geography, Geometry, Interval, Logical, Rounded, Vector, WideNumeric};
     match e.data_type().unrounded() {
         WideNumeric(..) | Rounded(..) | Vector(_) | Geometry(_) | Geography(_) => false,
-        // Arrow has another range of intervals, but the ordinary plan folds such an expression.
+        // Only a given value. One with over 292 years in its time part fails in Arrow, and has its right result here.
         Interval => e.columns().is_empty(),
         // A function may return a plain string, which only an array converts to its type.
         of @ Logical(_) => of == JSON || !matches!(e, Expr::Call { .. }),

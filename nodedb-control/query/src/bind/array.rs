@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use nodedb_expr::catalog::Registry;
-use nodedb_expr::coercion::{casts_on_assignment, common_type, in_array, plain};
+use nodedb_expr::coercion::{casts_on_assignment, in_array, plain};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::array::{MADE, STACKED};
 use nodedb_expr::function::{Argument, overloads};
@@ -93,7 +93,7 @@ impl Binder<'_> {
             items = texts.collect::<Result<_>>()?;
         }
         let items = document::unified_fields(self, items)?;
-        let common = common_type("ARRAY", items.iter().map(type_of));
+        let common = super::common_type_of("ARRAY", items.iter());
         let common = common.map(in_array).map_err(|f| self.at(f, span))?;
         let returns = array_type(common).map_err(|f| self.at(f, span))?;
         if returns == common {

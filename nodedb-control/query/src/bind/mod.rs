@@ -673,12 +673,11 @@ pub(crate) fn numeric_type(n: &nodedb_types::numeric::Numeric) -> DataType {
 /// A type without its digits or length. A literal or parameter that takes its type from other values
 /// must not be rounded or cut to fit them.
 fn unsized_type(data_type: DataType) -> DataType {
-    match data_type {
-        DataType::Numeric(_) | DataType::Text(_) | DataType::Logical(_) => {
+    match data_type.element_or_self() {
+        DataType::Numeric(_) | DataType::Text(_) | DataType::Char(_) | DataType::Logical(_) => {
             data_type.without_modifier()
         }
-        _ if data_type.element_or_self().is_blank_padded() => data_type.without_modifier(),
-        other => other,
+        _ => data_type,
     }
 }
 

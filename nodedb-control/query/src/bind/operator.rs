@@ -160,7 +160,7 @@ impl Binder<'_> {
                 DataType::Numeric(_) => DataType::Numeric(None),
                 NAME | CHAR => t,
                 DataType::Text(_) | DataType::Logical(_) => plain(t),
-                other => other,
+                other => super::unsized_type(other),
             },
             (Some(a), Some(b)) => {
                 comparison_type(a, b).ok_or_else(|| undefined(op.symbol(), &[Some(a), Some(b)]))?
