@@ -5,7 +5,8 @@
 //!
 //! `--pgo` adds profile-guided optimisation: it builds with counters, runs `benches/train.py`, and builds again with the
 //! counts. That needs Python 3.11 and the `llvm-profdata` of the compiler's LLVM. The counts differ from run to run, and so
-//! does the binary.
+//! does the binary. Only the crates of the workspace are built twice, with the generic code that they use. So the code of
+//! dependencies that is not generic, such as the SQL parser, gets no profile.
 //!
 //! The other files are in `packaging/`. It needs binutils, tar, gzip and dpkg-dev. All files get the
 //! time `SOURCE_DATE_EPOCH`, or that of the last commit, so the same binary gives the same archives.
@@ -116,15 +117,17 @@ fn build_guided(workspace: &Path, target: &Path) -> Result<PathBuf> {
     };
     output(training().arg("--help"))?;
 
-    let host = rustc_print("host-tuple")?;
-    let binary = target.join(&host).join("distribution/ndb");
+    let (binary, wrapper) = (target.join("distribution/ndb"), target.join("pgo/rustc"));
+    // Both builds need the same wrapper, because its path is part of the names of all functions.
+    write(&wrapper, "#!/bin/sh\nexec \"$@\" \"$NODEDB_PGO_FLAG\"\n")?;
+    fs::set_permissions(&wrapper, fs::Permissions::from_mode(0o755))?;
     let build = |flag: String| {
-        let others = std::env::var("RUSTFLAGS").unwrap_or_default();
-        let flags = Vec::from_iter(others.split_whitespace().chain([flag.as_str()]));
+        // Cargo does not see that the flag has changed.
+        let clean = "clean --profile distribution --workspace";
+        output(cargo(workspace).args(clean.split(' ')))?;
         let mut command = cargo(workspace);
-        // With a target, build scripts and macros are compiled without the flags.
-        command.args(BUILD.split(' ')).arg("--target").arg(&host);
-        output(command.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f")))
+        command.args(BUILD.split(' ')).env("NODEDB_PGO_FLAG", flag);
+        output(command.env("RUSTC_WORKSPACE_WRAPPER", &wrapper))
     };
     let (raw, merged) = (target.join("pgo/raw"), target.join("pgo/ndb.profdata"));
     build(format!("-Cprofile-generate={}", raw.display()))?;
