@@ -29,6 +29,7 @@ pub(super) struct Literals {
 }
 
 /// Computes a parameter from the earlier parameter `from`.
+#[derive(PartialEq)]
 pub(super) struct Conversion {
     from: usize,
     to: DataType,
@@ -111,10 +112,15 @@ pub(super) fn converted(
         }
         _ => return None,
     };
-    literals.conversions.push(Conversion { from, to, explicit });
-    let types = &mut statement.parameters.types;
-    types.push(Some(to));
-    Some(Expr::Parameter(types.len() - 1, to))
+    // A row comparison uses each value twice, and the planner must see that both are the same.
+    let (conversion, known) = (Conversion { from, to, explicit }, &mut literals.conversions);
+    let at = known.iter().position(|other| *other == conversion);
+    let at = at.unwrap_or_else(|| {
+        known.push(conversion);
+        statement.parameters.types.push(Some(to));
+        known.len() - 1
+    });
+    Some(Expr::Parameter(literals.types.len() + at, to))
 }
 
 /// Whether a string becomes a value of exactly the type `to` by parsing alone.
