@@ -211,7 +211,7 @@ struct Import {
     /// The file's format; by default its extension decides
     #[arg(long, value_parser = source::format_parser())]
     format: Option<FileFormat>,
-    /// The table that receives the rows of a file; a missing one is created
+    /// The table that receives the rows of a file; a missing one is created. By default the file's name decides
     #[arg(long)]
     into: Option<String>,
     /// The server; by default the running one, or else an embedded node in ./ndb-data
@@ -438,7 +438,7 @@ async fn statements(client: Client, statements: Statements) -> Result<Exit> {
 
 async fn import_file(import: Import) -> Result<Exit> {
     let into = match (&import.into, transfer::is_database(&import.file)) {
-        (Some(into), false) => into,
+        (Some(into), false) => into.clone(),
         (None, true) if !load::mapping::Mapping::new(&import.mapping)?.is_default() => {
             wrong_import(
                 "--column, --null and --date-format cannot be used when importing a whole database",
@@ -448,9 +448,10 @@ async fn import_file(import: Import) -> Result<Exit> {
             return transfer::run(&import.file, import.url.as_deref(), Path::new(DATA_DIR)).await;
         }
         (Some(_), true) => wrong_import("--into cannot be used when importing a whole database"),
-        (None, false) => wrong_import(
-            "--into is required, unless the source is a SQLite file or a postgres:// URL",
-        ),
+        (None, false) if import.file == Path::new("-") => {
+            wrong_import("--into is required when importing standard input")
+        }
+        (None, false) => nodedb_files::text::names::of_table(&import.file.to_string_lossy()),
     };
     let node = match &import.url {
         Some(_) => None,
@@ -469,7 +470,7 @@ async fn import_file(import: Import) -> Result<Exit> {
         &client,
         &import.file,
         import.format,
-        into,
+        &into,
         &import.placement,
         &import.mapping,
         &progress,

@@ -155,6 +155,24 @@ def faceted(draw):
     )
 
 
+def short_forms(draw):
+    table = draw.table()
+    column = draw.column(table, ordered=True)
+    rows = f"(SELECT {column.sql} IS NULL AS a, 2 AS b FROM {table.sql} WHERE {draw.condition(table)}) AS t"
+    return draw.choice(
+        [
+            Statement(
+                f"SELECT * EXCLUDE b, count(*), median(b) FROM {rows} GROUP BY ALL",
+                f"SELECT a, count(*), percentile_cont(0.5) WITHIN GROUP (ORDER BY b) FROM {rows} GROUP BY a",
+            ),
+            Statement(
+                f"SELECT count, max FROM (SUMMARIZE SELECT a FROM {rows})",
+                f"SELECT count(*), bool_or(a)::text FROM {rows}",
+            ),
+        ]
+    )
+
+
 def grouping_sets(draw):
     table = draw.table()
     column = draw.column(table, ordered=True)
@@ -235,6 +253,7 @@ QUERIES = [
     without_index,
     fused,
     faceted,
+    short_forms,
     grouping_sets,
     filtered,
     *[by_index] * 4,

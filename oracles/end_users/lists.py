@@ -16,8 +16,8 @@ REFERENCE = Path(__file__).parents[2] / "docs/reference/statements.md"
 
 ALLOWED = """( | ABORT | BEGIN | CALL | CLOSE | COMMIT | DEALLOCATE | DECLARE | DELETE | END | EXECUTE | FETCH | INSERT | LIVE |
 MERGE | MOVE | PREPARE | PUBLISH | RELEASE | RESET | ROLLBACK | SAVEPOINT | SELECT | SET | SET CONSTRAINTS |
-SET LOCAL TRANSACTION | SET SESSION CHARACTERISTICS | SET TRANSACTION | SHOW | START TRANSACTION | TABLE | UPDATE | VALUES |
-WITH"""
+SET LOCAL TRANSACTION | SET SESSION CHARACTERISTICS | SET TRANSACTION | SHOW | START TRANSACTION | SUMMARIZE | TABLE |
+UPDATE | VALUES | WITH"""
 
 # A statement is its leading words with the first of these endings that parses.
 ENDINGS = """timezone | | x RENAME TO y | x OWNER TO y | x ON t | x (a int) | x AS SELECT 1 | x (int) | x (int) RENAME TO y |
@@ -57,6 +57,7 @@ GRANT ALL ON ALL TABLES IN SCHEMA public TO $role; GRANT ALL ON ALL SEQUENCES IN
 """
 
 QUERIES = """TABLE plain | SELECT body FROM plain WHERE id = 1 | TABLE mine | TABLE part | TABLE lent | TABLE passed |
+SUMMARIZE plain | SUMMARIZE lent |
 TABLE stored | TABLE news | SELECT * FROM past FOR SYSTEM_TIME ALL | SELECT * FROM diff(past, now(), now()) |
 SELECT * FROM GRAPH_TABLE (g MATCH (p) COLUMNS (p.body)) | SELECT * FROM degree('g') | TABLE plain_id_seq |
 SELECT * FROM ndb_stream('changes') | SELECT ndb_publish('news', 'k', '1') | SELECT * FROM ndb_consume_topic('news', 'g') |

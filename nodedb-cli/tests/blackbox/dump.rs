@@ -336,6 +336,10 @@ async fn definitions_are_loaded_with_their_meaning() {
          CREATE OR REPLACE VIEW older AS TABLE younger; \
          INSERT INTO pages VALUES (1, 7), (2, 8); INSERT INTO members VALUES (7); \
          ALTER TABLE members ADD team INT; ALTER TABLE pages RENAME TO sheets; \
+         CREATE VIEW short AS SELECT * EXCLUDE team, median(team) FROM sheets GROUP BY ALL; \
+         CREATE VIEW profile AS SUMMARIZE short; \
+         CREATE VIEW profiled AS SELECT sum(max::int)::int AS id FROM profile, (SUMMARIZE SELECT 1) AS one (a, b, c, d); \
+         CREATE FUNCTION median(int) RETURNS int RETURN 0; \
          CREATE SCHEMA nodedb; CREATE TABLE nodedb.members (of_team INT)";
     client.simple_query(schema).await.expect(schema);
     assert!(ndb(&server, "dump", &file).status.success());
@@ -343,7 +347,13 @@ async fn definitions_are_loaded_with_their_meaning() {
     let done = ndb(&other, "load", &file);
     assert!(done.status.success(), "{}", text(&done.stderr));
     let loaded = other.connect().await;
-    for (view, sum) in [("bare", 1), ("exact", 1), ("older", 1), ("joined", 3)] {
+    for (view, sum) in [
+        ("bare", 1),
+        ("exact", 1),
+        ("older", 1),
+        ("joined", 3),
+        ("profiled", 10),
+    ] {
         let query = format!("SELECT sum(id) FROM {view}");
         let row = loaded.query_one(&query, &[]).await.expect(view);
         assert_eq!(row.get::<_, i64>(0), sum, "{view}");

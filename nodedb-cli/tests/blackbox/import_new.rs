@@ -24,6 +24,18 @@ fn check(server: &Server, folder: &Folder, cases: &[(&str, &str, &str)]) {
 }
 
 #[test]
+fn the_file_names_its_table() {
+    let folder = Folder::new("import-name");
+    std::fs::write(folder.path().join("Stocks-2026.csv"), "a\n1\n").expect("the file");
+    let cases = [
+        ("import ./Stocks-2026.csv", "", "committed to stocks_2026"),
+        ("sql --format csv", "TABLE stocks_2026", "a\n1\n"),
+        ("import - --format csv", "", "--into is required"),
+    ];
+    check(&start(&folder), &folder, &cases);
+}
+
+#[test]
 fn no_row_is_committed_with_another_value() {
     let folder = Folder::new("import-values");
     // "a\n{}\n" in a stored block of gzip, with a wrong checksum.

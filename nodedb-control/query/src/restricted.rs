@@ -22,7 +22,7 @@ pub const CLAIMS: &str = "request.jwt.claims";
 #[rustfmt::skip]
 const STATEMENTS: &[&str] = &[
     "select", "insert", "update", "delete", "merge", "with", "values", "table", "(", "live", "call", "publish",
-    "begin", "start transaction", "commit", "end", "rollback", "abort", "savepoint", "release",
+    "summarize", "begin", "start transaction", "commit", "end", "rollback", "abort", "savepoint", "release",
     "set transaction", "set local transaction", "set session characteristics", "set constraints",
     "declare", "fetch", "move", "close", "prepare", "execute", "deallocate", "set", "reset", "show", "notify",
 ];

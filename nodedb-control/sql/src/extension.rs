@@ -22,6 +22,7 @@
 //! | `SEARCH`, `CYCLE` | the settings of the `WITH` query | [`clauses::Search`], [`clauses::Cycle`] |
 //! | `ROWS FROM`, `CAST(…)` and its like in `FROM` | a join of calls; the argument of a call | [`clauses::RowsFrom`], [`clauses::TableCall`] |
 //! | `TABLESAMPLE`, `GROUP BY DISTINCT`, `CURRENT OF` | the sample, a modifier, the condition | [`clauses`] |
+//! | `SUMMARIZE` | the sample of a subquery in `FROM` | [`clauses::summarized`] |
 //! | `FOR SYSTEM_TIME`, `FOR PORTION OF`, `DELETE HISTORY` | the version of a table | [`crate::temporal`] |
 
 pub mod clauses;
@@ -76,6 +77,7 @@ pub(crate) enum Tag {
     RowsFrom,
     SpecialCall,
     CurrentOf,
+    Summarize,
 }
 
 impl Tag {
@@ -101,6 +103,7 @@ impl Tag {
             Tag::RowsFrom => "ROWS FROM",
             Tag::SpecialCall => "CALL",
             Tag::CurrentOf => "CURRENT OF",
+            Tag::Summarize => "SUMMARIZE",
         }
     }
 

@@ -48,6 +48,7 @@ const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
     ["auth.uid()", "`text`", "the subject of the end user", "end-users.md#claims-in-sql"],
     ["time_bucket_gapfill(width, time [, zone] [, start, end])", "the type of `time`", "`time_bucket` that also adds the empty buckets", "time-series.md#gap-filling"],
     ["locf(value [, prev => value] [, treat_null_as_missing => boolean])", "the type of `value`", "fills an empty bucket with the previous value", "time-series.md#gap-filling"],
+    ["median(value)", "`double precision`, or the type of `value`", "an aggregate: the middle value", "exploring.md#the-median"],
     ["interpolate(value)", "a number", "fills an empty bucket by linear interpolation", "time-series.md#gap-filling"],
     ["array_cells(array [, first corner, last corner])", "rows of the array", "all cells of a box in a dense array", "arrays.md#dense-and-sparse"],
     ["diff(table, from, to)", "rows of `key`, `change`, `fields`, `old_row`, `new_row`", "the changes of a system-versioned table between two moments", "history.md#what-has-changed"],

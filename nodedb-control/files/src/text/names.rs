@@ -26,6 +26,18 @@ pub fn normalized(text: &str, prefix: &str) -> String {
     name
 }
 
+/// Returns a name for the table of a file. As a rule, it needs no quotes.
+pub fn of_table(file: &str) -> String {
+    let stem = file
+        .rsplit(['/', '\\'])
+        .next()
+        .and_then(|name| name.split('.').next());
+    match normalized(stem.unwrap_or_default(), "t_") {
+        name if name.is_empty() => "imported".to_owned(),
+        name => name,
+    }
+}
+
 /// Returns distinct, normalized names for the columns of a new table.
 pub fn of_columns<'a>(headers: impl Iterator<Item = &'a str>) -> Vec<String> {
     let mut taken = HashSet::new();
@@ -57,4 +69,19 @@ pub fn matching(header: &str, columns: &[&str]) -> Option<usize> {
         let mut alike = (0..columns.len()).filter(|at| letters(columns[*at]) == wanted);
         alike.next().filter(|_| alike.next().is_none())
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_suggest_names() {
+        assert_eq!(
+            of_table("C:\\data\\Sales Q1 (final).csv.gz"),
+            "sales_q1_final"
+        );
+        assert_eq!(of_table("2026.tsv"), "t_2026");
+        assert_eq!(of_table(".csv"), "imported");
+    }
 }

@@ -209,7 +209,7 @@ impl Binder<'_> {
         select_list: &mut [(String, Expr)],
     ) -> Result<Option<Keys>> {
         let ast::GroupByExpr::Expressions(items, modifiers) = group_by else {
-            return Err(Failure::unsupported("GROUP BY ALL"));
+            return self.keys_of_all(select_list).map(Some);
         };
         if items.is_empty() {
             return Ok(None);

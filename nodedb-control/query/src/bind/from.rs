@@ -311,6 +311,9 @@ impl Binder<'_> {
             }
             _ if let Some(call) = TableCall::of(factor) => rows_from::call(self, &call)?,
             _ if let Some(rows) = RowsFrom::of(factor) => rows_from::bind(self, &rows)?,
+            _ if let Some((query, alias)) = extension::clauses::summarized(factor) => {
+                rows_from::summarize(self, query, alias)?
+            }
             F::Table {
                 name,
                 alias,

@@ -83,6 +83,13 @@ pub(super) fn without_negation(symbol: &str) -> (&str, bool) {
     }
 }
 
+/// Whether an operator asks for the distance of a vector to a string literal that does not look like a vector.
+fn is_distance_to_text(symbol: &str, vector: &Expr, literal: &Expr) -> bool {
+    matches!(symbol, "<=>" | "<->" | "<#>" | "<+>")
+        && type_of(vector).is_some_and(DataType::is_dense_vector)
+        && matches!(literal, Expr::Unknown(Unknown::Text(text, _)) if !text.trim_start().starts_with('['))
+}
+
 /// Returns the type that a parameter gets if it is compared with a value of the type `of`.
 fn beside_unknown(of: DataType) -> DataType {
     match of.without_modifier() {
@@ -216,7 +223,14 @@ impl Binder<'_> {
             return self.call("aclcontains", vec![l, r], span);
         }
         let (symbol, negated) = without_negation(&symbol);
-        let call = self.call(symbol, vec![l, r], span)?;
+        let is_search = is_distance_to_text(symbol, &l, &r) || is_distance_to_text(symbol, &r, &l);
+        let call = self.call(symbol, vec![l, r], span).map_err(|failure| {
+            if is_search && failure.code() == SqlState::InvalidTextRepresentation {
+                failure.with_hint("To search for a text, compute its vector with embed('model', 'text'). SHOW MODELS lists the models.")
+            } else {
+                failure
+            }
+        })?;
         Ok(if negated { call.negate() } else { call })
     }
 

@@ -1,17 +1,20 @@
-//! `ROWS FROM`, and the calls in `FROM` that have a syntax of their own.
+//! `ROWS FROM`, `SUMMARIZE`, and the calls in `FROM` that have a syntax of their own.
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::name::{PG_CATALOG, schema_and_name};
-use nodedb_expr::rel::{JoinKind, Rel, SortKey};
+use nodedb_expr::rel::{JoinKind, Query, Rel, SortKey};
 use nodedb_sql::extension::clauses::{RowsFrom, TableCall};
 use nodedb_types::{DataType, Failure, RelationName, Result, Value};
+use sqlparser::ast;
 
-use super::Binder;
+use super::aggregate::{Grouping, Keys};
 use super::from::named;
-use super::name::{NamedColumn, NamedRelation, fold_case};
-use super::select::output_name;
-use super::set::no_columns;
+use super::name::{NamedColumn, NamedRelation, Scope, fold_case};
+use super::select::{output_name, summary};
+use super::set::{expanded, no_columns};
+use super::state::Nesting;
+use super::{Binder, resolve};
 
 /// Binds a call in `FROM`.
 pub(super) fn call(binder: &mut Binder<'_>, call: &TableCall<'_>) -> Result<(Rel, NamedRelation)> {
@@ -186,4 +189,43 @@ pub(super) fn bind(binder: &mut Binder<'_>, rows: &RowsFrom<'_>) -> Result<(Rel,
         });
     }
     Ok((rel, named(name.unwrap_or_default(), columns, rows.alias)?))
+}
+
+/// Binds `(SUMMARIZE query) alias`. The query is bound like any subquery, so privileges, policies and masks apply.
+pub(super) fn summarize(
+    binder: &mut Binder<'_>,
+    query: &ast::Query,
+    alias: Option<&ast::TableAlias>,
+) -> Result<(Rel, NamedRelation)> {
+    let input = binder.isolated(|binder| binder.query(query))?;
+    binder.statement.searches.note_derived(&input.rel);
+    let scope = Scope {
+        relations: vec![named(String::new(), summary::input_columns(&input), None)?],
+        merged: Vec::new(),
+    };
+    binder.levels.push(Nesting::Select);
+    binder.levels.scopes.push(scope);
+    let bound = resolve::unresolved(binder, |binder| statistics(binder, input));
+    binder.levels.scopes.pop();
+    binder.levels.pop();
+    let Query { rel, columns } = bound?;
+    let columns = columns.into_iter().map(|(id, column)| NamedColumn {
+        name: column.name,
+        id,
+        data_type: column.data_type,
+    });
+    Ok((rel, named(String::new(), columns.collect(), alias)?))
+}
+
+/// Aggregates the rows of `input`, whose columns are in scope, and expands the result to a row for each column.
+fn statistics(binder: &mut Binder<'_>, input: Query) -> Result<Query> {
+    binder.levels.current.grouping = Some(Grouping::default());
+    let (mut sets, mut items) = (Vec::new(), Vec::new());
+    for (name, e) in summary::select_list(&input)? {
+        let item = binder.with_sets(&mut sets, |binder| binder.typed(&e))?;
+        items.push((name, item));
+    }
+    let calls = binder.levels.current.grouping.take().unwrap_or_default();
+    let rel = binder.aggregate(input.rel, Keys::default(), calls, Vec::new(), &[])?;
+    binder.finish_select(expanded(rel, sets), items, Vec::new(), false, None)
 }

@@ -1,5 +1,6 @@
 //! SELECT, VALUES, set operations, ORDER BY, LIMIT, and queries used as values.
 
+mod exclude;
 mod facet;
 mod foreign;
 mod fusion;
@@ -9,6 +10,7 @@ mod limit;
 mod output;
 pub(super) mod search;
 mod subquery;
+pub(super) mod summary;
 pub(super) mod why;
 
 pub use label::output_name;
@@ -30,7 +32,7 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
 
-use self::foreign::{refuse_clauses, refuse_select_clauses, refuse_wildcard_options};
+use self::foreign::{refuse_clauses, refuse_select_clauses};
 use self::limit::Limits;
 use super::aggregate::Grouping;
 use super::declared::{declared_of, declared_value, in_common, or_plain};
@@ -593,7 +595,6 @@ impl Binder<'_> {
                 list.push((fold_case(alias), e));
             }
             ast::SelectItem::Wildcard(options) => {
-                refuse_wildcard_options(options)?;
                 let scope = self.levels.scopes.last().cloned().unwrap_or_default();
                 if scope.relations.is_empty() {
                     return Err(Failure::new(
@@ -601,7 +602,7 @@ impl Binder<'_> {
                         "SELECT * with no tables specified is not valid",
                     ));
                 }
-                let columns = scope.star();
+                let columns = exclude::columns(options, &scope.relations, scope.star())?;
                 resolve::note_star(self, options.wildcard_token.0.span, None, &columns);
                 resolution::record_star(self, &columns);
                 self.statement.permissions.names_all(&columns);
@@ -613,10 +614,9 @@ impl Binder<'_> {
                 ast::SelectItemQualifiedWildcardKind::ObjectName(name),
                 options,
             ) => {
-                refuse_wildcard_options(options)?;
                 let (schema, relation, span) = schema_and_name(name)?;
                 if let Some(fields) = variable::fields_of(self, schema.as_deref(), &relation)? {
-                    list.extend(fields);
+                    list.extend(exclude::fields(options, &relation, fields)?);
                     return Ok(());
                 }
                 let own = self
@@ -635,21 +635,17 @@ impl Binder<'_> {
                 }
                 let Some(found) = self.relation_in_scope(schema.as_deref(), &relation) else {
                     let row = self.starred_row(name)?;
-                    list.extend(self.row_fields(row)?);
+                    list.extend(exclude::fields(options, &relation, self.row_fields(row)?)?);
                     return Ok(());
                 };
-                for c in &found.columns {
+                let (found, all) = (found.clone(), found.columns.clone());
+                let columns = exclude::columns(options, std::slice::from_ref(&found), all)?;
+                for c in &columns {
                     list.push((c.name.clone(), self.value_of(c, called == 0)));
                 }
-                let found = found.clone();
-                resolve::note_star(
-                    self,
-                    options.wildcard_token.0.span,
-                    Some(&found),
-                    &found.columns,
-                );
-                resolution::record_star(self, &found.columns);
-                self.statement.permissions.names_all(&found.columns);
+                resolve::note_star(self, options.wildcard_token.0.span, Some(&found), &columns);
+                resolution::record_star(self, &columns);
+                self.statement.permissions.names_all(&columns);
             }
             other => {
                 return Err(Failure::unsupported(format!("the select item \"{other}\"")));

@@ -1,4 +1,4 @@
-//! The carriers of `SEARCH`, `CYCLE`, `TABLESAMPLE`, `ROWS FROM`, `GROUP BY DISTINCT` and `WHERE CURRENT OF`.
+//! The carriers of `SEARCH`, `CYCLE`, `TABLESAMPLE`, `ROWS FROM`, `SUMMARIZE`, `GROUP BY DISTINCT` and `WHERE CURRENT OF`.
 
 use sqlparser::ast::{
     self, Expr, FunctionArg, FunctionArgExpr, Ident, ObjectName, TableAlias, TableFactor,
@@ -260,6 +260,36 @@ impl RowsFrom<'_> {
             alias: alias.as_ref(),
         })
     }
+}
+
+/// Builds the item `(SUMMARIZE subquery) alias` of `FROM`.
+pub(crate) fn summary_node(subquery: Box<ast::Query>, alias: Option<TableAlias>) -> TableFactor {
+    let tag = Sample {
+        is_system: false,
+        percent: Tag::Summarize.expr(),
+        seed: None,
+    };
+    TableFactor::Derived {
+        lateral: false,
+        subquery,
+        alias,
+        sample: Some(tag.node()),
+    }
+}
+
+/// Returns the query and the alias of an item of `FROM` if it is `(SUMMARIZE query) alias`.
+pub fn summarized(factor: &TableFactor) -> Option<(&ast::Query, Option<&TableAlias>)> {
+    let TableFactor::Derived {
+        subquery,
+        alias,
+        sample: Some(ast::TableSampleKind::AfterTableAlias(node)),
+        ..
+    } = factor
+    else {
+        return None;
+    };
+    let is_tagged = Tag::Summarize.is_expr(&node.quantity.as_ref()?.value);
+    is_tagged.then_some((&**subquery, alias.as_ref()))
 }
 
 pub(crate) fn current_of_node(cursor: Ident) -> Expr {

@@ -186,9 +186,19 @@ impl Print for SelectItem {
                 SelectItemQualifiedWildcardKind::ObjectName(name),
                 star,
             ) => {
-                out.put((starred(name), Words(star)));
+                out.put((starred(name), star));
             }
+            SelectItem::Wildcard(star) => out.put(("*", star)),
             other => out.put(Words(other)),
+        }
+    }
+}
+
+impl Print for ast::WildcardAdditionalOptions {
+    fn print(&self, out: &mut Printer<'_>) {
+        match &self.opt_exclude {
+            Some(ast::ExcludeSelectItem::Multiple(names)) => out.put((" EXCLUDE (", names, ")")),
+            _ => out.put(Words(self)),
         }
     }
 }
@@ -272,6 +282,10 @@ impl Print for TableFactor {
     fn print(&self, out: &mut Printer<'_>) {
         let ordinality = |is_said: &bool| when(*is_said, " WITH ORDINALITY");
         let alias = match self {
+            _ if let Some((query, alias)) = extension::clauses::summarized(self) => {
+                out.put(("(SUMMARIZE ", query, ")"));
+                alias
+            }
             _ if let Some(rows) = RowsFrom::of(self) => {
                 let calls = rows.calls.iter().map(|call| {
                     let listed = call.alias.map(|alias| (" AS (", &alias.columns, ")"));

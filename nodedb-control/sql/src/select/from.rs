@@ -126,6 +126,12 @@ fn constraint(parser: &mut Parser) -> ParseResult<JoinConstraint> {
 }
 
 fn factor(parser: &mut Parser) -> ParseResult<TableFactor> {
+    if super::summarize::is_item(parser) {
+        parser.need("( summarize")?;
+        let input = super::summarize::input(parser)?;
+        parser.need(")")?;
+        return Ok(clauses::summary_node(input, alias(parser)?));
+    }
     let lateral = parser.eat("lateral");
     if super::is_enclosed(parser, 0) || lateral && parser.sees("(") {
         let subquery = super::enclosed(parser)?;

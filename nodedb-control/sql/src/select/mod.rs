@@ -5,6 +5,7 @@
 //! parentheses from an expression or a join.
 
 pub(crate) mod from;
+mod summarize;
 mod tail;
 mod with;
 
@@ -81,6 +82,9 @@ pub(crate) fn enclosed(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
 
 /// Parses a query that does not write.
 pub(crate) fn query(parser: &mut Parser) -> ParseResult<Box<ast::Query>> {
+    if parser.sees("summarize") {
+        return summarize::query(parser);
+    }
     let has_with = parser.sees("with");
     let with = has_with
         .then(|| with(parser, with::read_only))
@@ -171,10 +175,34 @@ fn values(parser: &mut Parser) -> ParseResult<ast::Values> {
 /// `TABLE t`, which is `SELECT * FROM t`.
 fn whole_table(parser: &mut Parser) -> ParseResult<Box<ast::Select>> {
     let token = parser.keyword("table")?;
+    Ok(all_of(token, from::relation(parser)?))
+}
+
+/// Builds `SELECT * FROM relation`. The position of `token` identifies the `*` in a stored definition.
+fn all_of(token: AttachedToken, relation: ast::TableFactor) -> Box<ast::Select> {
     let mut select = empty(token.clone());
     select.projection = vec![SelectItem::Wildcard(star(token))];
-    select.from = vec![from::without_joins(from::relation(parser)?)];
-    Ok(select)
+    select.from = vec![from::without_joins(relation)];
+    select
+}
+
+/// Parses the `EXCLUDE` clause after a `*`, if there is one. Without a name after it, the word is a label as in PostgreSQL.
+fn star_options(
+    parser: &mut Parser,
+    token: AttachedToken,
+) -> ParseResult<ast::WildcardAdditionalOptions> {
+    let mut options = star(token);
+    let next = parser.ahead(1);
+    let has_names = is(next, "(") || matches!(next, Token::Word(_)) && !ends_list(next);
+    if has_names && parser.eat("exclude") {
+        let names = if parser.sees("(") {
+            parser.in_parentheses(|parser| parser.list(Grammar::qualified_name))?
+        } else {
+            vec![parser.qualified_name()?]
+        };
+        options.opt_exclude = Some(ast::ExcludeSelectItem::Multiple(names));
+    }
+    Ok(options)
 }
 
 fn star(wildcard_token: AttachedToken) -> ast::WildcardAdditionalOptions {
@@ -271,9 +299,14 @@ pub(crate) fn item(parser: &mut Parser) -> ParseResult<SelectItem> {
         return parser.unexpected("an expression");
     }
     if parser.sees("*") {
-        return Ok(SelectItem::Wildcard(star(parser.keyword("*")?)));
+        let token = parser.keyword("*")?;
+        return Ok(SelectItem::Wildcard(star_options(parser, token)?));
     }
     let expr = parser.expr()?;
+    let options = match &expr {
+        Expr::QualifiedWildcard(_, token) => star_options(parser, token.clone())?,
+        _ => star(AttachedToken::empty()),
+    };
     let is_labelled = parser.eat("as")
         || matches!(parser.ahead(0), Token::Word(_))
             && !ends_list(parser.ahead(0))
@@ -281,9 +314,9 @@ pub(crate) fn item(parser: &mut Parser) -> ParseResult<SelectItem> {
     let alias = is_labelled.then(|| parser.name()).transpose()?;
     Ok(match (expr, alias) {
         // As in PostgreSQL, the label of `t.*` has no effect.
-        (Expr::QualifiedWildcard(name, token), _) => {
+        (Expr::QualifiedWildcard(name, _), _) => {
             let name = ast::SelectItemQualifiedWildcardKind::ObjectName(name);
-            SelectItem::QualifiedWildcard(name, star(token))
+            SelectItem::QualifiedWildcard(name, options)
         }
         (expr, Some(alias)) => SelectItem::ExprWithAlias { expr, alias },
         (expr, None) => SelectItem::UnnamedExpr(expr),

@@ -1,12 +1,13 @@
 //! `CREATE MODEL` and `ALTER MODEL`, and the clause `EMBED` of a column.
 
+use nodedb_types::Failure;
 use sqlparser::ast::Ident;
 use sqlparser::parser::Parser;
 
 use super::Statement;
 use super::object::ObjectStatement;
 use super::table::{Options, options, put_options};
-use crate::grammar::{Grammar, ParseResult, invalid};
+use crate::grammar::{Grammar, ParseResult, invalid, is};
 use crate::print::{Print, Printer, when};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -70,6 +71,13 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
 
 /// Parses the rest of a column's `EMBED (source) USING model` clause, after the keyword.
 pub(super) fn embed(parser: &mut Parser) -> ParseResult<Embed> {
+    if parser.sees("(") && !is(parser.ahead(2), ")") {
+        parser.in_parentheses(Grammar::expr)?;
+        let failure = Failure::unsupported("EMBED of an expression").with_hint(
+            "Add a column with GENERATED ALWAYS AS (expression) STORED, and embed that column.",
+        );
+        return Err(failure.into());
+    }
     let source = parser.in_parentheses(Grammar::name)?;
     parser.need("using")?;
     let model = parser.name()?;

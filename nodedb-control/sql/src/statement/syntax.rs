@@ -73,6 +73,7 @@ pub const STATEMENTS: &[Syntax] = &[
     row("values", data::any, "SELECT", Data, "Returns rows of constants."),
     row("table", data::any, "SELECT", Data, "Reads a whole table."),
     row("(", data::any, "SELECT", Data, "A query in parentheses."),
+    row("summarize", data::any, "SELECT", Data, "Returns statistics of each column of a table or a query."),
     row("merge", data::any, "MERGE", Data, "Inserts, changes or deletes rows by a join."),
     row("explain", data::explain, "EXPLAIN", Data, "Shows a plan, what an `ALTER TABLE` would do, or `WHY` a query returns a row."),
     row("live", data::live, "LIVE SELECT", Data, "Returns the rows of a query, and then streams their changes."),

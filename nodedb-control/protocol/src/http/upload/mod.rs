@@ -144,18 +144,6 @@ fn invalid(message: impl Into<String>) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
 
-/// A name for the table of a file that needs no quotes, as a rule.
-fn table_name(file: &str) -> String {
-    let stem = file
-        .rsplit(['/', '\\'])
-        .next()
-        .and_then(|name| name.split('.').next());
-    match names::normalized(stem.unwrap_or_default(), "t_") {
-        name if name.is_empty() => "imported".to_owned(),
-        name => name,
-    }
-}
-
 impl Upload {
     fn json(&self) -> Json {
         let columns = self.preview.columns.iter().zip(&self.preview.names);
@@ -168,7 +156,7 @@ impl Upload {
             "row_count": self.preview.row_count,
             "rows_imported": self.rows_imported.load(Ordering::Relaxed),
             "expires_in_ms": self.until.saturating_duration_since(Instant::now()).as_millis() as u64,
-            "table": table_name(&self.name),
+            "table": names::of_table(&self.name),
             "columns": columns.collect::<Json>(),
             "rows": self.preview.rows,
         })
@@ -453,15 +441,5 @@ mod tests {
         let others = Vec::from_iter((200..300).filter_map(|id| reserve(id, id)));
         assert!(!others.is_empty());
         assert!(uploads.reserve(&Role::owner()).is_ok());
-    }
-
-    #[test]
-    fn files_suggest_names() {
-        assert_eq!(
-            table_name("C:\\data\\Sales Q1 (final).csv.gz"),
-            "sales_q1_final"
-        );
-        assert_eq!(table_name("2026.tsv"), "t_2026");
-        assert_eq!(table_name(".csv"), "imported");
     }
 }

@@ -41,6 +41,20 @@ impl Binder<'_> {
         }))
     }
 
+    /// Binds `GROUP BY ALL`. Its keys are the items that read a column and can be computed before the grouping.
+    pub(super) fn keys_of_all(&self, select_list: &[(String, Expr)]) -> Result<Keys> {
+        let mut keys = Keys::default();
+        for (at, (_, item)) in select_list.iter().enumerate() {
+            let has_column = !level::named_columns(std::iter::once(item)).is_empty();
+            if has_column && self.check_key(item).is_ok() && !keys.keys.contains(item) {
+                require_equality([item.data_type()])?;
+                keys.keys.push(item.clone());
+                keys.items.push(Some(at));
+            }
+        }
+        Ok(keys)
+    }
+
     /// The item that a term of GROUP BY names by its position or its name.
     fn named_item(&self, e: &ast::Expr, select_list: &[(String, Expr)]) -> Result<Option<usize>> {
         let failed = |state, message| Err(self.at(Failure::new(state, message), e.span()));

@@ -1,18 +1,24 @@
 //! `f(direct arguments) WITHIN GROUP (ORDER BY keys)`, as a function of the array of the keys.
+//!
+//! `median(x)` is short for such a call.
 
 use nodedb_expr::aggregate::ordered_set::{FINISH, ORDERED_SETS, direction};
-use nodedb_expr::coercion::{casts_implicitly, common_type, in_array, plain};
+use nodedb_expr::aggregate::{Aggregate, Fields, Given};
+use nodedb_expr::coercion::{casts_implicitly, common_type, in_array, is_number, plain};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::resolve::undefined;
+use nodedb_expr::name::{PG_CATALOG, name_parts};
 use nodedb_expr::rel::{AggregateCall, AggregateKind, OnError, SortKey};
 use nodedb_expr::type_name::array_type;
+use nodedb_sql::name::ident;
 use nodedb_types::datatype::RowType;
-use nodedb_types::{DataType, Failure, Result, SqlState};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 
+use crate::bind::select::search::ascending;
 use crate::bind::select::sort_key;
 use crate::bind::state::Nesting;
-use crate::bind::{Binder, collation, record, type_of};
+use crate::bind::{Binder, collation, document, record, type_of};
 
 /// What the final function needs besides the array.
 #[derive(Default)]
@@ -32,6 +38,9 @@ pub(in crate::bind) fn call(
     name: &str,
     call: &ast::Function,
 ) -> Result<Option<Expr>> {
+    if name == "median" && call.within_group.is_empty() {
+        return median(binder, call);
+    }
     let is_known = ORDERED_SETS.iter().any(|(own, _)| *own == name);
     match (is_known, call.within_group.is_empty()) {
         (true, true) if crate::bind::window::kind(name).is_none() => {
@@ -63,29 +72,87 @@ pub(in crate::bind) fn call(
         ..Finish::default()
     };
     let collected = binder.aggregate_of(name, call.name.span(), |binder| {
-        collect_values(binder, name, call, &mut finish)
+        let mut keys = Vec::new();
+        for item in &call.within_group {
+            keys.push(sort_key(binder.typed(&item.expr)?, item)?);
+        }
+        collect_values(binder, name, keys, call, &mut finish)
     })?;
+    Ok(finished(name, collected, finish))
+}
+
+/// Binds `median(x)`: `percentile_cont(0.5)` for numbers and intervals, and `percentile_disc(0.5)` for the other types that
+/// have a `min`. The caller has found no routine of that name that takes the argument.
+fn median(binder: &mut Binder<'_>, call: &ast::Function) -> Result<Option<Expr>> {
+    if call.over.is_some() {
+        return Err(Failure::unsupported("median() as a window function"));
+    }
+    if matches!(&call.args, ast::FunctionArguments::List(list)
+        if list.duplicate_treatment.is_some() || !list.clauses.is_empty())
+    {
+        return Err(Failure::unsupported("DISTINCT or ORDER BY in median()"));
+    }
+    // Without its schema, a stored call would go to a routine of that name that is created later (S3).
+    if let (Some(resolver), [only]) = (
+        binder.definition.resolver_mut(),
+        &name_parts(&call.name)?[..],
+    ) {
+        let qualified = vec![ident(PG_CATALOG), ident("median")];
+        resolver.edits.names.insert(only.span.start, qualified);
+    }
+    let mut finish = Finish {
+        direct: vec![Expr::Constant(Value::Float8(0.5), DataType::Float8)],
+        ..Finish::default()
+    };
+    let mut percentile = "percentile_cont";
+    let collected = binder.aggregate_of("median", call.name.span(), |binder| {
+        let written = binder.plain_arguments(call)?;
+        let values = binder.exprs(&written)?;
+        let numbers = Fields::As(DataType::Numeric(None));
+        let values = document::aggregated_fields(binder, numbers, values)?;
+        let types = Vec::from_iter(values.iter().map(type_of));
+        match types[..] {
+            [Some(of)] if is_number(of) || plain(of) == DataType::Interval => {}
+            [Some(of)] if has_extremes(of) && of.element_or_self() == of => {
+                percentile = "percentile_disc";
+            }
+            _ => return Err(undefined("median", &types)),
+        }
+        let keys = values.into_iter().map(ascending).collect();
+        collect_values(binder, percentile, keys, call, &mut finish)
+    })?;
+    Ok(finished(percentile, collected, finish))
+}
+
+/// Whether `min` and `max` take values of this type.
+pub(in crate::bind) fn has_extremes(of: DataType) -> bool {
+    let given = Given {
+        name: "min",
+        types: &[Some(of)],
+    };
+    Aggregate::named(given.name).is_some_and(|min| (min.signature)(&given).is_ok())
+}
+
+/// Builds the call that computes the aggregate `name` from the array of a group's values.
+fn finished(name: &str, collected: Expr, finish: Finish) -> Option<Expr> {
     let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
     let arguments = [
         vec![text(name), collected, text(&finish.directions)],
         finish.direct,
     ]
     .concat();
-    Ok(finish
+    finish
         .returns
-        .map(|returns| record::call(&FINISH, arguments, returns)))
+        .map(|returns| record::call(&FINISH, arguments, returns))
 }
 
 fn collect_values(
     binder: &mut Binder<'_>,
     name: &str,
+    keys: Vec<SortKey>,
     call: &ast::Function,
     finish: &mut Finish,
 ) -> Result<AggregateCall> {
-    let mut keys = Vec::new();
-    for item in &call.within_group {
-        keys.push(sort_key(binder.typed(&item.expr)?, item)?);
-    }
     let given = finish.direct.iter().chain(keys.iter().map(|key| &key.expr));
     let undefined = undefined(name, &given.map(type_of).collect::<Vec<_>>());
     finish.directions = keys

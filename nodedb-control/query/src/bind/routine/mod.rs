@@ -834,13 +834,14 @@ pub fn is_built_in(name: &str) -> bool {
 /// Whether `name` is a built-in function, or function-like syntax that the binder handles itself, such as `rrf` or
 /// `time_bucket_gapfill`.
 pub fn has_built_in_meaning(name: &str) -> bool {
-    const OF_BINDER: [&str; 10] = [
+    const OF_BINDER: [&str; 11] = [
         "enum_first",
         "enum_last",
         "enum_range",
         "facet",
         "interpolate",
         "locf",
+        "median",
         "rrf",
         "time_bucket_gapfill",
         super::cells::ARRAY_CELLS,

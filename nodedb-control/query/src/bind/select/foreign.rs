@@ -40,7 +40,6 @@ pub(super) fn refuse_select_clauses(select: &ast::Select) -> Result<()> {
 
 pub(super) fn refuse_wildcard_options(options: &ast::WildcardAdditionalOptions) -> Result<()> {
     if options.opt_ilike.is_some()
-        || options.opt_exclude.is_some()
         || options.opt_except.is_some()
         || options.opt_replace.is_some()
         || options.opt_rename.is_some()

@@ -54,7 +54,7 @@ pub(super) fn filtered(input: Rel, predicate: Expr) -> Rel {
     }
 }
 
-pub(super) fn ascending(expr: Expr) -> SortKey {
+pub(in crate::bind) fn ascending(expr: Expr) -> SortKey {
     SortKey {
         expr,
         descending: false,
