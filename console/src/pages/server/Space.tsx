@@ -16,8 +16,10 @@ export function Space() {
   );
   const largest = useRecords<{ kind: string; database: string; name: string; size: number }>(
     {
-      sql: `SELECT kind, database, name, bytes::float8 AS size FROM ndb_space
-        WHERE bytes > 0 AND database IS NOT NULL AND name IS NOT NULL ORDER BY size DESC LIMIT ${LARGEST_MAX}`,
+      // Before its first checkpoint, a table has only unwritten pages.
+      sql: `SELECT kind, database, name, (bytes + unwritten_bytes)::float8 AS size FROM ndb_space
+        WHERE bytes + unwritten_bytes > 0 AND database IS NOT NULL AND name IS NOT NULL
+        ORDER BY size DESC LIMIT ${LARGEST_MAX}`,
     },
     EVERY_MS,
   );
