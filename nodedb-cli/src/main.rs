@@ -114,7 +114,7 @@ enum Command {
     /// Load real data into a fresh node, ask one question over all engines, explain the answer
     Demo(Demo),
     /// Check whether this machine suits a server with these settings, and say what to change
-    Doctor(serve::Settings),
+    Doctor(doctor::Doctor),
     /// Show the settings of a server
     Config(config::Config),
     /// Write the script that completes ndb's commands and options in a shell
@@ -286,7 +286,7 @@ fn run(cli: Cli) -> Result<Exit> {
     let done = match cli.command {
         Some(Command::Serve(settings)) => serve::run(&settings),
         Some(Command::Cluster(arguments)) => cluster::run(arguments),
-        Some(Command::Doctor(settings)) => return doctor::run(&settings),
+        Some(Command::Doctor(arguments)) => return doctor::run(&arguments),
         Some(Command::Config(arguments)) => config::run(&arguments),
         Some(Command::Completions(wanted)) => manual::completions(&wanted, Cli::command()),
         Some(Command::Manual(wanted)) => manual::manual(&wanted, Cli::command()),

@@ -34,6 +34,15 @@ struct Files {
 }
 
 impl Files {
+    /// Returns `None` if the settings name no certificate.
+    fn configured(config: &Config) -> Option<Files> {
+        Some(Files {
+            certificate: config.tls_cert.clone()?,
+            key: config.tls_key.clone()?,
+            authorities: config.tls_client_ca.clone(),
+        })
+    }
+
     /// Reads them and hands them to `with`, whose failure gets the names of the files.
     fn read<T>(&self, with: impl FnOnce(&[u8], &[u8], Option<&[u8]>) -> Result<T>) -> Result<T> {
         let read = |path: &Path| fs::read(path).map_err(|e| data_dir::io("cannot read", path, &e));
@@ -51,6 +60,11 @@ impl Files {
     }
 }
 
+/// Fails if a server could not use the files that `--tls-cert`, `--tls-key` and `--tls-client-ca` name.
+pub fn check_certificate(config: &Config) -> Result<()> {
+    Files::configured(config).map_or(Ok(()), |files| files.read(Tls::new).map(drop))
+}
+
 impl Certificate {
     /// Loads the configured TLS certificate, or else the one in the data directory, which is created if it is missing.
     /// Returns `None` if the node has no TLS.
@@ -58,14 +72,9 @@ impl Certificate {
         if !config.has_tls {
             return Ok(None);
         }
-        let authorities = config.tls_client_ca.clone();
-        let files = match (&config.tls_cert, &config.tls_key) {
-            (Some(certificate), Some(key)) => Files {
-                certificate: certificate.clone(),
-                key: key.clone(),
-                authorities,
-            },
-            _ => {
+        let files = match Files::configured(config) {
+            Some(files) => files,
+            None => {
                 let folder = data_dir.join("tls");
                 if !folder.exists()
                     && let Err(failure) = make(&folder, config)
@@ -80,7 +89,7 @@ impl Certificate {
                 Files {
                     certificate: folder.join("cert.pem"),
                     key: folder.join("key.pem"),
-                    authorities,
+                    authorities: config.tls_client_ca.clone(),
                 }
             }
         };

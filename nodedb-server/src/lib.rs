@@ -28,6 +28,7 @@ mod traces;
 mod unix_socket;
 mod verify;
 
+pub use certificate::check_certificate;
 pub use config::Config;
 pub use node::Node;
 pub use nodedb_bridge::budget::account::unpark_after_peaks;
@@ -37,6 +38,7 @@ pub use nodedb_data::io::allow_mappings;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_protocol::client_schema;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};
+pub use planes::superuser_password;
 pub use sockets::Addresses;
 
 /// Re-exports the lists of built-in SQL functions and aggregates, for tests and tools.

@@ -669,7 +669,7 @@ pub(crate) fn check_listen(config: &Config, node: &nodedb_transaction::node::Nod
 
 /// Reads the superuser's password from the first line of `--superuser-password-file`. Returns `None` if that option is not
 /// set.
-pub(crate) fn superuser_password(config: &Config) -> Result<Option<String>> {
+pub fn superuser_password(config: &Config) -> Result<Option<String>> {
     let Some(file) = &config.superuser_password else {
         return Ok(None);
     };

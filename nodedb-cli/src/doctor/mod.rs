@@ -1,9 +1,10 @@
 //! `ndb doctor`: checks whether this machine suits a server with the given settings, and says what to change.
 //!
 //! A check is a row of [`CHECKS`]. It sees the limits of this process, which may differ from those of a service. The only
-//! write is a temporary file beside or in the data directory, which is unlinked at once.
+//! write is a temporary file beside or in the data directory, which is unlinked at once. [`production`] has further checks.
 
 mod ffi;
+mod production;
 
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write};
@@ -12,6 +13,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
+use clap::Args;
 use indicatif::HumanBytes;
 use nodedb_server::backup::{self, Keys, Storage};
 use nodedb_server::config::IoSetting;
@@ -84,12 +86,22 @@ const CHECKS: &[(&str, Check)] = &[
     ("archive", archive),
 ];
 
+#[derive(Args)]
+pub struct Doctor {
+    /// Also check the items of the production checklist, and fail for a warning too
+    #[arg(long)]
+    production: bool,
+    #[command(flatten)]
+    settings: Settings,
+}
+
 /// Runs the diagnostic checks of `ndb doctor` and prints their findings. The exit code is 1 if a check finds an error.
-/// Warnings do not affect it.
-pub fn run(settings: &Settings) -> Result<Exit> {
-    let (config, mut out) = (settings.load()?, io::stdout());
+/// Warnings affect it only with `--production`.
+pub fn run(doctor: &Doctor) -> Result<Exit> {
+    let (config, mut out) = (doctor.settings.load()?, io::stdout());
+    let further = production::CHECKS.iter().filter(|_| doctor.production);
     let mut levels = Vec::new();
-    for (name, check) in CHECKS {
+    for (name, check) in CHECKS.iter().chain(further) {
         let unknown = |error| finding(Level::Warning, format!("cannot be checked: {error}"), "");
         let Finding {
             level,
@@ -106,7 +118,7 @@ pub fn run(settings: &Settings) -> Result<Exit> {
     let count = |level| levels.iter().filter(|own| **own == level).count();
     let (errors, warnings) = (count(Level::Error), count(Level::Warning));
     writeln!(out, "errors: {errors}, warnings: {warnings}")?;
-    Ok(if errors > 0 {
+    Ok(if errors > 0 || doctor.production && warnings > 0 {
         Exit::CommandFailed
     } else {
         Exit::Good
@@ -150,7 +162,11 @@ fn archive(config: &Config) -> io::Result<Finding> {
             .transpose()
     });
     match newest {
-        Ok(None) => good("not configured".into()),
+        Ok(None) => finding(
+            Level::Ok,
+            "not configured".into(),
+            "Production needs one. ndb doctor --production checks that, and the password.",
+        ),
         Ok(Some(None)) => good("reachable, and still empty".into()),
         Ok(Some(Some(until))) => {
             let stored = std::time::UNIX_EPOCH + Duration::from_millis(until.unix_ms);
@@ -233,8 +249,11 @@ fn cores(config: &Config) -> io::Result<Finding> {
 
 /// The data directory, or the folder in which it would be created.
 fn existing(config: &Config) -> &Path {
-    let mut folders = config.data_dir.ancestors();
-    folders
+    nearest_existing(&config.data_dir)
+}
+
+fn nearest_existing(path: &Path) -> &Path {
+    path.ancestors()
         .find(|folder| folder.exists())
         .unwrap_or(Path::new("."))
 }

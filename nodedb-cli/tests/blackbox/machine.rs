@@ -41,6 +41,69 @@ fn the_doctor_says_what_to_change_and_leaves_nothing() {
     );
 }
 
+#[tokio::test]
+async fn the_production_checklist_is_checked() {
+    let folder = Folder::new("production");
+    let check = |options: &str, expected: &[&str]| {
+        let line = format!("ulimit -n 256; $0 doctor --production --data-dir data {options}");
+        let (code, said) = run(&folder, &line);
+        assert_eq!(code, Some(1), "{said}");
+        for part in expected {
+            assert!(said.contains(part), "{part}: {said}");
+        }
+    };
+    check(
+        "--http-port 0",
+        &[
+            "error password no file sets it",
+            "ok certificate not needed",
+            "error backups there is no continuous archive",
+            "error archive keep",
+            "error slow log",
+        ],
+    );
+    check(
+        "--http-port 0 --listen 0.0.0.0 --trusted-proxies ::/0 --archive copy --superuser-password-file none",
+        &[
+            "error password cannot read none",
+            "error certificate self-signed",
+            "error proxies",
+            "error backups the archive is on the file system of the data",
+        ],
+    );
+    let own = rcgen::generate_simple_self_signed(["db".to_owned()]).expect("a certificate");
+    let write = |name, text: &str| std::fs::write(folder.path().join(name), text).expect(name);
+    write("cert.pem", &own.cert.pem());
+    write("key.pem", &own.signing_key.serialize_pem());
+    write("password", "secret");
+    check(
+        "--http-port 0 --superuser-password-file password --tls-cert cert.pem --tls-key key.pem \
+         --archive /proc/copy --archive-keep 14d --log-min-duration-statement 1s",
+        &[
+            "ok password set from its file",
+            "ok certificate cert.pem fits",
+            "ok proxies",
+            "ok backups",
+            "ok archive keep",
+            "ok slow log",
+        ],
+    );
+    let server = Server::launch(&mut serving(&folder.path().join("data"), &[])).expect("a server");
+    let port = format!("--http-port {}", server.http.port());
+    check(
+        &format!(
+            "{port} --superuser-password-file password --tls-cert cert.pem --tls-key password"
+        ),
+        &["error password every local user", "error certificate"],
+    );
+    let (client, sql) = (
+        server.connect().await,
+        "ALTER ROLE nodedb PASSWORD 'secret'",
+    );
+    client.batch_execute(sql).await.expect(sql);
+    check(&port, &["ok password the server at"]);
+}
+
 #[test]
 #[cfg(debug_assertions)]
 fn more_cores_or_processors_than_shards_are_reported() {
