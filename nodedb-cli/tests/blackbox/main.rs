@@ -68,6 +68,7 @@ mod transfer;
 mod traps;
 mod triggers;
 mod users;
+mod values;
 mod versions;
 mod web;
 #[path = "../../../nodedb-server/tests/workload/mod.rs"]

@@ -32,7 +32,7 @@ async fn open(name: &str) -> (Server, Client, Folder) {
 }
 
 #[track_caller]
-fn header<'a>(reply: &'a Reply, name: &str) -> &'a str {
+pub fn header<'a>(reply: &'a Reply, name: &str) -> &'a str {
     let value = |line: &'a str| line.strip_prefix(name)?.strip_prefix(": ");
     let found = reply.head.lines().find_map(value);
     found.unwrap_or_else(|| panic!("no {name} in {}", reply.head))

@@ -18,7 +18,7 @@ use axum::http::{HeaderMap, HeaderValue, header};
 use nodedb_transaction::node::activity::{Origin, Via};
 
 use super::listener::{Certified, HEALTH_PATHS};
-use super::{Origins, is_ours, routes, sessions};
+use super::{Origins, is_ours, routes, sessions, value};
 use crate::login;
 use crate::proxies::Proxies;
 
@@ -69,8 +69,13 @@ pub(super) fn screen(request: &mut Request, client: Origin, allowed: &Origins) -
     let (path, page) = (request.uri().path(), request.headers().get(header::ORIGIN));
     let is_accepted = match page {
         Some(page) => allowed.allow(page),
-        // A link may lead to the console. The time of any other answer could tell about the data.
-        None => routes::is_public(path) || HEALTH_PATHS.contains(&path),
+        // A link may lead to the console, and the link to a value is its own credential. The time of any other answer could
+        // tell about the data.
+        None => {
+            routes::is_public(path)
+                || HEALTH_PATHS.contains(&path)
+                || path.starts_with(value::link::PREFIX)
+        }
     };
     let cookies = page.and_then(|page| sessions::cookies_of_page(request.headers(), page));
     let headers = request.headers_mut();

@@ -27,7 +27,7 @@ use crate::listener::jwt;
 use crate::login::{self, Admitted, Credentials, Demand};
 
 /// Carries the claims of the end user as whom a superuser runs a request.
-const RUN_AS_HEADER: &str = "run-as";
+pub(super) const RUN_AS_HEADER: &str = "run-as";
 
 /// The method by which a client has authenticated.
 #[derive(Clone, Copy)]

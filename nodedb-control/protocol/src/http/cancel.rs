@@ -21,7 +21,7 @@ use nodedb_types::{Failure, Result, SqlState};
 use super::routes::Segment;
 use super::{Server, problem};
 
-const HEADER: &str = "query-id";
+pub(super) const HEADER: &str = "query-id";
 const NAME_BYTES_MAX: usize = 128;
 
 type Key = (PrincipalId, String);

@@ -51,7 +51,7 @@ pub(super) fn parameters(query: &str) -> Vec<(String, String)> {
 }
 
 /// Text without `%20` and `+`. What is no escape stays as it is.
-fn decoded(text: &str) -> String {
+pub(super) fn decoded(text: &str) -> String {
     let bytes = text.as_bytes();
     let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
     while let Some(byte) = bytes.get(at) {

@@ -37,6 +37,7 @@ mod topics;
 mod trace;
 mod transactions;
 mod upload;
+mod value;
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -96,6 +97,7 @@ struct Server {
     sessions: Arc<sessions::Sessions>,
     queries: Arc<cancel::Queries>,
     uploads: Arc<upload::Uploads>,
+    links: Arc<value::link::Links>,
     /// How long replies to requests with an `Idempotency-Key` are kept.
     replies_kept: Duration,
     origins: Origins,
@@ -119,6 +121,7 @@ pub fn serve(
             sessions: Arc::default(),
             queries: Arc::default(),
             uploads: Arc::default(),
+            links: Arc::new(value::link::Links::new().map_err(std::io::Error::other)?),
             replies_kept,
             origins: origins.clone(),
         };
@@ -129,6 +132,10 @@ pub fn serve(
                 authenticate::authenticate,
             ))
             .layer(axum::middleware::from_fn(live::token_from_address))
+            .layer(axum::middleware::from_fn_with_state(
+                server.clone(),
+                value::link::open,
+            ))
             .layer(axum::middleware::from_fn_with_state(
                 server.clone(),
                 check_host,

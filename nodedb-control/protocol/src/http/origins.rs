@@ -92,7 +92,10 @@ pub(super) async fn share(
     let is_of_session = has_session || request.uri().path() == sessions::PATH;
     let mut response = if is_preflight {
         let allowed = [
-            (header::ACCESS_CONTROL_ALLOW_METHODS, "GET, POST, DELETE"),
+            (
+                header::ACCESS_CONTROL_ALLOW_METHODS,
+                "GET, POST, PUT, DELETE",
+            ),
             // The wildcard does not cover Authorization.
             (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
             (header::ACCESS_CONTROL_MAX_AGE, PREFLIGHT_SECONDS),

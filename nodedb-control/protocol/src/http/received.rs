@@ -73,11 +73,14 @@ impl FromRequest<Server> for Received {
     type Rejection = Infallible;
 
     async fn from_request(request: Request, server: &Server) -> Result<Received, Infallible> {
-        let buffers = buffers_of(&request, server);
-        Ok(Received(
-            read(request, server, &buffers, BODY_BYTES_MAX).await,
-        ))
+        Ok(Received(bytes(request, server, BODY_BYTES_MAX).await))
     }
+}
+
+/// Reads a body of at most `bytes_max` bytes. The errors are those of [`Received`].
+pub(super) async fn bytes(request: Request, server: &Server, bytes_max: usize) -> Result<Bytes> {
+    let buffers = buffers_of(&request, server);
+    read(request, server, &buffers, bytes_max).await
 }
 
 /// The `Content-Type` in lower case, without its parameters.

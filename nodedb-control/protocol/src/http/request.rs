@@ -192,7 +192,7 @@ fn check_address(query: Option<&str>) -> std::result::Result<(), Refused> {
 }
 
 /// Refuses what a client must not believe to be in force.
-fn check_headers(headers: &HeaderMap) -> std::result::Result<(), Refused> {
+pub(super) fn check_headers(headers: &HeaderMap) -> std::result::Result<(), Refused> {
     let encoding = header(headers, header::CONTENT_ENCODING).trim();
     if headers.contains_key(header::CONTENT_ENCODING) && !encoding.eq_ignore_ascii_case("identity")
     {

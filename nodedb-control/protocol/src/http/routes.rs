@@ -13,7 +13,7 @@ use nodedb_types::{Failure, SqlState};
 
 use super::{
     Server, cancel, console, events, failed, influx, live, mcp, problem, sessions, sync, topics,
-    trace, transactions, upload,
+    trace, transactions, upload, value,
 };
 
 const DOCUMENT: &str = include_str!("openapi.json");
@@ -52,6 +52,10 @@ fn all() -> Vec<Route> {
         route(GET, sessions::PATH, sessions::show),
         route(POST, sessions::PATH, sessions::log_in),
         route(DELETE, sessions::PATH, sessions::log_out),
+        route(GET, value::PATH, value::get),
+        route(Method::PUT, value::PATH, value::put),
+        route(POST, "/v1/links", value::link::create),
+        route(GET, "/v1/links/{link}", value::get),
         route(POST, "/v1/uploads", upload::create),
         route(GET, "/v1/uploads/{id}", upload::show),
         route(DELETE, "/v1/uploads/{id}", upload::delete),
@@ -79,13 +83,16 @@ fn all() -> Vec<Route> {
 }
 
 /// The routes that a restricted login can use (S4).
-const RESTRICTED_ROUTES: [&str; 12] = [
+const RESTRICTED_ROUTES: [&str; 15] = [
     "/v1/query",
     "/v1/queries/{id}",
     "/v1/transactions",
     "/v1/transactions/commit",
     "/v1/transactions/rollback",
     sessions::PATH,
+    value::PATH,
+    "/v1/links",
+    "/v1/links/{link}",
     "/v1/streams/{name}/events",
     "/v1/topics/{name}/messages",
     "/v1/sync/push",
