@@ -15,6 +15,7 @@ mod guard;
 mod load;
 mod login;
 mod manual;
+mod mcp;
 mod migrate;
 mod render;
 mod salvage;
@@ -113,6 +114,8 @@ enum Command {
     Cluster(cluster::Cluster),
     /// Load real data into a fresh node, ask one question over all engines, explain the answer
     Demo(Demo),
+    /// Serve the tools for agents (Model Context Protocol) on standard input and output
+    Mcp(mcp::Mcp),
     /// Check whether this machine suits a server with these settings, and say what to change
     Doctor(doctor::Doctor),
     /// Show the settings of a server
@@ -330,6 +333,7 @@ fn run_client(mut cli: Cli) -> Result<Exit> {
             Some(Command::Migrate(wanted)) => migrate::run(&wanted).await,
             Some(Command::Schema(wanted)) => schema::run(&wanted).await,
             Some(Command::Generate(wanted)) => generate::run(&wanted).await,
+            Some(Command::Mcp(wanted)) => mcp::run(&wanted).await,
             Some(Command::Passwd(wanted)) => login::passwd(&wanted).await,
             Some(Command::Backups(wanted)) => backup::list(&wanted),
             Some(Command::Restore(wanted)) => backup::restore(&wanted),

@@ -163,6 +163,7 @@ def without_sql(site, user):
     for listed in [user.channel.ask(b"\15"), user.tool("list_tables")]:
         site.check("notes" in str(listed) and "plain" not in str(listed), listed)
     site.same(user.tool("describe_table", table="plain").get("code"), "42P01", "describing a closed table")
+    site.same(user.tool("search", table="plain", text="a").get("code"), "42P01", "searching a closed table")
     site.same(user.tool("describe_table", table="notes").get("key"), ["id"], "describing an open table")
     for method in ["GET", "PUT"]:
         site.same(user.request(method, "/v1/values/public/plain/body?id=1").get("code"), DENIED, f"{method} of a value")

@@ -1,7 +1,7 @@
 """The HTTP interface, judged by the tools that its users have.
 
-schemathesis tests the server against its OpenAPI document. The official MCP client uses the tools. pyarrow and Python's csv
-read results. A collector decodes the traces with OpenTelemetry's own definitions.
+schemathesis tests the server against its OpenAPI document. The official MCP client uses the tools, also through `ndb mcp`.
+pyarrow and Python's csv read results. A collector decodes the traces with OpenTelemetry's own definitions.
 """
 
 import argparse
@@ -28,9 +28,11 @@ import pyarrow.ipc
 import pyarrow.parquet
 from google.protobuf import json_format
 from mcp import Client
+from mcp.client.stdio import StdioServerParameters, stdio_client
 from mcp.client.streamable_http import streamable_http_client
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
+from events.embeddings import ALLOW, Endpoint
 from testbed.server import Server
 
 ARROW = "application/vnd.apache.arrow.stream"
@@ -118,44 +120,57 @@ def formats(start, _):
     same(rows(server, "SELECT * FROM t ORDER BY id"), [[["a", "b,"], 1], [None, 2]])
 
 
-def agents(start, _):
-    server = start()
+def agents(start, arguments):
+    server, model = start(*ALLOW), Endpoint()
     for sql in [
-        "CREATE TABLE notes (id int PRIMARY KEY, owner text, body text)",
-        "INSERT INTO notes VALUES (1, 'agent', 'mine'), (2, 'other', 'hidden')",
+        f"CREATE MODEL m WITH (url = 'http://127.0.0.1:{model.server_port}/', dimensions = 3)",
+        "CREATE TABLE notes (id int PRIMARY KEY, owner text, body text, meaning vector(3) EMBED (body) USING m)",
+        "CREATE INDEX ON notes USING fulltext (body)",
+        "INSERT INTO notes VALUES (1, 'agent', 'mine'), (2, 'other', 'hidden'), (10, 'agent', 'a'), (11, 'agent', 'b')",
+        "WAIT FOR CONSUMERS",
         "ALTER TABLE notes ENABLE ROW LEVEL SECURITY",
         "CREATE POLICY own ON notes USING (owner = current_user)",
         "CREATE USER agent",
         "GRANT ALL ON notes TO agent",
+        "GRANT USAGE ON MODEL m TO agent",
     ]:
         rows(server, sql)
     [[token]] = rows(server, "CREATE TOKEN mcp FOR agent VALID FOR '1 hour'")
     rows(server, "ALTER ROLE nodedb PASSWORD 'secret'")
 
-    async def use(address, mode):
-        async with httpx2.AsyncClient(headers={"Authorization": f"Bearer {token}"}, trust_env=False) as own:
-            async with Client(
-                streamable_http_client(f"http://{server.http}{address}", http_client=own), mode=mode
-            ) as client:
-                names = [tool.name for tool in (await client.list_tools()).tools]
-                same(
-                    [table["name"] for table in (await client.call_tool("list_tables")).structured_content["tables"]],
-                    ["notes"],
-                )
-                found = await client.call_tool("query", {"sql": "SELECT body FROM notes WHERE id < $1", "params": [9]})
-                same(found.structured_content["rows"], [["mine"]])
-                assert (await client.call_tool("query", {"sql": "DELETE FROM notes"})).is_error
-                if "execute" in names:
-                    same(
-                        (await client.call_tool("execute", {"sql": "DELETE FROM notes"})).structured_content["command"],
-                        "DELETE 1",
-                    )
-                return names
+    async def use(transport, mode):
+        async with Client(transport, mode=mode) as client:
 
-    reading = ["list_tables", "describe_table", "query"]
-    same(asyncio.run(use("/mcp", "legacy")), reading)
-    same(asyncio.run(use("/mcp", "auto")), reading)
-    same(asyncio.run(use("/mcp?writes=allow", "auto")), reading + ["execute"])
+            async def call(tool, **values):
+                return (await client.call_tool(tool, values)).structured_content
+
+            names = [tool.name for tool in (await client.list_tools()).tools]
+            same([table["name"] for table in (await call("list_tables"))["tables"]], ["notes"])
+            described = await call("describe_table", table="notes")
+            same(described["columns"][3]["embedding"], {"source": "body", "model": "m"})
+            same((await call("query", sql="SELECT body FROM notes WHERE id < $1", params=[9]))["rows"], [["mine"]])
+            found = (await call("search", table="notes", text="Is it mine, or hidden?", columns=["id"]))["rows"]
+            same((found[0], sorted(found)), ([1], [[1], [10], [11]]))
+            assert (await client.call_tool("query", {"sql": "DELETE FROM notes"})).is_error
+            if "execute" in names:
+                same((await call("execute", sql="UPDATE notes SET owner = owner"))["command"], "UPDATE 3")
+            return names
+
+    async def over_http(address, mode):
+        async with httpx2.AsyncClient(headers={"Authorization": f"Bearer {token}"}, trust_env=False) as own:
+            return await use(streamable_http_client(f"http://{server.http}{address}", http_client=own), mode)
+
+    def over_stdio(mode, *options):
+        words = ["mcp", "--url", f"ndb://{server.native}", *options]
+        command = StdioServerParameters(command=arguments.ndb, args=words, env={"NODEDB_TOKEN": token})
+        return use(stdio_client(command), mode)
+
+    reading = ["list_tables", "describe_table", "search", "query"]
+    for mode in ["legacy", "auto"]:
+        same(asyncio.run(over_http("/mcp", mode)), reading)
+        same(asyncio.run(over_stdio(mode)), reading)
+    same(asyncio.run(over_http("/mcp?writes=allow", "auto")), reading + ["execute"])
+    same(asyncio.run(over_stdio("auto", "--allow-writes")), reading + ["execute"])
 
 
 class Collector(BaseHTTPRequestHandler):

@@ -42,6 +42,7 @@ mod line_protocol;
 mod load;
 mod log;
 mod machine;
+mod mcp;
 mod memory;
 mod parquet_limits;
 mod replies;

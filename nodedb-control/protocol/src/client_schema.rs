@@ -177,7 +177,7 @@ impl Table {
 }
 
 /// A restricted session learns only of the relations that are open to it, and on which it has a privilege.
-fn is_shown(catalog: &Snapshot, who: &Authority, name: &RelationName) -> bool {
+pub(crate) fn is_shown(catalog: &Snapshot, who: &Authority, name: &RelationName) -> bool {
     let access = match (catalog.collection(name), catalog.view(name)) {
         _ if !who.is_restricted => return true,
         (Some(table), _) if restricted::is_table_open(table, who) => &table.access,

@@ -22,7 +22,7 @@ mod gzip;
 mod influx;
 mod listener;
 mod live;
-mod mcp;
+pub(crate) mod mcp;
 mod metrics;
 mod origins;
 mod paced;

@@ -9,6 +9,7 @@ mod answer;
 mod copy;
 mod decode;
 mod live;
+mod mcp;
 mod schema;
 mod statement;
 
@@ -51,6 +52,7 @@ use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
 use answer::{PIECE_BYTES, RowWriter};
+pub use mcp::MCP_REQUEST;
 
 /// Requests read ahead of the one that runs.
 const AHEAD_MAX: usize = 64;
@@ -460,6 +462,15 @@ impl Connection {
             }
             let copied = Box::pin(self.copy(number, text, data, session)).await?;
             return Ok(copied.map_err(Failed::from));
+        }
+        if let Some(message) = mcp::message(&request) {
+            return Ok(
+                match Box::pin(mcp::answer(session, self.origin, message)).await {
+                    Ok(reply) => Box::pin(self.rows(number, reply)).await?,
+                    Err(failure) => Err(failure),
+                }
+                .map_err(Failed::from),
+            );
         }
         let controlled = match request {
             Request::Ping => return Ok(Ok(transaction_state(session))),
