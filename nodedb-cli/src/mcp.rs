@@ -1,7 +1,7 @@
 //! `ndb mcp`: the Model Context Protocol over standard input and output, with one message on each line.
 //!
 //! The server answers the messages, in their order. This command passes them over the native protocol, and cancels
-//! requests. Standard output gets only replies.
+//! requests. Standard output gets only replies. The session of its connection runs no statement (S3).
 
 use std::collections::VecDeque;
 use std::io::{BufRead, Write};
@@ -77,7 +77,7 @@ impl Mcp {
     /// Sends a message. It connects again if the server has closed the connection, as a restart does.
     async fn send(&self, client: &mut Client, message: &[u8]) -> Result<Rows, Failure> {
         if client.is_closed() {
-            *client = login::connect(&self.url).await?;
+            *client = login::connect_as_user(&self.url).await?;
         }
         let message = String::from_utf8_lossy(message).into_owned();
         let values = [Value::Text(message), Value::Bool(self.allow_writes)];
@@ -87,7 +87,7 @@ impl Mcp {
 
 /// Serves one MCP client until its input has ended and all its requests are answered.
 pub async fn run(wanted: &Mcp) -> Result<Exit> {
-    let mut client = match login::connect(&wanted.url).await {
+    let mut client = match login::connect_as_user(&wanted.url).await {
         Ok(client) => client,
         Err(failure) => return Ok(not_connected(&failure)),
     };

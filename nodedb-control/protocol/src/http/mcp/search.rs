@@ -124,12 +124,12 @@ impl Rankings {
     }
 }
 
-/// Fails with 42501 unless the session may read the plain values of these columns. The binder checks a hidden column, which
-/// stands for an expression.
+/// Fails with 42501 unless the session may read the plain values of these columns.
 fn check_columns(visible: &Visible, table: &Collection, columns: &[usize]) -> Result<()> {
-    let is_denied =
-        |at: &usize| !table.columns[*at].is_hidden && !visible.may_read(&table.access, *at);
-    if columns.iter().any(is_denied) {
+    if !columns
+        .iter()
+        .all(|at| visible.may_read(&table.access, *at))
+    {
         let message = format!("permission denied to search table {}", table.name);
         return Err(
             Failure::new(SqlState::InsufficientPrivilege, message).with_detail(
@@ -190,6 +190,22 @@ fn select_list(visible: &Visible, table: &Collection, wanted: &[String]) -> Resu
     Ok(Sql::list(wanted.iter().map(|name| Sql::name(name))))
 }
 
+/// Returns the relation to search. A text search of a table needs `SELECT` on all its columns, so a session with column
+/// privileges searches a subquery. The subquery also has the wanted columns, so that the binder checks them.
+fn source(visible: &Visible, table: &Collection, wanted: &[String]) -> Sql {
+    let relation = Sql::relation(&table.name);
+    let may_read = |at: usize| visible.may_read(&table.access, at);
+    if table.kept().all(may_read) {
+        return relation;
+    }
+    let name = |at: usize| &table.columns[at].name;
+    let columns = table
+        .kept()
+        .filter(|at| may_read(*at) || wanted.contains(name(*at)));
+    let columns = Sql::list(columns.map(|at| Sql::name(name(at))));
+    sql!("(SELECT {} FROM {})", columns, relation)
+}
+
 pub(super) async fn run(session: &mut Session, wanted: Arguments) -> Result<Json> {
     let (text, limit) = (wanted.text.trim(), wanted.limit.unwrap_or(LIMIT_DEFAULT));
     if !(1..=LIMIT_MAX).contains(&limit) {
@@ -212,20 +228,12 @@ pub(super) async fn run(session: &mut Session, wanted: Arguments) -> Result<Json
             .with_hint("Search its table, or use bm25_score and embed() in the tool query."));
     };
     let rankings = Rankings::of(&visible, table)?;
-    // In a search, the name of a column would not mean the table.
-    let mut alias = str::to_owned(&name);
-    for number in 1.. {
-        if table.target_column(&alias).is_none() {
-            break;
-        }
-        alias = format!("t{number}");
-    }
-    let alias = Sql::name(&alias);
+    let (alias, columns) = (Sql::name(&name), wanted.columns.unwrap_or_default());
     let (arguments, values) = rankings.arguments(table, &alias, &text.replace('\0', " "));
     let query = sql!(
         "SELECT {} FROM {} AS {} ORDER BY rrf({}) DESC LIMIT {}",
-        select_list(&visible, table, &wanted.columns.unwrap_or_default())?,
-        Sql::relation(&name),
+        select_list(&visible, table, &columns)?,
+        source(&visible, table, &columns),
         alias,
         arguments,
         Sql::integer(limit),
