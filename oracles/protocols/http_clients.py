@@ -296,6 +296,8 @@ def traces(start, arguments):
 def openapi(start, arguments):
     server = start()
     [[token]] = rows(server, "CREATE TOKEN fuzz VALID FOR '1 hour'")
+    # The document's example asks for a link to this value, and the link is followed.
+    rows(server, "CREATE TABLE photos AS SELECT 7 AS id, 'GIF89a'::bytea AS content")
     rows(server, "ALTER ROLE nodedb PASSWORD 'secret'")
     settings = os.path.join(os.path.dirname(os.path.abspath(__file__)), "schemathesis.toml")
     command = [
