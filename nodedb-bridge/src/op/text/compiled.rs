@@ -8,6 +8,10 @@
 //! Every term outside of NOT adds to the score, wherever it occurs in the document: a word's stem,
 //! each word of a phrase, and a prefix as one term. A term that the query has twice counts twice.
 //! A boost multiplies that. A term with both a boost and a column scores only where it occurs in that column.
+//!
+//! A [common word](super::analyze), such as "in", adds nothing if it is written as a plain word: without quotes, a boost or
+//! a suffix. In a small table it is rare, and would outweigh the words that matter. If a query has no other term to score,
+//! its common words count.
 
 use std::collections::BTreeMap;
 
@@ -160,6 +164,8 @@ struct Compiler<'a> {
     terms: BTreeMap<Term, usize>,
     /// By term and column.
     weights: BTreeMap<(usize, Option<u32>), f64>,
+    /// The weights of plain common words, which are used only if `weights` is empty.
+    common_weights: BTreeMap<(usize, Option<u32>), f64>,
     phrases: Vec<Phrase>,
     words: usize,
     fuzzy_words: usize,
@@ -180,6 +186,8 @@ enum Form {
 #[derive(Clone, Copy)]
 struct ParseContext {
     scores: bool,
+    /// The part is a word without quotes or a boost.
+    is_plain_word: bool,
     /// Every row of the answer satisfies the part, so leaving some of it out loses no row.
     is_required: bool,
     column: Option<u32>,
@@ -227,7 +235,14 @@ impl Compiler<'_> {
             }
             Query::Prefix(text) => self.words(text, Form::Prefix, place)?,
             Query::Fuzzy(text, edits) => self.words(text, Form::Fuzzy(*edits), place)?,
-            Query::Word(text) | Query::Phrase(text) => self.with_synonyms(text, 0, place)?,
+            Query::Word(text) => {
+                let place = ParseContext {
+                    is_plain_word: place.boost.is_none(),
+                    ..place
+                };
+                self.with_synonyms(text, 0, place)?
+            }
+            Query::Phrase(text) => self.with_synonyms(text, 0, place)?,
             Query::Near(text, slop) => self.with_synonyms(text, *slop, place)?,
         })
     }
@@ -322,7 +337,8 @@ impl Compiler<'_> {
             self.words += 1;
             let starts_word = word_start.replace(token.span.start) != Some(token.span.start);
             if let Some(term) = self.term_of(&token, text, form, starts_word)? {
-                words.push((token.position, self.term(term, place)));
+                let is_common = place.is_plain_word && self.analyzer.is_common(token.text);
+                words.push((token.position, self.term(term, place, is_common)));
             }
         }
         let slop = match form {
@@ -365,12 +381,17 @@ impl Compiler<'_> {
         }
     }
 
-    fn term(&mut self, term: Term, place: ParseContext) -> usize {
+    fn term(&mut self, term: Term, place: ParseContext, is_common: bool) -> usize {
         let next = self.terms.len();
         let at = *self.terms.entry(term).or_insert(next);
         if place.scores {
             let column = place.column.filter(|_| place.boost.is_some());
-            *self.weights.entry((at, column)).or_default() += place.boost.unwrap_or(1.0);
+            let weights = if is_common {
+                &mut self.common_weights
+            } else {
+                &mut self.weights
+            };
+            *weights.entry((at, column)).or_default() += place.boost.unwrap_or(1.0);
         }
         at
     }
@@ -394,12 +415,14 @@ impl Compiled {
             analyzer,
             terms: BTreeMap::new(),
             weights: BTreeMap::new(),
+            common_weights: BTreeMap::new(),
             phrases: Vec::new(),
             words: 0,
             fuzzy_words: 0,
         };
         let place = ParseContext {
             scores: true,
+            is_plain_word: false,
             is_required: true,
             column: None,
             boost: None,
@@ -419,6 +442,9 @@ impl Compiled {
             .map(|(at, term)| (term.first_byte(analyzer), *at))
             .collect();
         first.sort_unstable();
+        if compiler.weights.is_empty() {
+            compiler.weights = compiler.common_weights;
+        }
         let scored = compiler.weights.into_iter();
         let scored = scored.map(|((term, column), weight)| Scored {
             term,

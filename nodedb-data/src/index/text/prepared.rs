@@ -44,7 +44,7 @@ impl Prepared {
     }
 
     /// Returns whether a row must contain any or all of the scored terms to match the full-text query. Returns `None` if
-    /// the query is not a plain OR or AND of terms, or if it cannot be ranked from the postings alone.
+    /// the query is not a plain OR or AND of terms, if a term is not scored, or if it cannot be ranked from the postings alone.
     pub(super) fn required(&self) -> Option<Required> {
         fn is_only(required: Required, node: &Node) -> bool {
             match (node, required) {
@@ -55,7 +55,9 @@ impl Prepared {
                 _ => false,
             }
         }
-        self.keys.as_ref()?;
+        if self.keys.as_ref()?.len() < self.compiled.terms.len() {
+            return None;
+        }
         let mut both = [Required::Any, Required::All].into_iter();
         both.find(|required| is_only(*required, &self.compiled.node))
     }

@@ -258,22 +258,34 @@ impl Oracle {
 
     /// Frequencies of the scored terms in a document, repeats one by one.
     fn frequencies(&self, query: &Query, tokens: &[(u32, usize, String)]) -> Vec<u32> {
+        let mut all = self.mentions(query, tokens);
+        if all.iter().any(|(is_common, _)| !is_common) {
+            all.retain(|(is_common, _)| !is_common);
+        }
+        all.into_iter().map(|(_, frequency)| frequency).collect()
+    }
+
+    /// For each term outside of NOT: whether it is a plain common word, and its frequency in a document.
+    fn mentions(&self, query: &Query, tokens: &[(u32, usize, String)]) -> Vec<(bool, u32)> {
         let words = match query {
             Query::Not(_) => return Vec::new(),
-            Query::In(_, _, inner) => return self.frequencies(inner, tokens),
+            Query::In(_, _, inner) => return self.mentions(inner, tokens),
             Query::And(list) | Query::Or(list) => {
                 let list = list.iter();
-                return list.flat_map(|q| self.frequencies(q, tokens)).collect();
+                return list.flat_map(|q| self.mentions(q, tokens)).collect();
             }
             Query::Prefix(text) => self.words(text, true),
             Query::Word(text) | Query::Phrase(text) => self.words(text, false),
             Query::Fuzzy(..) | Query::Near(..) | Query::Boost(..) => unreachable!("not generated"),
         };
         let count = |(_, wanted): &(u32, Wanted)| {
+            let is_common = matches!(
+                (query, wanted),
+                (Query::Word(_), Wanted::Stem(stem)) if self.analyzer.is_common(stem)
+            );
             let tokens = tokens.iter();
-            tokens
-                .filter(|(_, _, token)| self.finds(wanted, token))
-                .count() as u32
+            let found = tokens.filter(|(_, _, token)| self.finds(wanted, token));
+            (is_common, found.count() as u32)
         };
         words.iter().map(count).collect()
     }
