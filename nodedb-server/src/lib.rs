@@ -8,7 +8,6 @@ pub mod config;
 pub mod data_dir;
 pub mod embedded;
 pub mod jobs;
-#[cfg(feature = "local-embeddings")]
 mod local_models;
 pub mod log;
 mod log_report;

@@ -389,11 +389,8 @@ fn connect_consumers(node: &nodedb_transaction::node::Node, config: &Config, log
     let http = outbound::Http::new(config.consumers.outbound_allow.clone());
     // The node was just made, so nothing is set yet.
     let _ = node.sessions.consumers.log.set(log_hold);
-    #[cfg(feature = "local-embeddings")]
-    {
-        let models = crate::local_models::Models::new(http.clone(), config.data_dir.join("models"));
-        let _ = node.sessions.consumers.local_models.set(Box::new(models));
-    }
+    let models = crate::local_models::Models::new(http.clone(), config.data_dir.join("models"));
+    let _ = node.sessions.consumers.local_models.set(Box::new(models));
     let _ = node.sessions.consumers.outbound.set(Box::new(http));
 }
 

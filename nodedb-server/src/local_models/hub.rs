@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use nodedb_bridge::outbound::{Outbound, Request};
+use nodedb_inference::{SentenceModel, file_bytes_max, unusable};
 use nodedb_protocol::outbound::Http;
 use nodedb_types::Result;
 use tokio::sync::Mutex;
 
-use super::sentence::{FILES, file_bytes_max};
-use super::{blocking, unusable};
+use super::blocking;
 
 const HUB: &str = "https://huggingface.co";
 /// The publisher of a model whose name has none.
@@ -52,7 +52,7 @@ pub async fn fetch(http: &Http, model: &str, root: &Path) -> Result<PathBuf> {
     }
     let hub = std::env::var("HF_ENDPOINT").unwrap_or_else(|_| HUB.to_owned());
     tracing::info!(model, "downloading a model");
-    for file in FILES {
+    for file in SentenceModel::FILES {
         let url = format!(
             "{}/{publisher}/{name}/resolve/main/{file}",
             hub.trim_end_matches('/')

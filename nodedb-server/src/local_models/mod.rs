@@ -1,34 +1,17 @@
-//! The local provider of embeddings: BERT models in the layout of sentence-transformers, run on the CPU.
-//!
-//! | file | holds |
-//! |---|---|
-//! | this | the loaded models, and the threads that run them |
-//! | `hub` | the download of a model by its name |
-//! | `sentence` | a model's folder; pooling and normalisation |
-//! | `tokenizer` | WordPiece |
-//! | `bert` | the encoder |
-//! | `matrix` | products of matrices |
-//! | `weights` | the safetensors format |
+//! The local provider: the loaded models, and the threads on which `nodedb-inference` runs them.
 
-mod bert;
 mod hub;
-mod matrix;
-mod sentence;
-mod tokenizer;
-mod weights;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::LocalBoxFuture;
-use nodedb_bridge::outbound::undelivered;
+use nodedb_inference::SentenceModel;
 use nodedb_protocol::outbound::Http;
 use nodedb_transaction::node::model::LocalModels;
 use nodedb_types::{Failure, Result};
 use tokio::sync::{OnceCell, Semaphore};
-
-use sentence::SentenceModel;
 
 /// Models that stay in memory. Another one replaces one of them.
 const LOADED_MAX: usize = 8;
@@ -44,11 +27,6 @@ pub struct Models {
     loaded: Mutex<BTreeMap<String, Slot>>,
     /// Models use at most half of the processors.
     threads: Arc<Semaphore>,
-}
-
-/// The failure for a model whose files are wrong. It must not look like the refusal of a text.
-fn unusable(why: impl std::fmt::Display) -> Failure {
-    undelivered(format!("cannot load the model: {why}"))
 }
 
 impl Models {

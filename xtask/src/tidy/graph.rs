@@ -51,11 +51,12 @@ const ALLOWED: &[(&str, &str)] = &[
         "nodedb-redis",
         "types bridge sql transaction control services protocol",
     ),
+    ("nodedb-inference", "types"),
     ("nodedb-client", "types"),
     (
         "nodedb-server",
         "types bridge data event cluster sql expr executor query dispatch transaction control services protocol redis \
-         files client",
+         files inference client",
     ),
     ("nodedb-cli", "types files client server"),
     ("nodedb-ffi", "types client protocol server"),

@@ -70,6 +70,10 @@ const ORDERS: &[(&str, &str)] = &[
         "answer process search connection reader handles ffi",
     ),
     (
+        "nodedb-inference",
+        "simd folder weights tokenizer bert cross_encoder sentence",
+    ),
+    (
         "nodedb-control/planner",
         "failing plan access relational small live",
     ),

@@ -15,8 +15,6 @@ const PLACES: &[&str] = &[
     "nodedb-bridge/src/wake.rs",
     // What threads ask of the scheduler, by system calls that only libc offers.
     "nodedb-bridge/src/schedule.rs",
-    // The SIMD kernels of matrixmultiply take pointers.
-    "nodedb-server/src/local_models/matrix.rs",
     // The global allocator, whose trait is unsafe.
     "nodedb-cli/src/allocator.rs",
     "nodedb-cli/src/allocator/",

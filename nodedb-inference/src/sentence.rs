@@ -4,21 +4,16 @@ use std::path::Path;
 
 use nodedb_types::{Failure, Result, vector};
 use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::{Map, Value as Json};
 
-use super::bert::Bert;
-use super::tokenizer::Tokenizer;
-use super::unusable;
-use super::weights::Weights;
+use crate::bert::{Bert, Config};
+use crate::folder::{ENCODER, TOKENIZER, WEIGHTS, read, read_json, unusable};
+use crate::tokenizer::{Tokenizer, Tokens};
+use crate::weights::Weights;
 
 const MODULES: &str = "modules.json";
-const ENCODER: &str = "config.json";
 const SENTENCES: &str = "sentence_bert_config.json";
 const POOLING: &str = "1_Pooling/config.json";
-const TOKENIZER: &str = "tokenizer.json";
-const WEIGHTS: &str = "model.safetensors";
-pub const FILES: [&str; 6] = [MODULES, ENCODER, SENTENCES, POOLING, TOKENIZER, WEIGHTS];
 
 #[derive(Deserialize)]
 struct Module {
@@ -41,31 +36,10 @@ pub struct SentenceModel {
     normalizes: bool,
 }
 
-/// Attention takes memory in the square of the tokens.
-const TOKENS_MAX: usize = 4096;
-
-/// Returns the size limit in bytes for one file of an embedding model: 2 GiB for the weights, 64 MiB for any other.
-pub fn file_bytes_max(file: &str) -> usize {
-    if file == WEIGHTS { 2 << 30 } else { 64 << 20 }
-}
-
-fn read(folder: &Path, file: &str) -> Result<Vec<u8>> {
-    let (path, failed) = (folder.join(file), |error| {
-        unusable(format!("{file}: {error}"))
-    });
-    if std::fs::metadata(&path).map_err(failed)?.len() > file_bytes_max(file) as u64 {
-        Err(unusable(format!("{file} is too large")))
-    } else {
-        std::fs::read(path).map_err(failed)
-    }
-}
-
-fn read_json<T: DeserializeOwned>(folder: &Path, file: &str) -> Result<T> {
-    serde_json::from_slice(&read(folder, file)?)
-        .map_err(|error| unusable(format!("{file}: {error}")))
-}
-
 impl SentenceModel {
+    /// The files that [`SentenceModel::read`] needs.
+    pub const FILES: &[&str] = &[MODULES, ENCODER, SENTENCES, POOLING, TOKENIZER, WEIGHTS];
+
     /// Loads a sentence-transformers model from a folder. Fails with 0A000 for an unsupported kind of model.
     pub fn read(folder: &Path) -> Result<SentenceModel> {
         let modules: Vec<Module> = read_json(folder, MODULES)?;
@@ -100,21 +74,9 @@ impl SentenceModel {
                 ));
             }
         };
-        let config: Json = read_json(folder, ENCODER)?;
-        let is_absolute = config
-            .get("position_embedding_type")
-            .is_none_or(|kind| kind == "absolute");
-        if config["model_type"] != "bert" || config["hidden_act"] != "gelu" || !is_absolute {
-            return Err(Failure::unsupported(
-                "a local model that is not a plain BERT",
-            ));
-        }
-        let config: super::bert::Config = serde_json::from_value(config).map_err(unusable)?;
+        let config = Config::read(folder)?;
         let mut sentences: Sentences = read_json(folder, SENTENCES)?;
-        sentences.max_seq_length = sentences
-            .max_seq_length
-            .min(config.max_position_embeddings)
-            .min(TOKENS_MAX);
+        sentences.max_seq_length = sentences.max_seq_length.min(config.tokens_max());
         if sentences.max_seq_length < 2 {
             return Err(unusable("it takes no tokens"));
         }
@@ -140,10 +102,10 @@ impl SentenceModel {
         let tokens = Vec::from_iter(texts.iter().map(tokens));
         let (states, width) = (self.encoder.encode(&tokens), self.encoder.width());
         let mut rest = &states[..];
-        let pooled = |tokens: &Vec<usize>| {
+        let pooled = |tokens: &Tokens| {
             let own;
-            (own, rest) = rest.split_at(tokens.len() * width);
-            let count = if self.pools_mean { tokens.len() } else { 1 };
+            (own, rest) = rest.split_at(tokens.ids.len() * width);
+            let count = if self.pools_mean { tokens.ids.len() } else { 1 };
             let mean =
                 |at: usize| own[at..].iter().step_by(width).take(count).sum::<f32>() / count as f32;
             let mean = Vec::from_iter((0..width).map(mean));

@@ -7,7 +7,7 @@ use regex::Regex;
 use serde_json::Value as Json;
 use unicode_normalization::UnicodeNormalization;
 
-use super::unusable;
+use crate::folder::unusable;
 
 /// Controls, formats, private characters, and the replacement character.
 const INVISIBLE: &str = r"[\p{Cc}\p{Cf}\p{Co}\x{FFFD}--\t\n\r]";
@@ -16,6 +16,13 @@ const PUNCTUATION: &str = r"\p{P}[:punct:]";
 const IDEOGRAPHS: &str = r"\x{3400}-\x{4DBF}\x{4E00}-\x{9FFF}\x{F900}-\x{FAFF}\x{20000}-\x{2A6DF}\x{2A700}-\x{2B81F}\x{2B920}-\x{2CEAF}\x{2F800}-\x{2FA1F}";
 /// A longer word is unknown.
 const WORD_CHARS_MAX: usize = 100;
+
+/// The input of the encoder: one text, or a pair of texts.
+pub struct Tokens {
+    pub ids: Vec<usize>,
+    /// The number of ids that belong to the first text. The others have the second token type.
+    pub first_length: usize,
+}
 
 pub struct Tokenizer {
     /// A piece inside of a word begins with `##`.
@@ -92,8 +99,36 @@ impl Tokenizer {
 
     /// Returns the token ids of a text, enclosed in `[CLS]` and `[SEP]`. The result has at most `length` ids including
     /// these two, so `length` must be at least 2.
-    pub fn encode(&self, text: &str, length: usize) -> Vec<usize> {
-        let (mut ids, mut special) = (vec![self.first], self.special.find_iter(text));
+    pub fn encode(&self, text: &str, length: usize) -> Tokens {
+        let ids = [&[self.first][..], &self.ids(text, length - 2), &[self.last]].concat();
+        let first_length = ids.len();
+        Tokens { ids, first_length }
+    }
+
+    /// Returns `[CLS] query [SEP] text [SEP]` for each text, with at most `length` ids, which must be at least 3. The
+    /// longer part is truncated first.
+    pub fn encode_pairs(&self, query: &str, texts: &[String], length: usize) -> Vec<Tokens> {
+        let (query, room) = (self.ids(query, length), length - 3);
+        let pair = |text: &String| {
+            let text = self.ids(text, length);
+            let half = if query.len() > text.len() {
+                room.div_ceil(2)
+            } else {
+                room / 2
+            };
+            let query = &query[..query.len().min(half.max(room.saturating_sub(text.len())))];
+            let text = &text[..text.len().min(room - query.len())];
+            Tokens {
+                ids: [&[self.first][..], query, &[self.last], text, &[self.last]].concat(),
+                first_length: query.len() + 2,
+            }
+        };
+        texts.iter().map(pair).collect()
+    }
+
+    /// Returns the first `length` token ids of a text.
+    fn ids(&self, text: &str, length: usize) -> Vec<usize> {
+        let (mut ids, mut special) = (Vec::new(), self.special.find_iter(text));
         for part in self.special.split(text) {
             for word in self.word.find_iter(&self.normalized(part)).take(length) {
                 ids.extend(
@@ -110,8 +145,7 @@ impl Tokenizer {
                 break;
             }
         }
-        ids.truncate(length - 1);
-        ids.push(self.last);
+        ids.truncate(length);
         ids
     }
 

@@ -6,7 +6,7 @@ use nodedb_types::{Failure, Result};
 use serde::Deserialize;
 use serde_json::Value as Json;
 
-use super::unusable;
+use crate::folder::unusable;
 
 pub struct Weights<'a> {
     header: Json,
