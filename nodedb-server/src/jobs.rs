@@ -24,6 +24,7 @@ use nodedb_services::topic::retention::TopicRetention;
 use nodedb_transaction::background::{
     BackgroundJob, HeldAfterRestore, InEachDatabase, JobContext, JobRunner, Spawn,
 };
+use nodedb_transaction::node::load;
 use nodedb_transaction::persist::census::Census;
 use nodedb_transaction::persist::lineage;
 use nodedb_types::{Result, SqlState};
@@ -43,6 +44,15 @@ impl BackgroundJob for SaveLineage {
                 saved => saved,
             }
         })
+    }
+}
+
+/// Takes the samples for the view `ndb_load`.
+struct SampleLoad;
+
+impl BackgroundJob for SampleLoad {
+    fn run<'a>(&'a mut self, context: &'a JobContext) -> LocalBoxFuture<'a, Result<()>> {
+        load::sample(&context.worker)
     }
 }
 
@@ -114,6 +124,11 @@ fn list(config: &Config) -> Vec<(&'static str, Cadence, Box<dyn BackgroundJob>)>
             "census",
             Cadence::pausing(SECOND).throttled(20),
             Box::new(Census::default()),
+        ),
+        (
+            "load",
+            Cadence::pausing(load::SAMPLE_EVERY),
+            Box::new(SampleLoad),
         ),
         (
             "reply_cleanup",

@@ -44,6 +44,7 @@ mod log;
 mod machine;
 mod mcp;
 mod memory;
+mod monitoring;
 mod parquet_limits;
 mod replies;
 mod resp;

@@ -295,6 +295,8 @@ impl Archiver {
             self.store_restorable(&mut writer)?
         };
         note_time(&self.backups.archived_ms, cut);
+        self.backups
+            .publish(&self.storage.location, &writer.contents);
         if writer.contents.sequence != sequence {
             self.backups.save_history();
             let mut counts = self.backups.archive_counts();

@@ -15,6 +15,7 @@ use nodedb_data::backup::make::{Cores, Cut};
 use nodedb_query::settings::FollowerReads;
 use nodedb_transaction::node::cluster::Role;
 use nodedb_transaction::node::lineage::KnownLineage;
+use nodedb_transaction::node::monitor::Monitor;
 use nodedb_transaction::node::{Node, Worker};
 use nodedb_transaction::persist::{follower, lineage};
 use nodedb_transaction::shutdown;
@@ -33,6 +34,7 @@ const UNSET_CLOCK_MS_MAX: u64 = 1_000;
 pub(crate) struct NodeCores {
     pool: Pool,
     pub(super) clock: Arc<Clock>,
+    pub(super) monitor: Arc<Monitor>,
     lineage: Arc<KnownLineage>,
     replica: Option<Arc<Replica>>,
     /// Where the WAL ends, once the cores have stopped in order.
@@ -44,6 +46,7 @@ impl NodeCores {
         NodeCores {
             pool,
             clock: node.clock.clone(),
+            monitor: node.monitor.clone(),
             lineage: node.lineage.clone(),
             replica,
             last_cut: OnceLock::new(),

@@ -19,6 +19,7 @@ use nodedb_data::backup::{Wanted, check_wanted};
 use nodedb_data::core::run::IoChoice;
 use nodedb_data::wal::reserve::Reserve;
 use nodedb_files::location::Location;
+use nodedb_transaction::node::backups::StoredBackup;
 use nodedb_types::limits::HISTORIES_MAX;
 use nodedb_types::lineage::{Relation, branch_point, is_within};
 use nodedb_types::{CommitTs, Failure, Lsn, Result, SqlState};
@@ -121,6 +122,7 @@ impl NodeBackups {
     /// Starts the archive if one is configured. `node` is the id of this node in its cluster.
     pub fn start_archive(self: &Arc<Self>, node: Option<u64>) -> Result<()> {
         if let Some(location) = &self.config.archive {
+            self.publish(location, &Contents::default());
             let archive = Archive::start(self.clone(), location.clone(), node)?;
             assert!(self.archive.set(archive).is_ok(), "the archive starts once");
         }
@@ -165,6 +167,19 @@ impl NodeBackups {
         note_time(&self.stored_ms, cut);
         let until = writer.contents.range().map_or(0, |(_, until)| until.0);
         self.until.fetch_max(until, Relaxed);
+    }
+
+    /// Shows in the view `ndb_backups` what is stored at a location.
+    pub(super) fn publish(&self, location: &Location, contents: &Contents) {
+        let times = contents.lineage.times();
+        let period =
+            |(since, until): (CommitTs, CommitTs)| (times.unix_us(since), times.unix_us(until));
+        self.cores.monitor.backups.publish(StoredBackup {
+            location: location.to_string(),
+            is_archive: self.config.archive.as_ref() == Some(location),
+            bytes: contents.bytes(),
+            periods: contents.ranges().into_iter().map(period).collect(),
+        });
     }
 
     pub(super) fn archive_counts(&self) -> MutexGuard<'_, ArchiveCounts> {
@@ -419,6 +434,7 @@ impl Backups for NodeBackups {
             self.find_damage(&mut writer, fresh)?.map_or(Ok(()), Err)?;
         }
         self.save_history();
+        self.publish(&storage.location, &writer.contents);
         // The backup is complete. The next one removes what this one cannot.
         let _ = remove_garbage(&*writer.task.objects, &writer.contents);
         Ok(report(&mut writer))

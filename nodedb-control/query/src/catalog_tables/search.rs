@@ -11,8 +11,10 @@ use super::monitoring;
 /// The relations of `pg_catalog` that the control plane provides.
 const PROVIDED: &[&str] = &[
     "ndb_audit",
+    "ndb_backups",
     "ndb_consumers",
     "ndb_database_budgets",
+    "ndb_load",
     "ndb_nodes",
     "ndb_space",
     "ndb_vector_recall",

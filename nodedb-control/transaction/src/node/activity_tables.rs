@@ -84,6 +84,14 @@ impl SessionTables for Registry {
                 sessions: self,
                 reader: reader.who.clone(),
             })),
+            "ndb_backups" => Some(Arc::new(super::backups::BackupTable {
+                monitor: self.node()?.monitor.clone(),
+                reader: reader.who.clone(),
+            })),
+            "ndb_load" => Some(Arc::new(super::load::LoadTable {
+                monitor: self.node()?.monitor.clone(),
+                reader: reader.who.clone(),
+            })),
             "ndb_nodes" => Some(Arc::new(super::cluster::NodeTable(
                 self.cluster.get().cloned(),
             ))),

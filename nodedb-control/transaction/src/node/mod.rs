@@ -5,6 +5,7 @@
 
 pub mod activity;
 mod activity_tables;
+pub mod backups;
 pub mod batches;
 pub mod cancel;
 pub mod cluster;
@@ -14,6 +15,7 @@ pub mod job;
 pub mod lineage;
 pub mod listed;
 pub mod live;
+pub mod load;
 pub mod locks;
 pub mod model;
 pub mod monitor;

@@ -19,6 +19,8 @@ use nodedb_types::datetime::Interval;
 use nodedb_types::{Result, SqlState, Value};
 
 use super::activity::{Activity, Protocol};
+use super::backups::StoredBackups;
+use super::load::Samples;
 use super::statistics::{Counter, DatabaseCounters};
 use super::{Node, Worker};
 
@@ -59,6 +61,8 @@ pub struct Monitor {
     /// The time that all cores have spent in rounds of checkpoints, in microseconds.
     pub(super) checkpoint_us: Counter,
     pub(super) cores: CoreTotals,
+    pub(super) load: Samples,
+    pub backups: StoredBackups,
 }
 
 /// The sums of the cores' counters, as of the last call of [`collect_cores`].
