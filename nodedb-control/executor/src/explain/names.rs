@@ -267,6 +267,7 @@ impl Names {
             WindowKind::LastValue => "last_value",
             WindowKind::NthValue => "nth_value",
             WindowKind::Cluster(how) => how.name(),
+            WindowKind::MarginalRelevance => "mmr",
             WindowKind::Gather => "gather",
             WindowKind::Scatter => "scatter",
             WindowKind::Running => "running",

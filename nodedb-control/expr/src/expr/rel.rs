@@ -249,6 +249,8 @@ pub enum WindowKind {
     LastValue,
     NthValue,
     Cluster(crate::spatial::cluster::Clustering),
+    /// `mmr`: the position of a row in an order by maximal marginal relevance.
+    MarginalRelevance,
     Aggregate(AggregateKind),
     /// For the first row of a partition, `array_agg` over the whole partition. NULL for the other rows.
     Gather,

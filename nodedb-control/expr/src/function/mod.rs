@@ -17,6 +17,7 @@ mod bytes;
 pub mod cast;
 pub mod catalog;
 pub mod caught;
+mod chunk;
 mod citext;
 pub mod clause;
 pub mod collation;

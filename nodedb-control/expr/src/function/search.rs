@@ -3,6 +3,10 @@
 //! Fusion follows Cormack, Clarke and Büttcher, "Reciprocal Rank Fusion outperforms Condorcet and individual Rank Learning
 //! Methods" (2009), with a weight for each ranking: `score = Σ weight / (k + rank)`. The terms are added in the order of
 //! the rankings, so a score does not depend on the plan.
+//!
+//! Ranks alone let the weakest text match outweigh the best vector, which ruins searches of small tables. So unless the call
+//! gives `k`, we depart from the paper: with several rankings, each term is multiplied by the *strength* of its match. A
+//! strength depends only on the values within the ranking's depth, and so on no hidden row.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -18,13 +22,33 @@ use super::set::SetFunction;
 use super::{Argument, Function, INT8, TEXT_TYPE, array, compare, row, wrong_arguments};
 use crate::batch::Evaluated;
 
-/// The SQL type in which a ranked search result is passed to rank fusion (`rrf`): an array of encoded row keys, with
-/// the best row first.
+/// The SQL type in which a ranked search result is passed to rank fusion (`rrf`): an array of results of [`ENTRY`],
+/// with the best row first. It is also the type of the fused rows' encoded keys.
 pub const KEYS: DataType = DataType::Array(Element::Bytea);
 pub const WEIGHTS: DataType = DataType::Array(Element::Float8);
 
 /// The constant of the paper.
 const K_DEFAULT: f64 = 60.0;
+/// The BM25 score of one word that is in one of about 150 rows. `benches/relevance.py` changes little from 2 to 10.
+const SCORE_OF_HALF_STRENGTH: f64 = 5.0;
+
+/// The function that packs a row of a ranking into one value. Its arguments are `(is_score, value, key)`.
+pub static ENTRY: Function = row(
+    "rrf_entry",
+    &[Argument::Any; 3],
+    DataType::Bytea,
+    entry,
+    "a row's key with its distance or text score",
+);
+
+/// The function that finds a row in a ranking. Its arguments are `(ranking, key)`.
+pub static RANK_OF_KEY: Function = row(
+    "rrf_rank",
+    &[Argument::Any; 2],
+    DataType::Int8,
+    rank_of_key,
+    "the rank of a row; NULL if the ranking lacks it",
+);
 
 /// The function that combines a row's ranks in several search rankings into one score, by reciprocal rank fusion:
 /// `Σ weight / (k + rank)`. Its arguments are `(key, k, weights, ranking…)`, where `key` identifies the row.
@@ -51,7 +75,8 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
-/// The function that computes a fused score from a row's ranks. Its arguments are `(k, weights, rank…)`. A rank is NULL if
+/// The function that computes a fused score from a row's ranks. Its arguments are `k`, `weights`, and four for each
+/// ranking: the row's rank and value, and the first and last distance, which are NULL for text scores. A rank is NULL if
 /// the ranking lacks the row, and the score is NULL if all rankings do.
 pub static SCORE_OF_RANKS: Function = row(
     "rrf_of_ranks",
@@ -136,53 +161,156 @@ fn not_negative(value: &Value, what: &str) -> Result<f64> {
     }
 }
 
-/// Checks the arguments `(k, weights, ranking…)`, and fills in their defaults.
-fn weighted(arguments: &[Value]) -> Result<(f64, Vec<Value>, &[Value])> {
-    let [k, weights, rankings @ ..] = arguments else {
+/// The checked arguments `k` and `weights` of `rrf`.
+struct Formula {
+    k: f64,
+    weights: Vec<f64>,
+    uses_strength: bool,
+}
+
+impl Formula {
+    /// Checks the arguments for a number of rankings, and fills in their defaults.
+    fn new(k: &Value, weights: &Value, rankings: usize) -> Result<Formula> {
+        let uses_strength = matches!(k, Value::Null) && rankings > 1;
+        let k = match k {
+            Value::Null => K_DEFAULT,
+            k => not_negative(k, "the constant k")?,
+        };
+        let weights = match weights {
+            Value::Array(weights) => weights.items()?,
+            _ => vec![Value::Float8(1.0); rankings],
+        };
+        if weights.len() != rankings {
+            let weights = weights.len();
+            return Err(invalid("rrf needs one weight for each ranking")
+                .with_detail(format!("Rankings: {rankings}. Weights: {weights}.")));
+        }
+        let weights = weights.iter().map(|own| not_negative(own, "a weight"));
+        Ok(Formula {
+            k,
+            weights: weights.collect::<Result<_>>()?,
+            uses_strength,
+        })
+    }
+
+    /// Returns what one ranking adds to the score of a row.
+    fn term(&self, ranking: usize, rank: f64, strength: f64) -> f64 {
+        let strength = if self.uses_strength { strength } else { 1.0 };
+        self.weights[ranking] * strength / (self.k + rank)
+    }
+}
+
+/// The strength of a text match, below 1. BM25 grows with the number and the rarity of the matched words.
+fn score_strength(score: f64) -> f64 {
+    score / (score + SCORE_OF_HALF_STRENGTH)
+}
+
+/// The strength of a distance in a ranking from `first` to `last`. A row at half of the last distance has 1. The unit of
+/// the distances does not matter, and a ranking whose rows are all about equally far has little influence.
+fn distance_strength(distance: f64, first: f64, last: f64) -> f64 {
+    if first >= last {
+        return 1.0;
+    }
+    // Inner products are negative.
+    let share = (last - distance) / last.abs().max(first.abs());
+    if share.is_nan() {
+        // A distance is infinite.
+        2.0 * f64::from(u8::from(distance < last))
+    } else {
+        2.0 * share
+    }
+}
+
+/// A row in a ranking. Its bytes are 1 for a text score or 0 for a distance, that value in 8 bytes, and the row's key.
+struct Entry<'a> {
+    is_score: bool,
+    value: f64,
+    key: &'a [u8],
+}
+
+impl<'a> Entry<'a> {
+    fn read(item: &'a Value) -> Option<Entry<'a>> {
+        let Value::Bytea(bytes) = item else {
+            return None;
+        };
+        let (kind, rest) = bytes.split_first()?;
+        let (value, key) = rest.split_first_chunk()?;
+        Some(Entry {
+            is_score: *kind == 1,
+            value: f64::from_le_bytes(*value),
+            key,
+        })
+    }
+}
+
+fn entry(arguments: &[Value]) -> Result<Value> {
+    let [
+        Value::Bool(is_score),
+        Value::Float8(value),
+        Value::Bytea(key),
+    ] = arguments
+    else {
         return Err(wrong_arguments(arguments));
     };
-    let k = match k {
-        Value::Null => K_DEFAULT,
-        k => not_negative(k, "the constant k")?,
+    let parts: [&[u8]; 3] = [&[u8::from(*is_score)], &value.to_le_bytes(), key];
+    Ok(Value::Bytea(parts.concat()))
+}
+
+fn rank_of_key(arguments: &[Value]) -> Result<Value> {
+    let [Value::Array(ranking), Value::Bytea(key)] = arguments else {
+        return Err(wrong_arguments(arguments));
     };
-    let weights = match weights {
-        Value::Array(weights) => weights.items()?,
-        _ => vec![Value::Float8(1.0); rankings.len()],
-    };
-    if weights.len() != rankings.len() {
-        let (rankings, weights) = (rankings.len(), weights.len());
-        return Err(invalid("rrf needs one weight for each ranking")
-            .with_detail(format!("Rankings: {rankings}. Weights: {weights}.")));
-    }
-    Ok((k, weights, rankings))
+    let items = ranking.items()?;
+    let has_key = |item: &Value| Entry::read(item).is_some_and(|entry| entry.key == &key[..]);
+    let at = budget::ticking(&items).position(has_key);
+    Ok(at.map_or(Value::Null, |at| Value::Int8(at as i64 + 1)))
 }
 
 fn score_of_ranks(arguments: &[Value]) -> Result<Value> {
-    let (k, weights, ranks) = weighted(arguments)?;
+    let [k, weights, places @ ..] = arguments else {
+        return Err(wrong_arguments(arguments));
+    };
+    let places = places.as_chunks::<4>().0;
+    let formula = Formula::new(k, weights, places.len())?;
     let mut score = None;
-    for (rank, weight) in ranks.iter().zip(&weights) {
-        let weight = not_negative(weight, "a weight")?;
-        if let Value::Int8(rank) = rank {
-            *score.get_or_insert(0.0) += weight / (k + *rank as f64);
-        }
+    for (ranking, place) in places.iter().enumerate() {
+        let [Value::Int8(rank), Value::Float8(value), first, last] = place else {
+            continue;
+        };
+        let strength = match (first, last) {
+            (Value::Float8(first), Value::Float8(last)) => distance_strength(*value, *first, *last),
+            _ => score_strength(*value),
+        };
+        *score.get_or_insert(0.0) += formula.term(ranking, *rank as f64, strength);
     }
     Ok(score.map_or(Value::Null, Value::Float8))
 }
 
 /// The score of each key, from `(k, weights, ranking…)`. A ranking without rows is NULL.
 fn fuse(arguments: &[Value]) -> Result<HashMap<Vec<u8>, f64>> {
-    let (k, weights, rankings) = weighted(arguments)?;
+    let [k, weights, rankings @ ..] = arguments else {
+        return Err(wrong_arguments(arguments));
+    };
+    let formula = Formula::new(k, weights, rankings.len())?;
     let mut scores = HashMap::new();
-    for (ranking, weight) in rankings.iter().zip(&weights) {
-        let weight = not_negative(weight, "a weight")?;
-        let Value::Array(keys) = ranking else {
+    for (ranking, list) in rankings.iter().enumerate() {
+        let Value::Array(list) = list else {
             continue;
         };
-        budget::reserve(keys.bytes().len() + keys.len() * 2 * size_of::<Value>());
-        for (at, key) in budget::ticking(keys.items()?.into_iter().enumerate()) {
-            if let Value::Bytea(key) = key {
-                *scores.entry(key).or_insert(0.0) += weight / (k + (at + 1) as f64);
-            }
+        budget::reserve(2 * list.bytes().len() + list.len() * 2 * size_of::<Value>());
+        let items = list.items()?;
+        let ends = [items.first(), items.last()].map(|item| item.and_then(Entry::read));
+        let [Some(first), Some(last)] = ends else {
+            continue;
+        };
+        for (at, entry) in budget::ticking(items.iter().filter_map(Entry::read).enumerate()) {
+            let strength = if entry.is_score {
+                score_strength(entry.value)
+            } else {
+                distance_strength(entry.value, first.value, last.value)
+            };
+            let term = formula.term(ranking, (at + 1) as f64, strength);
+            *scores.entry(entry.key.to_vec()).or_insert(0.0) += term;
         }
     }
     Ok(scores)

@@ -183,6 +183,7 @@ pub fn record(name: &str) -> Option<Columns> {
 
 fn all() -> impl Iterator<Item = &'static SetFunction> {
     let others = [
+        super::chunk::SET_FUNCTIONS,
         super::jsonpath::SET_FUNCTIONS,
         super::transaction::SET_FUNCTIONS,
         spatial::sets::FUNCTIONS,

@@ -16,6 +16,13 @@ use super::select::sort_key;
 use super::state::Clause;
 use super::{Binder, collation, common_type_of, type_of};
 
+/// The arguments of `mmr`: a row's vector, the query's vector, and optionally lambda.
+const MMR_ARGUMENTS: [DataType; 3] = [
+    DataType::Vector(None),
+    DataType::Vector(None),
+    DataType::Float8,
+];
+
 pub(super) fn kind(name: &str) -> Option<WindowKind> {
     Some(match name {
         "row_number" => WindowKind::RowNumber,
@@ -29,6 +36,7 @@ pub(super) fn kind(name: &str) -> Option<WindowKind> {
         "first_value" => WindowKind::FirstValue,
         "last_value" => WindowKind::LastValue,
         "nth_value" => WindowKind::NthValue,
+        "mmr" => WindowKind::MarginalRelevance,
         "st_clusterdbscan" => WindowKind::Cluster(Clustering::Dbscan),
         "st_clusterkmeans" => WindowKind::Cluster(Clustering::KMeans),
         _ => return None,
@@ -273,6 +281,11 @@ impl Binder<'_> {
         let value = types.first().copied().flatten();
         let value = value.unwrap_or(DataType::Text(None));
         let number = DataType::Int4;
+        let fit = |wanted: &[DataType]| {
+            types.iter().zip(wanted).all(|(given, wanted)| {
+                given.is_none_or(|own| nodedb_expr::coercion::casts_implicitly(own, *wanted))
+            })
+        };
         let (expected, returns) = match (kind, types.len()) {
             (WindowKind::RowNumber | WindowKind::Rank | WindowKind::DenseRank, 0) => {
                 (vec![], DataType::Int8)
@@ -289,14 +302,13 @@ impl Binder<'_> {
             }
             (WindowKind::FirstValue | WindowKind::LastValue, 1) => (vec![value], value),
             (WindowKind::NthValue, 2) if is_count(1) => (vec![value, number], value),
-            (WindowKind::Cluster(how), count) if count == how.arguments().len() => {
-                let fits = |(given, wanted): (&Option<DataType>, &DataType)| {
-                    given.is_none_or(|own| nodedb_expr::coercion::casts_implicitly(own, *wanted))
-                };
-                if !types.iter().zip(how.arguments()).all(fits) {
-                    return Err(none());
-                }
+            (WindowKind::Cluster(how), count)
+                if count == how.arguments().len() && fit(how.arguments()) =>
+            {
                 (how.arguments().to_vec(), number)
+            }
+            (WindowKind::MarginalRelevance, 2 | 3) if fit(&MMR_ARGUMENTS) => {
+                (MMR_ARGUMENTS.to_vec(), DataType::Int8)
             }
             _ => return Err(none()),
         };

@@ -151,6 +151,9 @@ pub(super) fn of(call: &Call) -> Result<Box<dyn Function>> {
         WindowKind::Cluster(how) => {
             Box::new(super::cluster::Clusters::new(how, call.arguments.clone()))
         }
+        WindowKind::MarginalRelevance => Box::new(super::diversity::MarginalRelevance::new(
+            call.arguments.clone(),
+        )),
         WindowKind::Gather => Box::new(super::gather::Gather::new(call)?),
         WindowKind::Scatter => Box::new(super::gather::Scatter::new(call)?),
         WindowKind::Running | WindowKind::Fusion | WindowKind::Facet => {

@@ -15,6 +15,7 @@
 mod accumulator;
 mod aggregate;
 mod cluster;
+mod diversity;
 mod frame;
 mod function;
 mod gather;

@@ -1,11 +1,11 @@
 //! `ORDER BY rrf(ranking, …) DESC`: reciprocal rank fusion.
 //!
-//! 1. Each ranking is a top-k query over the rows of the WHERE clause, so it uses its index. It returns only keys.
+//! 1. Each ranking is a top-k query over the rows of the WHERE clause, so it uses its index. It returns only keys and values.
 //! 2. The lists of keys are fused ([`nodedb_expr::function::search`]).
 //! 3. The query reads the best rows by key, and computes its select list for them alone.
 
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::search::{FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
+use nodedb_expr::function::search::{ENTRY, FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
 use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
 use nodedb_types::limits::RANKINGS_MAX;
 
@@ -35,7 +35,7 @@ pub(super) struct Fusion {
     /// `k` and the weights.
     options: Vec<Expr>,
     /// The rankings that `rrf(…)` combines into one score. Each pair has the ranking's sort order, and an expression that
-    /// returns the primary keys of its top rows.
+    /// returns the primary keys and values of its top rows.
     pub rankings: Vec<(SortKey, Expr)>,
 }
 
@@ -270,7 +270,7 @@ pub(super) fn of_table(
     })
 }
 
-/// The keys of the best rows of one ranking, as an array.
+/// The keys and values of the best rows of one ranking, as an array.
 fn best_keys(
     binder: &mut Binder<'_>,
     rows: &mut Rel,
@@ -301,13 +301,15 @@ fn best_keys(
         offset: None,
     };
     let best = filtered(best, is_ranked(value.clone(), order.descending));
+    let entry = vec![Expr::bool(order.descending), value.clone(), key];
+    let entry = call(&ENTRY, entry, DataType::Bytea);
     let by_value = SortKey {
         expr: value,
         ..order.clone()
     };
     let list = AggregateCall {
         order: std::iter::once(by_value).chain(ties).collect(),
-        ..aggregate_of(AggregateKind::ArrayAgg, vec![key], KEYS)
+        ..aggregate_of(AggregateKind::ArrayAgg, vec![entry], KEYS)
     };
     search::total(binder, best, list, "rrf")
 }

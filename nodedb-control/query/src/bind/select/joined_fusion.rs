@@ -138,6 +138,7 @@ fn by_windows(
     let last = Expr::column(depth.0, DataType::Int8);
     binder.count_expressions(search::expression_size(&depth.1))?;
     let (mut values, mut calls, mut arguments) = (vec![depth], Vec::new(), fused.arguments);
+    let mut ends = Vec::new();
     for ranking in fused.order {
         let (value_id, rank_id) = (binder.column_id(), binder.column_id());
         let (value, rank) = (
@@ -163,23 +164,42 @@ fn by_windows(
             compared(CompareOp::LtEq, rank.clone(), last.clone()),
         ]);
         let counts = Expr::And(vec![
-            fusion::is_ranked(value, ranking.descending),
+            fusion::is_ranked(value.clone(), ranking.descending),
             is_within,
         ]);
-        arguments.push(Expr::Case {
-            branches: vec![(counts, rank)],
-            otherwise: Box::new(null(DataType::Int8)),
-            data_type: DataType::Int8,
-        });
+        let if_counted = |e: Expr| Expr::Case {
+            otherwise: Box::new(null(e.data_type())),
+            data_type: e.data_type(),
+            branches: vec![(counts.clone(), e)],
+        };
+        arguments.extend([if_counted(rank), value.clone()]);
+        for kind in [AggregateKind::Min, AggregateKind::Max] {
+            if ranking.descending {
+                arguments.push(null(DataType::Float8));
+                continue;
+            }
+            let end = WindowCall {
+                kind: WindowKind::Aggregate(kind),
+                arguments: vec![if_counted(value.clone())],
+                returns: DataType::Float8,
+                ..row_number(Vec::new(), Vec::new())
+            };
+            let end_id = binder.column_id();
+            arguments.push(Expr::column(end_id, DataType::Float8));
+            ends.push((end_id, end));
+        }
         values.push((value_id, ranking.expr));
     }
     let input = Box::new(extended(&binder.statement, rows, values));
     let score = call(&SCORE_OF_RANKS, arguments, DataType::Float8);
-    let scored = extended(
-        &binder.statement,
-        Rel::Window { input, calls },
-        vec![(id, score)],
-    );
+    let mut ranked = Rel::Window { input, calls };
+    if !ends.is_empty() {
+        ranked = Rel::Window {
+            input: Box::new(ranked),
+            calls: ends,
+        };
+    }
+    let scored = extended(&binder.statement, ranked, vec![(id, score)]);
     Ok(filtered(
         scored,
         is_null(Expr::column(id, DataType::Float8)).negate(),

@@ -8,7 +8,7 @@
 mod condition;
 
 use nodedb_expr::function::compare::CompareOp;
-use nodedb_expr::function::search::ERROR_OF;
+use nodedb_expr::function::search::{ERROR_OF, RANK_OF_KEY};
 use nodedb_expr::rel::Scan;
 use nodedb_sql::print;
 
@@ -372,12 +372,11 @@ fn ranking_steps(
     let (mut steps, mut labels) = (Vec::new(), labels.into_iter());
     let key = for_row(binder, subject, fusion.key.clone())?;
     for (number, (order, list)) in (1..).zip(&fusion.rankings) {
-        let place = binder.call(
-            "array_position",
+        let place = call(
+            &RANK_OF_KEY,
             vec![list.clone(), key.clone()],
-            Span::empty(),
-        )?;
-        let place = binder.convert(place, DataType::Int8, false)?;
+            DataType::Int8,
+        );
         let mut keys = vec![order.clone()];
         keys.extend(Binder::key_order(&subject.scan, &keys));
         let exact = rank_among(binder, subject, subject.rows.clone(), &keys)?;

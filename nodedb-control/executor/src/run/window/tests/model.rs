@@ -256,7 +256,10 @@ impl Part<'_> {
         let first = peers.clone().next().expect("itself");
         let frame = self.frame(row, call.frame.as_ref());
         match call.kind {
-            WindowKind::Cluster(_) | WindowKind::Gather | WindowKind::Scatter => {
+            WindowKind::Cluster(_)
+            | WindowKind::MarginalRelevance
+            | WindowKind::Gather
+            | WindowKind::Scatter => {
                 unreachable!("the tests do not generate it")
             }
             WindowKind::RowNumber => Value::Int8(row as i64 + 1),
