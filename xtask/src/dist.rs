@@ -1,4 +1,7 @@
-//! `cargo xtask dist [--binary FILE | --pgo] [--out DIR]`: makes a tarball and a Debian package.
+//! `cargo xtask dist [--binary FILE [--library FILE] | --pgo] [--out DIR] [KIND…]`: makes the packages of a release.
+//!
+//! The kinds are in [`KINDS`], and their names in `packaging/names.json`. Without a kind it makes all, except those
+//! that need a C library or a Docker engine that is not there.
 //!
 //! Without `--binary` it first builds with the profile `distribution`. The binary writes its own manual pages and
 //! completions, so it must run on this machine.
@@ -8,8 +11,9 @@
 //! does the binary. Only the crates of the workspace are built twice, with the generic code that they use. So the code of
 //! dependencies that is not generic, such as the SQL parser, gets no profile.
 //!
-//! The other files are in `packaging/`. It needs binutils, tar, gzip and dpkg-dev. All files get the
-//! time `SOURCE_DATE_EPOCH`, or that of the last commit, so the same binary gives the same archives.
+//! The other files are in `packaging/`. It needs binutils, tar, gzip, dpkg-dev and Python 3.11, and for the browser SDK
+//! npm and Rust's target for WebAssembly. All files get the time `SOURCE_DATE_EPOCH`, or that of the last commit, so the
+//! same binaries give the same archives.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,9 +36,19 @@ multi-model database server that speaks the PostgreSQL protocol
  .
  This package has the server, its systemd service, the shell and the tools.";
 
-const USAGE: &str = "usage: cargo xtask dist [--binary FILE | --pgo] [--out DIR]";
+const USAGE: &str = "usage: cargo xtask dist [--binary FILE [--library FILE] | --pgo] [--out DIR] \
+    [tarball] [debian] [wheel] [node] [browser] [image]";
 const BUILD: &str =
-    "build --profile distribution --locked --package nodedb-cli --features jemalloc";
+    "build --profile distribution --locked --package nodedb-cli --features nodedb-cli/jemalloc";
+/// Added to [`BUILD`]. One build of both compiles their dependencies once.
+const WITH_LIBRARY: &str = "--package nodedb-ffi --features nodedb-ffi/library";
+/// PyPI's usual limit for a file.
+const FILE_BYTES_MAX: u64 = 100_000_000;
+
+/// The packages, in the order in which they are made. The image is made of the tarball.
+const KINDS: [&str; 6] = ["tarball", "debian", "wheel", "node", "browser", "image"];
+/// The kinds that contain the C library.
+const LIBRARY_KINDS: [&str; 2] = ["wheel", "node"];
 
 /// The shell, and the file of its completions below `share`.
 const COMPLETIONS: [(&str, &str); 3] = [
@@ -43,71 +57,134 @@ const COMPLETIONS: [(&str, &str); 3] = [
     ("fish", "fish/vendor_completions.d/ndb.fish"),
 ];
 
+#[derive(Default)]
+struct Options {
+    binary: Option<PathBuf>,
+    library: Option<PathBuf>,
+    out: Option<PathBuf>,
+    is_guided: bool,
+    kinds: Vec<&'static str>,
+}
+
 struct Release<'a> {
     workspace: &'a Path,
+    /// The name of each kind of package.
+    names: Value,
     version: String,
     /// Seconds since 1970.
     time: String,
     out: PathBuf,
+    /// A temporary folder.
+    stage: PathBuf,
+}
+
+impl Options {
+    fn parse() -> Result<Self> {
+        let (mut options, mut named) = (Self::default(), Vec::new());
+        let mut arguments = std::env::args().skip(2);
+        while let Some(argument) = arguments.next() {
+            let mut path = || anyhow::Ok(std::path::absolute(arguments.next().context(USAGE)?)?);
+            match argument.as_str() {
+                "--pgo" => options.is_guided = true,
+                "--binary" => options.binary = Some(path()?),
+                "--library" => options.library = Some(path()?),
+                "--out" => options.out = Some(path()?),
+                kind if KINDS.contains(&kind) => named.push(kind.to_owned()),
+                _ => bail!("{USAGE}"),
+            }
+        }
+        let is_given = options.binary.is_some();
+        let is_contradictory = if is_given {
+            options.is_guided
+        } else {
+            options.library.is_some()
+        };
+        ensure!(!is_contradictory, "{USAGE}");
+        let is_named = |kind: &str| named.iter().any(|name| name == kind);
+        let lacks_library = is_given && options.library.is_none();
+        for kind in KINDS {
+            let is_source = kind == "tarball" && is_named("image");
+            if !(named.is_empty() || is_named(kind) || is_source) {
+                continue;
+            }
+            let missing = match kind {
+                _ if lacks_library && LIBRARY_KINDS.contains(&kind) => "--library beside --binary",
+                "image" if !has_docker() => "a Docker engine",
+                _ => {
+                    options.kinds.push(kind);
+                    continue;
+                }
+            };
+            ensure!(named.is_empty(), "{kind} needs {missing}");
+            eprintln!("{kind} is left out: it needs {missing}");
+        }
+        Ok(options)
+    }
+
+    /// Builds the binaries that the kinds need, unless they are given.
+    fn build(&mut self, workspace: &Path, target: &Path) -> Result<()> {
+        if self.binary.is_some() || self.kinds == ["browser"] {
+            return Ok(());
+        }
+        let mut arguments = Vec::from_iter(BUILD.split(' '));
+        if LIBRARY_KINDS.iter().any(|kind| self.kinds.contains(kind)) {
+            arguments.extend(WITH_LIBRARY.split(' '));
+            self.library = Some(target.join("distribution/libnodedb.so"));
+        }
+        if self.is_guided {
+            build_guided(workspace, target, &arguments)?;
+        } else {
+            output(cargo(workspace).args(arguments))?;
+        }
+        self.binary = Some(target.join("distribution/ndb"));
+        Ok(())
+    }
 }
 
 pub fn run(workspace: &Path) -> Result<bool> {
-    let (mut binary, mut out, mut is_guided) = (None, None, false);
-    let mut arguments = std::env::args().skip(2);
-    while let Some(option) = arguments.next() {
-        if option == "--pgo" {
-            is_guided = true;
-            continue;
-        }
-        match (option.as_str(), arguments.next()) {
-            ("--binary", Some(file)) => binary = Some(PathBuf::from(file)),
-            ("--out", Some(dir)) => out = Some(PathBuf::from(dir)),
-            _ => bail!("{USAGE}"),
-        }
-    }
-    let metadata = output(cargo(workspace).args(["metadata", "--format-version=1", "--locked"]))?;
-    let metadata: Value = serde_json::from_str(&metadata)?;
-    let target = Path::new(
-        metadata["target_directory"]
-            .as_str()
-            .context("no target folder")?,
-    );
-    let binary = match binary {
-        Some(_) if is_guided => bail!("{USAGE}"),
-        Some(binary) => std::path::absolute(binary)?,
-        None if is_guided => build_guided(workspace, target)?,
-        None => {
-            output(cargo(workspace).args(BUILD.split(' ')))?;
-            target.join("distribution/ndb")
-        }
-    };
-    let version = output(Command::new(&binary).arg("--version"))?;
-    let version = version
-        .trim()
-        .strip_prefix("ndb ")
-        .context("the binary is not ndb")?;
-    let release = Release {
+    let mut options = Options::parse()?;
+    let metadata = metadata(workspace)?;
+    let target = metadata["target_directory"].as_str();
+    let target = Path::new(target.context("no target folder")?);
+    let out = options.out.take().unwrap_or_else(|| target.join("dist"));
+    let names = fs::read_to_string(workspace.join("packaging/names.json"))?;
+    let mut release = Release {
         workspace,
-        version: version.to_owned(),
+        names: serde_json::from_str(&names)?,
+        version: env!("CARGO_PKG_VERSION").to_owned(),
         time: time(workspace),
-        out: std::path::absolute(out.unwrap_or_else(|| target.join("dist")))?,
+        stage: out.join(format!(".stage-{}", std::process::id())),
+        out,
     };
-    let stage = release.out.join(format!(".stage-{}", std::process::id()));
-    let made = release.make(&stage, &binary, &metadata);
+    let made = release.make(&mut options, target);
     // A failure may have come before the folder was made.
-    let _ = fs::remove_dir_all(&stage);
+    let _ = fs::remove_dir_all(&release.stage);
+    let mut fits = true;
     for file in made? {
-        println!(
-            "{} ({} MB)",
-            file.display(),
-            fs::metadata(&file)?.len() >> 20
-        );
+        let bytes = fs::metadata(&file)?.len();
+        println!("{} ({:.1} MB)", file.display(), bytes as f64 / 1e6);
+        if bytes > FILE_BYTES_MAX {
+            eprintln!("{} has more than {FILE_BYTES_MAX} bytes", file.display());
+            fits = false;
+        }
     }
-    Ok(true)
+    Ok(fits)
 }
 
-/// Builds with profile-guided optimisation, and returns the binary.
-fn build_guided(workspace: &Path, target: &Path) -> Result<PathBuf> {
+fn has_docker() -> bool {
+    let answer = Command::new("docker").arg("info").output();
+    answer.is_ok_and(|answer| answer.status.success())
+}
+
+fn metadata(workspace: &Path) -> Result<Value> {
+    let text = output(
+        cargo(workspace).args("metadata --format-version=1 --locked --all-features".split(' ')),
+    )?;
+    Ok(serde_json::from_str(&text)?)
+}
+
+/// Builds with profile-guided optimisation. The library gets the profile of `ndb`.
+fn build_guided(workspace: &Path, target: &Path, arguments: &[&str]) -> Result<()> {
     // A missing tool is reported before the long build.
     let profdata = llvm_profdata()?;
     let training = || {
@@ -126,7 +203,7 @@ fn build_guided(workspace: &Path, target: &Path) -> Result<PathBuf> {
         let clean = "clean --profile distribution --workspace";
         output(cargo(workspace).args(clean.split(' ')))?;
         let mut command = cargo(workspace);
-        command.args(BUILD.split(' ')).env("NODEDB_PGO_FLAG", flag);
+        command.args(arguments).env("NODEDB_PGO_FLAG", flag);
         output(command.env("RUSTC_WORKSPACE_WRAPPER", &wrapper))
     };
     let (raw, merged) = (target.join("pgo/raw"), target.join("pgo/ndb.profdata"));
@@ -144,7 +221,7 @@ fn build_guided(workspace: &Path, target: &Path) -> Result<PathBuf> {
     let mut merge = Command::new(profdata);
     output(merge.args(["merge", "-o"]).arg(&merged).arg(&raw))?;
     build(format!("-Cprofile-use={}", merged.display()))?;
-    Ok(binary)
+    Ok(())
 }
 
 /// Finds the program that merges profiles. That of a Linux distribution is usually too old for the compiler's format.
@@ -164,10 +241,109 @@ fn rustc_print(what: &str) -> Result<String> {
 }
 
 impl Release<'_> {
-    fn make(&self, stage: &Path, binary: &Path, metadata: &Value) -> Result<[PathBuf; 2]> {
-        let name = format!("nodedb-{}-{}-linux", self.version, std::env::consts::ARCH);
-        let prefix = stage.join(&name);
-        self.install(&prefix, binary, metadata)?;
+    fn make(&mut self, options: &mut Options, target: &Path) -> Result<Vec<PathBuf>> {
+        // The short build comes first, so that a missing tool is reported before the long one.
+        if options.kinds.contains(&"browser") {
+            self.build_browser()?;
+        }
+        options.build(self.workspace, target)?;
+        if let Some(binary) = &options.binary {
+            let version = output(Command::new(binary).arg("--version"))?;
+            let version = version.trim().strip_prefix("ndb ");
+            self.version = version.context("the binary is not ndb")?.to_owned();
+            self.install(&self.prefix(), binary)?;
+        }
+        if let Some(library) = &options.library {
+            strip(library, &self.stage.join("libnodedb.so"))?;
+        }
+        let mut files = Vec::new();
+        for kind in &options.kinds {
+            match *kind {
+                "tarball" => files.push(self.tarball()?),
+                "debian" => files.push(self.debian()?),
+                "image" => files.extend(made_by(self.script("make_image.py").arg(&self.out))?),
+                kind => files.extend(self.language_package(kind)?),
+            }
+        }
+        Ok(files)
+    }
+
+    fn name(&self, kind: &str) -> &str {
+        let name = self.names[kind].as_str();
+        name.expect("packaging/names.json names each kind")
+    }
+
+    /// The name of the tarball, and of the folder in it.
+    fn stem(&self) -> String {
+        let (name, machine) = (self.name("tarball"), std::env::consts::ARCH);
+        format!("{name}-{}-{machine}-linux", self.version)
+    }
+
+    /// The folder with the files of the tarball. The other packages take theirs from it.
+    fn prefix(&self) -> PathBuf {
+        self.stage.join(self.stem())
+    }
+
+    fn doc(&self, prefix: &Path) -> PathBuf {
+        prefix.join("share/doc").join(self.name("debian"))
+    }
+
+    fn script(&self, name: &str) -> Command {
+        let mut python = Command::new("python3");
+        python
+            .arg("-B")
+            .arg(self.workspace.join("packaging").join(name));
+        python
+    }
+
+    /// Builds the browser SDK in a copy of its folder, so that no file of an earlier build is packaged.
+    fn build_browser(&self) -> Result<()> {
+        let (source, copy) = (
+            self.workspace.join("bindings/browser"),
+            self.stage.join("browser"),
+        );
+        self.copy("LICENSE", &copy)?;
+        let sources = "src .npmrc package.json package-lock.json tsconfig.json tsconfig.build.json";
+        let mut cp = Command::new("cp");
+        output(
+            cp.arg("-R")
+                .args(sources.split(' '))
+                .arg(&copy)
+                .current_dir(&source),
+        )?;
+        let mut module = crate::child::command(source.join("wasm/build"));
+        output(module.env("WASM_OUT", copy.join("dist")))?;
+        for arguments in ["ci --silent", "run --silent build:js"] {
+            output(
+                Command::new("npm")
+                    .args(arguments.split(' '))
+                    .current_dir(&copy),
+            )?;
+        }
+        let crates = licenses(&source.join("wasm"), &["nodedb-sync-wasm"])?;
+        write(&copy.join("THIRD-PARTY"), &crates)
+    }
+
+    /// Makes the wheel or a package for npm. It may be split into two files.
+    fn language_package(&self, kind: &str) -> Result<Vec<PathBuf>> {
+        let mut script = self.script("make_package.py");
+        script.args([kind, "--version", &self.version, "--time", &self.time]);
+        script.arg(format!("--file-bytes-max={FILE_BYTES_MAX}"));
+        script.arg("--out").arg(&self.out);
+        if LIBRARY_KINDS.contains(&kind) {
+            script.arg("--notices").arg(self.doc(&self.prefix()));
+            script.arg("--ndb").arg(self.prefix().join("bin/ndb"));
+            script.arg("--library").arg(self.stage.join("libnodedb.so"));
+        } else {
+            let built = self.stage.join("browser");
+            script.arg("--notices").arg(&built);
+            script.arg("--built").arg(&built);
+        }
+        made_by(&mut script)
+    }
+
+    fn tarball(&self) -> Result<PathBuf> {
+        let name = self.stem();
         let tarball = self.out.join(format!("{name}.tar.gz"));
         let mut tar = Command::new("tar");
         tar.args([
@@ -183,17 +359,15 @@ impl Release<'_> {
             &format!("--mtime=@{}", self.time),
             "--file",
         ]);
-        output(tar.arg(&tarball).arg(&name).current_dir(stage))?;
-        Ok([tarball, self.debian(stage, &prefix)?])
+        output(tar.arg(&tarball).arg(&name).current_dir(&self.stage))?;
+        Ok(tarball)
     }
 
-    /// Writes the files that both archives have, as they stand below `/usr` or `/usr/local`.
-    fn install(&self, prefix: &Path, binary: &Path, metadata: &Value) -> Result<()> {
-        let (share, doc) = (prefix.join("share"), prefix.join("share/doc/nodedb"));
+    /// Writes the files of the tarball and the Debian package, as they stand below `/usr` or `/usr/local`.
+    fn install(&self, prefix: &Path, binary: &Path) -> Result<()> {
+        let (share, doc) = (prefix.join("share"), self.doc(prefix));
         fs::create_dir_all(prefix.join("bin"))?;
-        let mut strip = Command::new("strip");
-        strip.args(["--remove-section=.comment", "-o"]);
-        output(strip.arg(prefix.join("bin/ndb")).arg(binary))?;
+        strip(binary, &prefix.join("bin/ndb"))?;
         output(
             Command::new(binary)
                 .args(["manual", "--dir"])
@@ -221,7 +395,7 @@ impl Release<'_> {
             let file = format!("packaging/monitoring/{file}");
             self.copy(&file, &share.join("nodedb/monitoring"))?;
         }
-        let crates = licenses(self.workspace, metadata)?;
+        let crates = licenses(self.workspace, &["nodedb-cli", "nodedb-ffi"])?;
         let console = fs::read_to_string(self.workspace.join("console/dist/licenses.txt"))?;
         write(
             &doc.join("THIRD-PARTY"),
@@ -234,12 +408,13 @@ impl Release<'_> {
         write(&folder.join(file.rsplit('/').next().unwrap_or(file)), &text)
     }
 
-    /// Moves `prefix` into a package.
-    fn debian(&self, stage: &Path, prefix: &Path) -> Result<PathBuf> {
+    fn debian(&self) -> Result<PathBuf> {
+        let (stage, name) = (&self.stage, self.name("debian"));
         let root = stage.join("debian/nodedb");
-        let (control, doc) = (root.join("DEBIAN"), root.join("usr/share/doc/nodedb"));
+        let (control, doc) = (root.join("DEBIAN"), self.doc(&root.join("usr")));
         fs::create_dir_all(&control)?;
-        fs::rename(prefix, root.join("usr"))?;
+        let mut cp = Command::new("cp");
+        output(cp.arg("-a").arg(self.prefix()).arg(root.join("usr")))?;
         fs::remove_file(doc.join("LICENSE"))?;
         fs::remove_dir_all(doc.join("examples"))?;
         self.copy("packaging/debian/copyright", &doc)?;
@@ -256,11 +431,11 @@ impl Release<'_> {
         let maintainer = format!("{MAINTAINER} <{address}>");
         let date = output(Command::new("date").args(["-uR", "-d", &format!("@{}", self.time)]))?;
         let changes = format!(
-            "nodedb ({version}) stable; urgency=medium\n\n  * See CHANGELOG.md.gz.\n\n -- {maintainer}  {date}"
+            "{name} ({version}) stable; urgency=medium\n\n  * See CHANGELOG.md.gz.\n\n -- {maintainer}  {date}"
         );
         write(&doc.join("changelog"), &changes)?;
-        let finish = "gzip -9n usr/share/man/man1/* usr/share/doc/nodedb/changelog usr/share/doc/nodedb/CHANGELOG.md \
-            usr/share/doc/nodedb/THIRD-PARTY && chmod -R go+rX,go-w . \
+        let finish = "gzip -9n usr/share/man/man1/* usr/share/doc/*/changelog usr/share/doc/*/CHANGELOG.md \
+            usr/share/doc/*/THIRD-PARTY && chmod -R go+rX,go-w . \
             && find lib usr -type f | LC_ALL=C sort | xargs md5sum >DEBIAN/md5sums && du -sk --apparent-size . | cut -f1";
         let kilobytes = output(Command::new("sh").args(["-c", finish]).current_dir(&root))?;
 
@@ -278,7 +453,7 @@ impl Release<'_> {
         let libraries = libraries.trim().trim_start_matches("shlibs:Depends=");
         let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
         let fields = [
-            ("Package", "nodedb"),
+            ("Package", name),
             ("Version", &version),
             ("Architecture", architecture.trim()),
             ("Maintainer", &maintainer),
@@ -297,7 +472,7 @@ impl Release<'_> {
                 .concat(),
         )?;
         let package = self.out.join(format!(
-            "nodedb_{}_{}.deb",
+            "{name}_{}_{}.deb",
             self.version,
             architecture.trim()
         ));
@@ -311,10 +486,23 @@ impl Release<'_> {
     }
 }
 
-/// The libraries in the binary, and the texts of their licenses. Equal texts are listed once.
-fn licenses(workspace: &Path, metadata: &Value) -> Result<String> {
-    let tree = "tree --locked --package=nodedb-cli --all-features --edges=normal,no-proc-macro --prefix=none";
-    let linked = output(cargo(workspace).args(tree.split(' ')))?;
+fn strip(binary: &Path, stripped: &Path) -> Result<()> {
+    let mut strip = Command::new("strip");
+    strip.args(["--remove-section=.comment", "-o"]);
+    output(strip.arg(stripped).arg(binary)).map(drop)
+}
+
+/// Runs a script that prints the files that it has made.
+fn made_by(script: &mut Command) -> Result<Vec<PathBuf>> {
+    Ok(output(script)?.lines().map(PathBuf::from).collect())
+}
+
+/// The libraries in these crates of a workspace, and the texts of their licenses. Equal texts are listed once.
+fn licenses(workspace: &Path, crates: &[&str]) -> Result<String> {
+    let mut tree = cargo(workspace);
+    tree.args("tree --locked --all-features --edges=normal,no-proc-macro --prefix=none".split(' '));
+    let linked = output(tree.args(crates.iter().map(|name| format!("--package={name}"))))?;
+    let metadata = metadata(workspace)?;
     let (mut list, mut texts) = (String::new(), BTreeMap::<String, Vec<&str>>::new());
     for package in metadata["packages"].as_array().context("no packages")? {
         let field = |name: &str| package[name].as_str().unwrap_or_default();

@@ -42,7 +42,7 @@ const COMMANDS: &[Command] = &[
         "check that a release build compiles each large future once",
         copies::run,
     ),
-    ("dist", "make a tarball and a Debian package", dist::run),
+    ("dist", "make the packages of a release", dist::run),
     ("header", "write the header of the C library", header::run),
 ];
 
