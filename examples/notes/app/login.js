@@ -24,7 +24,7 @@ export async function logIn() {
   const query = {
     ...client,
     response_type: "code",
-    scope: "offline_access",
+    scope: "openid offline_access",
     state,
     code_challenge,
     code_challenge_method: "S256",

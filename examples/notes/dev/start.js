@@ -18,6 +18,7 @@ const SDK = resolve(EXAMPLE, "../../bindings/browser");
 const BUILDS = ["release", "debug"].map((profile) => resolve(EXAMPLE, "../../target", profile, "ndb"));
 const NDB = process.env.NDB ?? BUILDS.find(existsSync) ?? "ndb";
 const AUDIENCE = "notes";
+const LOCAL_MODEL = "sentence-transformers/all-MiniLM-L6-v2";
 const TYPES = {
   ".html": "text/html",
   ".css": "text/css",
@@ -30,6 +31,8 @@ const { values: options } = parseArgs({
   options: {
     port: { type: "string", default: "8000" },
     "token-seconds": { type: "string", default: "300" },
+    issuer: { type: "string" },
+    "local-model": { type: "boolean" },
     "model-url": { type: "string" },
     model: { type: "string", default: "stand-in" },
   },
@@ -93,44 +96,68 @@ async function startDatabase(site) {
   return Object.fromEntries(ready.split(" ").map((word) => word.split("=")));
 }
 
+/** Returns the addresses of the identity provider, as OpenID Connect names them. Without `--issuer` it starts the stand-in. */
+async function provider(site) {
+  if (options.issuer) {
+    const url = `${options.issuer.replace(/\/$/, "")}/.well-known/openid-configuration`;
+    const reply = await fetch(url).catch(() => Response.error());
+    if (!reply.ok) throw new Error(`cannot read ${url}`);
+    return reply.json();
+  }
+  const key = secret("identity.pem", () =>
+    generateKeyPairSync("ec", { namedCurve: "P-256" }).privateKey.export({ type: "pkcs8", format: "pem" }),
+  );
+  const tokenSeconds = Number(options["token-seconds"]);
+  const issuer = await serve(port(1), identityProvider({ key, site, audience: AUDIENCE, tokenSeconds }));
+  return {
+    issuer,
+    jwks_uri: `${issuer}/keys`,
+    authorization_endpoint: `${issuer}/authorize`,
+    token_endpoint: `${issuer}/token`,
+  };
+}
+
+/** Returns the statements that define the model. Without an option for a real one it starts the stand-in. */
+async function modelSql() {
+  if (options["local-model"])
+    return `CREATE MODEL IF NOT EXISTS notes_model WITH (provider = 'local', model = '${LOCAL_MODEL}');`;
+  const url = literal(options["model-url"] ?? `${await serve(port(2), model)}/v1/embeddings`);
+  return `
+    CREATE MODEL IF NOT EXISTS notes_model WITH (url = ${url}, dimensions = ${DIMENSIONS});
+    ALTER MODEL notes_model SET (url = ${url}, model = ${literal(options.model)});`;
+}
+
 /** The statements that differ between development and production, and so are in no migration. */
-const environmentSql = (issuer, modelUrl) => `
+const environmentSql = ({ issuer, jwks_uri }, modelStatements) => `
   DO $$ BEGIN CREATE ROLE notes_user; EXCEPTION WHEN duplicate_object THEN NULL; END $$;
   ALTER ROLE notes_user BUDGET (statement_timeout = '5s', requests_per_second = 100, live_queries = 20);
   CREATE AUTH PROVIDER IF NOT EXISTS login
-    ISSUER '${issuer}' AUDIENCE '${AUDIENCE}' JWKS '${issuer}/keys' ROLES (notes_user);
-  ALTER AUTH PROVIDER login ISSUER '${issuer}' JWKS '${issuer}/keys';
-  CREATE MODEL IF NOT EXISTS notes_model WITH (url = ${literal(modelUrl)}, dimensions = ${DIMENSIONS});
-  ALTER MODEL notes_model SET (url = ${literal(modelUrl)}, model = ${literal(options.model)});`;
+    ISSUER ${literal(issuer)} AUDIENCE '${AUDIENCE}' JWKS ${literal(jwks_uri)} ROLES (notes_user);
+  ALTER AUTH PROVIDER login ISSUER ${literal(issuer)} JWKS ${literal(jwks_uri)};
+  ${modelStatements}`;
 
 async function start() {
   buildSdk();
   mkdirSync(DATA, { recursive: true, mode: 0o700 });
   const password = secret("password", () => randomBytes(12).toString("hex"));
-  const key = secret("identity.pem", () =>
-    generateKeyPairSync("ec", { namedCurve: "P-256" }).privateKey.export({ type: "pkcs8", format: "pem" }),
-  );
 
   let config;
   const site = await serve(port(0), ({ url }) =>
     config ? staticFile(url, config) : new Response("starting", { status: 503 }),
   );
-  const issuer = await serve(
-    port(1),
-    identityProvider({ key, site, audience: AUDIENCE, tokenSeconds: Number(options["token-seconds"]) }),
-  );
-  const modelUrl = options["model-url"] ?? `${await serve(port(2), model)}/v1/embeddings`;
+  const login = await provider(site);
+  const modelStatements = await modelSql();
   const { http, native } = await startDatabase(site);
 
   const url = `ndb://nodedb:${password}@${native}`;
   const ndb = (...words) => execFileSync(NDB, words, { env: { ...process.env, NODEDB_URL: url }, stdio: "pipe" });
-  ndb("sql", "-c", environmentSql(issuer, modelUrl));
+  ndb("sql", "-c", environmentSql(login, modelStatements));
   process.stdout.write(ndb("migrate", "up", "--dir", join(EXAMPLE, "migrations")));
 
   config = {
     database: `http://${http}`,
-    authorizeUrl: `${issuer}/authorize`,
-    tokenUrl: `${issuer}/token`,
+    authorizeUrl: login.authorization_endpoint,
+    tokenUrl: login.token_endpoint,
     clientId: AUDIENCE,
   };
   const path = NDB.includes("/") ? ` PATH="${resolve(dirname(NDB))}:$PATH"` : "";
