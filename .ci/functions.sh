@@ -36,6 +36,16 @@ install_rust_tool() { # install_rust_tool NAME VERSION: conda-forge has a binary
     CARGO_TARGET_DIR=$scratch/$1 cargo install --quiet --locked --root "$cache/nodedb-ci-$1-$2" "$1@$2"
 }
 
+unpack_with_dependencies() { # unpack_with_dependencies NAME PACKAGE…: unpacks the packages, and those that they lack
+    rm -rf "$cache/nodedb-ci-$1"
+    mkdir -p "$cache" && cd "$scratch" || return
+    local missing
+    missing=$(apt-get --simulate --no-install-recommends --reinstall install "${@:2}" | awk '/^Inst/ { print $2 }')
+    # shellcheck disable=SC2086
+    apt-get -q download $missing || { apt-get -q update && apt-get -q download $missing; } || return
+    for file in *.deb; do dpkg -x "$file" "$cache/nodedb-ci-$1" || return; done
+}
+
 unpack_package() { # unpack_package NAME: for a Debian package whose installation would start a service
     mkdir -p "$cache" && cd "$scratch" || return
     apt-get -q download "$1" || { apt-get -q update && apt-get -q download "$1"; } || return

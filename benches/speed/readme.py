@@ -21,64 +21,64 @@ BEGIN, END = "<!-- `cargo xtask speed --readme` writes this table. -->", "<!-- E
 # The processors that other programs may keep busy, before and during a benchmark. The second is only an estimate.
 BUSY_BEFORE_MAX, BUSY_DURING_MAX = 0.1, 0.25
 
-# `arguments` may name options of the guard. `rows` has the cells of NodeDB and of the peer for each title, as formats.
+# `arguments` may name options of the guard. `rows` has three cells for each title, as formats: the ratio, the peer, and
+# the figures of both. A ratio is NodeDB's time over the peer's, so a rate needs its inverse; see `with_ratios`.
 Benchmark = collections.namedtuple("Benchmark", "arguments rows programs", defaults=[()])
-PG = "PostgreSQL 15: "
+PG = "PostgreSQL 15"
+
+
+def rate_row(name):
+    """The cells for a pair of rates beside PostgreSQL."""
+    return f"{{{name}_inverse:.2f}}", PG, f"{{{name}[0]:,.0f}} and {{{name}[1]:,.0f}} a second"
+
+
 BENCHMARKS = {
-    "peer_postgres": Benchmark(
-        [],
-        {
-            "point selects per second": ("{select[0]:,.0f}", PG + "{select[1]:,.0f}"),
-            "durable inserts per second": ("{insert[0]:,.0f}", PG + "{insert[1]:,.0f}"),
-        },
-    ),
-    "pgbench_postgres": Benchmark(
-        ["--only", "tpcb-like"],
-        {"pgbench tpcb-like, transactions per second": ("{rate[0]:,.0f}", PG + "{rate[1]:,.0f}")},
-    ),
-    "everyday": Benchmark(
-        [],
-        {
-            "31 everyday statements, mean CPU time prepared and as text, relative": (
-                "{prepared:.2f} and {simple:.2f}",
-                PG + "1",
-            )
-        },
-    ),
-    "tpcc": Benchmark(
-        [],
-        {
-            "TPC-C, transactions per second": ("{rate[0]:,.0f}", PG + "{rate[1]:,.0f}"),
-            "TPC-C, CPU time, relative": ("{cpu[2]:.2f}", PG + "1"),
-        },
-    ),
     "hybrid": Benchmark(
         ["--postgres", "{pgvector}", "--queries", "10", "--rounds", "1"],
         {
-            "top ten of a million rows by vector, text and fusion under filters, mean CPU time, relative": (
-                "{vector:.2f}, {text:.2f} and {fusion:.2f}",
-                "PostgreSQL 18 with pgvector and PostGIS: 1",
+            "top ten of a million rows under filters, by vector, text and fusion, CPU time": (
+                "{vector:.2f}, {text:.2f}, {fusion:.2f}",
+                "PostgreSQL 18, pgvector, PostGIS",
+                "",
             ),
             "the vector queries beside a writer, median time": (
-                "{vector_ms[0]:,.0f} ms at {writes[0]:,.0f} writes a second",
-                "the same: {vector_ms[1]:,.0f} ms at {writes[1]:,.0f}",
+                "{vector_ms_ratio:.2f}",
+                "the same",
+                "{vector_ms[0]:,.0f} and {vector_ms[1]:,.0f} ms, "
+                "beside {writes[0]:,.0f} and {writes[1]:,.0f} writes a second",
             ),
         },
     ),
+    "peer_postgres": Benchmark([], {"point selects": rate_row("select"), "durable inserts": rate_row("insert")}),
+    "everyday": Benchmark(
+        [], {"31 everyday statements, prepared and as text, CPU time": ("{prepared:.2f}, {simple:.2f}", PG, "")}
+    ),
+    "pgbench_postgres": Benchmark(["--only", "tpcb-like"], {"pgbench tpcb-like": rate_row("rate")}),
+    "tpcc": Benchmark([], {"TPC-C": rate_row("rate"), "TPC-C, CPU time": ("{cpu[2]:.2f}", PG, "")}),
     "graph": Benchmark(
         ["--hops", "--shard-by-source"],
-        {"one graph hop, CPU time": ("{hops_1_us[0]:,.0f} µs", PG + "{hops_1_us[1]:,.0f} µs")},
+        {"one graph hop, CPU time": ("{hops_1_us_ratio:.2f}", PG, "{hops_1_us[0]:,.0f} and {hops_1_us[1]:,.0f} µs")},
     ),
     "tpch": Benchmark(
         ["--suite", "{tpch_suite}"],
-        {"TPC-H at scale 0.5, CPU time": ("{cpu_s[0]:.2f} s", "DuckDB: {cpu_s[1]:.2f} s")},
+        {"TPC-H at scale 0.5, CPU time": ("{cpu_s_ratio:.2f}", "DuckDB", "{cpu_s[0]:.2f} and {cpu_s[1]:.2f} s")},
     ),
     "peer_redis": Benchmark(
         ["--only", "interval", "--commands", "set,get"],
-        {"`GET` and `SET` per second, relative": ("{get:.2f} and {set:.2f}", "Redis 7: 1")},
+        {"`GET` and `SET`": ("{get_inverse:.2f}, {set_inverse:.2f}", "Redis 7", "")},
         ["redis-server", "redis-benchmark"],
     ),
 }
+
+
+def with_ratios(figures):
+    """Adds NAME_ratio and NAME_inverse. A figure is a ratio already, or a list that begins with ours and the peer's."""
+    result = dict(figures)
+    for name, figure in figures.items():
+        own, peer = figure[:2] if isinstance(figure, list) else (figure, 1)
+        if own and peer:
+            result |= {f"{name}_ratio": own / peer, f"{name}_inverse": peer / own}
+    return result
 
 
 def with_rows(readme, rows, figures, commit):
@@ -88,7 +88,8 @@ def with_rows(readme, rows, figures, commit):
     lines = table.split("\n")
     for title, cells in rows.items():
         [at] = (at for at, line in enumerate(lines) if line.startswith(f"| {title} |"))
-        lines[at] = f"| {' | '.join([title, *(cell.format(**figures) for cell in cells), commit])} |"
+        ratio, peer, both = (cell.format(**with_ratios(figures)) for cell in cells)
+        lines[at] = f"| {title} | **{ratio}** | {peer} | {both} | {commit} |".replace("|  |", "| |")
     return before + BEGIN + "\n".join(lines) + END + after
 
 

@@ -139,4 +139,10 @@ class Readme(unittest.TestCase):
     def test_a_run_changes_only_its_own_rows(self):
         text = readme.with_rows(self.TEXT, readme.BENCHMARKS["tpch"].rows, {"cpu_s": [2, 1]}, "abc")
         changed = [new for old, new in zip(self.TEXT.split("\n"), text.split("\n"), strict=True) if old != new]
-        self.assertEqual(changed, ["| TPC-H at scale 0.5, CPU time | 2.00 s | DuckDB: 1.00 s | abc |"])
+        self.assertEqual(changed, ["| TPC-H at scale 0.5, CPU time | **2.00** | DuckDB | 2.00 and 1.00 s | abc |"])
+
+    def test_a_higher_rate_gives_a_lower_ratio(self):
+        text = readme.with_rows(self.TEXT, readme.BENCHMARKS["pgbench_postgres"].rows, {"rate": [400, 100]}, "abc")
+        self.assertIn("| pgbench tpcb-like | **0.25** | PostgreSQL 15 | 400 and 100 a second | abc |", text)
+        text = readme.with_rows(self.TEXT, readme.BENCHMARKS["peer_redis"].rows, {"get": 2, "set": 0.5}, "abc")
+        self.assertIn("| `GET` and `SET` | **0.50, 2.00** | Redis 7 | | abc |", text)

@@ -66,7 +66,7 @@ const EXIT_CODES: &str = "\
 Exit codes: 0 all went well, 1 a command of the shell failed, 2 wrong arguments or no connection, \
 3 a statement failed, 4 the data directory has another format version";
 
-/// NodeDB: one question over documents, text, places and vectors.
+/// NodeDB is one database server for SQL, search, embeddings and live queries.
 #[derive(Parser)]
 #[command(name = "ndb", version, args_conflicts_with_subcommands = true)]
 struct Cli {

@@ -116,3 +116,16 @@ fn every_keyword_of_our_own_is_in_the_syntax() {
         "add the clauses with {missing:?} to docs/reference/syntax.md"
     );
 }
+
+#[test]
+fn the_help_and_the_first_pages_begin_with_the_same_words() {
+    let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_ndb"));
+    let help = text(&command.arg("--help").output().expect("ndb runs").stdout);
+    let beginning = format!("# NodeDB\n\n{}.", help.lines().next().expect("a line"));
+    for page in [
+        include_str!("../../../README.md"),
+        include_str!("../../../docs/README.md"),
+    ] {
+        assert!(page.starts_with(&beginning), "{beginning}");
+    }
+}

@@ -16,6 +16,8 @@
 //! `…` in an expected output stands for what varies. `NODEDB_TEST_UPDATE=1` writes the real output
 //! into pages where it differs, `NODEDB_TEST_FILE` chooses pages by a part of their name. Otherwise the
 //! quick level runs [`QUICK_PAGES`], and the full level all pages but [`BINDING_PAGES`].
+//!
+//! The blocks after [`NETWORK_BEGIN`] run only with `NODEDB_TEST_NETWORK`, which also selects the pages that have them.
 
 mod page;
 #[path = "../../../../nodedb-client/examples/guide/steps.rs"]
@@ -29,7 +31,7 @@ use nodedb_client::Client;
 use nodedb_testing::{is_full, skip};
 
 use crate::server::{Folder, HANG_MAX, Server};
-use page::{Action, Step, matches, steps, trimmed};
+use page::{Action, NETWORK_BEGIN, Step, matches, steps, trimmed};
 
 /// What commands of pages may need, and how to see whether it is there, with the packages.
 const PROGRAMS: [(&str, &[&str]); 5] = [
@@ -59,6 +61,10 @@ fn tests_bindings() -> bool {
     std::env::var_os("NODEDB_TEST_BINDINGS").is_some()
 }
 
+fn has_network() -> bool {
+    std::env::var_os("NODEDB_TEST_NETWORK").is_some()
+}
+
 /// A command that takes longer is taken to hang, and is ended. The demo alone needs over a minute on a loaded machine.
 const COMMAND_SECONDS_MAX: &str = "600";
 
@@ -76,6 +82,10 @@ fn pages() -> Vec<PathBuf> {
     pages.retain(|path| BINDING_PAGES.iter().any(|page| path.ends_with(page)) == tests_bindings());
     match std::env::var("NODEDB_TEST_FILE") {
         Ok(only) => pages.retain(|path| path.to_string_lossy().contains(&only)),
+        Err(_) if has_network() => pages.retain(|path| {
+            let text = std::fs::read_to_string(path).expect("a page");
+            text.contains(NETWORK_BEGIN)
+        }),
         Err(_) if is_full() || tests_bindings() => {}
         Err(_) => pages.retain(|path| QUICK_PAGES.iter().any(|page| path.ends_with(page))),
     }
@@ -98,7 +108,8 @@ fn run(path: &Path) -> Vec<String> {
     let name = path.file_name().expect("a file").to_string_lossy();
     let text = std::fs::read_to_string(path).unwrap_or_else(|e| panic!("{path:?}: {e}"));
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
-    let steps = steps(&lines);
+    let mut steps = steps(&lines);
+    steps.retain(|step| has_network() || !step.needs_network(&lines));
     if let Some((missing, test)) = PROGRAMS.into_iter().find(|p| lacks(&steps, *p)) {
         let test = test.join(" ");
         skip(

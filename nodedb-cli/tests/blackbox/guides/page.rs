@@ -22,6 +22,18 @@ pub struct Step {
     pub output: Option<Range<usize>>,
 }
 
+/// The steps after this line download a model or packages.
+pub const NETWORK_BEGIN: &str = "<!-- These examples need a network. -->";
+/// The steps after this line do not, and do not depend on those that do.
+const NETWORK_END: &str = "<!-- The next examples need no network. -->";
+
+impl Step {
+    pub fn needs_network(&self, lines: &[String]) -> bool {
+        let mut before = lines[..self.line].iter().map(String::as_str);
+        before.rfind(|line| [NETWORK_BEGIN, NETWORK_END].contains(line)) == Some(NETWORK_BEGIN)
+    }
+}
+
 /// A fenced or a hidden block: its words after the fence and the lines inside.
 struct Block {
     info: Vec<String>,
