@@ -80,7 +80,7 @@ def main():
         server.stop()
         begin = time.perf_counter()
         subprocess.run(
-            [args.ndb, "demo", "--data-dir", f"{folder}/demo"],
+            [args.ndb, "demo", "--offline", "--data-dir", f"{folder}/demo"],
             check=True,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,

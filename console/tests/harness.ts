@@ -35,7 +35,7 @@ export async function serveFromDisk(page: Page) {
 export async function start() {
   const ndb = process.env.NDB ?? "../target/debug/ndb";
   const data = mkdtempSync(join(tmpdir(), "ndb-console-"));
-  execFileSync(ndb, ["demo", "--data-dir", data], { stdio: "ignore" });
+  execFileSync(ndb, ["demo", "--offline", "--data-dir", data], { stdio: "ignore" });
   const server = spawn(
     ndb,
     [

@@ -5,6 +5,7 @@
 mod check;
 mod data;
 pub mod failover;
+pub mod model;
 
 use std::io::{self, Write};
 use std::path::Path;

@@ -237,6 +237,9 @@ struct Demo {
     /// Run on three nodes in DIR-cluster, kill the leader, and ask again
     #[arg(long)]
     cluster: bool,
+    /// Download nothing: leave out the part in which a model computes embeddings
+    #[arg(long)]
+    offline: bool,
     /// Where the demo's node keeps its data: a new folder, or that of an earlier demo
     #[arg(long, value_name = "DIR", default_value = DEMO_DIR)]
     data_dir: PathBuf,
@@ -506,6 +509,14 @@ fn wrong_import(message: &str) -> ! {
         .exit()
 }
 
+async fn show_demo(client: &nodedb_client::Client, demo: &Demo) -> Result<()> {
+    demo::run(client, demo.full.as_deref(), demo.check).await?;
+    if !demo.offline {
+        demo::model::run(client).await?;
+    }
+    Ok(())
+}
+
 async fn run_demo(demo: Demo) -> Result<Exit> {
     if demo.cluster {
         let mut dir = demo.data_dir.into_os_string();
@@ -515,7 +526,7 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
     }
     if !(std::io::stdin().is_terminal() && std::io::stdout().is_terminal()) {
         let node = Embedded::open(&demo.data_dir).await?;
-        demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
+        show_demo(node.client(), &demo).await?;
         let dir = demo.data_dir.display();
         writeln!(
             std::io::stdout(),
@@ -525,7 +536,7 @@ async fn run_demo(demo: Demo) -> Result<Exit> {
         return Ok(Exit::Good);
     }
     let node = Listening::open_to_local_users(&demo.data_dir).await?;
-    demo::run(node.client(), demo.full.as_deref(), demo.check).await?;
+    show_demo(node.client(), &demo).await?;
     let addresses = node.addresses();
     writeln!(
         std::io::stdout(),

@@ -22,5 +22,5 @@ mod tokenizer;
 mod weights;
 
 pub use cross_encoder::CrossEncoder;
-pub use folder::{file_bytes_max, unusable};
+pub use folder::{WEIGHTS, file_bytes_max, unusable};
 pub use sentence::SentenceModel;

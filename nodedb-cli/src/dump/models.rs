@@ -10,7 +10,7 @@ use super::table::Column;
 use super::{Dump, Gap, Object, Script, access, ask, events, literal, quoted};
 
 /// The columns of `SHOW MODELS WITH SECRETS` that are options, except the API key.
-const OPTIONS: [(usize, &str); 7] = [
+const OPTIONS: [(usize, &str); 8] = [
     (2, "provider"),
     (3, "url"),
     (4, "model"),
@@ -18,10 +18,12 @@ const OPTIONS: [(usize, &str); 7] = [
     (6, "send_dimensions"),
     (7, "batch_size"),
     (8, "timeout_ms"),
+    (10, "task"),
 ];
 /// The table, the column, the text, the model, and whether the consumer is paused.
 const EMBEDDINGS: &str = "SELECT quote_ident(e.schema_name) || '.' || quote_ident(e.table_name), quote_ident(e.column_name), \
-     quote_ident(e.source_column), quote_ident(e.model), c.state = 'paused' \
+     CASE WHEN e.is_expression THEN e.source_column ELSE quote_ident(e.source_column) END, \
+     quote_ident(e.model), c.state = 'paused' \
      FROM pg_catalog.ndb_embeddings e LEFT JOIN pg_catalog.ndb_consumers c ON c.id = e.consumer_id ORDER BY 1, 2";
 
 #[derive(Default)]
@@ -55,11 +57,12 @@ pub async fn read(client: &Client, dump: &Dump) -> Result<Models> {
     for model in ask(client, "SHOW MODELS WITH SECRETS").await? {
         let option = |(at, name): (usize, &str)| match (name, model.field(at)?) {
             ("send_dimensions", value) => (value == "t").then(|| format!("{name} = true")),
+            ("task", "embed") => None,
             (_, value) => Some(format!("{name} = {}", literal(value))),
         };
         let object = Object::new("MODEL", &quoted(model.text(0)));
         let options = Vec::from_iter(OPTIONS.into_iter().filter_map(option)).join(", ");
-        let key = option((10, "api_key"));
+        let key = option((11, "api_key"));
         let more = key
             .as_ref()
             .map_or_else(String::new, |key| format!(", {key}"));

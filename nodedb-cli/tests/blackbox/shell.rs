@@ -67,6 +67,22 @@ fn a_word_that_is_no_command_makes_no_folder() {
 }
 
 #[test]
+fn a_model_that_cannot_be_downloaded_says_how_to_supply_a_folder() {
+    let folder = Folder::new("hub");
+    for (offline, why) in [("0", "could not connect"), ("1", "HF_HUB_OFFLINE")] {
+        let mut ndb = Command::new(env!("CARGO_BIN_EXE_ndb"));
+        ndb.env("HF_ENDPOINT", "http://127.0.0.1:1")
+            .env("HF_HUB_OFFLINE", offline)
+            .current_dir(folder.path());
+        let sql = "CREATE MODEL m WITH (provider = 'local', model = 'a/b')";
+        let done = ndb.args(["./data", "-c", sql]).output().expect("it runs");
+        for part in [why, "hf download a/b modules.json", "absolute path"] {
+            assert!(text(&done.stderr).contains(part), "{done:?}");
+        }
+    }
+}
+
+#[test]
 fn the_demo_refuses_a_database_with_other_tables() {
     let folder = Folder::new("demo");
     let run = |arguments: &[&str]| {
@@ -79,7 +95,7 @@ fn the_demo_refuses_a_database_with_other_tables() {
         "-c",
         "CREATE TABLE details AS SELECT 'kept' AS note",
     ]);
-    let done = run(&["demo", "--data-dir", "./mine"]);
+    let done = run(&["demo", "--offline", "--data-dir", "./mine"]);
     assert!(!done.status.success(), "{done:?}");
     assert!(
         text(&done.stderr).contains("does not belong to the demo"),
@@ -88,7 +104,7 @@ fn the_demo_refuses_a_database_with_other_tables() {
     let done = run(&["./mine", "-c", "TABLE details"]);
     assert!(text(&done.stdout).contains("kept"), "{done:?}");
     run(&["./mine", "-c", "CREATE SCHEMA ndb_demo; CREATE ROLE eve"]);
-    let done = run(&["demo", "--data-dir", "./mine"]);
+    let done = run(&["demo", "--offline", "--data-dir", "./mine"]);
     assert!(text(&done.stderr).contains("the role \"eve\""), "{done:?}");
 }
 

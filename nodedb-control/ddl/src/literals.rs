@@ -67,6 +67,14 @@ pub(super) fn fix_domain(ddl: &DdlContext, domain: &mut Domain) -> Result<()> {
     Ok(())
 }
 
+/// Returns an expression over the rows of `table` as a definition stores it: with schemas, and with fixed literals.
+pub(super) fn fixed_over(ddl: &DdlContext, table: &Arc<Collection>, e: &Expr) -> Result<Expr> {
+    let catalog = ddl.catalog();
+    let mut e = catalog.with_routine_schemas(e, Operands::Row(table))?;
+    fix_expression(ddl, Place::Row(table, None), &mut e)?;
+    nodedb_transaction::catalog::type_use::with_schemas(&catalog, e)
+}
+
 /// Returns a `CREATE INDEX` whose expressions and condition have fixed literals.
 pub(super) fn fixed_index(ddl: &DdlContext, create: &CreateIndex) -> Result<CreateIndex> {
     let (mut create, catalog) = (create.clone(), ddl.catalog());

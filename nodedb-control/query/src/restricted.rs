@@ -169,6 +169,7 @@ pub(crate) fn allows_routine(routine: &Routine) -> bool {
         Language::Internal(function) => matches!(
             function,
             Internal::Embed
+                | Internal::Rerank
                 | Internal::Event(BudgetUse | Publish | Stream | StreamJson | SyncConflicts)
         ),
         _ => routine.name.schema() != PG_CATALOG || !routine.source.contains("EXECUTE"),

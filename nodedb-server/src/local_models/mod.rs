@@ -7,24 +7,51 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use futures::future::LocalBoxFuture;
-use nodedb_inference::SentenceModel;
+use nodedb_inference::{CrossEncoder, SentenceModel};
 use nodedb_protocol::outbound::Http;
 use nodedb_transaction::node::model::LocalModels;
 use nodedb_types::{Failure, Result};
 use tokio::sync::{OnceCell, Semaphore};
 
-/// Models that stay in memory. Another one replaces one of them.
+/// Models of one kind that stay in memory. Another one replaces one of them.
 const LOADED_MAX: usize = 8;
 /// Texts in one pass through a model. Between passes, other calls get their turn and a cancelled one ends.
 const PASS_TEXTS: usize = 8;
 
-type Slot = Arc<OnceCell<Arc<SentenceModel>>>;
+type Slot<M> = Arc<OnceCell<Arc<M>>>;
+
+/// The models of one kind.
+struct Kind<M> {
+    files: &'static [&'static str],
+    read: fn(&Path) -> Result<M>,
+    loaded: Mutex<BTreeMap<String, Slot<M>>>,
+}
+
+impl<M> Kind<M> {
+    fn new(files: &'static [&'static str], read: fn(&Path) -> Result<M>) -> Kind<M> {
+        let loaded = Mutex::default();
+        Kind {
+            files,
+            read,
+            loaded,
+        }
+    }
+
+    fn slot(&self, model: &str) -> Slot<M> {
+        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+        if loaded.len() >= LOADED_MAX && !loaded.contains_key(model) {
+            loaded.pop_first();
+        }
+        loaded.entry(model.to_owned()).or_default().clone()
+    }
+}
 
 pub struct Models {
     http: Http,
     /// Where downloads are kept.
     folder: PathBuf,
-    loaded: Mutex<BTreeMap<String, Slot>>,
+    sentence_models: Kind<SentenceModel>,
+    cross_encoders: Kind<CrossEncoder>,
     /// Models use at most half of the processors.
     threads: Arc<Semaphore>,
 }
@@ -36,28 +63,24 @@ impl Models {
         Models {
             http,
             folder,
-            loaded: Mutex::default(),
+            sentence_models: Kind::new(SentenceModel::FILES, SentenceModel::read),
+            cross_encoders: Kind::new(CrossEncoder::FILES, CrossEncoder::read),
             threads,
         }
     }
 
-    fn slot(&self, model: &str) -> Slot {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        if loaded.len() >= LOADED_MAX && !loaded.contains_key(model) {
-            loaded.pop_first();
-        }
-        loaded.entry(model.to_owned()).or_default().clone()
-    }
-
-    async fn load(&self, model: &str) -> Result<Arc<SentenceModel>> {
-        let folder = if Path::new(model).is_absolute() {
-            PathBuf::from(model)
-        } else {
-            hub::fetch(&self.http, model, &self.folder).await?
+    /// Returns a model, and loads it if it is not in memory.
+    async fn get<M: Send + Sync + 'static>(&self, kind: &Kind<M>, model: &str) -> Result<Arc<M>> {
+        let load = async || {
+            let folder = if Path::new(model).is_absolute() {
+                PathBuf::from(model)
+            } else {
+                hub::fetch(&self.http, model, kind.files, &self.folder).await?
+            };
+            let read = kind.read;
+            self.compute(move || read(&folder)).await?.map(Arc::new)
         };
-        self.compute(move || SentenceModel::read(&folder))
-            .await?
-            .map(Arc::new)
+        kind.slot(model).get_or_try_init(load).await.cloned()
     }
 
     async fn compute<T: Send + 'static>(
@@ -85,14 +108,30 @@ impl LocalModels for Models {
         texts: Vec<String>,
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>> {
         Box::pin(async move {
-            let slot = self.slot(model);
-            let model = slot.get_or_try_init(|| self.load(model)).await?;
+            let model = self.get(&self.sentence_models, model).await?;
             let mut vectors = Vec::with_capacity(texts.len());
             for texts in texts.chunks(PASS_TEXTS) {
                 let (model, texts) = (model.clone(), texts.to_vec());
                 vectors.extend(self.compute(move || model.embed(&texts)).await?);
             }
             Ok(vectors)
+        })
+    }
+
+    fn rerank<'a>(
+        &'a self,
+        model: &'a str,
+        query: &'a str,
+        texts: Vec<String>,
+    ) -> LocalBoxFuture<'a, Result<Vec<f64>>> {
+        Box::pin(async move {
+            let model = self.get(&self.cross_encoders, model).await?;
+            let mut scores = Vec::with_capacity(texts.len());
+            for texts in texts.chunks(PASS_TEXTS) {
+                let (model, query, texts) = (model.clone(), query.to_owned(), texts.to_vec());
+                scores.extend(self.compute(move || model.score(&query, &texts)).await?);
+            }
+            Ok(scores)
         })
     }
 }

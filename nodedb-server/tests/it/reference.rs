@@ -44,6 +44,7 @@ const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
     ["text_chunks(text [, size [, overlap]])", "rows of `text`", "splits a text into passages of at most `size` characters", "chunks.md#split-a-text"],
     ["facet(value [, n]) OVER ()", "`jsonb`", "the counts of the values, or of the n most frequent, before `LIMIT`", "hybrid-search.md#facets"],
     ["embed(model, text)", "`vector`", "the embedding of a text", "embeddings.md"],
+    ["rerank(model, query, text)", "`double precision`", "the relevance of a text to a query, by a cross-encoder", "reranking.md"],
     ["auth.email()", "`text`", "the claim `email` of the end user", "end-users.md#claims-in-sql"],
     ["auth.jwt()", "`jsonb`", "the claims of the end user", "end-users.md#claims-in-sql"],
     ["auth.role()", "`text`", "the claim `role` of the end user", "end-users.md#claims-in-sql"],

@@ -143,26 +143,32 @@ pub async fn forget(ddl: &DdlContext, index: &Index) -> Result<()> {
     let Some(collection) = catalog.collection_by_id(index.collection) else {
         return Ok(());
     };
-    let mut others = catalog.indexes_of(collection.id);
-    let used = others.by_ref().flat_map(|index| index.entry_columns());
-    let used: Vec<usize> = used.collect();
     let mut changed = Collection::clone(collection);
-    for at in index.entry_columns() {
-        let column = &mut changed.columns[at];
-        if column.is_generated
-            && column.is_hidden
-            && !used.contains(&at)
-            && !collection.partition_key().contains(&at)
-        {
+    free(&catalog, &mut changed, index.entry_columns());
+    if changed == **collection {
+        Ok(())
+    } else {
+        ddl.replace(changed).await
+    }
+}
+
+/// Frees those of `columns` that are hidden generated columns, unless an index, an embedding or the partition key uses them.
+pub(crate) fn free(
+    catalog: &Snapshot,
+    table: &mut Collection,
+    columns: impl IntoIterator<Item = usize>,
+) {
+    let indexes = catalog.indexes_of(table.id);
+    let mut used = Vec::from_iter(indexes.flat_map(|index| index.entry_columns()));
+    used.extend(table.partition_key());
+    used.extend(table.properties.embeddings.iter().map(|own| own.source));
+    for at in columns {
+        let column = &mut table.columns[at];
+        if column.is_generated && column.is_hidden && !used.contains(&at) {
             *column = Column {
                 is_hidden: true,
                 ..Column::new(VACANT, column.data_type)
             };
         }
-    }
-    if changed == **collection {
-        Ok(())
-    } else {
-        ddl.replace(changed).await
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use nodedb_expr::name::denied;
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::model::{Action, ModelStatement};
-use nodedb_transaction::catalog::model::{self, Model, Options, Provider, invalid};
+use nodedb_transaction::catalog::model::{self, Model, Options, Provider, Task, invalid};
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::system;
@@ -30,12 +30,12 @@ pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -
             Err(failure) if failure.code() == SqlState::DuplicateObject => {
                 return exists(failure, if_not_exists);
             }
-            created => created?,
+            created => return created,
         },
         Action::Set(given) => {
             let mut changed = lock_own(ddl, &name, stop).await?;
             let before = changed.options.clone();
-            configure(ddl, &mut changed.options, &given, stop).await?;
+            let outcome = configure(ddl, &mut changed.options, &given, stop).await?;
             check_same_vectors(ddl, &name, &before, &changed.options)?;
             let keeps_key =
                 before.api_key.is_some() && given.iter().all(|(name, _)| name != "api_key");
@@ -45,6 +45,7 @@ pub async fn run(ddl: &DdlContext, statement: ModelStatement, stop: &mut Stop) -
                     .with_hint("Specify the key, or '' for none."));
             }
             replace(ddl, changed).await?;
+            return Ok(outcome);
         }
         Action::Rename(to) => {
             let (old, to) = (lock_own(ddl, &name, stop).await?, Model::key(&fold(&to)?));
@@ -81,7 +82,7 @@ async fn create(
     name: RelationName,
     given: &[(String, String)],
     stop: &mut Stop,
-) -> Result<()> {
+) -> Result<Outcome> {
     let (catalog, who) = (ddl.catalog(), ddl.who());
     let database = catalog.database();
     if !database
@@ -95,30 +96,36 @@ async fn create(
     ddl.keep_role(who.role, stop).await?;
     owned::reserve_name(ddl, (Kind::Model, &name), stop).await?;
     let mut options = Options::default();
-    configure(ddl, &mut options, given, stop).await?;
+    let outcome = configure(ddl, &mut options, given, stop).await?;
     let model = Model {
         id: super::new_id(ddl, stop).await?,
         name,
         options,
         access: Access::of(who.role),
     };
-    super::insert(ddl, Object::Model(Arc::new(model))).await
+    super::insert(ddl, Object::Model(Arc::new(model))).await?;
+    Ok(outcome)
 }
 
-/// A local model without `dimensions` is loaded to find them.
+/// A local embedding model without `dimensions` is loaded to find them. A local reranking model is loaded too, but a
+/// failure is only a warning, so that a dump can be restored without the model.
 async fn configure(
     ddl: &DdlContext,
     options: &mut Options,
     given: &[(String, String)],
     stop: &mut Stop,
-) -> Result<()> {
+) -> Result<Outcome> {
     given
         .iter()
         .try_for_each(|(name, value)| options.set(name, value))?;
     let consumers = &ddl.worker().node.sessions.consumers;
-    if options.provider == Provider::OpenAi {
-        return match &options.url {
-            Some(url) if options.dimensions > 0 => consumers.outbound()?.check(url),
+    check_task(options)?;
+    if options.provider != Provider::Local {
+        return match (&options.url, options.task) {
+            (None, Task::Rerank) => Err(invalid("a model at an endpoint needs the option url")),
+            (Some(url), task) if task == Task::Rerank || options.dimensions > 0 => {
+                consumers.outbound()?.check(url).map(|()| Outcome::Done)
+            }
             _ => Err(invalid(
                 "a model at an endpoint needs the options url and dimensions",
             )),
@@ -140,13 +147,40 @@ async fn configure(
         return Err(invalid("a local model needs the option model")
             .with_hint("Specify a name such as 'sentence-transformers/all-MiniLM-L6-v2', or the absolute path of a directory."));
     };
+    if options.task == Task::Rerank {
+        let loaded = stop.unless(models.rerank(model, "", Vec::new())).await?;
+        let warning = loaded.err().map(|failure| {
+            Failure::new(SqlState::Warning, failure.message()).with_hint(
+                failure
+                    .hint()
+                    .unwrap_or("Each call of rerank() tries again."),
+            )
+        });
+        return Ok(Outcome::noted(warning.into_iter().collect()));
+    }
     if options.dimensions == 0 {
         let sample = stop
             .unless(models.embed(model, vec!["sample".to_owned()]))
             .await??;
         options.set("dimensions", &sample.concat().len().to_string())?;
     }
-    Ok(())
+    Ok(Outcome::Done)
+}
+
+/// Fails with 22023 if the other options do not suit the model's task.
+fn check_task(options: &Options) -> Result<()> {
+    Err(invalid(match (options.task, options.provider) {
+        (Task::Embed, Provider::Cohere | Provider::Tei) => {
+            "the providers 'cohere' and 'tei' need task = 'rerank'"
+        }
+        (Task::Rerank, Provider::OpenAi) => {
+            "a reranking model needs the provider 'cohere', 'tei' or 'local'"
+        }
+        (Task::Rerank, _) if options.dimensions > 0 || options.send_dimensions => {
+            "a reranking model has no dimensions"
+        }
+        _ => return Ok(()),
+    }))
 }
 
 /// Fails with 2BP01 if a column would hold the vectors of two models, whose distances mean nothing.

@@ -14,6 +14,7 @@ use nodedb_sql::statement::table::ColumnDefinition;
 use nodedb_sql::stored::stored_expression;
 use nodedb_sql::{name, parse, sql};
 use nodedb_transaction::catalog::dependency::{Address, Part, edges_to};
+use nodedb_transaction::catalog::model::embeddings_of;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
 use nodedb_types::limits::{ADDED_DEFAULT_BYTES_MAX, NAME_BYTES_MAX};
@@ -353,6 +354,7 @@ pub async fn drop(
     let mut reads_it = reads.checks.iter().map(|columns| columns.contains(&at));
     changed.checks.retain(|_| !reads_it.next().unwrap_or(false));
     changed.references.retain(|r| !r.columns.contains(&at));
+    embedding::forget(&ddl.catalog(), &mut changed, at);
     changed.columns[at] = dropped(at, collection.columns[at].data_type);
     let column = nodedb_types::access::Part::Column(at);
     changed.access.parts.retain(|grant| grant.part != column);
@@ -374,6 +376,8 @@ fn dependents_of(
     generated: &[usize],
     sequences: &[RelationName],
 ) -> Vec<Address> {
+    let hidden = generated.iter().filter(|at| table.columns[**at].is_hidden);
+    let embeddings = hidden.chain([&at]).flat_map(|at| embeddings_of(table, *at));
     let generated = generated.iter().map(|at| &table.columns[*at]);
     let mut all: Vec<Address> = generated
         .filter(|column| !column.is_hidden)
@@ -384,7 +388,7 @@ fn dependents_of(
         key.to_columns.contains(&at) && (of.id != table.id || !key.columns.contains(&at))
     }));
     all.extend(crate::trigger::dependents(table, at));
-    all.extend(embedding::dependents(table, at));
+    all.extend(embeddings);
     all.extend(super::mask::dependents(ddl, table, at));
     // So do the defaults of the same column in the partitions.
     let default_in = |of: &RelationName| Address::part(of, Part::Default, &table.columns[at].name);
@@ -610,7 +614,7 @@ async fn set_type(
     stop: &mut Stop,
 ) -> Result<Outcome> {
     crate::trigger::refuse_new_type(collection, at)?;
-    embedding::refuse_new_type(collection, at)?;
+    embedding::refuse_new_type(ddl, collection, at)?;
     super::sync::refuse_subscribed(collection, "changing the type of a column of")?;
     super::partition::refuse_key_column(ddl, collection, at, "alter")?;
     let declared = create::declared(to, &ddl.catalog())?;

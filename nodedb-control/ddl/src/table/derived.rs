@@ -102,6 +102,18 @@ fn check_field_is_unsought(ddl: &DdlContext, changed: &Collection, field: &str) 
         if !column.is_hidden && column.name != field {
             all.push(("generated column", &*column.name, text));
         }
+        for own in table
+            .properties
+            .embeddings
+            .iter()
+            .filter(|own| own.source == at)
+        {
+            all.push((
+                "embedding of column",
+                &*table.columns[own.column].name,
+                text,
+            ));
+        }
         let indexes = catalog.indexes_of(table.id);
         let over = indexes.filter(|own| own.is_enforcing() && own.entry_columns().contains(&at));
         all.extend(over.map(|own| ("unique index", &*own.name, text)));
@@ -376,7 +388,14 @@ pub(crate) async fn recompute(
         unchanged.columns[*at].default = None;
     }
     ddl.bind(|context| nodedb_query::check_definitions(table, Some(&unchanged), context))?;
-    rewrite::as_owner(ddl, &Arc::new(unchanged), Collection::clone(table), stop).await?;
+    // The vectors of texts that are computed again become NULL.
+    let is_outdated = |at: &usize| {
+        let mut all = table.properties.embeddings.iter();
+        all.any(|own| own.column == *at && columns.contains(&own.source))
+    };
+    let values = rewrite::same(table, table.kept().filter(|at| !is_outdated(at)));
+    let (owner, new) = (rewrite::owner_of(ddl, table), Collection::clone(table));
+    rewrite::replace(&owner, &Arc::new(unchanged), new, Some(&values), stop).await?;
     let catalog = ddl.catalog();
     let now = catalog.require(&table.name)?;
     for index in catalog.indexes_of(now.id).filter(|_| !now.is_partitioned()) {

@@ -63,9 +63,10 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 20] = [
          status text, sqlstate text, result text"),
     ("ndb_models", EventFunction::Models, "", 0,
         "name text, owner text, provider text, url text, model text, dimensions int4, send_dimensions bool, \
-         batch_size int4, timeout_ms int4, acl text"),
+         batch_size int4, timeout_ms int4, acl text, task text"),
     ("ndb_embeddings", EventFunction::Embeddings, "", 0,
-        "schema_name text, table_name text, column_name text, source_column text, model text, consumer_id int8"),
+        "schema_name text, table_name text, column_name text, source_column text, model text, consumer_id int8, \
+         is_expression bool"),
     ("ndb_synced_tables", EventFunction::SyncedTables, "", 0, "schema_name text, table_name text, counters text, retention interval"),
     ("ndb_sync_conflicts", EventFunction::SyncConflicts, "", 0,
         "schema_name text, table_name text, key jsonb, column_name text, value jsonb, reason text, replica text, \

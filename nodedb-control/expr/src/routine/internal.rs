@@ -34,6 +34,7 @@ pub enum Internal {
     CurrentSnapshot,
     ExportSnapshot,
     Embed,
+    Rerank,
     Event(super::EventFunction),
     /// Runs a subquery that locks rows for one outer row. The statement serves this call itself, not its session.
     LockRows,
@@ -44,7 +45,7 @@ pub enum Internal {
 const TEXT: DataType = DataType::Text(None);
 
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 16] = [
+const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 17] = [
     ("pg_sleep", Internal::Sleep, &[DataType::Float8], VOID),
     ("pg_sleep_for", Internal::SleepFor, &[DataType::Interval], VOID),
     ("pg_sleep_until", Internal::SleepUntil, &[DataType::TimestampTz], VOID),
@@ -61,6 +62,7 @@ const FUNCTIONS: [(&str, Internal, &[DataType], DataType); 16] = [
     ("pg_current_xact_id_if_assigned", Internal::TransactionIdIfAssigned, &[], XID8),
     ("pg_xact_status", Internal::TransactionStatus, &[XID8], TEXT),
     ("pg_current_snapshot", Internal::CurrentSnapshot, &[], PG_SNAPSHOT),
+    ("rerank", Internal::Rerank, &[TEXT, TEXT, TEXT], DataType::Float8),
 ];
 
 static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
@@ -86,6 +88,7 @@ static ROUTINES: LazyLock<[Arc<Routine>; FUNCTIONS.len()]> = LazyLock::new(|| {
                 is_strict: internal != Internal::SetConfig,
                 volatility: match internal {
                     Internal::Embed
+                    | Internal::Rerank
                     | Internal::TransactionId
                     | Internal::TransactionIdIfAssigned
                     | Internal::CurrentSnapshot => Volatility::Stable,

@@ -1,7 +1,8 @@
 //! The HTTP client of webhooks and models: hyper and rustls, with one connection for each client.
 //!
 //! A host name is resolved once for each connection, and the address that was checked is the one that is used. Redirects
-//! are not followed, and no proxy is used. An error never quotes the URL's path or the receiver's answer.
+//! are not followed, and only [`Http::through_proxy`] uses a proxy.
+//! An error never quotes the URL's path or the receiver's answer.
 
 mod allow;
 
@@ -20,7 +21,7 @@ use hyper_util::rt::TokioIo;
 use nodedb_bridge::outbound::{Answer, Client, Outbound, Request, broken, undelivered};
 use nodedb_bridge::reloadable::Reloadable;
 use nodedb_types::{Failure, Result, SqlState};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::task::JoinHandle;
 use tokio_rustls::TlsConnector;
@@ -42,12 +43,30 @@ struct Shared {
     allowed: Reloadable<AllowList>,
     /// The system's root certificates are read at the first use.
     tls: OnceLock<Option<TlsConnector>>,
+    proxy: Option<Target>,
 }
 
 impl Http {
     pub fn new(allowed: Reloadable<AllowList>) -> Http {
-        let tls = OnceLock::new();
-        Http(Arc::new(Shared { allowed, tls }))
+        let (tls, proxy) = (OnceLock::new(), None);
+        Http(Arc::new(Shared {
+            allowed,
+            tls,
+            proxy,
+        }))
+    }
+
+    /// Creates a factory of clients that reach every host through the HTTP proxy at `url`, with `CONNECT`. The proxy
+    /// decides which hosts are allowed. Fails with 0A000 unless the URL is `http://host[:port]`.
+    pub fn through_proxy(url: &str) -> Result<Http> {
+        let proxy = Target::parse(url).ok().filter(|proxy| !proxy.is_https);
+        let wrong = || Failure::unsupported("a proxy whose URL is not http://host:port");
+        let proxy = proxy.ok_or_else(wrong)?;
+        Ok(Http(Arc::new(Shared {
+            allowed: AllowList::parse(&proxy.host).map_err(|_| wrong())?.into(),
+            tls: OnceLock::new(),
+            proxy: Some(proxy),
+        })))
     }
 
     /// Creates a factory of outbound HTTP clients that may connect to the host of `url`, even at a private address. Use it
@@ -279,7 +298,10 @@ fn pause(value: &str) -> Option<Duration> {
 
 impl Shared {
     async fn connect(&self, target: &Target, url: &str) -> Result<Connection> {
-        let socket = self.socket(target).await?;
+        let socket = match &self.proxy {
+            Some(proxy) => tunnel(self.socket(proxy).await?, target).await?,
+            None => self.socket(target).await?,
+        };
         if !target.is_https {
             return begin(socket, url).await;
         }
@@ -314,6 +336,22 @@ impl Shared {
         connect(last)
             .await
             .map_err(|error| undelivered(format!("could not connect to \"{host}\": {error}")))
+    }
+}
+
+/// Asks a proxy to connect `socket` to `target`.
+async fn tunnel(mut socket: TcpStream, target: &Target) -> Result<TcpStream> {
+    let to = format!("{}:{}", target.uri.host().unwrap_or_default(), target.port);
+    let request = format!("CONNECT {to} HTTP/1.1\r\nHost: {to}\r\n\r\n");
+    socket.write_all(request.as_bytes()).await.map_err(broken)?;
+    // Byte by byte, because what follows the head belongs to the target.
+    let mut head = Vec::new();
+    while !head.ends_with(b"\r\n\r\n") && head.len() < ANSWER_BYTES_MAX {
+        head.push(socket.read_u8().await.map_err(broken)?);
+    }
+    match head.split(|byte| *byte == b' ').nth(1) {
+        Some([b'2', ..]) => Ok(socket),
+        _ => Err(undelivered("the proxy has refused the connection")),
     }
 }
 

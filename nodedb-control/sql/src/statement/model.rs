@@ -1,7 +1,6 @@
 //! `CREATE MODEL` and `ALTER MODEL`, and the clause `EMBED` of a column.
 
-use nodedb_types::Failure;
-use sqlparser::ast::Ident;
+use sqlparser::ast::{Expr, Ident};
 use sqlparser::parser::Parser;
 
 use super::Statement;
@@ -28,10 +27,10 @@ pub enum Action {
 }
 
 /// The column clause `EMBED (source) USING model`. It fills a vector column with embeddings that `model` computes from
-/// the text in the column `source`.
+/// the text `source`, which is a column or an expression.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Embed {
-    pub source: Ident,
+    pub source: Box<Expr>,
     pub model: Ident,
 }
 
@@ -71,14 +70,12 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
 
 /// Parses the rest of a column's `EMBED (source) USING model` clause, after the keyword.
 pub(super) fn embed(parser: &mut Parser) -> ParseResult<Embed> {
-    if parser.sees("(") && !is(parser.ahead(2), ")") {
-        parser.in_parentheses(Grammar::expr)?;
-        let failure = Failure::unsupported("EMBED of an expression").with_hint(
-            "Add a column with GENERATED ALWAYS AS (expression) STORED, and embed that column.",
-        );
-        return Err(failure.into());
-    }
-    let source = parser.in_parentheses(Grammar::name)?;
+    // A column may have a name such as `user`, which means something else in an expression.
+    let source = Box::new(if is(parser.ahead(2), ")") {
+        Expr::Identifier(parser.in_parentheses(Grammar::name)?)
+    } else {
+        parser.in_parentheses(Grammar::expr)?
+    });
     parser.need("using")?;
     let model = parser.name()?;
     Ok(Embed { source, model })
@@ -111,6 +108,6 @@ impl Print for ModelStatement {
 
 impl Print for Embed {
     fn print(&self, out: &mut Printer<'_>) {
-        out.put(("EMBED (", &self.source, ") USING ", &self.model));
+        out.put(("EMBED (", &*self.source, ") USING ", &self.model));
     }
 }

@@ -1,19 +1,20 @@
-//! The SQL function `embed()`.
+//! The SQL functions that call a model: `embed()` and `rerank()`.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use nodedb_bridge::budget::account::Charge;
-use nodedb_transaction::catalog::model::Model;
+use nodedb_transaction::catalog::model::{Model, Task};
 use nodedb_transaction::node::model::Embedder;
+use nodedb_transaction::transaction::routine_calls::Returned;
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};
 use nodedb_types::role_budget::Limit;
-use nodedb_types::{Result, Value};
+use nodedb_types::{Failure, Result, Value};
 
 use crate::session::Session;
 use crate::session::budget;
 
-/// `embed()` fails instead of waiting longer than this for an endpoint that has sent `Retry-After`.
+/// A call fails instead of waiting longer than this for an endpoint that has sent `Retry-After`.
 const PAUSE_MS_MAX: u64 = 5_000;
 
 /// A session forgets the vectors that it has kept when they take more.
@@ -34,6 +35,7 @@ pub(crate) struct Calls {
 pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<Value> {
     let model = session.catalog().model(model)?.clone();
     model.check_usage(&session.who())?;
+    model.check_task(Task::Embed)?;
     if text.is_empty() {
         return Ok(Value::Null);
     }
@@ -56,7 +58,16 @@ pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<
     }
     if !calls.vectors.contains_key(text) {
         budget::spend(session, Limit::ModelCallsPerMinute)?;
-        let vector = embed_with_retries(session, &mut calls.embedder, &model, text).await?;
+        let call = async |embedder: &mut Embedder| {
+            embedder
+                .embed(&session.worker, session.claimant(), &model, &[text])
+                .await
+        };
+        let vector = Value::Vector(
+            with_retries(session, &mut calls.embedder, call)
+                .await?
+                .concat(),
+        );
         let memory = calls
             .memory
             .get_or_insert_with(|| Charge::new(session.account()));
@@ -72,19 +83,59 @@ pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<
     Ok(vector)
 }
 
-async fn embed_with_retries(
+/// Scores texts for queries. `arguments` has the model, the query and the text of one call, or those of several in
+/// sequence. Requires the `USAGE` privilege on each model. An empty text or query has the score 0.
+pub(crate) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Returned> {
+    let mut groups = BTreeMap::<(&str, &str), Vec<(usize, &str)>>::new();
+    for (at, call) in arguments.chunks(3).enumerate() {
+        let [Value::Text(model), Value::Text(query), Value::Text(text)] = call else {
+            return Err(Failure::internal("a function met arguments of other types"));
+        };
+        groups
+            .entry((model.as_str(), query.as_str()))
+            .or_default()
+            .push((at, text.as_str()));
+    }
+    let mut scores = vec![Value::Float8(0.0); arguments.len() / 3];
+    let mut calls = session.inner.model_calls.take();
+    for ((model, query), mut rows) in groups {
+        let model = session.catalog().model(model)?.clone();
+        model.check_usage(&session.who())?;
+        model.check_task(Task::Rerank)?;
+        rows.retain(|(_, text)| !text.is_empty() && !query.is_empty());
+        for rows in rows.chunks(model.options.texts_max()) {
+            for _ in rows {
+                budget::spend(session, Limit::ModelCallsPerMinute)?;
+            }
+            let texts = Vec::from_iter(rows.iter().map(|(_, text)| *text));
+            let call = async |embedder: &mut Embedder| {
+                embedder
+                    .rerank(&session.worker, session.claimant(), &model, query, &texts)
+                    .await
+            };
+            let found = with_retries(session, &mut calls.embedder, call).await?;
+            for ((at, _), score) in rows.iter().zip(found) {
+                scores[*at] = Value::Float8(score);
+            }
+        }
+    }
+    session.inner.model_calls.set(calls);
+    Ok(match <[Value; 1]>::try_from(scores) {
+        Ok([score]) => Returned::Value(score),
+        Err(scores) => Returned::Set(scores),
+    })
+}
+
+/// Repeats a call of a model while that is unavailable, for a limited time.
+async fn with_retries<T>(
     session: &Session,
     embedder: &mut Embedder,
-    model: &Model,
-    text: &str,
-) -> Result<Value> {
+    call: impl AsyncFn(&mut Embedder) -> Result<T>,
+) -> Result<T> {
     let (runtime, mut attempts) = (&session.worker.runtime, 0);
     loop {
-        let failure = match embedder
-            .embed(&session.worker, session.claimant(), model, &[text])
-            .await
-        {
-            Ok(vectors) => return Ok(Value::Vector(vectors.concat())),
+        let failure = match call(embedder).await {
+            Ok(answer) => return Ok(answer),
             Err(failure) => failure,
         };
         let pause_ms =

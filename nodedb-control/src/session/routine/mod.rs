@@ -6,6 +6,7 @@
 //! | [`direct`] | queries that are only one call, which need no plan |
 //! | [`sql`] | bodies in SQL |
 //! | [`internal`] | `pg_sleep`, `set_config`, `txid_current` and their like |
+//! | [`embed`], [`rerank`] | the functions that call a model |
 //! | [`aggregate`] | the transitions and the result of a user-defined aggregate |
 //! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls by schema changes, loads and jobs, which may only read |
@@ -20,6 +21,7 @@ mod direct;
 pub(super) mod embed;
 mod internal;
 pub(super) mod isolated;
+mod rerank;
 mod restricted;
 mod sql;
 mod unchecked;
@@ -140,6 +142,10 @@ impl Session {
         let returned = match routine.language {
             Language::Sql => Box::pin(run_sql(session, &call.callee, call.arguments)).await,
             Language::PlPgSql => Box::pin(run_plpgsql(session, call, may_commit)).await,
+            Language::Internal(Internal::Rerank) => {
+                let scores = Box::pin(embed::rerank(session, &call.arguments));
+                deadline.guard(scores).await?
+            }
             Language::Internal(function) => {
                 let value =
                     Box::pin(internal::run_internal(session, function, &call, deadline)).await;

@@ -58,6 +58,9 @@ impl References {
                 for index in indexes.filter(|own| own.entry_columns().contains(&at)) {
                     self.add(text, || part(Part::Index, &index.name));
                 }
+                for address in super::model::embeddings_of(table, at) {
+                    self.add(text, || address.clone());
+                }
             }
         }
         for check in &table.checks {

@@ -1,4 +1,4 @@
-//! Embedding models as data, and the columns that use them.
+//! Embedding and reranking models as data, and the columns that use them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -44,12 +44,48 @@ impl Model {
             Err(denied("model", &self.name))
         }
     }
+
+    /// Fails with 42809 if the model has another task.
+    pub fn check_task(&self, task: Task) -> Result<()> {
+        if self.options.task == task {
+            return Ok(());
+        }
+        let message = format!(
+            "model {} has the task '{}', not '{}'",
+            &*self.name,
+            self.options.task.name(),
+            task.name()
+        );
+        Err(Failure::new(SqlState::WrongObjectType, message)
+            .with_hint("SHOW MODELS lists the models with their tasks."))
+    }
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Task {
+    /// The model turns a text into a vector.
+    Embed,
+    /// The model scores a text for a query.
+    Rerank,
+}
+
+impl Task {
+    pub fn name(self) -> &'static str {
+        match self {
+            Task::Embed => "embed",
+            Task::Rerank => "rerank",
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Provider {
     /// The embeddings come from an HTTP endpoint with an OpenAI-compatible API.
     OpenAi,
+    /// The scores come from an HTTP endpoint in the format of Cohere's `/rerank`.
+    Cohere,
+    /// The scores come from the `/rerank` endpoint of Text Embeddings Inference.
+    Tei,
     /// The embedding model runs inside the database server.
     Local,
 }
@@ -58,6 +94,8 @@ impl Provider {
     pub fn name(self) -> &'static str {
         match self {
             Provider::OpenAi => "openai",
+            Provider::Cohere => "cohere",
+            Provider::Tei => "tei",
             Provider::Local => "local",
         }
     }
@@ -75,13 +113,14 @@ impl fmt::Debug for ApiKey {
 
 #[derive(Clone, PartialEq, Debug)]
 pub struct Options {
+    pub task: Task,
     pub provider: Provider,
     pub url: Option<String>,
     /// The name by which the HTTP endpoint knows the embedding model. For a model that runs locally, it is its name on the
     /// model hub, or the folder that holds its files.
     pub model: Option<String>,
     pub api_key: Option<ApiKey>,
-    /// The number of dimensions of the embedding model's vectors, or 0 if it is not known yet.
+    /// The number of dimensions of the embedding model's vectors, or 0 if it is not known yet. A reranking model has 0.
     pub dimensions: u32,
     /// Whether requests to the embedding endpoint state the wanted number of dimensions. Some models can return shorter
     /// vectors when asked.
@@ -95,6 +134,7 @@ pub struct Options {
 impl Default for Options {
     fn default() -> Options {
         Options {
+            task: Task::Embed,
             provider: Provider::OpenAi,
             url: None,
             model: None,
@@ -115,11 +155,18 @@ impl Options {
     /// Returns the options that are set for an embedding model, as (name, value) pairs that [`Options::set`] accepts.
     pub fn list(&self) -> impl Iterator<Item = (&'static str, String)> {
         let all = [
+            (
+                "task",
+                (self.task != Task::Embed).then(|| self.task.name().to_owned()),
+            ),
             ("provider", Some(self.provider.name().to_owned())),
             ("url", self.url.clone()),
             ("model", self.model.clone()),
             ("api_key", self.api_key.as_ref().map(|key| key.0.clone())),
-            ("dimensions", Some(self.dimensions.to_string())),
+            (
+                "dimensions",
+                (self.dimensions > 0).then(|| self.dimensions.to_string()),
+            ),
             ("send_dimensions", Some(self.send_dimensions.to_string())),
             ("batch_size", Some(self.batch_size.to_string())),
             ("timeout_ms", Some(self.timeout_ms.to_string())),
@@ -147,7 +194,16 @@ impl Options {
         match (name, &*value.to_lowercase()) {
             ("provider", "openai") => self.provider = Provider::OpenAi,
             ("provider", "local") => self.provider = Provider::Local,
-            ("provider", _) => return Err(invalid("provider must be 'openai' or 'local'")),
+            ("provider", "cohere") => self.provider = Provider::Cohere,
+            ("provider", "tei") => self.provider = Provider::Tei,
+            ("provider", _) => {
+                return Err(invalid(
+                    "provider must be 'openai', 'cohere', 'tei' or 'local'",
+                ));
+            }
+            ("task", "embed") => self.task = Task::Embed,
+            ("task", "rerank") => self.task = Task::Rerank,
+            ("task", _) => return Err(invalid("task must be 'embed' or 'rerank'")),
             ("url", _) => self.url = text,
             ("model", _) => self.model = text,
             ("api_key", _) if value.bytes().all(|byte| byte.is_ascii_graphic()) => {
@@ -170,7 +226,7 @@ impl Options {
             ("timeout_ms", _) => self.timeout_ms = number(600_000)?,
             _ => {
                 return Err(invalid(format!("unrecognized parameter \"{name}\"")).with_hint(
-                    "A model has provider, url, model, api_key, dimensions, send_dimensions, batch_size and timeout_ms.",
+                    "A model has task, provider, url, model, api_key, dimensions, send_dimensions, batch_size and timeout_ms.",
                 ));
             }
         }
@@ -228,6 +284,19 @@ pub fn address(table: &Collection, embedding: &Embedding) -> Address {
         Part::Embedding,
         &table.columns[embedding.column].name,
     )
+}
+
+/// Returns the `EMBED` clauses whose text is the column at position `at`. For an expression, that is a hidden column.
+pub fn embeddings_of(table: &Collection, at: usize) -> impl Iterator<Item = Address> {
+    let all = table.properties.embeddings.iter();
+    all.filter(move |own| own.source == at)
+        .map(|own| address(table, own))
+}
+
+/// Returns the stored text of the expression that is embedded, or `None` if a column is embedded.
+pub fn expression<'t>(table: &'t Collection, embedding: &Embedding) -> Option<&'t str> {
+    let source = &table.columns[embedding.source];
+    source.default.as_deref().filter(|_| source.is_hidden)
 }
 
 /// Returns the columns' `EMBED` clauses that use the embedding model `name`.

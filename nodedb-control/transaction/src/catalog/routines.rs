@@ -503,7 +503,8 @@ impl Search<'_> {
                     } else if table.partition_key().contains(&at) {
                         all.push(Address::Table(table.name.clone()))
                     } else {
-                        all.extend(indexes.map(|index| part(Part::Index, &index.name)))
+                        all.extend(indexes.map(|index| part(Part::Index, &index.name)));
+                        all.extend(super::model::embeddings_of(table, at));
                     }
                 }
                 _ => {}

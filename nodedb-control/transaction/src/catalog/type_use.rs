@@ -135,6 +135,14 @@ pub fn of_table(catalog: &Snapshot, table: &Collection) -> Vec<Use> {
             types,
         );
     }
+    for own in &table.properties.embeddings {
+        let text = super::model::expression(table, own).unwrap_or_default();
+        add(
+            Part::Embedding,
+            &table.columns[own.column].name,
+            named(catalog, text, false),
+        );
+    }
     for check in &table.checks {
         add(
             Part::Constraint,

@@ -252,6 +252,26 @@ impl RunAs {
         self.instantiate(catalog, context, &bound, &parameters)
     }
 
+    /// Like [`RunAs::plan_over`], for a statement that may contain expressions from the catalog.
+    pub fn plan_stored_over(
+        &self,
+        catalog: Arc<Snapshot>,
+        context: &mut StatementContext,
+        statement: &ast::Statement,
+        parameters: Vec<Value>,
+    ) -> Result<Plan> {
+        self.check_owned(&catalog)?;
+        let hints = hints(&parameters);
+        let bound = self.bind(
+            nodedb_query::bind_stored,
+            &catalog,
+            context,
+            statement,
+            &hints,
+        )?;
+        self.instantiate(catalog, context, &bound, &parameters)
+    }
+
     /// Like [`RunAs::plan_over`], for a statement with a user's query. That may show sizes, which are measured first.
     pub fn plan_query_over<'a>(
         &'a self,

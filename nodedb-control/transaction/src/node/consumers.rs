@@ -285,13 +285,8 @@ impl Consumers {
 
     /// Returns the provider of local embedding models. Fails with 0A000 if this node has none.
     pub fn local_models(&self) -> Result<&dyn LocalModels> {
-        self.local_models
-            .get()
-            .map(|models| &**models)
-            .ok_or_else(|| {
-                Failure::unsupported("a local model in this build of the server")
-                    .with_hint("Build it with: cargo build --release --features local-embeddings")
-            })
+        let models = self.local_models.get().map(|models| &**models);
+        models.ok_or_else(|| Failure::unsupported("a local model on this node"))
     }
 
     pub fn logged_bytes(&self) -> u64 {

@@ -1,4 +1,4 @@
-//! Calls of embedding models: the request and the answer of OpenAI's format, and the interface of the local provider.
+//! Calls of models: the requests and the answers of endpoints, and the interface of the local provider.
 //!
 //! An error never quotes the URL, the key or the endpoint's answer.
 
@@ -12,7 +12,7 @@ use nodedb_bridge::runtime;
 use nodedb_types::limits::{EMBEDDING_TEXT_BYTES_MAX, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
 use nodedb_types::{Failure, Result, SqlState, budget, vector};
 use serde::Deserialize;
-use serde_json::json;
+use serde_json::{Value as Json, json};
 
 use super::Worker;
 use crate::catalog::model::{Model, Options, Provider};
@@ -20,10 +20,12 @@ use crate::catalog::model::{Model, Options, Provider};
 /// Room in an answer for one element of a vector, which may be indented, and for all that is no element.
 const ELEMENT_BYTES: usize = 48;
 const ENVELOPE_BYTES: usize = 256 << 10;
+/// Some reranking endpoints repeat the texts. JSON can make one byte of a text so long.
+const ESCAPED_BYTES: usize = 6;
 /// A larger answer is parsed on another thread.
 const INLINE_ANSWER_BYTES: usize = 64 << 10;
 
-/// Runs text embedding models inside the server process. `nodedb-server` implements it behind a cargo feature.
+/// Runs models inside the server process. `nodedb-server` implements it.
 pub trait LocalModels: Send + Sync {
     /// Returns one embedding vector for each text. `model` is a name on the model hub, or the absolute path of a folder.
     /// The first call loads the model, and dropping the future stops the work.
@@ -32,6 +34,14 @@ pub trait LocalModels: Send + Sync {
         model: &'a str,
         texts: Vec<String>,
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>>;
+
+    /// Like [`LocalModels::embed`], for a cross-encoder. Returns the relevance of each text to `query`, from 0 to 1.
+    fn rerank<'a>(
+        &'a self,
+        model: &'a str,
+        query: &'a str,
+        texts: Vec<String>,
+    ) -> LocalBoxFuture<'a, Result<Vec<f64>>>;
 }
 
 #[derive(Deserialize)]
@@ -45,7 +55,21 @@ struct Item {
     embedding: Vec<f32>,
 }
 
-/// A client for embedding models. It reuses its connection between calls.
+/// The answer of a reranking endpoint, in the format of Cohere.
+#[derive(Deserialize)]
+struct Reranked {
+    #[serde(alias = "data")]
+    results: Vec<Score>,
+}
+
+#[derive(Deserialize)]
+struct Score {
+    index: usize,
+    #[serde(alias = "relevance_score")]
+    score: f64,
+}
+
+/// A client for models. It reuses its connection between calls.
 #[derive(Default)]
 pub struct Embedder {
     client: Option<Box<dyn Client>>,
@@ -79,57 +103,80 @@ impl Embedder {
         Box::pin(async move {
             let options = &model.options;
             (self.retry_after, self.is_unavailable, self.is_busy) = (Duration::ZERO, false, false);
-            let vectors = match options.provider {
-                _ if texts
-                    .iter()
-                    .any(|text| text.len() > EMBEDDING_TEXT_BYTES_MAX) =>
-                {
-                    let message =
-                        format!("a text can have at most {EMBEDDING_TEXT_BYTES_MAX} bytes");
-                    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
-                }
-                Provider::OpenAi => self.request(worker, claimant, options, texts).await,
-                Provider::Local => {
-                    let (models, name) = (
-                        worker.node.sessions.consumers.local_models()?,
-                        options.model.as_deref(),
-                    );
-                    models
-                        .embed(
-                            name.unwrap_or_default(),
-                            texts.iter().map(|text| (*text).to_owned()).collect(),
-                        )
-                        .await
-                }
+            let vectors = async {
+                check_lengths(texts)?;
+                let vectors = if options.provider == Provider::Local {
+                    let models = worker.node.sessions.consumers.local_models()?;
+                    let name = options.model.as_deref().unwrap_or_default();
+                    models.embed(name, owned(texts)).await?
+                } else {
+                    let mut body = json!({ "input": texts });
+                    if options.send_dimensions {
+                        body["dimensions"] = json!(options.dimensions);
+                    }
+                    let bytes = texts.len() * options.dimensions as usize * ELEMENT_BYTES;
+                    self.request(worker, claimant, options, (body, bytes), parse)
+                        .await?
+                };
+                check(&vectors, texts.len(), options.dimensions as usize).map(|()| vectors)
             };
-            let checked = vectors.and_then(|all| {
-                check(&all, texts.len(), options.dimensions as usize).map(|()| all)
-            });
-            checked.map_err(|failure| {
-                Failure::new(
-                    failure.code(),
-                    format!("model {}: {}", &*model.name, failure.message()),
-                )
-            })
+            vectors.await.map_err(|failure| of_model(model, &failure))
         })
     }
 
-    async fn request(
+    /// Returns the relevance of each text to `query`. Fails like [`Embedder::embed`].
+    pub fn rerank<'a>(
+        &'a mut self,
+        worker: &'a Worker,
+        claimant: Claimant,
+        model: &'a Model,
+        query: &'a str,
+        texts: &'a [&'a str],
+    ) -> LocalBoxFuture<'a, Result<Vec<f64>>> {
+        Box::pin(async move {
+            let options = &model.options;
+            (self.retry_after, self.is_unavailable, self.is_busy) = (Duration::ZERO, false, false);
+            let scores = async {
+                check_lengths(texts).and(check_lengths(&[query]))?;
+                let scores = if options.provider == Provider::Local {
+                    let models = worker.node.sessions.consumers.local_models()?;
+                    let name = options.model.as_deref().unwrap_or_default();
+                    models.rerank(name, query, owned(texts)).await?
+                } else {
+                    let body = match options.provider {
+                        Provider::Tei => {
+                            json!({ "query": query, "texts": texts, "truncate": true })
+                        }
+                        _ => json!({ "query": query, "documents": texts }),
+                    };
+                    let bytes = texts.iter().map(|text| text.len() * ESCAPED_BYTES).sum();
+                    self.request(worker, claimant, options, (body, bytes), parse_scores)
+                        .await?
+                };
+                if scores.len() != texts.len() || !scores.iter().all(|score| score.is_finite()) {
+                    return Err(undelivered(
+                        "the answer does not have one score for each text",
+                    ));
+                }
+                Ok(scores)
+            };
+            scores.await.map_err(|failure| of_model(model, &failure))
+        })
+    }
+
+    /// Sends `body` to the model's endpoint. `result_bytes` is the room for the results in the answer.
+    async fn request<T: Send + 'static>(
         &mut self,
         worker: &Worker,
         claimant: Claimant,
         options: &Options,
-        texts: &[&str],
-    ) -> Result<Vec<Vec<f32>>> {
-        let mut body = json!({ "input": texts });
+        (mut body, result_bytes): (Json, usize),
+        parse: fn(&[u8]) -> Result<T>,
+    ) -> Result<T> {
         if let Some(model) = &options.model {
             body["model"] = json!(model);
         }
-        if options.send_dimensions {
-            body["dimensions"] = json!(options.dimensions);
-        }
-        let answer_bytes_max =
-            texts.len() * options.dimensions as usize * ELEMENT_BYTES + ENVELOPE_BYTES;
+        let answer_bytes_max = result_bytes + ENVELOPE_BYTES;
         let body = std::mem::take(&mut body).to_string();
         // The client has a copy of the body. An endpoint that hangs keeps both for long.
         let mut memory = Charge::new(worker.node.account(claimant));
@@ -185,6 +232,46 @@ impl Embedder {
             _ => budget::scope(|| parse(&answer.body)),
         }
     }
+}
+
+fn owned(texts: &[&str]) -> Vec<String> {
+    texts.iter().map(|text| (*text).to_owned()).collect()
+}
+
+fn check_lengths(texts: &[&str]) -> Result<()> {
+    if texts
+        .iter()
+        .all(|text| text.len() <= EMBEDDING_TEXT_BYTES_MAX)
+    {
+        return Ok(());
+    }
+    let message = format!("a text can have at most {EMBEDDING_TEXT_BYTES_MAX} bytes");
+    Err(Failure::new(SqlState::ProgramLimitExceeded, message))
+}
+
+/// Adds the model's name to the message of a failure.
+fn of_model(model: &Model, failure: &Failure) -> Failure {
+    let message = format!("model {}: {}", &*model.name, failure.message());
+    let named = Failure::new(failure.code(), message);
+    match failure.hint() {
+        Some(hint) => named.with_hint(hint),
+        None => named,
+    }
+}
+
+/// The scores of an answer in the format of Cohere or of Text Embeddings Inference, in the order of the texts.
+fn parse_scores(body: &[u8]) -> Result<Vec<f64>> {
+    let all = if body.trim_ascii_start().starts_with(b"[") {
+        serde_json::from_slice::<Vec<Score>>(body)
+    } else {
+        serde_json::from_slice(body).map(|all: Reranked| all.results)
+    };
+    let wrong = || undelivered("the answer is not a list of scores with their indexes");
+    let mut all = all.map_err(|_| wrong())?;
+    all.sort_by_key(|item| item.index);
+    let score =
+        |(at, item): (usize, &Score)| (item.index == at).then_some(item.score).ok_or_else(wrong);
+    all.iter().enumerate().map(score).collect()
 }
 
 /// The vectors of an answer, in the order of the texts.

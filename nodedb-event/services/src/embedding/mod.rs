@@ -27,7 +27,7 @@ use nodedb_planner::plan::Plan;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_transaction::catalog::consumer::Position;
-use nodedb_transaction::catalog::model::Model;
+use nodedb_transaction::catalog::model::{self, Model};
 use nodedb_transaction::catalog::{Snapshot, system};
 use nodedb_transaction::execute::nested::RunAs;
 use nodedb_transaction::node::model::{Embedder, is_refusal};
@@ -68,6 +68,8 @@ pub struct Pending {
 struct Target {
     table: Arc<Collection>,
     embedding: Embedding,
+    /// The column or the expression that is embedded.
+    source: Sql,
 }
 
 impl Target {
@@ -77,11 +79,19 @@ impl Target {
         Ok(Target {
             table: table.clone(),
             embedding: *embedding,
+            source: match model::expression(table, embedding) {
+                Some(expression) => Sql::stored(expression)?,
+                None => Sql::name(&table.columns[embedding.source].name),
+            },
         })
     }
 
     fn column(&self, at: usize) -> Sql {
-        Sql::name(&self.table.columns[at].name)
+        if at == self.embedding.source {
+            self.source.clone()
+        } else {
+            Sql::name(&self.table.columns[at].name)
+        }
     }
 
     /// The text, which is compared by its bytes.
@@ -129,7 +139,7 @@ impl Target {
     /// The rows of a query whose columns are those of the table at these positions.
     async fn query(
         &self,
-        session: &Session,
+        session: &mut Session,
         columns: &[usize],
         rest: Sql,
         parameters: Vec<Value>,
@@ -141,12 +151,15 @@ impl Target {
             Sql::relation(&self.table.name),
             rest
         );
-        let context = session.statement_context([].into(), &session.deadline());
+        let (run_as, deadline) = (RunAs::owner_of(&self.table), session.deadline());
+        // An expression can call a function.
+        let read =
+            async |context: StatementContext| run_as.query(&context, &query, parameters).await;
+        let batches = session
+            .run_restricted(run_as.role(), &deadline, read)
+            .await?;
         let mut rows = Vec::new();
-        for batch in RunAs::owner_of(&self.table)
-            .query(&context, &query, parameters)
-            .await?
-        {
+        for batch in batches {
             for row in 0..batch.num_rows() {
                 let value = |(array, at): (&ArrayRef, &usize)| {
                     value_at(array, row, &self.table.columns[*at].data_type)
@@ -166,7 +179,7 @@ impl Target {
     }
 
     /// The text of a row, if it is pending.
-    async fn read(&self, session: &Session, row: &Pending) -> Result<Option<String>> {
+    async fn read(&self, session: &mut Session, row: &Pending) -> Result<Option<String>> {
         if !self.has_key_of(row) {
             return Ok(None);
         }
@@ -245,7 +258,7 @@ impl Target {
             }
             let parameters =
                 [&row.key[..], &[Value::Vector(vector.to_vec()), text.into()]].concat();
-            let plan = |context: &mut _| match run_as.plan_over(
+            let plan = |context: &mut _| match run_as.plan_stored_over(
                 catalog.clone(),
                 context,
                 &update,

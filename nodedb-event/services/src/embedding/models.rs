@@ -7,12 +7,12 @@ use std::sync::Arc;
 use nodedb_control::session::utility::{self, TEXT};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::catalog::model::Model;
+use nodedb_transaction::catalog::model::{self, Model};
 use nodedb_types::access::{Authority, Grant};
 use nodedb_types::acl::AclItem;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-const COLUMNS: [(&str, DataType); 11] = [
+const COLUMNS: [(&str, DataType); 12] = [
     ("name", TEXT),
     ("owner", TEXT),
     ("provider", TEXT),
@@ -23,6 +23,7 @@ const COLUMNS: [(&str, DataType); 11] = [
     ("batch_size", DataType::Int4),
     ("timeout_ms", DataType::Int4),
     ("acl", TEXT),
+    ("task", TEXT),
     ("api_key", TEXT),
 ];
 
@@ -70,11 +71,15 @@ pub(crate) fn models(
                 .filter(|_| access.is_owned_by(who))
                 .into(),
             options.model.as_deref().into(),
-            Value::Int4(options.dimensions as i32),
+            match options.dimensions {
+                0 => Value::Null,
+                dimensions => Value::Int4(dimensions as i32),
+            },
             Value::Bool(options.send_dimensions),
             Value::Int4(options.batch_size as i32),
             Value::Int4(options.timeout_ms as i32),
             acl.into(),
+            options.task.name().into(),
         ];
         row.extend(with_secrets.then(|| Value::from(options.api_key.as_ref().map(|key| &*key.0))));
         row
@@ -87,18 +92,22 @@ pub(crate) fn embeddings(catalog: &Snapshot) -> Result<Vec<Vec<Value>>> {
     let mut rows = Vec::new();
     for (table, own) in catalog.all_embeddings() {
         let (column, source) = (&table.columns[own.column], &table.columns[own.source]);
+        let expression = model::expression(table, own);
         let names: [&str; 5] = [
             table.name.schema(),
             &table.name,
             &column.name,
-            &source.name,
+            expression.unwrap_or(&source.name),
             &catalog.model_of(own)?.name,
         ];
         rows.push(
             names
                 .into_iter()
                 .map(Value::from)
-                .chain([Value::Int8(own.id.0.into())])
+                .chain([
+                    Value::Int8(own.id.0.into()),
+                    Value::Bool(expression.is_some()),
+                ])
                 .collect(),
         );
     }

@@ -150,7 +150,7 @@ impl PendingRows {
             key,
             Sql::integer(EMBEDDING_SCAN_ROWS)
         );
-        let keys = target.query(&session, &table.key, rest, after).await;
+        let keys = target.query(&mut session, &table.key, rest, after).await;
         session.roll_back_block().await;
         let keys = keys?;
         let (commit_ts, during) = (self.at.commit_ts, Position::at(self.at.commit_ts));

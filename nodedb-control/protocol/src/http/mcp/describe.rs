@@ -150,8 +150,13 @@ fn add_to_column(visible: &Visible, table: &Collection, column: &mut Json) -> Re
     let mut embeddings = table.properties.embeddings.iter();
     if let Some(embedding) = embeddings.find(|own| own.column == at) {
         let (model, mut described) = (visible.catalog.model_of(embedding)?, json!({}));
-        if visible.may_read(&table.access, embedding.source) {
-            described["source"] = table.columns[embedding.source].name.as_str().into();
+        let expression = nodedb_transaction::catalog::model::expression(table, embedding);
+        // Like a default, an expression is not for end users.
+        let is_private = expression.is_some() && visible.who.is_restricted;
+        if visible.may_read(&table.access, embedding.source) && !is_private {
+            described["source"] = expression
+                .unwrap_or(&table.columns[embedding.source].name)
+                .into();
         }
         if !visible.who.is_restricted || model.check_usage(&visible.who).is_ok() {
             described["model"] = str::to_owned(&model.name).into();

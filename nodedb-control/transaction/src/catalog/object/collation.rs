@@ -14,6 +14,7 @@ use super::{Header, Kind, Object, Stored};
 use crate::catalog::Snapshot;
 use crate::catalog::dependency::{Address, Part};
 use crate::catalog::mentions::Mentions;
+use crate::catalog::model;
 
 pub(super) static ENTRY: Entry<UserCollation> = Entry {
     rules: Rules {
@@ -182,6 +183,11 @@ fn parts_of(
             .filter(|at| table.columns[**at].is_hidden);
         if hidden.any(is_computed) || index.condition.as_deref().is_some_and(uses) {
             all.push(part(Part::Index, &index.name));
+        }
+    }
+    for own in &table.properties.embeddings {
+        if model::expression(table, own).is_some_and(uses) {
+            all.push(model::address(table, own));
         }
     }
     let checks = table.checks.iter().filter(|check| uses(&check.condition));
