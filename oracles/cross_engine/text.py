@@ -2,7 +2,7 @@
 
 Analysis: runs of letters and digits, with the marks on them, are tokens, in NFKC and in lower case,
 without soft hyphens and the possessive 's, and with œ and æ as two letters;
-English stem (Snowball 3); no stop words. In scripts without spaces each character makes a token
+English stem (Snowball 3); stop words are indexed. In scripts without spaces each character makes a token
 with the one behind it, and the last one alone. All columns of a row are one document; no phrase
 runs from one into another. (Words of more than 200 bytes, which are hashed, are not modelled.)
 
@@ -20,6 +20,17 @@ import snowballstemmer
 # Farther apart than any two words of a column.
 COLUMN_GAP = 1 << 20
 K1, B = 1.2, 0.75
+# The stop words of NLTK.
+COMMON_WORDS = set(
+    "a about above after again against ain all am an and any are aren as at be because been before being "
+    "below between both but by can couldn d did didn do does doesn doing don down during each few for from "
+    "further had hadn has hasn have haven having he her here hers herself him himself his how i if in into is "
+    "isn it its itself just ll m ma me mightn more most mustn my myself needn no nor not now o of off on once "
+    "only or other our ours ourselves out over own re s same shan she should shouldn so some such t than that "
+    "the their theirs them themselves then there these they this those through to too under until up ve very "
+    "was wasn we were weren what when where which while who whom why will with won wouldn y you your yours "
+    "yourself yourselves".split()
+)
 
 _stemmer = snowballstemmer.stemmer("english")
 _stems = {}
@@ -235,8 +246,9 @@ class TextIndex:
 
         A word scores as its stem; a phrase as the sum of its words; a prefix as one term whose
         frequency is the number of matching tokens; what stands under NOT does not score.
+        A common word without quotes scores only if nothing else does.
         """
-        terms = [self._term(t) for t in _scored(query)]
+        terms = [self._term(t) for t in _scored(query, COMMON_WORDS) or _scored(query, ())]
         count = len(self.documents)
         mean = self.length_total / count if count else 0.0
 
@@ -265,12 +277,13 @@ class TextIndex:
         return (lambda d: sum(d.counts.get(t, 0) for t in expanded)), rows
 
 
-def _scored(query):
+def _scored(query, left_out):
     kind, value = query
     if kind in ("and", "or"):
-        return [t for part in value for t in _scored(part)]
+        return [t for part in value for t in _scored(part, left_out)]
     if kind == "not":
         return []
     if kind == "prefix":
         return [("prefix", value)]
-    return [(kind, token) for _, kind, token in terms(value)]
+    skipped = {at for at, token in tokens(value) if kind == "word" and token in left_out}
+    return [(kind, token) for at, kind, token in terms(value) if at not in skipped]

@@ -18,6 +18,7 @@ import tempfile
 
 import psycopg
 
+from search.fusion import fuse
 from testbed.server import Server
 
 WORDS = "ash birch cedar elm fir hazel larch maple oak pine rowan willow yew".split()
@@ -106,11 +107,12 @@ class Run:
                 copy.write_row(list(row.values()))
         return rows
 
-    def ranked(self, expression, rows):
-        """The keys of the rows that take part in a ranking, best first."""
+    def ranked(self, expression, rows, depth):
+        """A ranking as `fuse` takes it."""
         values, is_score = dict(self.ask(f"SELECT id, {expression} FROM t")), "bm25" in expression
         keys = [row["id"] for row in rows if values[row["id"]] is not None and (not is_score or values[row["id"]] > 0)]
-        return sorted(keys, key=lambda key: (-values[key] if is_score else values[key], key))
+        keys.sort(key=lambda key: (-values[key] if is_score else values[key], key))
+        return is_score, [(key, values[key]) for key in keys[:depth]]
 
     def order(self, rows, end):
         """An ORDER BY clause, the score as SQL, and the keys with their scores in that order."""
@@ -121,7 +123,7 @@ class Run:
             rows = sorted(rows, key=lambda row: (row["price"] is not None, -(row["price"] or 0), row["id"]))
             return "price DESC, id", "price", [(row["id"], row["price"]) for row in rows]
         rankings = [distance(), score()] + draw.choice([[], [], [distance()], [score()]])
-        weights, k, depth, named = [1.0] * len(rankings), 60, max(100, end), []
+        weights, k, depth, named = [1.0] * len(rankings), None, max(100, end), []
         if draw.random() < 0.5:
             weights = [draw.choice([0.25, 0.7, 1.0, 3.0]) for _ in rankings]
             named.append(f"weights => ARRAY{weights}")
@@ -131,12 +133,9 @@ class Run:
         if draw.random() < 0.4:
             depth = draw.choice([1, 7, 30])
             named.append(f"depth => {depth}")
-        lists, scores = [self.ranked(ranking, rows)[:depth] for ranking in rankings], {}
-        for keys, weight in zip(lists, weights):
-            for rank, key in enumerate(keys, 1):
-                scores[key] = scores.get(key, 0.0) + weight / (k + rank)
+        lists = [self.ranked(ranking, rows, depth) for ranking in rankings]
         call = f"rrf({', '.join(rankings + named)})"
-        return f"{call} DESC", call, sorted(scores.items(), key=lambda item: (-item[1], item[0]))
+        return f"{call} DESC", call, fuse(lists, weights, k)
 
     def question(self, visible):
         draw = self.draw

@@ -43,6 +43,17 @@ WORDS = {
     "tamil": "மரம் மரங்கள் வீடு வீடுகள்",
     "turkish": "kitap kitaplar kapı KAPI kapılar İstanbul istanbul",
 }
+# Those of the words above that are stop words of each language.
+UNSCORED = {
+    "english": "the of a",
+    "dutch": "of",
+    "german": "über",
+    "hungarian": "a",
+    "italian": "a",
+    "portuguese": "a",
+    "romanian": "a cat",
+    "spanish": "a",
+}
 RESPELLED = {"french": ("œ", "oe"), "german": ("ß", "ss"), "russian": ("ё", "е")}
 SHORT = [
     {"analyzer": "english"},
@@ -73,6 +84,7 @@ class Analyzer:
         self.stemmer = snowballstemmer.stemmer(self.name) if self.name in WORDS else None
         self.gram = int(options.get("gram_size", 0))
         self.stop = set(options.get("stopwords", "").split(", "))
+        self.unscored = [] if "stopwords" in options else UNSCORED.get(self.name, "").split()
         self.boosts = [float(boost) for boost in options.get("boosts", "1, 1").split(",")]
         self.words = (WORDS.get(self.name, WORDS["english"]) + " " + COMMON).split()
         self.has_synonyms = "synonyms" in options
@@ -128,11 +140,13 @@ class Question:
 
     def __init__(self, draw, analyzer):
         self.draw, self.analyzer, self.order, self.weights = draw, analyzer, {}, {}
+        self.common_weights = {}
         if draw.random() < 0.45:
             parts = [self.leaf(True, None, None, "word") for _ in range(draw.randint(1, 4))]
             self.text, self.tree = self.joined(parts)
         else:
             self.text, self.tree = self.part(2, True, None, None)
+        self.weights = self.weights or self.common_weights
 
     def joined(self, parts):
         operator, trees = self.draw.choice(["AND", "OR"]), [tree for _, tree in parts if tree]
@@ -178,7 +192,9 @@ class Question:
                     term,
                 )
                 if scores:
-                    self.weights[key] = self.weights.get(key, 0.0) + (1 if boost is None else boost)
+                    is_common = kind == "word" and boost is None and analyzer.normal(words) in analyzer.unscored
+                    weights = self.common_weights if is_common else self.weights
+                    weights[key] = weights.get(key, 0.0) + (1 if boost is None else boost)
         return form.format(words, distance), ("OR", trees) if trees else None
 
 

@@ -18,6 +18,7 @@ import sys
 
 import psycopg
 
+from search.fusion import fuse
 from testbed.server import Server
 
 Row = collections.namedtuple("Row", "id shop body v")
@@ -129,10 +130,7 @@ class Model:
         return sorted(((row.id, math.dist(row.v, v)) for row in self.rows), key=lambda x: x[1])
 
     def fused(self, words, v):
-        scores = collections.Counter()
-        for ranking in self.nearest(v), [x for x in self.best(words, self.rows) if x[1]]:
-            scores.update({id: 1 / (60 + rank) for rank, (id, _) in enumerate(ranking, 1)})
-        return sorted(scores.items(), key=lambda x: (-x[1], x[0]))
+        return fuse([(False, self.nearest(v)), (True, [x for x in self.best(words, self.rows) if x[1]])])
 
     def fused_members(self, words, v):
         """A row has as many members with a role above 0 as the remainder of its id says."""

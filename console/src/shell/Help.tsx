@@ -46,8 +46,8 @@ const TOPICS: Record<string, Topic> = {
   },
   Search: {
     tips: [
-      'A hit has all the words. Write "a phrase" in quotes, -word to exclude one, and or between alternatives.',
-      "Similar to ranks by meaning. It takes words if a model computes the table's vectors, and otherwise a vector.",
+      "If a model computes the table's vectors, ask in your own words. Rows rank by their words and their meaning.",
+      'Otherwise a hit has all the words, as it does if you write "a phrase" in quotes, or -word to exclude one.',
     ],
     sql: "SELECT title FROM notes\nORDER BY rrf(meaning <=> embed('model', $1), text_search_score(notes, $1)) DESC\nLIMIT 10;",
     guides: ["text", "vector", "hybrid-search", "embeddings"],

@@ -18,7 +18,7 @@ import { Empty, Loaded, Note } from "../../ui/states";
 import WorldMap from "../../ui/WorldMap";
 import { openIn } from "../query/tabs";
 import { criteriaOf, HITS, HITS_MAX, isVector, paramsOf, type Criteria } from "./criteria";
-import { fieldsOf, MARK_END, MARK_START, searchStatement } from "./search";
+import { fieldsOf, isHybrid, MARK_END, MARK_START, searchStatement } from "./search";
 import { Suggestion } from "./Suggestion";
 import { Why, type Explained } from "./Why";
 import "./search.css";
@@ -152,6 +152,11 @@ function TableSearch({ table }: { table: Table }) {
     if (event.key === "Enter" && event.currentTarget.value) (event.preventDefault(), use(event.currentTarget.value));
   };
   const total = hits?.[0]?.["#total"] ?? 0;
+  const isRanked = isHybrid(table, criteria) && total > 0;
+  const found = isRanked ? `${plural(total, "row", "rows")}, best first` : plural(total, "match", "matches");
+  const suggestion = fields.texts.length > 0 && (
+    <Suggestion table={table} words={criteria.words} onChoose={(words) => change({ words })} />
+  );
 
   return (
     <div className="page-body">
@@ -160,22 +165,22 @@ function TableSearch({ table }: { table: Table }) {
         role="search"
         onSubmit={(event) => (event.preventDefault(), change({ words, similar, like: similar ? undefined : like }))}
       >
-        {fields.texts.length > 0 && (
+        {(fields.texts.length > 0 || fields.model) && (
           <input
             className="search-words"
             type="search"
             aria-label="Words"
-            placeholder={`Words in ${fields.texts.join(", ")}`}
+            placeholder={fields.model ? "Ask in your own words" : `Words in ${fields.texts.join(", ")}`}
             value={words}
             onChange={({ target }) => (setWords(target.value), target.value || change({ words: "" }))}
           />
         )}
-        {fields.vector && (
+        {fields.vector && (!fields.model || criteria.similar) && (
           <input
-            className={fields.model ? "search-words" : "search-near"}
+            className="search-near"
             type="search"
             aria-label="Similar to"
-            placeholder={fields.model ? "Similar to: say it in your own words" : "Similar to [0.1, 0.7, …]"}
+            placeholder="Similar to [0.1, 0.7, …]"
             value={similar}
             onChange={({ target }) => (setSimilar(target.value), target.value || change({ similar: "" }))}
           />
@@ -231,9 +236,10 @@ function TableSearch({ table }: { table: Table }) {
       )}
       <div className="search" aria-busy={result.isPlaceholderData}>
         <Card
-          title={<span role="status">{hits ? plural(total, "match", "matches") : "Matches"}</span>}
+          title={<span role="status">{hits ? found : "Matches"}</span>}
           aside={
             <>
+              {isRanked && suggestion}
               {table.key.length > 0 && (
                 <DialogButton
                   variant="ghost"
@@ -256,11 +262,7 @@ function TableSearch({ table }: { table: Table }) {
           <Loaded query={result}>
             {({ hits }) =>
               hits.length === 0 ? (
-                <Empty
-                  icon={Search}
-                  title="Nothing matches"
-                  actions={<Suggestion table={table} words={criteria.words} onChoose={(words) => change({ words })} />}
-                >
+                <Empty icon={Search} title="Nothing matches" actions={suggestion}>
                   Try other words, or remove a condition.
                 </Empty>
               ) : (

@@ -1,4 +1,5 @@
 // Corrects typing errors. The candidates come from fuzzy searches, so they are words of rows that the user may read.
+// A correction is offered only if a row has all of its words.
 
 import { useQuery } from "@tanstack/react-query";
 import type { Table } from "../../api/catalog";
@@ -8,7 +9,8 @@ import { Button } from "../../ui/controls";
 import { fieldsOf, MARK_END, MARK_START } from "./search";
 
 const [WORDS_MAX, ROWS_MAX] = [8, 50];
-const WORD = /[\p{L}\p{M}\d]{3,}/gu;
+/** Not the parts of a contraction, such as "can't". */
+const WORD = /(?<![\p{L}\p{M}\d'’])[\p{L}\p{M}\d]{3,}(?![\p{L}\p{M}\d'’])/gu;
 const MARKED = new RegExp(`(?<=${MARK_START})[^${MARK_END}]+`, "g");
 
 /** The word itself if a row has it, and otherwise the most frequent of the nearest words. */
@@ -33,13 +35,15 @@ export function Suggestion({ table, words, onChoose }: { table: Table; words: st
       const corrected = await Promise.all(
         (words.match(WORD) ?? []).slice(0, WORDS_MAX).map((word) => correct(table, word, signal)),
       );
-      return words.replace(WORD, (word) => corrected.shift() ?? word);
+      const text = words.replace(WORD, (word) => corrected.shift() ?? word);
+      const sql = `SELECT 1 FROM ${table.sql} WHERE text_search(${quoteName(table.name)}, $1) LIMIT 1`;
+      return text !== words && (await query({ sql, params: [text] }, signal)).rows.length > 0 ? text : words;
     },
   });
   return (
     data &&
     data !== words && (
-      <Button onClick={() => onChoose(data)}>
+      <Button isSmall onClick={() => onChoose(data)}>
         <span className="ellipsis">
           Did you mean <b>{data}</b>?
         </span>

@@ -38,12 +38,15 @@ export function fieldsOf(table: Table) {
   };
 }
 
+/** Whether the words also rank by meaning. Then a hit need not have them, unless they have operators. */
+export const isHybrid = (table: Table, { words, similar, like }: Criteria) =>
+  Boolean(fieldsOf(table).model && words.trim() && !similar.trim() && !like);
+
+const hasOperators = (words: string) => /"|(^|\s)-\p{L}/u.test(words);
+
 /** With `facets`, the statement has the columns that the page draws. Without, it is the plain search. */
-export function searchStatement(
-  table: Table,
-  { words, similar, like, circle: near, facets: chosen, limit }: Criteria,
-  facets?: string[],
-) {
+export function searchStatement(table: Table, criteria: Criteria, facets?: string[]) {
+  const { words, similar, like, circle: near, facets: chosen, limit } = criteria;
   const fields = fieldsOf(table);
   const { add, equal, values } = new Parameters();
   const name = quoteName(table.name);
@@ -58,14 +61,15 @@ export function searchStatement(
         : `${quoteName(column)} = ${add(value)}`;
   });
   const centre = circle && `ST_Point(${circle.longitude}, ${circle.latitude})`;
-  if (text) conditions.unshift(`text_search(${name}, ${text})`);
+  const meaning = isHybrid(table, criteria) ? words : similar;
+  if (text && (!isHybrid(table, criteria) || hasOperators(words))) conditions.unshift(`text_search(${name}, ${text})`);
   if (circle) conditions.push(`ST_DWithin(${quoteName(fields.place!)}, ${centre}, ${circle.kilometres * 1000})`);
   const score = text && `text_search_score(${name}, ${text})`;
   function target(column: string) {
     if (like && table.key.length > 0)
       return `(SELECT ${column} FROM ${table.sql} WHERE ${equal(table.key, like.slice(1))})`;
-    if (isVector(similar)) return add(similar);
-    return similar.trim() && fields.model && `embed(${add(fields.model)}, ${add(similar)})`;
+    if (isVector(meaning)) return add(meaning);
+    return meaning.trim() && fields.model && `embed(${add(fields.model)}, ${add(meaning)})`;
   }
   const vector = fields.vector && target(quoteName(fields.vector));
   const distance = vector && `${quoteName(fields.vector!)} ${fields.operator} ${vector}`;
