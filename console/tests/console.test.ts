@@ -1,6 +1,9 @@
 // Drives the console in Chromium against the demo. The imported scenarios share its server, and run first.
 
 import assert from "node:assert/strict";
+import { mkdtempSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
 import { TOUR, type Tab } from "./harness";
 import { checkAccessibility, node, scenario } from "./scenario";
 import "./workspace";
@@ -276,6 +279,59 @@ scenario("the Server page cancels a statement, and the browser does not send it 
   tab.expectStatus(400);
 });
 
+scenario("a new browser sees the load's history, and where a backup is", async (tab) => {
+  const { page, visit, click, see, field } = tab;
+  while ((await node.sql("TABLE ndb_load")).length === 0) await page.waitForTimeout(500);
+  await visit("server");
+  for (const span of ["10 minutes", "Hour", "Day"]) {
+    await click(span);
+    await page.locator(".history rect").first().waitFor({ state: "attached" });
+  }
+  const location = mkdtempSync(join(tmpdir(), "ndb-console-backup-"));
+  await click("Backups");
+  await click("Back up now");
+  await field("Location").fill(location);
+  await click("Back up");
+  await see(`Backed up to ${location}`);
+  await click("Close");
+  const row = page.getByRole("row").filter({ hasText: location });
+  assert.match(await row.innerText(), /[\d.]+ [kM]B\s+from .*\d\d:\d\d\s+to .*\d\d:\d\d/);
+  await checkAccessibility(tab);
+  rmSync(location, { recursive: true });
+});
+
+scenario("a profile covers the rows that pass the filters, and can be cancelled", async (tab) => {
+  const { page, visit, click, see } = tab;
+  await node.sql(
+    "CREATE TABLE marks (n INT, note TEXT, odd FLOAT8)",
+    "INSERT INTO marks VALUES (1, '<b>a</b>', 'NaN'), (2, NULL, 'Infinity'), (9, 'z', 1), (50, NULL, 1)",
+    "CREATE VIEW slow AS SELECT pg_sleep(600)::text AS slept",
+  );
+  const filters = [["n", "<", "10"]];
+  await visit(`data?table=public.marks&filters=${encodeURIComponent(JSON.stringify(filters))}`);
+  await click("Profile");
+  await see("3 rows after the filters");
+  const lines = await page.getByRole("dialog").locator("tbody tr").allInnerTexts();
+  assert.deepEqual(
+    lines.slice(0, 2).map((line) => line.trim().replace(/\s+/g, " ")),
+    ["n integer 0% 3 1 9 4 ± 4.359 2", "note text 33.3% 2 <b>a</b> z"],
+  );
+  await checkAccessibility(tab);
+  await click("Close");
+
+  const running = "SELECT 1 FROM pg_stat_activity WHERE state = 'active' AND query LIKE '%(SUMM' || 'ARIZE%'";
+  async function untilRunning(count: number) {
+    while ((await node.sql(running)).length !== count) await page.waitForTimeout(100);
+  }
+  await visit("data?table=public.slow");
+  await click("Profile");
+  await untilRunning(1);
+  await click("Cancel");
+  await untilRunning(0);
+  await visit("query");
+  await node.sql("DROP VIEW slow", "DROP TABLE marks");
+});
+
 scenario("events appear as they happen, and a dead letter is retried", async ({ page, visit, click, see }) => {
   await node.sql(
     "CREATE TOPIC sales",
@@ -380,6 +436,10 @@ scenario("a user under a row policy sees only their rows", async (tab) => {
   await tab.page.getByLabel("Password", { exact: true }).fill("correct horse");
   await tab.click("Log in");
   await tab.page.getByTitle("User and database").getByText("ada").waitFor();
+  // She has a password, but the superuser has none.
+  await tab.click("No password");
+  await tab.see("ndb passwd");
+  await tab.click("Close");
   await showEverywhere(tab, "letters", "mail", "ada", async () =>
     assert.doesNotMatch(await tab.page.content(), /classified|\b2 (rows|matches|vertices)|of 2\b/),
   );
@@ -400,6 +460,7 @@ scenario("a server with passwords shows the login form", async (tab) => {
   await page.keyboard.press("Enter");
   // The examples show that the catalog has arrived. Only then is it read again after a write, which gets the 401.
   await see("A chart");
+  assert.equal(await page.getByRole("button", { name: "No password" }).count(), 0);
   await run("ALTER ROLE nodedb PASSWORD 'changed'");
   // That has ended the session.
   await see("Log in to NodeDB");

@@ -24,6 +24,12 @@ export async function fetchSession(): Promise<Session | null> {
   return null;
 }
 
+/** Whether the server lets a client without credentials in. A cookie does not count without the session's token. */
+export async function admitsAnybody(): Promise<boolean> {
+  const reply: Partial<Session> = await (await fetch("/v1/session")).json();
+  return reply.authentication === "none";
+}
+
 export type Credentials = { user: string; password?: string } | { token: string };
 
 export async function logIn(credentials: Credentials) {

@@ -31,6 +31,7 @@ import { Empty, ErrorNote, Loading } from "../ui/states";
 import { FileDrop } from "./FileDrop";
 import { Help } from "./Help";
 import { LoginForm } from "./LoginForm";
+import { NoPassword } from "./NoPassword";
 import { amend, href, useRoute } from "./route";
 import { theme, toggleTheme } from "./theme";
 import "./shell.css";
@@ -106,6 +107,7 @@ function Frame() {
           ))}
         </nav>
         <div className="sidebar-end">
+          <NoPassword />
           <DialogButton
             className="help"
             variant="ghost"

@@ -31,7 +31,7 @@ const TOPICS: Record<string, Topic> = {
   Data: {
     tips: [
       "A double click or F2 edits a cell, and Enter opens the whole row. Editing needs a primary key.",
-      "The chart and the export cover all rows that pass the filters. Drop a file anywhere to import it.",
+      "The chart, the profile and the export cover all rows that pass the filters. Drop a file anywhere to import it.",
     ],
     sql: "ALTER TABLE notes ADD PRIMARY KEY (id);",
     guides: ["importing", "history"],
@@ -79,7 +79,7 @@ const TOPICS: Record<string, Topic> = {
   Server: {
     tips: [
       "Load and sizes need a superuser or a member of pg_monitor.",
-      "This browser records the history. For a complete one, let Prometheus read /metrics.",
+      "The server keeps a day of history until it stops. For more, let Prometheus read /metrics.",
     ],
     sql: "SELECT * FROM ndb_space ORDER BY bytes DESC;",
     guides: ["monitoring", "backups", "troubleshooting"],

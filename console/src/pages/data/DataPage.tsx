@@ -10,6 +10,7 @@ import {
   History,
   Pencil,
   Plus,
+  Sigma,
   SquareTerminal,
   Table2,
 } from "lucide-react";
@@ -27,11 +28,13 @@ import { dimensionsOf, restoreSettings } from "../../ui/chart/settings";
 import { Button, PageHead, Segments } from "../../ui/controls";
 import { saveFile } from "../../ui/download";
 import { Grid, type Sort } from "../../ui/Grid";
+import { DialogButton } from "../../ui/StatementDialog";
 import { Empty, ErrorNote, Loaded, Loading, Note } from "../../ui/states";
 import { TablePicker } from "../../ui/TablePicker";
 import { openIn } from "../query/tabs";
 import { CellEditor } from "./CellEditor";
 import { areFilters, conditionOf, FilterForm } from "./filters";
+import { Profile } from "./Profile";
 import { RowEditor } from "./RowEditor";
 import { RowHistory } from "./RowHistory";
 import "./data.css";
@@ -160,6 +163,16 @@ function TableRows({ table }: { table: Table }) {
             onChange={(view) => show({ view })}
           />
         )}
+        <DialogButton
+          variant="ghost"
+          icon={Sigma}
+          label="Profile"
+          dialog={(onClose) => (
+            <Profile title={table.label} source={select()} isFiltered={filters.length > 0} onClose={onClose} />
+          )}
+        >
+          <span className="wide-only">Profile</span>
+        </DialogButton>
         <Button
           variant="ghost"
           icon={SquareTerminal}

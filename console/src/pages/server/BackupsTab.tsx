@@ -1,4 +1,4 @@
-// The age of the backups, a backup on request, and the schedules that make backups.
+// The backups, a backup on request, and the schedules that make backups.
 
 import { useQuery } from "@tanstack/react-query";
 import { CalendarClock, CircleCheck, DatabaseBackup } from "lucide-react";

@@ -1,10 +1,11 @@
-// Latencies and the age of the backups, from readings of the metrics.
+// Latencies and the age of the backups, from readings of the metrics. The view `ndb_backups` has the backups' locations.
 
 import type { ReactNode } from "react";
-import { count, duration, moment } from "../../format";
+import { useRecords } from "../../api/query";
+import { bytes, count, duration, moment } from "../../format";
 import { Badge, Card } from "../../ui/controls";
 import { List } from "../../ui/List";
-import { Empty } from "../../ui/states";
+import { Empty, ErrorNote } from "../../ui/states";
 import { durations, select, total, type Reading } from "./metrics";
 
 const HISTOGRAMS = {
@@ -41,7 +42,65 @@ export function Latency({ now, since }: { now: Reading; since: Reading }) {
   );
 }
 
+const BACKUPS_EVERY_MS = 5000;
+
+/** A period that can be restored. An archive that has not worked since the server's start has none. */
+interface Period {
+  location: string | null;
+  is_archive: boolean;
+  bytes: number | null;
+  restorable_from: string | null;
+  restorable_to: string | null;
+}
+
+function Locations({ periods }: { periods: Period[] }) {
+  // A location with several periods is named once.
+  const rows = periods.map((period, at) => ({
+    ...period,
+    isFirst: period.location === null || period.location !== periods[at - 1]?.location,
+  }));
+  return (
+    <List
+      label="Locations"
+      rows={rows}
+      stacks
+      columns={[
+        {
+          title: "Location",
+          style: "wide",
+          cell: ({ isFirst, location, is_archive }) =>
+            isFirst ? (
+              <span>
+                <code>{location ?? "hidden"}</code> {is_archive && <Badge hue="indigo">archive</Badge>}
+              </span>
+            ) : (
+              <span className="muted">after a gap</span>
+            ),
+        },
+        { title: "Size", style: "number", cell: (row) => row.isFirst && (row.bytes === null ? "–" : bytes(row.bytes)) },
+        {
+          title: "Can restore",
+          style: "number",
+          cell: ({ restorable_from, restorable_to }) =>
+            restorable_from && restorable_to ? (
+              <span className="lines">
+                <span>from {moment(restorable_from)}</span>
+                <span>to {moment(restorable_to)}</span>
+              </span>
+            ) : (
+              <Badge hue="amber">not written since the start</Badge>
+            ),
+        },
+      ]}
+    />
+  );
+}
+
 export function Backups({ now, aside }: { now: Reading; aside?: ReactNode }) {
+  const periods = useRecords<Period>(
+    { sql: "SELECT * FROM ndb_backups ORDER BY is_archive DESC, location, restorable_from" },
+    BACKUPS_EVERY_MS,
+  );
   const storedMs = total(now, "last_backup_timestamp_seconds") * 1000;
   const ageMs = Math.max(0, Date.now() - storedMs);
   const rows = [
@@ -57,7 +116,7 @@ export function Backups({ now, aside }: { now: Reading; aside?: ReactNode }) {
           label="Backups"
           rows={rows}
           columns={[
-            { title: "Backup", style: "wide", cell: ({ title }) => title },
+            { title: "Backup", cell: ({ title }) => title },
             { title: "Behind by", style: "number", cell: ({ ms }) => duration(ms) },
             {
               title: "State",
@@ -69,6 +128,11 @@ export function Backups({ now, aside }: { now: Reading; aside?: ReactNode }) {
         />
       ) : (
         <Empty title="No backup is known">Make one, schedule them, or turn on the continuous archive.</Empty>
+      )}
+      <ErrorNote error={periods.error} onRetry={periods.refetch} />
+      {!!periods.data?.length && <Locations periods={periods.data} />}
+      {periods.data?.length === 0 && storedMs > 0 && (
+        <p className="padded muted">That backup is from before the server's start. The next one shows its location.</p>
       )}
     </Card>
   );

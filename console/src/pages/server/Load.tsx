@@ -54,7 +54,7 @@ export function Load() {
                 "Free disk": bytes(total(now, "disk_free_bytes")),
               }}
             />
-            <History now={now} />
+            <History />
             <div className="columns">
               <Latency now={now} since={readings[0]!} />
               <Backups now={now} />
