@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 
 use crate::folder::{ENCODER, read_json, unusable};
-use crate::simd::{self, Packed, add_product};
+use crate::simd::{self, Panels, add_product};
 use crate::tokenizer::Tokens;
 use crate::weights::Weights;
 
@@ -70,7 +70,7 @@ struct Layer {
 
 /// A linear layer.
 pub struct Linear {
-    weight: Packed,
+    weight: Panels,
     bias: Vec<f32>,
 }
 
@@ -78,7 +78,7 @@ impl Linear {
     pub fn new(weights: &Weights<'_>, name: &str, inputs: usize, outputs: usize) -> Result<Linear> {
         let weight = weights.get(&format!("{name}.weight"), &[outputs, inputs])?;
         Ok(Linear {
-            weight: Packed::new((inputs, outputs), &weight, (1, inputs)),
+            weight: Panels::new((inputs, outputs), &weight, (1, inputs)),
             bias: weights.get(&format!("{name}.bias"), &[outputs])?,
         })
     }
@@ -205,10 +205,10 @@ impl Bert {
         for count in texts.iter().map(|text| text.ids.len()) {
             for at in (first..first + width).step_by(head) {
                 let mut scores = vec![0.0; count * count];
-                let keys = Packed::new((head, count), &keys[at..], (1, width));
+                let keys = Panels::new((head, count), &keys[at..], (1, width));
                 add_product(count, (&queries[at..], width), &keys, (&mut scores, count));
                 simd::softmax(&mut scores, count, (head as f32).sqrt().recip());
-                let values = Packed::new((count, head), &values[at..], (width, 1));
+                let values = Panels::new((count, head), &values[at..], (width, 1));
                 add_product(count, (&scores, count), &values, (&mut out[at..], width));
             }
             first += count * width;

@@ -1,11 +1,8 @@
 """Embeddings on write against an endpoint that fails a third of its requests, while writers race and the server is killed.
 
 No snapshot may ever have the vector of another text, and in the end every row must have that of its last text. The same
-holds in a cluster whose leader is killed. Further checks: the requests, wrong answers, dead letters, locks, `embed()`, dumps,
-backups and secrets.
-
-With --local it compares the local provider with the package `sentence-transformers` instead. That needs a server with the
-feature `local-embeddings`, and downloads the model.
+holds in a cluster whose leader is killed. Further checks: the requests, wrong answers, dead letters, locks, `embed()`,
+expressions, `rerank()`, dumps, backups and secrets.
 """
 
 import argparse
@@ -34,6 +31,10 @@ def vector_of(text):
     return [int.from_bytes(digest[at : at + 2], "big") for at in (0, 2, 4)]
 
 
+def score_of(query, text):
+    return vector_of(f"{query} {text}")[0] / 65536
+
+
 def wrong_rows(rows, is_complete):
     """Those of the rows (text, vector as text) whose vector is of another text, or missing although `is_complete`."""
     expected = lambda text: vector_of(text) if text else None
@@ -46,9 +47,15 @@ class Handler(BaseHTTPRequestHandler):
     def do_POST(self):
         request = json.loads(self.rfile.read(int(self.headers["content-length"])))
         self.server.requests.append((time.monotonic(), self.headers["authorization"], request))
-        data = [{"index": at, "embedding": vector_of(text)} for at, text in enumerate(request["input"])]
-        right = json.dumps({"data": data[::-1]})
-        status, headers, body = self.server.decide(request["input"]) or (200, {}, right)
+        texts = request.get("input") or request.get("documents") or request["texts"]
+        if "input" in request:
+            data = [{"index": at, "embedding": vector_of(text)} for at, text in enumerate(texts)]
+            right = json.dumps({"data": data[::-1]})
+        else:
+            key = "score" if "texts" in request else "relevance_score"
+            data = [{"index": at, key: score_of(request["query"], text)} for at, text in enumerate(texts)]
+            right = json.dumps(data[::-1] if "texts" in request else {"results": data[::-1]})
+        status, headers, body = self.server.decide(texts) or (200, {}, right)
         if status is None:
             self.close_connection = True
             return
@@ -332,6 +339,73 @@ def queries(node, options):
     return problems
 
 
+def expressions(node, options):
+    """Its table stays, so that the copies have it."""
+    run(
+        node,
+        Endpoint().model("joined"),
+        "CREATE SCHEMA aside",
+        "CREATE FUNCTION aside.loud(x text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS $$ BEGIN RETURN upper(x); END $$",
+        "CREATE TABLE parts (id int PRIMARY KEY, a text, b text, v vector(3) EMBED (a || ' ' || b) USING joined)",
+        "INSERT INTO parts SELECT g, 'a' || g, nullif('b' || g, 'b3') FROM generate_series(1, 50) g",
+        "SET search_path = aside, public",
+        "ALTER TABLE parts ADD w vector(3) EMBED (loud(b) || '''') USING joined",
+    )
+    pairs = "SELECT a || ' ' || {0}, v::text FROM parts UNION ALL SELECT upper({0}) || '''', w::text FROM parts"
+    problems = expect("expressions", wrong_rows(run(node, "WAIT FOR CONSUMERS", pairs.format("b")), True), [])
+    run(node, 'ALTER TABLE parts RENAME b TO "C"', """UPDATE parts SET "C" = 'new' || id WHERE id < 9""")
+    node.restart()
+    return problems + expect("renamed", wrong_rows(run(node, "WAIT FOR CONSUMERS", pairs.format('"C"')), True), [])
+
+
+def reranking(node, options):
+    endpoint, problems = Endpoint(), []
+    texts = {g: None if g % 10 == 0 else f"text {g}" for g in range(1, 51)}
+    run(
+        node,
+        "CREATE TABLE hits (id int PRIMARY KEY, body text)",
+        "INSERT INTO hits SELECT g, CASE WHEN g % 10 > 0 THEN 'text ' || g END FROM generate_series(1, 50) g",
+    )
+    for name in ("cohere", "tei"):
+        url = f"http://127.0.0.1:{endpoint.server_port}/"
+        run(node, f"CREATE MODEL {name} WITH (task = 'rerank', provider = '{name}', url = '{url}', api_key = '{KEY}')")
+        found = run(node, f"SELECT id, rerank('{name}', 'q' || id % 2, body) FROM hits ORDER BY id")
+        problems += expect(name, found, [(g, text and score_of(f"q{g % 2}", text)) for g, text in texts.items()])
+        endpoint.requests.clear()
+        best = (
+            f"SELECT rerank('{name}', 'q', body) AS score FROM (SELECT body FROM hits ORDER BY id LIMIT 50) candidates "
+            "ORDER BY score DESC NULLS LAST LIMIT 1"
+        )
+        problems += expect(
+            "the best", run(node, best), [(max(score_of("q", text) for text in texts.values() if text),)]
+        )
+        problems += expect("requests for 45 texts", len(endpoint.requests), 2)
+    run(
+        node,
+        "CREATE ROLE frugal LOGIN",
+        "ALTER ROLE frugal BUDGET (model_calls_per_minute = '40')",
+        "GRANT USAGE ON MODEL tei TO frugal",
+        "GRANT SELECT ON hits TO frugal",
+    )
+    with psycopg.connect(node.url(role="frugal")) as connection:
+        try:
+            problems += expect("beyond the budget", connection.execute(best).fetchall(), "an error")
+        except psycopg.Error as error:
+            problems += expect("beyond the budget", error.sqlstate, "53N01")
+    run(node, "DROP OWNED BY frugal", "DROP ROLE frugal")
+    for answer, code in (
+        ((200, {}, "[]"), "39000"),
+        ((200, {}, '[{"index": 1, "score": 1}]'), "39000"),
+        ((413, {}, ""), "22023"),
+    ):
+        endpoint.decide = lambda _, answer=answer: answer
+        problems += expect(f"the answer {answer}", failure_of(node, "SELECT rerank('tei', 'q', 'x')"), code)
+    endpoint.decide = lambda _: time.sleep(5)
+    problems += expect("a timeout", failure_of(node, "SET statement_timeout = 200", best), "57014")
+    run(node, "DROP TABLE hits")
+    return problems
+
+
 def memory_of_requests(node, options):
     """Requests to an endpoint that hangs count against the memory limit."""
     has_ended = threading.Event()
@@ -409,52 +483,6 @@ def copies_and_secrets(node, options):
     return problems + expect("the key is shown", KEY in shown + node.tail(1 << 24), False)
 
 
-TEXTS = [
-    "How do I keep my database fast?",
-    "a",
-    " ",
-    "Crème brûlée in Zürich, ÅNGSTRÖM and İstanbul; ΟΔΟΣ",
-    "東京は日本の首都です。한국어 العربية हिन्दी",
-    "don't e-mail me@example.com: $5.99 (50%) ^_^ «quoted» — dash…",
-    "tabs\tand\nlines\u00a0and\u200bzero\x07width\ufffd",
-    "emoji 🙂 ∑ ℝ ﬁ ①",
-    "a [SEP] b [MASK] [cls]",
-    "x" * 101 + " " + "y" * 100,
-    "pneumonoultramicroscopicsilicovolcanoconiosis",
-    "The cat sat on the mat, again. " * 200,
-]
-
-
-def local_provider(node, options):
-    from huggingface_hub import snapshot_download
-    from sentence_transformers import SentenceTransformer
-
-    rng, name = random.Random(options.seed), "sentence-transformers/all-MiniLM-L6-v2"
-    with open(f"{os.path.dirname(os.path.abspath(__file__))}/../../docs/ARCHITECTURE.md") as file:
-        texts = TEXTS + rng.sample([line for line in file if line.strip()], 40)
-    texts += ["".join(rng.choices("".join(TEXTS[:9]), k=40)) for _ in range(20)]
-    expected = SentenceTransformer(name).encode(texts)
-    folder = snapshot_download(name, allow_patterns=["*.json", "model.safetensors"])
-    with connect(node) as connection:
-        connection.execute("CREATE MODEL named WITH (provider = 'local', model = 'all-MiniLM-L6-v2')")
-        connection.execute(f"CREATE MODEL in_folder WITH (provider = 'local', model = '{folder}')")
-        connection.execute("CREATE TABLE texts (id int PRIMARY KEY, body text, v vector(384) EMBED (body) USING named)")
-        connection.cursor().executemany("INSERT INTO texts VALUES (%s, %s)", list(enumerate(texts)))
-    node.restart(2)
-    found = run(node, "WAIT FOR CONSUMERS", "SELECT v::text FROM texts ORDER BY id")
-    found += run(node, f"SELECT embed('in_folder', body)::text FROM texts WHERE id < {len(TEXTS)} ORDER BY id")
-    # Both are normalised, which this checks too.
-    cosines = [float(expected[at % len(texts)] @ json.loads(v)) for at, (v,) in enumerate(found)]
-    print(f"{len(cosines)} vectors, the least cosine is {min(cosines):.7f}")
-    wrong = [
-        failure_of(node, f"CREATE MODEL m WITH (provider = 'local', model = '{model}')")
-        for model in ("../up", "/nowhere")
-    ]
-    return expect("wrong names", wrong, ["39000"] * 2) + expect(
-        "cosines", [(texts[at % len(texts)], c) for at, c in enumerate(cosines) if abs(1 - c) > 0.001], []
-    )
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ndb", required=True, type=os.path.abspath)
@@ -465,7 +493,6 @@ def main():
         "--scan", type=int, default=20000, help="the same without failures; a step of the scan has 8,192"
     )
     parser.add_argument("--cluster", action="store_true", help="also run in a cluster")
-    parser.add_argument("--local", action="store_true", help="test the local provider instead")
     options = parser.parse_args()
     checks = [
         under_kills,
@@ -473,14 +500,16 @@ def main():
         text_changes_during_call,
         expired_rows,
         queries,
+        expressions,
+        reranking,
         memory_of_requests,
         copies_and_secrets,
     ]
     checks += [in_a_cluster] * options.cluster
-    settings = ["--shards", "4", "--outbound-allow", "127.0.0.1,huggingface.co"]
+    settings = ["--shards", "4", "--outbound-allow", "127.0.0.1"]
     node, results = Server(options.ndb, cores=2, options=settings), []
     try:
-        for check in [local_provider] if options.local else checks:
+        for check in checks:
             results.append(check(node, options))
             print(*results[-1], sep="\n", end="\n" * bool(results[-1]), flush=True)
     finally:

@@ -36,7 +36,7 @@ macro_rules! kernel {
 mod product;
 mod rows;
 
-pub use product::{Packed, add_product};
+pub use product::{Panels, add_product};
 pub use rows::{gelu, normalize, softmax};
 
 /// Returns `a * b + c`. Without an FMA instruction, `mul_add` would be a slow call.

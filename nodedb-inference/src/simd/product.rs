@@ -12,19 +12,19 @@ const BLOCK_ROWS: usize = 96;
 struct Line([f32; PANEL]);
 
 /// A matrix as panels of [`PANEL`] columns, each with all its rows in sequence. Zeros fill the last panel.
-pub struct Packed {
+pub struct Panels {
     rows: usize,
     columns: usize,
     lines: Vec<Line>,
 }
 
-impl Packed {
+impl Panels {
     /// Packs a matrix whose element in row `i` and column `j` is `elements[i * down + j * right]`.
     pub fn new(
         (rows, columns): (usize, usize),
         elements: &[f32],
         (down, right): (usize, usize),
-    ) -> Packed {
+    ) -> Panels {
         assert!(rows > 0 && columns > 0);
         let mut lines = vec![Line([0.0; PANEL]); columns.div_ceil(PANEL) * rows];
         for (panel, first) in lines.chunks_mut(rows).zip((0..columns).step_by(PANEL)) {
@@ -34,7 +34,7 @@ impl Packed {
                 }
             }
         }
-        Packed {
+        Panels {
             rows,
             columns,
             lines,
@@ -49,14 +49,14 @@ impl Packed {
 kernel! {
     /// Adds the product of `left` and `right` to `out`. `left` and `out` have `count` rows, and each comes with the
     /// distance between its rows. Panics if a slice is too short.
-    pub fn add_product(count: usize, left: (&[f32], usize), right: &Packed, out: (&mut [f32], usize)) = add_product_with
+    pub fn add_product(count: usize, left: (&[f32], usize), right: &Panels, out: (&mut [f32], usize)) = add_product_with
 }
 
 #[inline(always)]
 fn add_product_with<const ROWS: usize, const COLUMNS: usize, const FMA: bool>(
     count: usize,
     (left, left_stride): (&[f32], usize),
-    right: &Packed,
+    right: &Panels,
     (out, out_stride): (&mut [f32], usize),
 ) {
     for block in (0..count).step_by(BLOCK_ROWS) {
@@ -113,7 +113,7 @@ fn tile<const ROWS: usize, const COLUMNS: usize, const FMA: bool>(
 mod tests {
     use super::*;
 
-    type Product = fn(usize, (&[f32], usize), &Packed, (&mut [f32], usize));
+    type Product = fn(usize, (&[f32], usize), &Panels, (&mut [f32], usize));
 
     #[test]
     fn every_tile_gives_the_plain_product() {
@@ -132,7 +132,7 @@ mod tests {
                 let terms = (0..k).map(|at| left[i * (k + 1) + at] * right[j * k + at]);
                 expected[i * (n + 2) + j] += terms.sum::<f32>();
             }
-            let right = Packed::new((k, n), &right, (1, k));
+            let right = Panels::new((k, n), &right, (1, k));
             for product in products {
                 let mut out = vec![1.0; expected.len()];
                 product(m, (&left, k + 1), &right, (&mut out, n + 2));

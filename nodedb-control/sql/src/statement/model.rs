@@ -2,6 +2,7 @@
 
 use sqlparser::ast::{Expr, Ident};
 use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
 
 use super::Statement;
 use super::object::ObjectStatement;
@@ -71,7 +72,8 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
 /// Parses the rest of a column's `EMBED (source) USING model` clause, after the keyword.
 pub(super) fn embed(parser: &mut Parser) -> ParseResult<Embed> {
     // A column may have a name such as `user`, which means something else in an expression.
-    let source = Box::new(if is(parser.ahead(2), ")") {
+    let is_name = matches!(parser.ahead(1), Token::Word(_)) && is(parser.ahead(2), ")");
+    let source = Box::new(if is_name {
         Expr::Identifier(parser.in_parentheses(Grammar::name)?)
     } else {
         parser.in_parentheses(Grammar::expr)?
