@@ -18,8 +18,7 @@ import time
 from pathlib import Path
 
 os.environ.update(TOKENIZERS_PARALLELISM="false", OMP_NUM_THREADS="1")
-ROOT = Path(__file__).resolve().parent.parent
-sys.path.insert(0, str(ROOT / "oracles"))
+sys.path.append(os.path.join(os.path.dirname(os.path.abspath(__file__)), "..", "oracles"))
 
 import numpy as np
 import onnxruntime
@@ -29,6 +28,7 @@ from tokenizers import Tokenizer
 
 from testbed.server import Server
 
+ROOT = Path(__file__).resolve().parent.parent
 ONNX_MODEL = "Xenova/all-MiniLM-L6-v2"
 TOKENS_MAX = 256
 # The words of a question, a paragraph and a page.

@@ -402,7 +402,7 @@ def reranking(node, options):
         problems += expect(f"the answer {answer}", failure_of(node, "SELECT rerank('tei', 'q', 'x')"), code)
     endpoint.decide = lambda _: time.sleep(5)
     problems += expect("a timeout", failure_of(node, "SET statement_timeout = 200", best), "57014")
-    run(node, "DROP TABLE hits")
+    run(node, "DROP TABLE hits", "DROP MODEL tei")
     return problems
 
 
