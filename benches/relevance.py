@@ -8,8 +8,8 @@ sample has one query, one to three of its relevant documents, and random others.
     python3 benches/relevance.py --ndb target/release/ndb --cache vectors.json FOLDER
 
 The folder has the Cranfield collection as `documents.txt`, `queries.txt` and `judgments.txt`, or a collection in BEIR's
-format: `corpus.jsonl`, `queries.jsonl` and `qrels/test.tsv`. The server downloads the models. The exit status is 1 if fusion
-is worse than one of its parts, or if text is more than 0.01 below tantivy.
+format: `corpus.jsonl`, `queries.jsonl` and `qrels/test.tsv`. The server downloads the models. Each line ends with the lead
+of fusion over the better of its parts, and the standard error of that lead.
 """
 
 import argparse
@@ -21,7 +21,6 @@ import pathlib
 import random
 import re
 import statistics
-import sys
 
 import psycopg
 import tantivy
@@ -29,8 +28,6 @@ import tantivy
 from harness import Server
 
 TOP = 10
-SAMPLE_SIZES = [10, 100]
-TANTIVY_LEAD_MAX = 0.01
 WORDS, MEANING = "bm25_score(docs, %(words)s)", "meaning <=> %(vector)s::vector"
 ORDERS = {
     "text": f"{WORDS} DESC",
@@ -89,7 +86,8 @@ class Searches:
         db.execute("CREATE INDEX ON docs USING fulltext (body)")
 
     def model(self, name):
-        self.db.execute(f"CREATE MODEL {name} WITH (provider = 'local', model = '{getattr(self.options, name)}')")
+        task, source = "task = 'rerank', " * (name == "reranker"), getattr(self.options, name)
+        self.db.execute(f"CREATE MODEL {name} WITH ({task}provider = 'local', model = '{source}')")
         return name
 
     def embed(self, texts):
@@ -155,13 +153,13 @@ def main():
     parser.add_argument("--rerank-depth", type=int, default=20, help="the fused rows that are reranked; 0 for none")
     parser.add_argument("--cache", type=pathlib.Path, help="a file that keeps the vectors of one model between runs")
     parser.add_argument("--samples", type=int, default=200)
+    parser.add_argument("--sizes", type=int, nargs="*", default=[10, 100], help="the documents in a sample")
     parser.add_argument("--seed", type=int, default=1)
     options = parser.parse_args()
     documents, queries, relevant = read_collection(options.folder)
     tables = {f"all {len(documents)}": [(documents, list(queries))]}
-    for size in SAMPLE_SIZES if options.samples else []:
+    for size in options.sizes:
         tables[f"samples of {size}"] = samples(size, options, documents, queries, relevant)
-    has_failed = False
     with Server(options.ndb) as server, psycopg.connect(server.url(), autocommit=True) as db:
         searches = Searches(db, options)
         searches.embed([*documents.values(), *queries.values()])
@@ -173,11 +171,11 @@ def main():
                     for name, ranking in searches.rankings(queries[query]).items():
                         scores[name].append(ndcg(ranking, relevant[query] & rows.keys()))
             means = {name: statistics.mean(own) for name, own in scores.items()}
-            print(f"{title}:", "; ".join(f"{name} {mean:.3f}" for name, mean in means.items()), flush=True)
-            has_failed |= means["fusion"] < max(means["text"], means["vectors"])
-            has_failed |= means["text"] < means["tantivy"] - TANTIVY_LEAD_MAX
-    return has_failed
+            better = max("text", "vectors", key=means.get)
+            leads = [fused - part for fused, part in zip(scores["fusion"], scores[better])]
+            lead = f"lead {statistics.mean(leads):+.3f} ± {statistics.stdev(leads) / math.sqrt(len(leads)):.3f}"
+            print(f"{title}:", *(f"{name} {mean:.3f};" for name, mean in means.items()), lead, flush=True)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    main()

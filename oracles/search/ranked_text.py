@@ -47,6 +47,7 @@ WORDS = {
 UNSCORED = {
     "english": "the of a",
     "dutch": "of",
+    "french": "à",
     "german": "über",
     "hungarian": "a",
     "italian": "a",
@@ -84,7 +85,7 @@ class Analyzer:
         self.stemmer = snowballstemmer.stemmer(self.name) if self.name in WORDS else None
         self.gram = int(options.get("gram_size", 0))
         self.stop = set(options.get("stopwords", "").split(", "))
-        self.unscored = [] if "stopwords" in options else UNSCORED.get(self.name, "").split()
+        self.unscored = [] if "stopwords" in options else self.normal(UNSCORED.get(self.name, "")).split()
         self.boosts = [float(boost) for boost in options.get("boosts", "1, 1").split(",")]
         self.words = (WORDS.get(self.name, WORDS["english"]) + " " + COMMON).split()
         self.has_synonyms = "synonyms" in options

@@ -340,7 +340,7 @@ async fn a_live_query_follows_its_rows() {
     run("DELETE FROM docs WHERE id = 2").await;
     assert_eq!(next(&mut live).await.unwrap(), [Change::Leave { id: *id }]);
 
-    let fused = "LIVE SELECT id FROM docs ORDER BY rrf(v <-> '[9,0]', bm25_score(docs, 'owl')) DESC LIMIT 1";
+    let fused = "LIVE SELECT id FROM docs ORDER BY rrf(v <-> '[9,0]', bm25_score(docs, 'owl'), k => 60) DESC LIMIT 1";
     let mut best = client.live(fused, &[]).await.unwrap();
     assert_eq!(next(&mut best).await.unwrap().len(), 1);
     run("UPDATE docs SET body = 'owl' WHERE id = 1").await;
