@@ -11,7 +11,7 @@ use clap::Args;
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
 use nodedb_client::{Canceller, Client, Failure, Row, Rows, Value};
-use nodedb_server::MCP_REQUEST;
+use nodedb_types::wire::Request;
 use serde_json::{Value as Json, json};
 use tokio::sync::mpsc;
 
@@ -79,9 +79,11 @@ impl Mcp {
         if client.is_closed() {
             *client = login::connect_as_user(&self.url).await?;
         }
-        let message = String::from_utf8_lossy(message).into_owned();
-        let values = [Value::Text(message), Value::Bool(self.allow_writes)];
-        client.sql(MCP_REQUEST, &values).await
+        let request = Request::Mcp {
+            message: String::from_utf8_lossy(message).into_owned(),
+            allows_writes: self.allow_writes,
+        };
+        client.request(&request).await
     }
 }
 

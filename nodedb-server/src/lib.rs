@@ -36,7 +36,6 @@ pub use nodedb_bridge::schedule;
 pub use nodedb_data::io::allow_mappings;
 pub use nodedb_data::io::uring::probe_uring;
 pub use nodedb_protocol::client_schema;
-pub use nodedb_protocol::native::MCP_REQUEST;
 pub use nodedb_sql::statement::{STATEMENTS, Syntax};
 pub use planes::superuser_password;
 pub use sockets::Addresses;

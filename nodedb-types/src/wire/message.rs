@@ -167,6 +167,12 @@ pub enum Request {
     /// Requests the definitions of all tables and views. Each row of the reply has one definition, in the JSON format
     /// that [`Request::ExpectSchema`] also uses.
     DescribeSchema,
+    /// One JSON-RPC message of the Model Context Protocol. The reply is the only row of the answer, and a notification gets
+    /// no row.
+    Mcp {
+        message: String,
+        allows_writes: bool,
+    },
     Ping,
     /// Begins a transaction: the requests that follow on the connection are part of it.
     Begin,
@@ -442,6 +448,14 @@ impl Request {
                 w.text(schema);
             }
             Request::DescribeSchema => w.u8(13),
+            Request::Mcp {
+                message,
+                allows_writes,
+            } => {
+                w.u8(14);
+                w.text(message);
+                w.bool(*allows_writes);
+            }
             Request::Ping => w.u8(5),
             Request::Begin => w.u8(6),
             Request::Commit => w.u8(7),
@@ -489,6 +503,10 @@ impl Request {
             },
             12 => Request::ExpectSchema { schema: r.text()? },
             13 => Request::DescribeSchema,
+            14 => Request::Mcp {
+                message: r.text()?,
+                allows_writes: r.bool()?,
+            },
             _ => return Err(violation("a request of unknown kind")),
         };
         let items = r.items();
@@ -616,6 +634,10 @@ mod tests {
                 keys: values,
             },
             Request::Query(query),
+            Request::Mcp {
+                message: "{}".to_owned(),
+                allows_writes: true,
+            },
             Request::Ping,
             Request::Begin,
             Request::Commit,

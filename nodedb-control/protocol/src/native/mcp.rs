@@ -1,7 +1,6 @@
 //! The messages of `ndb mcp`. They get the same replies as those of `POST /mcp` (P3).
 //!
-//! A message is an SQL request with the text [`MCP_REQUEST`], which is no statement, and two values: the JSON-RPC text,
-//! and whether writes are allowed. A tool runs in a session of its own, so no call leaves any state behind.
+//! A tool runs in a session of its own, so no call leaves any state behind.
 
 use std::sync::Arc;
 
@@ -10,29 +9,15 @@ use nodedb_control::session::execution::{Execution, Tag};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_types::arrow_map::BatchBuilder;
-use nodedb_types::wire::Request;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use serde_json::value::RawValue;
 
 use crate::http::mcp::Message;
 
-/// The text of the native request that carries a message of the Model Context Protocol.
-pub const MCP_REQUEST: &str = "MCP";
 /// The largest message, bytes. It bounds the number of values in the arguments of a tool.
 const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// A larger message is decoded on an offload thread, bytes.
 const INLINE_BYTES_MAX: usize = 16 << 10;
-
-/// Returns the message of a request and whether it allows writes, or `None` for another kind of request.
-pub(super) fn message(request: &Request) -> Option<(&str, bool)> {
-    match request {
-        Request::Sql { text, params } if text == MCP_REQUEST => match &params[..] {
-            [Value::Text(message), Value::Bool(allows_writes)] => Some((message, *allows_writes)),
-            _ => None,
-        },
-        _ => None,
-    }
-}
 
 fn decode(text: &str) -> Message {
     Message::read(serde_json::from_str(text).unwrap_or(RawValue::NULL))
@@ -42,7 +27,8 @@ fn decode(text: &str) -> Message {
 pub(super) async fn answer(
     session: &Session,
     origin: Origin,
-    (text, allows_writes): (&str, bool),
+    text: &str,
+    allows_writes: bool,
 ) -> Result<Execution> {
     if session.is_in_transaction() {
         return Err(Failure::unsupported("an MCP message in a transaction"));

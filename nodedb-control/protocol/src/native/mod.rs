@@ -52,7 +52,6 @@ use crate::relay;
 use crate::shared::Listening;
 use crate::stream::Stream;
 use answer::{PIECE_BYTES, RowWriter};
-pub use mcp::MCP_REQUEST;
 
 /// Requests read ahead of the one that runs.
 const AHEAD_MAX: usize = 64;
@@ -463,20 +462,22 @@ impl Connection {
             let copied = Box::pin(self.copy(number, text, data, session)).await?;
             return Ok(copied.map_err(Failed::from));
         }
-        if let Some(message) = mcp::message(&request) {
-            return Ok(
-                match Box::pin(mcp::answer(session, self.origin, message)).await {
-                    Ok(reply) => Box::pin(self.rows(number, reply)).await?,
-                    Err(failure) => Err(failure),
-                }
-                .map_err(Failed::from),
-            );
-        }
         let controlled = match request {
             Request::Ping => return Ok(Ok(transaction_state(session))),
             Request::DescribeSchema => {
                 return Ok(match schema::describe(session) {
                     Ok(tables) => Box::pin(self.rows(number, tables)).await?,
+                    Err(failure) => Err(failure),
+                }
+                .map_err(Failed::from));
+            }
+            Request::Mcp {
+                ref message,
+                allows_writes,
+            } => {
+                let reply = mcp::answer(session, self.origin, message, allows_writes);
+                return Ok(match Box::pin(reply).await {
+                    Ok(reply) => Box::pin(self.rows(number, reply)).await?,
                     Err(failure) => Err(failure),
                 }
                 .map_err(Failed::from));

@@ -145,6 +145,7 @@ pub(super) fn native(request: Request, collection: &Collection) -> Result<Option
         | Request::TypedSql { .. }
         | Request::ExpectSchema { .. }
         | Request::DescribeSchema
+        | Request::Mcp { .. }
         | Request::Ping
         | Request::Begin
         | Request::Commit
