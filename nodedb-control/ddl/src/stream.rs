@@ -166,6 +166,7 @@ fn shape(
             statement_context.info.role,
         );
         let condition = seen.with_collation_schemas(sqlparser::ast::Expr::clone(condition))?;
+        let condition = seen.with_bare_built_in_types(condition)?;
         let text = type_use::qualified(&seen, &stored_expression(&condition)?);
         // `ALTER DOMAIN` could make the filter fail for events that are logged already.
         let is_domain = |id| {

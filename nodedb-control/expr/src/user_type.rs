@@ -197,7 +197,10 @@ pub fn declared(
                 _ => built_in.map(Declared::from),
             }
         }
-        ast::DataType::Custom(name, modifiers) if built_in.is_err() || name.0.len() > 1 => {
+        // Only a built-in type has modifiers, so no other can take the place of `public.vector(3)`.
+        ast::DataType::Custom(name, modifiers)
+            if built_in.is_err() || name.0.len() > 1 && modifiers.is_empty() =>
+        {
             match find(name)? {
                 Some(_) if !modifiers.is_empty() => {
                     let message = format!("type modifier is not allowed for type \"{name}\"");
@@ -211,11 +214,23 @@ pub fn declared(
     }
 }
 
-/// Whether a name without a schema means a built-in type.
+/// Whether a name without a schema means a built-in type in a declaration or a cast, even if a user-defined type has that
+/// name. An unsupported type, such as `line`, does not take precedence in [`declared`].
+pub fn takes_precedence(name: &str) -> bool {
+    let written = ast::DataType::Custom(nodedb_sql::name::ident(name).into(), Vec::new());
+    data_type(&written).is_ok()
+}
+
+/// Whether a name such as `public.citext`, if the catalog has no type of that name, must be stored without its schema.
+/// Otherwise a type or a table that is created later would take the place of the built-in type (S3).
+pub fn is_stored_bare(schema: Option<&str>, name: &str) -> bool {
+    schema.is_some_and(|schema| schema != crate::name::PG_CATALOG) && takes_precedence(name)
+}
+
+/// Whether a built-in type has this name, supported or not. A user-defined type of such a name is printed with its schema.
 pub fn is_built_in(name: &str) -> bool {
     let mut known = nodedb_types::datatype::TYPES.iter();
-    let written = ast::DataType::Custom(nodedb_sql::name::ident(name).into(), Vec::new());
     known.any(|known| known.names().any(|own| own == name))
         || crate::type_name::absent::named(name).is_some()
-        || data_type(&written).is_ok()
+        || takes_precedence(name)
 }

@@ -6,7 +6,7 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::user_type::{ENUM_FIRST, ENUM_LAST, ENUM_RANGE};
 use nodedb_expr::name::schema_and_name;
-use nodedb_expr::user_type::{Declared, declared};
+use nodedb_expr::user_type::{Declared, declared, is_stored_bare};
 use nodedb_sql::name::ident;
 use nodedb_types::datatype::{RowType, oid};
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState};
@@ -94,7 +94,16 @@ impl Binder<'_> {
             (Some(table), _) => RowType::of_table(&table)?,
             (_, Some(view)) => RowType::of_view(&view)?,
             _ if let Some(row) = system_row_type(&name) => row,
-            _ => return Ok(None),
+            _ => {
+                if let Some(resolver) = self.definition.resolver_mut()
+                    && is_stored_bare(schema.as_deref(), &name)
+                {
+                    let qualifiers = written.0.iter().rev().skip(1);
+                    let omitted = qualifiers.map(|part| (part.span().start, Vec::new()));
+                    resolver.edits.names.extend(omitted);
+                }
+                return Ok(None);
+            }
         };
         if self.definition.is_row_expression() || self.definition.is_resolving() {
             return Err(Failure::unsupported(

@@ -7,9 +7,9 @@ use nodedb_expr::extension::Package;
 use nodedb_expr::function::registry::{missing, written_schema};
 use nodedb_expr::name::denied;
 use nodedb_expr::routine::{Form, Routine};
-use nodedb_expr::user_type::{UserType, is_built_in};
+use nodedb_expr::user_type::{UserType, is_stored_bare, takes_precedence};
 use nodedb_query::{BindContext, CallSite, ObjectLiteral, Operands, schema_of_call};
-use nodedb_sql::name::{ident, lowered};
+use nodedb_sql::name::{ident, lowered, relation};
 use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};
 use nodedb_types::access::Authority;
@@ -123,7 +123,7 @@ impl Snapshot {
         self.check_schemas_in(expression)?;
         self.check_found(expression)?;
         let expression = with_call_schemas(expression, |call| self.stored_schema(call, operands))?;
-        let expression = self.with_temporary_schema(expression)?;
+        let expression = self.with_bare_built_in_types(self.with_temporary_schema(expression)?)?;
         self.with_stored_literals(self.with_collation_schemas(expression)?)
     }
 
@@ -145,11 +145,28 @@ impl Snapshot {
         for written in &types {
             let found = self.type_name(written)?;
             let is_elsewhere = || self.all_types().any(|own| *own.name == *found);
-            if !is_built_in(&found) && self.named_type(&found)?.is_none() && is_elsewhere() {
+            if !takes_precedence(&found) && self.named_type(&found)?.is_none() && is_elsewhere() {
                 return Err(missing(Registry::Type, &found));
             }
         }
         Ok(())
+    }
+
+    /// Removes the schema from each name of a built-in type in an expression: `x::public.citext` becomes `x::citext`.
+    pub fn with_bare_built_in_types(&self, expression: Expr) -> Result<Expr> {
+        let mut is_changed = false;
+        let text = print::with_type_names(&expression, &mut |written| {
+            let (schema, name) = relation(written).ok()?;
+            let is_built_in = is_stored_bare(schema.as_deref(), &name)
+                && matches!(self.named_type(&self.type_name(written).ok()?), Ok(None));
+            is_changed |= is_built_in;
+            is_built_in.then(|| ident(&name).into())
+        });
+        if is_changed {
+            parse::expression(&text)
+        } else {
+            Ok(expression)
+        }
     }
 
     /// Replaces `pg_temp` in the calls of an expression by the session's temporary schema, which stored text cannot ask for.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_expr::routine::Routine;
-use nodedb_expr::user_type::{Body, Declared, UserType, is_built_in};
+use nodedb_expr::user_type::{Body, Declared, UserType, takes_precedence};
 use nodedb_sql::name::{ident, relation};
 use nodedb_sql::stored::stored_expression;
 use nodedb_sql::{parse, print};
@@ -61,7 +61,7 @@ pub fn qualified(catalog: &Snapshot, expression: &str) -> String {
             .type_name(written)
             .ok()
             .filter(|_| written.0.len() == 1)?;
-        (catalog.user_type(&found).is_some() && !is_built_in(&found)).then_some(found)
+        (catalog.user_type(&found).is_some() && !takes_precedence(&found)).then_some(found)
     })
 }
 

@@ -4,7 +4,7 @@ use std::sync::{Arc, LazyLock};
 
 use nodedb_expr::name::{PG_CATALOG, qualified, schema_and_name};
 use nodedb_expr::type_name::{array_type, data_type};
-use nodedb_expr::user_type::{Body, UserType, is_built_in};
+use nodedb_expr::user_type::{Body, UserType, is_built_in, takes_precedence};
 use nodedb_types::datatype::oid::object_of;
 use nodedb_types::name::{PUBLIC, Sought};
 use nodedb_types::quote::quoted;
@@ -208,7 +208,7 @@ impl Snapshot {
             T::Custom(name, modifiers) if modifiers.is_empty() => {
                 let (schema, name, _) = schema_and_name(name).ok()?;
                 let own = RelationName::new(schema.as_deref().unwrap_or(PUBLIC), &*name);
-                let is_own = schema.is_some() || !is_built_in(&name);
+                let is_own = schema.is_some() || !takes_precedence(&name);
                 is_own
                     .then(|| self.type_named(&own))
                     .flatten()
