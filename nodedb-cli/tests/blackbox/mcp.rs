@@ -246,6 +246,36 @@ async fn search_fuses_the_rankings_that_the_caller_may_use() {
 }
 
 #[tokio::test]
+async fn only_the_owner_of_a_model_reads_its_host_in_an_error() {
+    let folder = Folder::new("mcp-host");
+    let ((server, owner, _), token) = (open(&folder).await, token());
+    let run = async |sql: &str| owner.batch_execute(sql).await.expect(sql);
+    run("ALTER MODEL topics SET (url = 'http://127.0.0.1:1/');
+        CREATE MODEL judge WITH (url = 'http://127.0.0.1:1/', task = 'rerank', provider = 'cohere');
+        CREATE FUNCTION as_owner() RETURNS vector LANGUAGE sql SECURITY DEFINER AS $$SELECT embed('topics', 'a')$$;
+        GRANT USAGE ON MODEL judge TO web; GRANT EXECUTE ON FUNCTION as_owner TO web;
+        GRANT RESTRICTED ACCESS ON FUNCTION as_owner; GRANT CREATE ON SCHEMA public TO web")
+    .await;
+    for sql in [
+        "SELECT embed('topics', 'a')",
+        "SELECT rerank('judge', 'a', 'b')",
+        "SELECT as_owner()",
+    ] {
+        for token in [None, Some(&*token)] {
+            let failed = call(&server, token, "query", json!({"sql": sql})).await;
+            assert_eq!(failed["code"], "39000", "{sql}: {failed}");
+            let names_host = failed.to_string().contains("127.0.0.1");
+            assert_eq!(names_host, token.is_none(), "{sql}: {failed}");
+        }
+    }
+
+    run("SET ROLE web; CREATE TABLE own (id INT PRIMARY KEY, body TEXT, meaning VECTOR(12) EMBED (body) USING topics)").await;
+    run("INSERT INTO own VALUES (1, 'a')").await;
+    let last_error = "SELECT coalesce(max(last_error), '') FROM ndb_consumers";
+    crate::cluster::until(&server, last_error, "model topics is not available").await;
+}
+
+#[tokio::test]
 async fn descriptions_have_embeddings_and_graphs_but_no_secrets() {
     let folder = Folder::new("mcp-describe");
     let ((server, _owner, model), token) = (open(&folder).await, token());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::budget::account::Charge;
 use nodedb_transaction::catalog::model::{Model, Task};
-use nodedb_transaction::node::model::Embedder;
+use nodedb_transaction::node::model::{Embedder, redacted};
 use nodedb_transaction::transaction::routine_calls::Returned;
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};
 use nodedb_types::role_budget::Limit;
@@ -64,7 +64,7 @@ pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<
                 .await
         };
         let vector = Value::Vector(
-            with_retries(session, &mut calls.embedder, call)
+            with_retries(session, &model, &mut calls.embedder, call)
                 .await?
                 .concat(),
         );
@@ -113,7 +113,7 @@ pub(crate) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Ret
                     .rerank(&session.worker, session.claimant(), &model, query, &texts)
                     .await
             };
-            let found = with_retries(session, &mut calls.embedder, call).await?;
+            let found = with_retries(session, &model, &mut calls.embedder, call).await?;
             for ((at, _), score) in rows.iter().zip(found) {
                 scores[*at] = Value::Float8(score);
             }
@@ -129,6 +129,7 @@ pub(crate) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Ret
 /// Repeats a call of a model while that is unavailable, for a limited time.
 async fn with_retries<T>(
     session: &Session,
+    model: &Model,
     embedder: &mut Embedder,
     call: impl AsyncFn(&mut Embedder) -> Result<T>,
 ) -> Result<T> {
@@ -142,7 +143,9 @@ async fn with_retries<T>(
             (CONSUMER_BACKOFF_MS_MIN << attempts).max(embedder.retry_after.as_millis() as u64);
         attempts += 1;
         if !embedder.is_unavailable || attempts == EMBED_ATTEMPTS || pause_ms > PAUSE_MS_MAX {
-            return Err(failure);
+            // The error leaves a `SECURITY DEFINER` function, so the role that has logged in reads it too.
+            let login = session.catalog().authority(session.login.id);
+            return Err(redacted(model, &[&session.who(), &login], failure));
         }
         runtime
             .sleep_until(runtime.now_ns() + pause_ms * 1_000_000)

@@ -1,6 +1,7 @@
 //! Calls of models: the requests and the answers of endpoints, and the interface of the local provider.
 //!
-//! An error never quotes the URL, the key or the endpoint's answer.
+//! An error never quotes the key or the endpoint's answer. It can name the endpoint's host, so it goes through [`redacted`]
+//! before a role sees it.
 
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::outbound::{Client, Request, undelivered};
 use nodedb_bridge::runtime;
+use nodedb_types::access::Authority;
 use nodedb_types::limits::{EMBEDDING_TEXT_BYTES_MAX, WEBHOOK_RETRY_AFTER_SECONDS_MAX};
 use nodedb_types::{Failure, Result, SqlState, budget, vector};
 use serde::Deserialize;
@@ -88,6 +90,25 @@ pub fn is_refusal(failure: &Failure) -> bool {
         SqlState::ProgramLimitExceeded,
     ]
     .contains(&failure.code())
+}
+
+/// Removes the cause from the failure of a call and logs it, unless all `readers` may see the model's URL.
+pub fn redacted(model: &Model, readers: &[&Authority], failure: Failure) -> Failure {
+    let is_of_endpoint = matches!(
+        failure.code(),
+        SqlState::ExternalRoutineInvocationException | SqlState::InsufficientPrivilege
+    );
+    let sees_url = |who: &&Authority| !who.is_restricted && model.access.is_owned_by(who);
+    if !is_of_endpoint || readers.iter().all(sees_url) {
+        return failure;
+    }
+    tracing::warn!(
+        code = failure.sqlstate(),
+        error = failure.message(),
+        "a call of a model has failed"
+    );
+    let message = format!("model {} is not available", &*model.name);
+    Failure::new(failure.code(), message).with_hint("The server's log has the cause.")
 }
 
 impl Embedder {

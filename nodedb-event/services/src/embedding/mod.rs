@@ -30,7 +30,7 @@ use nodedb_transaction::catalog::consumer::Position;
 use nodedb_transaction::catalog::model::{self, Model};
 use nodedb_transaction::catalog::{Snapshot, system};
 use nodedb_transaction::execute::nested::RunAs;
-use nodedb_transaction::node::model::{Embedder, is_refusal};
+use nodedb_transaction::node::model::{Embedder, is_refusal, redacted};
 use nodedb_transaction::transaction::StatementContext;
 use nodedb_transaction::write;
 use nodedb_types::arrow_map::value_at;
@@ -328,7 +328,9 @@ impl Filler {
             (session.worker(), session.claimant(), &mut self.embedder);
         let mut rounds = 0;
         loop {
-            let failure = match embedder.embed(worker, claimant, model, texts).await {
+            let vectors = embedder.embed(worker, claimant, model, texts).await;
+            let shown = |failure| redacted(model, &[&session.who()], failure);
+            let failure = match vectors.map_err(shown) {
                 Err(failure)
                     if self.has_failed
                         && !embedder.is_busy

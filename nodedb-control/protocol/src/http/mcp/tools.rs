@@ -6,7 +6,7 @@ use nodedb_control::session::Session;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::Result;
 use serde::Deserialize;
 use serde_json::{Value as Json, json};
 
@@ -40,21 +40,6 @@ struct OfStatement {
     timeout_ms: Option<u64>,
 }
 
-/// Replaces the error of a call of an embedding model, which can name the endpoint's host. A client may pass the result of
-/// a tool on to others.
-fn without_endpoint(failure: Failure) -> Failure {
-    let is_of_call = matches!(
-        failure.code(),
-        SqlState::ExternalRoutineInvocationException | SqlState::InsufficientPrivilege
-    );
-    if !is_of_call || !failure.message().starts_with("model ") {
-        return failure;
-    }
-    Failure::new(failure.code(), "the embedding model is not available").with_hint(
-        "Search by words with bm25_score in the tool query. The server's log has the cause.",
-    )
-}
-
 /// Builds the result of an MCP `tools/call` request. A failure also becomes a result, so that the language model can read
 /// it.
 pub(super) fn result(called: Result<Json>) -> Json {
@@ -62,7 +47,7 @@ pub(super) fn result(called: Result<Json>) -> Json {
     match called {
         Ok(json) => json!({"content": content(&json), "structuredContent": json, "isError": false}),
         Err(failure) => {
-            let mut json = failure_json(&without_endpoint(failure));
+            let mut json = failure_json(&failure);
             for member in json
                 .as_object_mut()
                 .into_iter()
