@@ -128,3 +128,13 @@ scenario("the Schema page shows masks", async ({ visit, see }) => {
   await see("'****'");
   await node.sql("DROP TABLE pins");
 });
+
+scenario("the schema shows an embedded expression as it is written", async ({ visit, see }) => {
+  await node.sql(
+    "CREATE MODEL unreached WITH (url = 'https://model.invalid/', dimensions = 3)",
+    "CREATE TABLE memos (id INT PRIMARY KEY, body TEXT, meaning VECTOR(3) EMBED (lower(body)) USING unreached)",
+  );
+  await visit("schema?table=public.memos");
+  await see("EMBED (lower(body)) USING unreached");
+  await node.sql("DROP TABLE memos", "DROP MODEL unreached");
+});

@@ -15,8 +15,8 @@ export interface TableColumn extends Column {
   isReadable: boolean;
   /** The values of an enum. */
   labels?: string[];
-  /** The model that computes this vector, and the column with the text. */
-  embedding?: { model: string; source: string };
+  /** The model that computes this vector, and the column or the SQL expression with the text. */
+  embedding?: { model: string; source: string; isExpression: boolean };
 }
 
 export interface Index {
@@ -82,8 +82,12 @@ const STATEMENTS = [
   `SELECT name, definition FROM ndb_property_graphs ORDER BY name`,
   `SELECT 1 FROM pg_namespace WHERE nspname = 'ndb_demo'`,
   `SELECT format_type(enumtypid, NULL) AS type, enumlabel AS label FROM pg_enum ORDER BY enumsortorder`,
-  `SELECT schema_name AS schema, table_name AS table, column_name AS name, source_column AS source, model FROM ndb_embeddings`,
+  `SELECT schema_name AS schema, table_name AS table, column_name AS name, source_column AS source,
+     is_expression AS "isExpression", model
+   FROM ndb_embeddings`,
 ];
+
+type EmbeddingRow = NonNullable<TableColumn["embedding"]> & Record<"schema" | "table" | "name", string>;
 
 type RelationRow = Omit<Table["may"], "grant"> &
   Pick<Table, "oid" | "schema" | "name"> & {
@@ -155,7 +159,7 @@ async function fetchCatalog(): Promise<Catalog> {
   const columns = Map.groupBy(records<TableColumn & { oid: number }>(columnRows), ({ oid }) => oid);
   const indexes = Map.groupBy(records<IndexRow>(indexRows), ({ oid }) => oid);
   const enums = Map.groupBy(records<{ type: string; label: string }>(labelRows), ({ type }) => type);
-  const embeddings = records<Record<"schema" | "table" | "name" | "source" | "model", string>>(embeddingRows);
+  const embeddings = records<EmbeddingRow>(embeddingRows);
   const columnsOf = (row: RelationRow) =>
     (columns.get(row.oid) ?? []).map((column) => ({
       ...column,

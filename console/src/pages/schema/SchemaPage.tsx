@@ -43,7 +43,10 @@ function Size({ table }: { table: Table }) {
 }
 
 function defaultOf({ embedding, isIdentity, isGenerated, default: value }: TableColumn) {
-  if (embedding) return `EMBED (${quoteName(embedding.source)}) USING ${quoteName(embedding.model)}`;
+  if (embedding) {
+    const source = embedding.isExpression ? embedding.source : quoteName(embedding.source);
+    return `EMBED (${source}) USING ${quoteName(embedding.model)}`;
+  }
   return isIdentity ? "IDENTITY" : `${isGenerated ? "GENERATED " : ""}${value ?? ""}`;
 }
 
