@@ -94,6 +94,7 @@ scenario("a search takes words for a model, corrects typing errors, and explains
   );
   await visit("schema?tab=Models");
   await click("New model");
+  await field("Provider").selectOption("openai");
   await submit(tab, {
     Name: "toy",
     URL: `http://127.0.0.1:${(model.address() as AddressInfo).port}/`,
@@ -118,8 +119,37 @@ scenario("a search takes words for a model, corrects typing errors, and explains
   await click("A sneezing kitten");
   await see("it fails a condition");
   await see(`text_search(tips, '"memory profiler"')`);
-  await node.sql("DROP TABLE tips");
+  await page.keyboard.press("Escape");
+  for (const [words, found] of [
+    ['my 27" cat is ill', "2 rows, best first"],
+    ['it says "memory profiler" when I log in', "1 row, best first"],
+    ['"memory profiler" or cat', "2 rows, best first"],
+    ["my cat is ill -profiler", "1 row, best first"],
+  ] as const) {
+    await page.goto("about:blank");
+    await visit(`search?table=public.tips&words=${encodeURIComponent(words)}`);
+    await see(found);
+  }
+  await field("Words").fill("kitten");
+  await field("Words only").click();
+  await see("1 match");
+
+  await node.sql(
+    "CREATE TABLE hints (id INT PRIMARY KEY, title TEXT, body TEXT, v VECTOR(2) EMBED (title || ' ' || body) USING toy)",
+    "INSERT INTO hints VALUES (1, 'Pets', 'Brush the cat')",
+    "WAIT FOR CONSUMER hints.v",
+  );
+  await page.goto("about:blank");
+  await visit("search?table=public.hints&words=kitten");
+  await see("Brush the cat");
+
   model.close();
+  model.closeAllConnections();
+  await visit("search?table=public.tips&words=sneezing");
+  await see("Only the words were searched");
+  await see("1 match");
+  tab.expectStatus(400);
+  await node.sql("DROP TABLE tips, hints");
 });
 
 scenario("the Schema page shows masks", async ({ visit, see }) => {

@@ -7,14 +7,17 @@ import { quoteText } from "../src/sql/text";
 import { node, scenario } from "./scenario";
 
 const FOUND_MIN = 9;
-const MODEL = "sentence-transformers/all-MiniLM-L6-v2";
 const { tickets, questions }: Record<"tickets" | "questions", [string, string][]> = JSON.parse(
   readFileSync("../oracles/search/help_desk.json", "utf8"),
 );
 
-scenario("questions in everyday words find their ticket first", async ({ page, visit, field }) => {
+scenario("questions in everyday words find their ticket first", async ({ page, visit, field, click, see }) => {
+  await visit("schema?tab=Models");
+  await click("New model");
+  await field("Name").fill("desk");
+  await click("Create");
+  await see("Embed a column");
   await node.sql(
-    `CREATE MODEL desk WITH (provider = 'local', model = ${quoteText(MODEL)})`,
     `CREATE TABLE tickets (id INT GENERATED ALWAYS AS IDENTITY PRIMARY KEY, title TEXT, body TEXT,
       whole TEXT GENERATED ALWAYS AS (title || ': ' || body) STORED, meaning VECTOR(384) EMBED (whole) USING desk)`,
     "CREATE INDEX ON tickets USING fulltext (title, body)",

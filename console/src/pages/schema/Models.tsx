@@ -1,4 +1,4 @@
-// Embedding models, and the columns whose vectors they compute.
+// Models that embed or rerank, and the columns whose vectors they compute.
 
 import { Plus, Sparkles } from "lucide-react";
 import { useCatalog } from "../../api/catalog";
@@ -10,10 +10,10 @@ import { RecordsCard } from "../../ui/RecordsCard";
 import { DialogButton, DropButton, StatementDialog, type Closable } from "../../ui/StatementDialog";
 import { Empty } from "../../ui/states";
 
-type Model = Record<"name" | "owner" | "provider", string> & {
+type Model = Record<"name" | "owner" | "task" | "provider", string> & {
   url: string | null;
   model: string | null;
-  dimensions: number;
+  dimensions: number | null;
 };
 type Embedding = Record<"table_name" | "column_name" | "source_column" | "model", string> & {
   state: string | null;
@@ -42,6 +42,7 @@ export function Models() {
         }
         columns={[
           { title: "Name", cell: ({ name }) => <b>{name}</b> },
+          { title: "Task", cell: ({ task }) => task },
           { title: "Model", cell: ({ model }) => model },
           { title: "Endpoint", style: "wide", cell: ({ url, provider }) => <code>{url ?? provider}</code> },
           { title: "Dimensions", style: "number", cell: ({ dimensions }) => dimensions },
@@ -51,9 +52,11 @@ export function Models() {
             style: "number",
             cell: (model) => (
               <span className="row">
-                <DialogButton isSmall dialog={(onClose) => <EmbedDialog model={model} onClose={onClose} />}>
-                  Embed a column
-                </DialogButton>
+                {model.task === "embed" && (
+                  <DialogButton isSmall dialog={(onClose) => <EmbedDialog model={model} onClose={onClose} />}>
+                    Embed a column
+                  </DialogButton>
+                )}
                 <DropButton name={model.name} sql={`DROP MODEL ${quoteName(model.name)}`}>
                   This fails while a column uses the model.
                 </DropButton>
@@ -93,36 +96,83 @@ export function Models() {
   );
 }
 
+/** What each task offers: a model that runs in the server, and the formats of endpoints. */
+const TASKS = {
+  embed: {
+    local: "sentence-transformers/all-MiniLM-L6-v2",
+    formats: ["openai"],
+    url: "http://127.0.0.1:11434/v1/embeddings",
+  },
+  rerank: {
+    local: "cross-encoder/ms-marco-MiniLM-L6-v2",
+    formats: ["cohere", "tei"],
+    url: "http://127.0.0.1:8080/rerank",
+  },
+};
+
 function ModelDialog({ onClose }: Closable) {
-  const [{ name, dimensions, ...texts }, bind] = useForm({ name: "", dimensions: "", url: "", model: "", api_key: "" });
+  const [form, bind] = useForm({
+    name: "",
+    task: "embed",
+    provider: "local",
+    dimensions: "",
+    url: "",
+    model: "",
+    api_key: "",
+  });
+  const { name, task, dimensions, url, model, api_key } = form;
+  const offered = TASKS[task as keyof typeof TASKS];
+  const providers = ["local", ...offered.formats];
+  const provider = providers.includes(form.provider) ? form.provider : offered.formats[0]!;
+  const isLocal = provider === "local";
+  const needsDimensions = !isLocal && task === "embed";
+  const texts = { task, provider, ...(isLocal ? { model: model || offered.local } : { url, model, api_key }) };
   const options = Object.entries(texts).flatMap(([option, text]) => (text ? [`${option} = ${quoteText(text)}`] : []));
-  const sql = `CREATE MODEL ${quoteName(name)} WITH (${options.join(", ")}, dimensions = ${Number(dimensions)})`;
+  if (needsDimensions) options.push(`dimensions = ${Number(dimensions)}`);
+  const isComplete = name && (isLocal || url) && (!needsDimensions || dimensions);
   return (
     <StatementDialog
       title="New model"
       action="Create"
-      statements={[name && texts.url && dimensions && sql]}
-      secret={texts.api_key}
+      statements={[isComplete && `CREATE MODEL ${quoteName(name)} WITH (${options.join(", ")})`]}
+      secret={api_key}
       onClose={onClose}
     >
       <TextField label="Name" {...bind("name")} />
-      <TextField
-        label="URL"
-        placeholder="http://127.0.0.1:11434/v1/embeddings"
-        hint="An endpoint in OpenAI's format. A private address needs the server's option --outbound-allow."
-        {...bind("url")}
-      />
       <div className="pair">
-        <TextField label="Model at the endpoint" placeholder="all-minilm" {...bind("model")} />
-        <TextField label="Dimensions" type="number" min={1} placeholder="384" {...bind("dimensions")} />
-        <TextField
-          label="API key"
-          type="password"
-          autoComplete="new-password"
-          placeholder="none"
-          {...bind("api_key")}
-        />
+        <SelectField label="Task" options={Object.keys(TASKS)} {...bind("task")} />
+        <SelectField label="Provider" options={providers} {...bind("provider")} value={provider} />
       </div>
+      {isLocal ? (
+        <TextField
+          label="Model"
+          placeholder={offered.local}
+          hint="The server downloads it from the Hugging Face Hub, and runs it itself."
+          {...bind("model")}
+        />
+      ) : (
+        <>
+          <TextField
+            label="URL"
+            placeholder={offered.url}
+            hint="An endpoint in this provider's format. A private address needs the server's option --outbound-allow."
+            {...bind("url")}
+          />
+          <div className="pair">
+            <TextField label="Model at the endpoint" {...bind("model")} />
+            {needsDimensions && (
+              <TextField label="Dimensions" type="number" min={1} placeholder="384" {...bind("dimensions")} />
+            )}
+            <TextField
+              label="API key"
+              type="password"
+              autoComplete="new-password"
+              placeholder="none"
+              {...bind("api_key")}
+            />
+          </div>
+        </>
+      )}
     </StatementDialog>
   );
 }

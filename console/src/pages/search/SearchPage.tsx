@@ -4,6 +4,7 @@ import { keepPreviousData, useQuery } from "@tanstack/react-query";
 import { CircleHelp, Funnel, Search, Sparkles } from "lucide-react";
 import { useEffect, useMemo, useState } from "react";
 import { chooseTable, useCatalog, type Table } from "../../api/catalog";
+import { problemOf } from "../../api/http";
 import type { Value } from "../../api/json";
 import { query, records } from "../../api/query";
 import { count, plural } from "../../format";
@@ -13,6 +14,7 @@ import { parseGeometry } from "../../sql/geometry";
 import { quoteName } from "../../sql/text";
 import { valueSummary, valueText } from "../../sql/values";
 import { Button, Card, Chip, Choice, PageHead } from "../../ui/controls";
+import { CheckField } from "../../ui/fields";
 import { DialogButton } from "../../ui/StatementDialog";
 import { Empty, Loaded, Note } from "../../ui/states";
 import WorldMap from "../../ui/WorldMap";
@@ -110,9 +112,7 @@ function TableSearch({ table }: { table: Table }) {
   const change = (part: Partial<Criteria>) =>
     go("search", { table: table.sql, ...paramsOf({ ...criteria, limit: HITS, ...part }) });
   const { like, circle } = criteria;
-  const search = searchStatement(table, criteria);
-  const open = (page: "query" | "plan") =>
-    openIn(page, { ...search, readOnly: "generated" }, `Search in ${table.label}`);
+  const byWords = { ...criteria, isWordsOnly: true };
   const findSimilar = (hit: Hit) =>
     change(table.key.length > 0 ? { like: [titleOf(hit), ...hit["#key"]], similar: "" } : { similar: hit["#vector"]! });
   const narrow = (column: string, value: string | null) =>
@@ -120,7 +120,7 @@ function TableSearch({ table }: { table: Table }) {
       facets: [...criteria.facets.filter((other) => other[0] !== column || other[1] !== value), [column, value]],
     });
   const result = useQuery({
-    queryKey: ["search", table.oid, search],
+    queryKey: ["search", table.oid, searchStatement(table, criteria)],
     placeholderData: keepPreviousData,
     async queryFn({ signal, client }) {
       const facets = await client.fetchQuery({
@@ -128,10 +128,21 @@ function TableSearch({ table }: { table: Table }) {
         queryFn: () => chooseFacets(table),
         staleTime: 60_000,
       });
-      return { facets, hits: records<Hit>(await query(searchStatement(table, criteria, facets), signal)) };
+      const find = async (asked: Criteria) => records<Hit>(await query(searchStatement(table, asked, facets), signal));
+      try {
+        return { facets, hits: await find(criteria) };
+      } catch (error) {
+        // The model may be down, or the role may not use it.
+        if (signal.aborted || !isHybrid(table, criteria) || isHybrid(table, byWords)) throw error;
+        return { facets, hits: await find(byWords), modelProblem: problemOf(error) };
+      }
     },
   });
-  const { hits, facets = [] } = result.data ?? {};
+  const { hits, facets = [], modelProblem } = result.data ?? {};
+  const used = modelProblem ? byWords : criteria;
+  const search = searchStatement(table, used);
+  const open = (page: "query" | "plan") =>
+    openIn(page, { ...search, readOnly: "generated" }, `Search in ${table.label}`);
   const shapes = useMemo(
     () =>
       (hits ?? []).flatMap((hit) => {
@@ -152,7 +163,7 @@ function TableSearch({ table }: { table: Table }) {
     if (event.key === "Enter" && event.currentTarget.value) (event.preventDefault(), use(event.currentTarget.value));
   };
   const total = hits?.[0]?.["#total"] ?? 0;
-  const isRanked = isHybrid(table, criteria) && total > 0;
+  const isRanked = isHybrid(table, used) && total > 0;
   const found = isRanked ? `${plural(total, "row", "rows")}, best first` : plural(total, "match", "matches");
   const suggestion = fields.texts.length > 0 && (
     <Suggestion table={table} words={criteria.words} onChoose={(words) => change({ words })} />
@@ -170,9 +181,18 @@ function TableSearch({ table }: { table: Table }) {
             className="search-words"
             type="search"
             aria-label="Words"
-            placeholder={fields.model ? "Ask in your own words" : `Words in ${fields.texts.join(", ")}`}
+            placeholder={
+              fields.model && !criteria.isWordsOnly ? "Ask in your own words" : `Words in ${fields.texts.join(", ")}`
+            }
             value={words}
             onChange={({ target }) => (setWords(target.value), target.value || change({ words: "" }))}
+          />
+        )}
+        {fields.model && fields.texts.length > 0 && (
+          <CheckField
+            label="Words only"
+            value={criteria.isWordsOnly}
+            onChange={(isWordsOnly) => change({ words, isWordsOnly })}
           />
         )}
         {fields.vector && (!fields.model || criteria.similar) && (
@@ -202,6 +222,9 @@ function TableSearch({ table }: { table: Table }) {
           </Button>
         )}
       </form>
+      {modelProblem && (
+        <Note hue="amber">Only the words were searched. The search by meaning failed: {modelProblem.message}.</Note>
+      )}
       {criteria.similar.trim() && !isVector(criteria.similar) && !fields.model && (
         <Note hue="amber">
           The words in “Similar to” are not used, because no model computes the vectors of this table. Enter a vector,

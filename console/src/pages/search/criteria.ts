@@ -7,6 +7,8 @@ export const [HITS, HITS_MAX] = [20, 100];
 
 export interface Criteria {
   words: string;
+  /** The words do not rank by meaning, although the table has a model. */
+  isWordsOnly: boolean;
   /** A vector, or words for the table's model. */
   similar: string;
   /** A row whose vector is searched for: its title, and then its key. */
@@ -23,6 +25,7 @@ export function criteriaOf(params: URLSearchParams): Criteria {
   const [longitude = NaN, latitude = NaN, kilometres = NaN] = params.get("near")?.split(" ").map(Number) ?? [];
   return {
     words: params.get("words") ?? "",
+    isWordsOnly: params.get("only") === "words",
     similar: params.get("similar") ?? "",
     like: isTextList(like) ? like : undefined,
     circle: Number.isFinite(longitude + latitude + kilometres) ? { longitude, latitude, kilometres } : undefined,
@@ -31,8 +34,9 @@ export function criteriaOf(params: URLSearchParams): Criteria {
   };
 }
 
-export const paramsOf = ({ words, similar, like, circle, facets, limit }: Criteria) => ({
+export const paramsOf = ({ words, isWordsOnly, similar, like, circle, facets, limit }: Criteria) => ({
   words,
+  only: isWordsOnly ? "words" : undefined,
   similar,
   like: like && listParam(like),
   near: circle && `${circle.longitude} ${circle.latitude} ${circle.kilometres}`,

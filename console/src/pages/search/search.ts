@@ -1,12 +1,20 @@
 // Builds the statement of a search from its words, vector, place and facets.
 
 import { readable, shortName, type Table, type TableColumn } from "../../api/catalog";
-import { Parameters, quoteName } from "../../sql/text";
+import { Parameters, quoteName, significant } from "../../sql/text";
 import { kindOf } from "../../sql/values";
 import { isVector, type Criteria } from "./criteria";
 
 /** Characters for private use mark highlights, so that a text needs no escaping. */
 export const [MARK_START, MARK_END] = ["\uE000", "\uE001"];
+
+/** Whether a column is the text of an embedded vector, or a part of it. */
+function isEmbedded(name: string, vector?: TableColumn) {
+  const { source, isExpression } = vector?.embedding ?? {};
+  return isExpression
+    ? significant(source!).some(({ text }) => [name, quoteName(name)].includes(text))
+    : name === source;
+}
 
 /** The columns by which a table can be searched. */
 export function fieldsOf(table: Table) {
@@ -22,10 +30,7 @@ export function fieldsOf(table: Table) {
   return {
     texts,
     /** The texts that a hit shows. */
-    shown:
-      texts.length > 0
-        ? texts
-        : columns.filter(({ name }) => name === vector?.embedding?.source).map(({ name }) => name),
+    shown: texts.length > 0 ? texts : columns.map(({ name }) => name).filter((name) => isEmbedded(name, vector)),
     vector: vector?.name,
     model: vector?.embedding?.model,
     operator: /_l2_ops/.test(index?.definition ?? "") ? "<->" : /_ip_ops/.test(index?.definition ?? "") ? "<#>" : "<=>",
@@ -38,11 +43,28 @@ export function fieldsOf(table: Table) {
   };
 }
 
-/** Whether the words also rank by meaning. Then a hit need not have them, unless they have operators. */
-export const isHybrid = (table: Table, { words, similar, like }: Criteria) =>
-  Boolean(fieldsOf(table).model && words.trim() && !similar.trim() && !like);
+/** Whether the words also rank by meaning. Then a hit need not have them. */
+export function isHybrid(table: Table, { words, isWordsOnly, similar, like }: Criteria) {
+  const { model, texts } = fieldsOf(table);
+  return Boolean(model && words.trim() && !similar.trim() && !like && !(isWordsOnly && texts.length > 0));
+}
 
-const hasOperators = (words: string) => /"|(^|\s)-\p{L}/u.test(words);
+/** A phrase starts a word and is closed. Any other quote, as in `27"`, is skipped. */
+const TERM = /(?<![\p{L}\d])-?"[^"]+"|[^\s"]+/gu;
+
+/** Returns a question without its stray quotes, and the part that every hit must satisfy: its phrases and `-words`. */
+function parseQuestion(words: string) {
+  const terms = words.match(TERM) ?? [];
+  const isOr = (term = "") => term.toLowerCase() === "or";
+  const groups: string[][] = [];
+  terms.forEach((term, at) => {
+    if (isOr(term)) return;
+    if (isOr(terms[at - 1]) && groups.length > 0) groups.at(-1)!.push(term);
+    else groups.push([term]);
+  });
+  const required = groups.filter((alternatives) => alternatives.every((term) => /^(-?"|-\p{L})/u.test(term)));
+  return { ranked: terms.join(" "), required: required.map((alternatives) => alternatives.join(" or ")).join(" ") };
+}
 
 /** With `facets`, the statement has the columns that the page draws. Without, it is the plain search. */
 export function searchStatement(table: Table, criteria: Criteria, facets?: string[]) {
@@ -51,7 +73,8 @@ export function searchStatement(table: Table, criteria: Criteria, facets?: strin
   const { add, equal, values } = new Parameters();
   const name = quoteName(table.name);
   const circle = fields.place ? near : undefined;
-  const text = fields.texts.length > 0 && words.trim() && add(words);
+  const { ranked, required } = isHybrid(table, criteria) ? parseQuestion(words) : { ranked: words, required: words };
+  const text = fields.texts.length > 0 && ranked.trim() && add(ranked);
   const conditions = chosen.map(([column, value]) => {
     const isArray = table.columns.some(({ name, type }) => name === column && kindOf(type) === "array");
     return value === null
@@ -62,7 +85,7 @@ export function searchStatement(table: Table, criteria: Criteria, facets?: strin
   });
   const centre = circle && `ST_Point(${circle.longitude}, ${circle.latitude})`;
   const meaning = isHybrid(table, criteria) ? words : similar;
-  if (text && (!isHybrid(table, criteria) || hasOperators(words))) conditions.unshift(`text_search(${name}, ${text})`);
+  if (text && required) conditions.unshift(`text_search(${name}, ${required === ranked ? text : add(required)})`);
   if (circle) conditions.push(`ST_DWithin(${quoteName(fields.place!)}, ${centre}, ${circle.kilometres * 1000})`);
   const score = text && `text_search_score(${name}, ${text})`;
   function target(column: string) {
