@@ -72,7 +72,7 @@ pub(super) struct Search<'a> {
     pub found: SeekRows,
     /// The work so far.
     pub units: u32,
-    /// The number of rows that were read.
+    /// The number of keys that were looked up, of index entries that were visited, and of rows that were read.
     pub examined: u64,
 }
 
@@ -109,6 +109,7 @@ impl<'a> Search<'a> {
         let mut queue = Queue::default();
         for range in seek.ranges_of(table.shard) {
             self.pay(SEARCH_UNITS as usize)?;
+            self.examined += 1;
             let key = seek.low(range.bounds);
             if let Some(written) = own.and_then(|(rows, command)| rows.by_key(key, command)) {
                 if let Some(version) = written {
@@ -218,6 +219,7 @@ impl<'a> Search<'a> {
         // The row behind the limit shows that the range has no more ties.
         let (mut queued, mut ahead) = (0, range.limit.saturating_add(1).min(FIRST_AHEAD_MAX));
         let mut see = |entry: &[u8], id: u32| {
+            self.examined += 1;
             outcome = if compare(entry, low).is_lt() || compare(entry, high).is_ge() {
                 Ok(false)
             } else if id == 0 || changed.binary_search(&id).is_ok() {
