@@ -50,6 +50,25 @@ fn keeps_rows(step: &RowStep) -> bool {
     )
 }
 
+/// If `step` aggregates parents that are joined with their children, returns the plan of the parents and the join. A join
+/// has the order of its left side, so a page of groups needs only a page of parents.
+fn before_join<'a>(input: &'a Operator, step: &RowStep) -> Option<(&'a Operator, &'a RowStep)> {
+    fn begins_with_read(operator: &Operator) -> bool {
+        match operator {
+            Operator::Stage { input, .. } => begins_with_read(input),
+            other => matches!(other, Operator::Read(..)),
+        }
+    }
+    let (RowStep::Aggregate { .. }, Operator::Stage { input, step, .. }) = (step, input) else {
+        return None;
+    };
+    let RowStep::Join { right, .. } = &**step else {
+        return None;
+    };
+    let is_unique = matches!(right, Operator::Read(read, _) if read.shape.is_by_key);
+    (!is_unique && begins_with_read(input)).then_some((&**input, &**step))
+}
+
 /// What a step refers to besides its input.
 #[derive(Clone, Copy)]
 struct Scope<'a> {
@@ -182,10 +201,13 @@ impl Run<'_> {
         scope: Scope<'_>,
         goal: Option<usize>,
     ) -> Outcome<Vec<Row>> {
+        let (input, join) =
+            before_join(input, step).map_or((input, None), |(left, join)| (left, Some(join)));
         let mut asked = goal.and_then(|goal| match (prefix, step) {
             (Prefix::Whole, _) => None,
+            _ if join.is_some_and(keeps_rows) => Some(goal + 1),
             (Prefix::Any, _) if keeps_rows(step) => Some(goal),
-            (_, RowStep::Aggregate { .. }) => Some(GROWTH * goal + 1),
+            (_, RowStep::Aggregate { .. }) if join.is_none() => Some(GROWTH * goal + 1),
             _ => Some(goal + goal / 4 + 1),
         });
         loop {
@@ -199,6 +221,9 @@ impl Run<'_> {
                 Some(asked) if !is_exact => self.trim(&mut rows, prefix, asked)?,
                 _ => Vec::new(),
             };
+            if let Some(join) = join {
+                rows = Box::pin(self.step(join, rows, scope, None)).await?;
+            }
             let rows = self.step(step, rows, scope, goal).await?;
             let fewest = open
                 .iter()
