@@ -241,6 +241,8 @@ pub struct Chain {
     pub count: Option<Vec<ColumnId>>,
     /// It has a security barrier, so only leakproof conditions may be added.
     has_barrier: bool,
+    /// Whether arrays may come in the order of their index keys, which is right only for their first elements.
+    pub(crate) takes_key_order: bool,
 }
 
 impl Chain {
@@ -291,6 +293,7 @@ pub fn chain_of(rel: &Rel) -> Option<Chain> {
             meaning: Vec::new(),
             count: None,
             has_barrier: false,
+            takes_key_order: false,
         }),
         Rel::Filter { input, predicate } => {
             let mut chain = chain_of(input).filter(Chain::is_open)?;

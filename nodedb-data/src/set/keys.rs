@@ -127,6 +127,11 @@ impl Keys {
         self.ranges.contains(key)
     }
 
+    /// Whether the number of matching rows was unknown, and all of them are collected now.
+    pub(super) fn was_measured(&self) -> bool {
+        self.done && self.rows_max == u64::MAX
+    }
+
     /// Whether the number of matching rows is unknown until they are collected.
     pub(super) fn is_size_unknown(&self) -> bool {
         !self.done && self.rows_max == u64::MAX
@@ -234,9 +239,10 @@ impl Keys {
             self.finish();
         }
         while !self.done && self.met <= enough {
+            let piece = (enough - self.met).min(self.piece as u64 - 1) as usize + 1;
             let (builder, met) = (&mut self.builder, &mut self.met);
             let mut step = RangeStep {
-                left: self.piece,
+                left: piece,
                 pages: 0,
                 see: &mut |_, row| {
                     builder.insert(row);
@@ -244,7 +250,7 @@ impl Keys {
                 },
             };
             let polled = rows.poll_ranges(&mut self.cursor, &mut step, &mut self.reading, turn);
-            let entries = (self.piece - step.left) as u32;
+            let entries = (piece - step.left) as u32;
             turn.budget.examine(entries.into());
             let has_budget = turn.spend(INDEX_STEP * entries + LOOKUP * step.pages);
             ready!(polled)?;

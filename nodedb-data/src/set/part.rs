@@ -460,9 +460,14 @@ impl Part {
 
     /// Returns the condition on the primary key that every matching row must meet, if the query has one.
     pub(super) fn keys(&self) -> Option<&RefCell<Keys>> {
+        self.key_term().map(|(_, keys)| keys)
+    }
+
+    /// Like [`Part::keys`]. Also returns the condition's term in the query's set.
+    pub(super) fn key_term(&self) -> Option<(&SetExpr, &RefCell<Keys>)> {
         self.set.terms().iter().find_map(|term| match term {
             SetExpr::Source(at) => match self.leaf(*at).ok()?.form() {
-                Form::Keys(keys) => Some(keys),
+                Form::Keys(keys) => Some((term, keys)),
                 Form::Index { .. } | Form::RowIds(_) | Form::Expression(_) => None,
             },
             _ => None,

@@ -3,6 +3,8 @@
 //! It visits the blocks in which the expression may be true and the blocks with rows of U. U is
 //! always read after the indexes, so a row that changes in between is in U and is not missed.
 //!
+//! A scan with a limit may test rows in the order of their ids, instead of collecting a long range of an index first.
+//!
 //! A set that the statement shares is evaluated by the first scan, and read by the others ([`super::shared`]).
 
 use nodedb_bridge::plan::SetExpr;
@@ -11,7 +13,7 @@ use nodedb_types::Result;
 use super::context::Context;
 use super::evaluate::{EvaluatedState, Scope};
 use super::part::{Form, Part};
-use crate::pace::BLOCK_OPERATION;
+use crate::pace::{BLOCK_OPERATION, ROW_READ};
 use crate::row_set::{BlockSet, RowSet};
 
 /// The fewest ids of a piece, and the most of a first one, where rows are evaluated one by one and few may be enough.
@@ -21,6 +23,8 @@ const FIRST_PIECE_MAX: u64 = 32;
 const PIECE_MAX: u64 = 1 << 16;
 /// If an index leaves at most this many rows, testing them all is cheaper than dividing blocks into pieces.
 const UNDIVIDED_ROWS_MAX: u64 = 32;
+/// By this factor, testing rows must be expected to cost less than collecting ranges. The estimate of matches is optimistic.
+const DENSE_MARGIN: u64 = 4;
 
 pub(super) struct Scan<'a> {
     part: &'a Part,
@@ -43,6 +47,8 @@ struct Goal {
     found: u64,
     /// The ids of all pieces so far.
     tested: u64,
+    /// Whether all blocks are visited, so that no index needs to collect its range ([`Part::is_dense`]).
+    is_dense: bool,
 }
 
 impl Goal {
@@ -91,10 +97,10 @@ impl ScanChunk {
 impl<'a> Scan<'a> {
     /// Starts a scan for the query's matching rows on one shard. The caller may stop after `limit` rows.
     pub(super) fn new(part: &'a Part, cx: &'a Context, limit: Option<u64>) -> Scan<'a> {
-        let wanted = limit.filter(|_| {
-            !part.is_observable
-                && part.is_row_wise(&part.set)
-                && !part.is_narrowed_to(UNDIVIDED_ROWS_MAX)
+        let may_stop = limit.filter(|_| !part.is_observable);
+        let is_dense = may_stop.is_some_and(|limit| part.is_dense(limit));
+        let wanted = may_stop.filter(|_| {
+            is_dense || part.is_row_wise(&part.set) && !part.is_narrowed_to(UNDIVIDED_ROWS_MAX)
         });
         let stored = part.stored_set(cx);
         part.is_set_reused.set(stored.is_some());
@@ -110,6 +116,7 @@ impl<'a> Scan<'a> {
                 wanted,
                 found: 0,
                 tested: 0,
+                is_dense,
             }),
         }
     }
@@ -177,7 +184,19 @@ impl<'a> Scan<'a> {
     async fn step(&mut self) -> Result<Option<ScanChunk>> {
         let (part, cx) = (self.part, self.cx);
         let from = (self.from >> 16) as u16;
-        let candidate = part.next_block(cx, self.set, from).await?;
+        let dense = self.goal.as_ref().filter(|goal| goal.is_dense);
+        if let Some((goal, keys)) = dense.zip(part.keys()) {
+            // The size of the range is a guess. So one more key is read for each row that was tested in vain.
+            let enough = goal.tested.saturating_sub(goal.found);
+            cx.drive(|turn| keys.borrow_mut().poll_gather(&*part.rows, enough, turn))
+                .await?;
+        }
+        let keys = part.short_key_range();
+        let candidate = if dense.is_some() && keys.is_none() {
+            part.rows.next_alive_block(from)
+        } else {
+            part.next_block(cx, keys.unwrap_or(self.set), from).await?
+        };
         let changed = part.next_changed_block(cx, from)?;
         let Some(block) = candidate.into_iter().chain(changed).min() else {
             return Ok(None);
@@ -189,8 +208,12 @@ impl<'a> Scan<'a> {
         };
         let mut steady = BlockSet::new();
         if candidate == Some(block) {
-            let inside =
+            let mut inside =
                 range.map(|(low, high)| part.rows.alive_among(block, BlockSet::range(low, high)));
+            if let Some(keys) = keys {
+                let truth = part.evaluate_set(cx, keys, scope, inside.as_ref(), false);
+                inside = Some(truth.await?.yes);
+            }
             let truth = part
                 .evaluate_set(cx, self.set, scope, inside.as_ref(), false)
                 .await?;
@@ -225,6 +248,38 @@ impl<'a> Scan<'a> {
 }
 
 impl Part {
+    /// Whether testing rows in the order of their ids is expected to find `limit` matches much sooner than the indexes
+    /// collect their ranges. It is false for an oblivious query, because the answer decides where batches end.
+    fn is_dense(&self, limit: u64) -> bool {
+        if self.hints.is_oblivious
+            || self.collection.engine.has_columns()
+            || self.leaves.iter().any(|leaf| leaf.counts_matches)
+        {
+            return false;
+        }
+        let all = self.rows.rows_alive();
+        let setup: u64 = self
+            .leaves
+            .iter()
+            .map(|leaf| leaf.estimate(all).setup)
+            .sum();
+        let tested = limit.saturating_mul(all) / self.likely_rows(&self.set).max(1);
+        let units = tested
+            .max(PIECE_MIN)
+            .saturating_mul(u64::from(ROW_READ + 1));
+        units.saturating_mul(DENSE_MARGIN) < setup
+    }
+
+    /// Returns the query's condition on the primary key if it has proved smaller than the term that is evaluated first.
+    /// The terms were arranged while its size was unknown.
+    fn short_key_range(&self) -> Option<&SetExpr> {
+        let first = self.set.terms().first()?;
+        let (term, keys) = self.key_term().filter(|(term, _)| *term != first)?;
+        let is_short =
+            keys.borrow().was_measured() && self.likely_rows(term) < self.likely_rows(first);
+        is_short.then_some(term)
+    }
+
     /// Whether an index is estimated to leave at most `rows` rows for the other predicates. It is false for an oblivious
     /// query, because the answer decides where batches end.
     pub(super) fn is_narrowed_to(&self, rows: u64) -> bool {

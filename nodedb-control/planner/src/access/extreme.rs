@@ -156,7 +156,7 @@ fn first_of(all: &Rel, of: Expr, descending: bool, is_one_of_several: bool) -> O
     let indexed = IndexedExpressions::of(&chain.scan, &chain.conjuncts);
     let conjuncts = Vec::from_iter(chain.conjuncts.iter().map(|e| indexed.term(e.clone())));
     let wanted = Wanted::new(
-        &chain.scan,
+        &chain,
         &conjuncts,
         &[key(indexed.value(chain.resolve(of.clone())))],
     )?;

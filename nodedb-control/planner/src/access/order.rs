@@ -13,9 +13,9 @@ use nodedb_types::datatype::Physical;
 use nodedb_types::schema::ColumnOrder;
 use nodedb_types::{Result, key};
 
-use super::bare_column;
 use super::path::{Conditions, Path, Tree};
 use super::selectivity::Estimator;
+use super::{Chain, bare_column};
 
 /// Up to this limit a core keeps only the first rows. Above it the core sorts all rows in memory, so orders that need
 /// more than a plain index are left to the executor, which can spill.
@@ -48,8 +48,13 @@ pub(super) struct Walk<'a> {
 }
 
 impl<'a> Wanted<'a> {
-    /// Returns `None` if one of `keys` is not a column of the scanned table, or has a type that indexes cannot sort.
-    pub(super) fn new(scan: &'a Scan, conjuncts: &[Expr], keys: &[SortKey]) -> Option<Wanted<'a>> {
+    /// Returns `None` if one of `keys` is not a column of the chain's table, or has a type that indexes cannot sort.
+    pub(super) fn new(
+        chain: &'a Chain,
+        conjuncts: &[Expr],
+        keys: &[SortKey],
+    ) -> Option<Wanted<'a>> {
+        let scan = &chain.scan;
         let conditions = Conditions::new(scan, conjuncts, None);
         let is_by_id = scan.hints.is_key_hidden;
         let last = scan.identity[if is_by_id { 0 } else { 3 }];
@@ -61,7 +66,8 @@ impl<'a> Wanted<'a> {
             if scan.collection.has_key() && scan.collection.key.iter().all(is_known) {
                 break;
             }
-            let id = bare_column(&key.expr).filter(|_| key::is_in_order(&key.expr.data_type()))?;
+            let is_sorted = chain.takes_key_order || key::is_in_order(&key.expr.data_type());
+            let id = bare_column(&key.expr).filter(|_| is_sorted)?;
             if id == last && !key.descending {
                 ends_with_row_key = true;
                 break;

@@ -110,7 +110,7 @@ fn order_of(
         return Ok(Some((Order::Rank(spec), Some(first.expr.clone()))));
     }
     let conjuncts = Vec::from_iter(chain.conjuncts.iter().map(|e| indexed.term(e.clone())));
-    let Some(wanted) = Wanted::new(scan, &conjuncts, keys) else {
+    let Some(wanted) = Wanted::new(chain, &conjuncts, keys) else {
         return Ok(None);
     };
     if wanted.is_any() {

@@ -20,8 +20,8 @@ const EQUAL_ROWS: f64 = 10.0;
 const RANGE_ROWS: f64 = 100.0;
 /// The estimated rows for a condition that often keeps much of a table, such as a single bound or a Boolean value.
 pub(super) const WEAK_ROWS: f64 = 1000.0;
-/// The estimated rows of one tenant under a row policy.
-const TENANT_ROWS: f64 = 100_000.0;
+/// The estimated rows of one tenant or one state under a row policy.
+const COMMON_VALUE_ROWS: f64 = 100_000.0;
 
 /// The primary key and the indexes of a table.
 pub(super) struct Paths<'a> {
@@ -99,9 +99,12 @@ impl<'a> Paths<'a> {
             .chain(indexes.map(|index| (&index.columns[..], Some(&**index))))
     }
 
-    /// Whether a column of a table under a row policy looks like a tenant's id, whose values have many rows each: the
-    /// policy compares it with a value, or several indexes begin with it. Such a table has no statistics that could tell.
-    fn is_tenant(&self, column: usize) -> bool {
+    /// Whether a column of a table under a row policy looks as if its values have many rows each. Such a table has no
+    /// statistics that could tell.
+    ///
+    /// A tenant's id is compared with a value by the policy, or several indexes begin with it. A state is an enum, or
+    /// decides which rows a partial index is for.
+    fn has_few_values(&self, column: usize) -> bool {
         let scan = self.scan;
         if scan.allowed.is_none() && !scan.is_fenced || Estimator::of(scan).is_some() {
             return false;
@@ -110,10 +113,16 @@ impl<'a> Paths<'a> {
         let mut led = self
             .ordered()
             .filter(|(columns, _)| columns.len() > 1 && columns[0] == column);
+        let selects_rows = |(columns, index): (&[usize], Option<&Index>)| {
+            let count = index.map_or(0, |index| index.properties.condition_columns);
+            count < columns.len() && columns[..count].contains(&column)
+        };
         scan.allowed
             .as_ref()
             .is_some_and(|policy| policy.any(fixes))
             || led.nth(1).is_some()
+            || scan.collection.columns[column].data_type.is_enum()
+            || self.ordered().any(selects_rows)
     }
 
     /// Whether an expression reads the column at a position, apart from casts that keep its order.
@@ -259,14 +268,14 @@ impl<'a> Paths<'a> {
             }
             (fixed, bounds) = (fixed + 1, None);
             listed += usize::from(values.is_some());
-            selective += usize::from(values.is_some() && !self.is_tenant(*column));
+            selective += usize::from(values.is_some() && !self.has_few_values(*column));
             lookups *= values.unwrap_or(1) as f64;
         }
         match (selective, bounds) {
             _ if is_unique && listed == columns.len() => lookups,
             (0, Some(2..)) => RANGE_ROWS,
             (0, None) if fixed == 0 && !self.is_partial(columns) => UNBOUNDED,
-            (0, None) if listed > 0 && listed == fixed => TENANT_ROWS,
+            (0, None) if listed > 0 && listed == fixed => COMMON_VALUE_ROWS,
             (0, _) => WEAK_ROWS,
             _ => {
                 let open = 3f64.powi((columns.len() - fixed) as i32);

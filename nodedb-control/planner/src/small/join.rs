@@ -30,6 +30,7 @@ impl Planned {
         self.startup += right.startup;
         self.total += self.rows * right.total;
         self.rows *= right.rows;
+        self.is_guessed |= right.is_guessed;
         self.depth = self.depth.max(right.depth);
         let right = Subplan {
             node: Box::new(right.node),
@@ -276,15 +277,22 @@ impl Planner<'_> {
         }
         starts.sort_by(|(_, a), (_, b)| a.total.total_cmp(&b.total));
         let (mut best, mut rows_max): (Option<Planned>, f64) = (None, f64::INFINITY);
-        let mut depends_on_values = false;
+        let (mut depends_on_values, mut ignores_goal) = (false, false);
+        let cost = |planned: &Planned, ignores_goal: bool| match ignores_goal {
+            true => planned.total,
+            false => planned.cost_for(&demand),
+        };
         for (at, start) in starts {
-            let least = best.as_ref().map(|best| best.cost_for(&demand));
-            let cost = start.cost_for(&demand);
-            let is_hopeless = self.mode == Mode::Auto && cost >= COST_MAX;
-            if least.is_some_and(|least| is_hopeless || cost >= least) {
+            let first_rows = start.rows;
+            let is_whole = ignores_goal || start.is_safer_than_stopping(first_rows);
+            let is_hopeless = self.mode == Mode::Auto && cost(&start, is_whole) >= COST_MAX;
+            let is_worse = |best: &Planned| cost(&start, is_whole) >= cost(best, is_whole);
+            if best
+                .as_ref()
+                .is_some_and(|best| is_hopeless || is_worse(best))
+            {
                 continue;
             }
-            let is_selective = start.rows < WEAK_ROWS;
             let is_doubtful = demand.goal.is_some()
                 && !demand.order.is_empty()
                 && super::sampled::is_large_on_average(&start.node);
@@ -292,10 +300,13 @@ impl Planner<'_> {
             let mut planned = self.extend(start, at, members, &all, &demand)?;
             // Every order returns the same rows. If they are few, a large start reads long before it has enough.
             planned.rows = planned.rows.min(rows_max).min(own_max);
-            if is_selective && planned.total < COST_MAX {
+            if first_rows < WEAK_ROWS && planned.total < COST_MAX {
                 rows_max = planned.rows;
             }
-            if least.is_none_or(|least| planned.cost_for(&demand) < least) {
+            ignores_goal |= planned.is_safer_than_stopping(first_rows);
+            let is_better =
+                |best: &Planned| cost(&planned, ignores_goal) < cost(best, ignores_goal);
+            if best.as_ref().is_none_or(is_better) {
                 (best, depends_on_values) = (Some(planned), is_doubtful);
             }
         }

@@ -7,6 +7,7 @@
 //! Estimates come from the schema, and from a table's sample if the scan may use one. They are optimistic: the
 //! executor gives up if a read returns too many rows. Functions return `None` for a query that is not supported.
 
+mod array_order;
 mod barrier;
 mod consecutive;
 mod estimate;
@@ -38,6 +39,7 @@ use crate::plan::relational::RelationalPlan;
 use crate::plan::small::{CachedQuery, Mode, Needs, Node, Overflow, Ranking, Step};
 use crate::plan::stamp::Stamp;
 use crate::relational::fail_closed::needs_subplan;
+use estimate::WEAK_ROWS;
 pub use parts::{Part, parts};
 pub use request::{Fetch, Request, Requests};
 pub use seek::{is_supported as is_scalar_expression, seek_plan};
@@ -171,6 +173,8 @@ struct Planned {
     /// By how many leading keys of the demanded order the rows are sorted. This is a guarantee.
     sorted: usize,
     depth: usize,
+    /// Whether `rows` rests on the form of a condition, because there is no sample or a bound is a parameter.
+    is_guessed: bool,
 }
 
 impl Planned {
@@ -182,6 +186,7 @@ impl Planned {
             total: rows,
             sorted: 0,
             depth: 1,
+            is_guessed: false,
         }
     }
 
@@ -199,6 +204,14 @@ impl Planned {
     fn cost_for(&self, demand: &Demand) -> f64 {
         let stops = demand.order.is_empty() || self.sorted > 0;
         self.cost(demand.goal.filter(|_| stops))
+    }
+
+    /// Whether the plan must be compared with its alternatives by the cost of all rows, whatever the row goal is.
+    ///
+    /// `first_rows` is the estimate for the relation that it starts with. If that is small, the executor soon notices a
+    /// wrong guess. An alternative that waits for its goal may read a whole table if the rows are fewer than guessed.
+    fn is_safer_than_stopping(&self, first_rows: f64) -> bool {
+        self.is_guessed && first_rows < WEAK_ROWS && self.total < COST_MAX
     }
 
     fn then(mut self, needs: Needs, step: Step) -> Planned {

@@ -75,6 +75,7 @@ impl Planned {
             total,
             sorted: self.sorted,
             depth: self.depth + 1,
+            is_guessed: self.is_guessed,
             node: Node::Limit {
                 input: Box::new(self.node),
                 limit: limit.map(Box::new),
@@ -90,6 +91,7 @@ impl Planned {
             startup: branches.iter().map(|branch| branch.cost(Some(1.0))).sum(),
             total: branches.iter().map(|branch| branch.total).sum(),
             sorted: order.len(),
+            is_guessed: branches.iter().any(|branch| branch.is_guessed),
             depth: 1 + branches
                 .iter()
                 .map(|branch| branch.depth)
@@ -251,6 +253,7 @@ impl Planner<'_> {
                     startup: total,
                     total,
                     sorted: 0,
+                    is_guessed: start.is_guessed,
                     depth: 1 + start.depth.max(step.depth),
                     node: Node::Recursive {
                         name: name.clone(),

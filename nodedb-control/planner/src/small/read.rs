@@ -8,6 +8,7 @@ use super::estimate::{Paths, WEAK_ROWS};
 use super::term::{self, Ids, Term, add_uses};
 use super::{COST_MAX, Demand, Planned, Planner, UNBOUNDED};
 use crate::access::expression_index::partial;
+use crate::access::selectivity::Basis;
 use crate::plan::small::{Mode, Node, Read, Subplan};
 
 /// Reading this many rows costs less than one more request.
@@ -80,7 +81,7 @@ impl Planner<'_> {
             } else {
                 planner.read_visible(scan, &own, demand.clone(), &policy)?
             };
-            planner.filter(planned, &above)
+            planner.filter(planned.with_arrays_sorted(), &above)
         })
     }
 
@@ -137,15 +138,17 @@ impl Planner<'_> {
                 let mut inner = Demand::of(demand.columns.clone());
                 inner.terms.clone_from(&demand.terms);
                 inner.terms.splice(at..=at, links);
-                let is_selective = keys.rows < WEAK_ROWS;
+                let first_rows = keys.rows;
                 let lookup = plan(self, &inner)?;
                 let mut driven = keys.join(lookup, &outer_columns(&inner, own) | free, false);
                 // Both plans return the same rows. If these are few, most keys give none.
                 driven.rows = driven.rows.min(best.rows);
-                if is_selective && driven.total < COST_MAX {
+                if first_rows < WEAK_ROWS && driven.total < COST_MAX {
                     best.rows = best.rows.min(driven.rows);
                 }
-                if driven.cost_for(&demand) < best.cost_for(&demand) {
+                let is_safer =
+                    driven.is_safer_than_stopping(first_rows) && driven.total < best.total;
+                if is_safer || driven.cost_for(&demand) < best.cost_for(&demand) {
                     best = driven;
                 }
             }
@@ -177,8 +180,8 @@ impl Planner<'_> {
         let tests: usize = nodes + ors.flat_map(|e| e.children()).count() * conditions.len();
         self.spend((tests * (1 + scan.indexes.len()) + scan.columns.len()) / 4)?;
         let paths = Paths::new(scan, own, &conditions);
-        let (mut rows, served) = paths.estimate(&conditions);
-        rows = super::sampled::rows(scan, &conditions, &served, rows);
+        let (guessed, served) = paths.estimate(&conditions);
+        let (mut rows, basis) = super::sampled::rows(scan, &conditions, &served, guessed);
         let is_correlated = |term: &Term| !term.uses.is_subset(own);
         let is_seek = served.iter().any(|at| is_correlated(&inside[*at]));
         let (sorted, order) = if rows > 1.0 {
@@ -233,6 +236,7 @@ impl Planner<'_> {
         }
         let mut planned = Planned::leaf(Node::Read(Box::new(read)), rows);
         planned.sorted = sorted;
+        planned.is_guessed = basis == Basis::Guess && rows > 1.0;
         planned.startup = if can_stop { 0.0 } else { rows };
         Some((planned, above))
     }
@@ -255,7 +259,7 @@ fn rows_without(read: &Read, paths: &Paths<'_>) -> Vec<f64> {
         rest.remove(place);
         let (rows, served) = paths.estimate(&rest);
         if (0..rest.len()).all(|at| served.contains(&at)) {
-            super::sampled::rows(scan, &rest, &served, rows)
+            super::sampled::rows(scan, &rest, &served, rows).0
         } else {
             UNBOUNDED
         }
@@ -276,7 +280,8 @@ fn ordering(
     };
     let (places, keys): (Vec<usize>, Vec<&SortKey>) =
         order.iter().enumerate().filter(varies).unzip();
-    match paths.sorted(conditions, &keys) {
+    let count = paths.sorted(conditions, &keys);
+    match count.min(super::array_order::keys_max(&keys)) {
         0 if !keys.is_empty() => (0, Vec::new()),
         count => {
             let sorted = places.get(count).copied().unwrap_or(order.len());

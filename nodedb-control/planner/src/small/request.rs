@@ -75,6 +75,7 @@ impl<'a> Requests<'a> {
         let mut chain = chain.ok_or_else(|| Failure::internal("a read of no plain table"))?;
         chain.conjuncts.clone_from(&self.conjuncts);
         chain.order.clone_from(&self.read.order);
+        chain.takes_key_order = true;
         for key in &mut chain.order {
             key.expr = given.fold(key.expr.clone())?;
         }

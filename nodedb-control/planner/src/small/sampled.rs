@@ -14,13 +14,18 @@ const ROWS_MIN: f64 = 2.0;
 const LARGE_ROWS_MIN: f64 = 2.0 * Read::LEADING_ROWS_MAX as f64;
 
 /// Estimates the rows that indexes return for the conditions at the positions `served`. `guessed` is the estimate from the
-/// schema. The sample does not change whether a read counts as unique or as unrestricted.
-pub(super) fn rows(scan: &Scan, conditions: &[Expr], served: &[usize], guessed: f64) -> f64 {
+/// schema. The sample does not change whether a read counts as unique or as unrestricted. Also returns the result's basis.
+pub(super) fn rows(
+    scan: &Scan,
+    conditions: &[Expr],
+    served: &[usize],
+    guessed: f64,
+) -> (f64, Basis) {
     if guessed <= 1.0 || guessed >= UNBOUNDED || served.is_empty() {
-        return guessed;
+        return (guessed, Basis::Guess);
     }
     let Some(mut estimator) = Estimator::of(scan) else {
-        return guessed;
+        return (guessed, Basis::Guess);
     };
     let used = conditions
         .iter()
@@ -33,7 +38,7 @@ pub(super) fn rows(scan: &Scan, conditions: &[Expr], served: &[usize], guessed: 
         Basis::Average if guessed < WEAK_ROWS => rows / (1.0 + rows / WEAK_ROWS),
         Basis::Average | Basis::Guess => rows.min(guessed),
     };
-    rows.max(ROWS_MIN)
+    (rows.max(ROWS_MIN), estimator.basis)
 }
 
 /// Whether the sample shows that a read without lookups has far more rows than the executor accepts of it.

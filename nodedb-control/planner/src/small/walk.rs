@@ -88,6 +88,7 @@ impl Planner<'_> {
                 lookups,
             })),
             rows: if is_between { 1.0 } else { vertices * DEGREE },
+            is_guessed: false,
             startup: total,
             total,
             sorted: 0,

@@ -18,6 +18,7 @@ use nodedb_types::key::{is_in_order, is_key_type};
 use super::keys::Keys;
 use super::read::Extent;
 use super::rows::{Rows, Scope};
+use super::shares::until_exhausted;
 use super::{Outcome, ROWS_MAX, Run};
 use crate::run::walk::key_map::Seed;
 
@@ -96,14 +97,9 @@ pub(super) fn certain_rows(
     scope: Scope<'_>,
 ) -> Outcome<Rows> {
     let all = Rows::concat(parts.to_vec())?;
-    let (mut is_cut_at, mut end) = (vec![false; all.len() + 1], 0);
-    for part in parts {
-        end += part.len();
-        is_cut_at[end] |= part.len() >= share;
-    }
     let mut first = scope.sorted(&all, order)?;
-    if let Some(last) = first.iter().position(|row| is_cut_at[*row as usize + 1]) {
-        first.truncate(last + 1);
+    if let Some(counts) = until_exhausted(parts, |at| parts[at].len() >= share, &first) {
+        first.truncate(counts.iter().sum());
     }
     all.take(first)
 }

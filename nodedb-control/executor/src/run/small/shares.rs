@@ -55,17 +55,32 @@ pub(super) fn merge(
     let all = Rows::concat(parts.to_vec())?;
     let mut first = scope.sorted(&all, order)?;
     first.truncate(goal);
+    Ok(match until_exhausted(parts, is_cut, &first) {
+        Some(counts) => Merged::Short(counts),
+        None => Merged::Complete(all.take(first)?),
+    })
+}
+
+/// Follows the `merged` positions in the concatenated `parts` until a part that is cut has given all its rows. Returns
+/// how many each part has given by then, or `None` if that does not happen.
+///
+/// A core's last row need not be the last of its part in `merged`, because indexes have some arrays out of order.
+pub(super) fn until_exhausted(
+    parts: &[Rows],
+    is_cut: impl Fn(usize) -> bool,
+    merged: &[u32],
+) -> Option<Vec<usize>> {
     let places = parts.iter().enumerate();
     let part_of = Vec::from_iter(places.flat_map(|(at, part)| std::iter::repeat_n(at, part.len())));
     let mut counts = vec![0; parts.len()];
-    for row in &first {
+    for row in merged {
         let at = part_of[*row as usize];
         counts[at] += 1;
         if counts[at] == parts[at].len() && is_cut(at) {
-            return Ok(Merged::Short(counts));
+            return Some(counts);
         }
     }
-    Ok(Merged::Complete(all.take(first)?))
+    None
 }
 
 /// The rows that each branch is asked for first.
