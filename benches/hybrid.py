@@ -203,7 +203,8 @@ class NodeDB(System):
     name, either = "NodeDB", " OR "
     schema, text_index = f"CREATE TABLE items ({COLUMNS})", "fulltext (body)"
     matches, score = "text_match(items, {})", "bm25_score(items, %(words)s)"
-    fusion = "SELECT id {rows} ORDER BY rrf({distance}, {score}) DESC LIMIT 10"
+    # By ranks alone, like the query of the peer.
+    fusion = "SELECT id {rows} ORDER BY rrf({distance}, {score}, strength => false) DESC LIMIT 10"
 
     def set_effort(self, effort):
         self.db.execute(f"SET vector_recall = {effort or 1}")

@@ -33,7 +33,7 @@ ORDERS = {
     "text": f"{WORDS} DESC",
     "vectors": MEANING,
     "fusion": f"rrf({WORDS}, {MEANING}) DESC",
-    "fusion, k => 60": f"rrf({WORDS}, {MEANING}, k => 60) DESC",
+    "ranks alone": f"rrf({WORDS}, {MEANING}, strength => false) DESC",
 }
 
 

@@ -67,7 +67,8 @@ impl Query {
     }
 
     /// Orders the rows by reciprocal rank fusion, like [`Query::fuse`]. `k` is the constant that is added to each rank, and
-    /// `depth` is the number of rows taken from each ranking. `None` selects the default.
+    /// `depth` is the number of rows taken from each ranking. `None` selects the default. Each rank counts by the strength
+    /// of its match, whatever `k` is. To fuse by ranks alone, call `rrf` in SQL with `strength => false`.
     pub fn fuse_with(
         mut self,
         rankings: impl IntoIterator<Item = Ranking>,

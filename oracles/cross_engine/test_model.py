@@ -103,7 +103,7 @@ class Text(unittest.TestCase):
         self.assertAlmostEqual(index.scorer(parse("cat* AND NOT dog"))("a"), wanted, 12)
         self.assertAlmostEqual(index.scorer(parse("cat cat"))("a"), 2 * wanted, 12)
 
-    def test_common_words_score_only_alone_or_in_quotes(self):
+    def test_stop_words_score_only_alone_or_in_quotes(self):
         index = self.index(a=["the dog", None], b=["cat", None])
         self.assertEqual(index.scorer(parse("the cat"))("a"), 0.0)
         self.assertGreater(index.scorer(parse("the"))("a"), 0.0)

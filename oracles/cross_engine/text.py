@@ -21,7 +21,7 @@ import snowballstemmer
 COLUMN_GAP = 1 << 20
 K1, B = 1.2, 0.75
 # The stop words of NLTK.
-COMMON_WORDS = set(
+STOP_WORDS = set(
     "a about above after again against ain all am an and any are aren as at be because been before being "
     "below between both but by can couldn d did didn do does doesn doing don down during each few for from "
     "further had hadn has hasn have haven having he her here hers herself him himself his how i if in into is "
@@ -246,9 +246,9 @@ class TextIndex:
 
         A word scores as its stem; a phrase as the sum of its words; a prefix as one term whose
         frequency is the number of matching tokens; what stands under NOT does not score.
-        A common word without quotes scores only if nothing else does.
+        A stop word without quotes scores only if nothing else does.
         """
-        terms = [self._term(t) for t in _scored(query, COMMON_WORDS) or _scored(query, ())]
+        terms = [self._term(t) for t in _scored(query, STOP_WORDS) or _scored(query, ())]
         count = len(self.documents)
         mean = self.length_total / count if count else 0.0
 

@@ -60,7 +60,7 @@ def main():
         db.execute("WAIT FOR CONSUMER tickets.meaning")
         count_found("text alone", in_sql(db, f"{WORDS} DESC"))
         count_found("vectors alone", in_sql(db, MEANING))
-        count_found("ranks alone, k => 60", in_sql(db, f"rrf({WORDS}, {MEANING}, k => 60) DESC"))
+        count_found("ranks alone", in_sql(db, f"rrf({WORDS}, {MEANING}, strength => false) DESC"))
         found = [
             count_found("SQL", in_sql(db, f"rrf({WORDS}, {MEANING}) DESC")),
             count_found("MCP", asyncio.run(through_mcp(options.ndb, server))),

@@ -123,7 +123,7 @@ class Run:
             rows = sorted(rows, key=lambda row: (row["price"] is not None, -(row["price"] or 0), row["id"]))
             return "price DESC, id", "price", [(row["id"], row["price"]) for row in rows]
         rankings = [distance(), score()] + draw.choice([[], [], [distance()], [score()]])
-        weights, k, depth, named = [1.0] * len(rankings), None, max(100, end), []
+        weights, k, depth, named = [1.0] * len(rankings), 60, max(100, end), []
         if draw.random() < 0.5:
             weights = [draw.choice([0.25, 0.7, 1.0, 3.0]) for _ in rankings]
             named.append(f"weights => ARRAY{weights}")
@@ -133,9 +133,12 @@ class Run:
         if draw.random() < 0.4:
             depth = draw.choice([1, 7, 30])
             named.append(f"depth => {depth}")
+        strength = draw.random() < 0.7
+        if not strength:
+            named.append("strength => false")
         lists = [self.ranked(ranking, rows, depth) for ranking in rankings]
         call = f"rrf({', '.join(rankings + named)})"
-        return f"{call} DESC", call, fuse(lists, weights, k)
+        return f"{call} DESC", call, fuse(lists, weights, k, strength)
 
     def question(self, visible):
         draw = self.draw

@@ -141,13 +141,13 @@ class Question:
 
     def __init__(self, draw, analyzer):
         self.draw, self.analyzer, self.order, self.weights = draw, analyzer, {}, {}
-        self.common_weights = {}
+        self.stop_word_weights = {}
         if draw.random() < 0.45:
             parts = [self.leaf(True, None, None, "word") for _ in range(draw.randint(1, 4))]
             self.text, self.tree = self.joined(parts)
         else:
             self.text, self.tree = self.part(2, True, None, None)
-        self.weights = self.weights or self.common_weights
+        self.weights = self.weights or self.stop_word_weights
 
     def joined(self, parts):
         operator, trees = self.draw.choice(["AND", "OR"]), [tree for _, tree in parts if tree]
@@ -193,8 +193,8 @@ class Question:
                     term,
                 )
                 if scores:
-                    is_common = kind == "word" and boost is None and analyzer.normal(words) in analyzer.unscored
-                    weights = self.common_weights if is_common else self.weights
+                    is_stop_word = kind == "word" and boost is None and analyzer.normal(words) in analyzer.unscored
+                    weights = self.stop_word_weights if is_stop_word else self.weights
                     weights[key] = weights.get(key, 0.0) + (1 if boost is None else boost)
         return form.format(words, distance), ("OR", trees) if trees else None
 
@@ -233,16 +233,20 @@ class Document:
             return not self.holds(tree[1])
         return (all if tree[0] == "AND" else any)(self.holds(part) for part in tree[1])
 
-    def marked(self, tree):
-        """Positions in the body."""
+    def marked(self, tree, scored):
+        """Positions in the body. A single word without a column needs a term that is among `scored`."""
         if tree is None or tree[0] == "NOT":
             return set()
         if tree[0] == "WORDS":
+            _, terms, only, _ = tree
+            if len(terms) == 1 and only is None and terms[0][1] not in scored:
+                return set()
             return {at for column, chosen in self.phrases(*tree[1:]) if column == 1 for at in chosen}
-        return set().union(*(self.marked(part) for part in tree[1]))
+        return set().union(*(self.marked(part, scored) for part in tree[1]))
 
-    def highlighted(self, tree):
-        positions, body = self.marked(tree), self.texts[1]
+    def highlighted(self, question):
+        scored = {term for _, _, term in question.weights}
+        positions, body = self.marked(question.tree, scored), self.texts[1]
         marked = {n for at, _, n in self.columns[1] if at in positions}
         words = [body] if self.analyzer.name == "keyword" else (body or "").split()
         return body and " ".join(f"<b>{word}</b>" if n in marked else word for n, word in enumerate(words))
@@ -315,7 +319,7 @@ class Table:
                 asked.append((sql, [(id, score[id]) for id in best]))
         # With slop the server marks one match of those that overlap.
         if '"~' not in question.text:
-            expected = [(id, rows[id].highlighted(question.tree)) for id in sorted(rows) if id < 20]
+            expected = [(id, rows[id].highlighted(question)) for id in sorted(rows) if id < 20]
             asked.append((f"SELECT id, highlight(body, %(q)s) FROM {name} WHERE id < 20 ORDER BY id", expected))
         for sql, expected in asked:
             got = db.execute(sql, {"q": question.text}).fetchall()

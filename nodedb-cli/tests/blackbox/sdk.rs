@@ -177,7 +177,8 @@ async fn a_search_says_what_sql_says() {
     let expected = client.sql(sql, &[]).await.unwrap().collect().await.unwrap();
     let found = rows(&client, search.clone()).await.unwrap();
     assert_eq!(found, expected);
-    assert_eq!(found[0].get("score"), Some(&1.75f64.into()));
+    let by_default = search.clone().fuse(rankings(), "score");
+    assert_ne!(rows(&client, by_default).await.unwrap(), expected);
     let counted = |value: Option<&str>, count| FacetValue {
         value: value.map(str::to_owned),
         count,
@@ -340,7 +341,7 @@ async fn a_live_query_follows_its_rows() {
     run("DELETE FROM docs WHERE id = 2").await;
     assert_eq!(next(&mut live).await.unwrap(), [Change::Leave { id: *id }]);
 
-    let fused = "LIVE SELECT id FROM docs ORDER BY rrf(v <-> '[9,0]', bm25_score(docs, 'owl'), k => 60) DESC LIMIT 1";
+    let fused = "LIVE SELECT id FROM docs ORDER BY rrf(v <-> '[9,0]', bm25_score(docs, 'owl'), strength => false) DESC LIMIT 1";
     let mut best = client.live(fused, &[]).await.unwrap();
     assert_eq!(next(&mut best).await.unwrap().len(), 1);
     run("UPDATE docs SET body = 'owl' WHERE id = 1").await;

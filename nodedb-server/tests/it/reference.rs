@@ -39,7 +39,7 @@ const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
     ["text_search_score(table or column, query)", "`double precision`", "the BM25 score for a query of `text_search`", "text.md#search-boxes"],
     ["highlight(column, query [, start, stop [, words]])", "`text`", "the text, or a fragment, with the words of a query marked", "text.md#highlighting"],
     ["text_search_highlight(column, query [, start, stop [, words]])", "`text`", "`highlight` for a query of `text_search`", "text.md#highlighting"],
-    ["rrf(ranking, … [, weights => array] [, k => n] [, depth => n])", "`double precision`", "reciprocal rank fusion of distances and text scores; the first key of `ORDER BY`, descending", "hybrid-search.md#fusion"],
+    ["rrf(ranking, … [, weights => array] [, k => n] [, depth => n] [, strength => false])", "`double precision`", "reciprocal rank fusion of distances and text scores, weighted by the strength of each match; the first key of `ORDER BY`, descending", "hybrid-search.md#fusion"],
     ["mmr(vector, query [, lambda]) OVER ()", "`bigint`", "the position of the row in an order that avoids similar rows", "chunks.md#varied-results"],
     ["text_chunks(text [, size [, overlap]])", "rows of `text`", "splits a text into passages of at most `size` characters", "chunks.md#split-a-text"],
     ["facet(value [, n]) OVER ()", "`jsonb`", "the counts of the values, or of the n most frequent, before `LIMIT`", "hybrid-search.md#facets"],

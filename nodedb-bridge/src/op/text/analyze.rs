@@ -8,8 +8,8 @@
 //! 3. Under `ngram`, each character of a word begins a token. Otherwise the word is the token.
 //! 4. Stop words are left out. They keep their positions, and do not add to the length.
 //!
-//! Without the option `stopwords`, the stop words of the language are *common words*. They are indexed and matched like
-//! any other, and only [scores](super::compiled) leave them out.
+//! Without the option `stopwords`, step 4 is skipped: the stop words of the language are indexed and matched like any
+//! other word. Only [scores](super::compiled) and highlights leave them out.
 //!
 //! The index stores the tokens, and groups them by [stem](Analyzer::stem). All words of a group of
 //! synonyms have one stem, so they are one term in phrases and scores.
@@ -84,8 +84,10 @@ enum Method {
 pub struct Analyzer {
     method: Method,
     folds_accents: bool,
+    /// The stop words that are not indexed.
     stop_words: HashSet<Box<str>>,
-    common_words: HashSet<Box<str>>,
+    /// The stop words that are indexed, but add nothing to a score.
+    unscored_stop_words: HashSet<Box<str>>,
     /// The stem that stands for its group, by the stem of each other synonym of one word.
     synonyms: HashMap<Box<str>, Box<str>>,
     /// The groups that have a synonym of several words, and their positions by the stems of each synonym.
@@ -160,7 +162,7 @@ impl Analyzer {
             folds_accents: folds_accents
                 .ok_or_else(|| invalid("fold_accents must be a Boolean value"))?,
             stop_words: HashSet::new(),
-            common_words: HashSet::new(),
+            unscored_stop_words: HashSet::new(),
             synonyms: HashMap::new(),
             phrase_groups: Vec::new(),
             phrase_group_of: HashMap::new(),
@@ -171,7 +173,7 @@ impl Analyzer {
         if let Some(list) = option("stopwords") {
             analyzer.stop_words = analyzer.read_stop_words(list, name, language)?;
         } else if stop_words::lookup(language).is_some() {
-            analyzer.common_words = analyzer.read_stop_words("true", name, language)?;
+            analyzer.unscored_stop_words = analyzer.read_stop_words("true", name, language)?;
         }
         if let Some(list) = option("synonyms") {
             analyzer.read_synonyms(list)?;
@@ -268,9 +270,9 @@ impl Analyzer {
         Some(&self.phrase_groups[*at])
     }
 
-    /// Whether a token is indexed, but too common in its language to add to a score.
-    pub fn is_common(&self, token: &str) -> bool {
-        self.common_words.contains(token)
+    /// Whether a token is a stop word that is indexed, but adds nothing to a score.
+    pub fn is_unscored_stop_word(&self, token: &str) -> bool {
+        self.unscored_stop_words.contains(token)
     }
 
     /// The stem of a token.

@@ -9,9 +9,9 @@
 //! each word of a phrase, and a prefix as one term. A term that the query has twice counts twice.
 //! A boost multiplies that. A term with both a boost and a column scores only where it occurs in that column.
 //!
-//! A [common word](super::analyze), such as "in", adds nothing if it is written as a plain word: without quotes, a boost or
+//! A [stop word](super::analyze), such as "in", adds nothing if it is written as a plain word: without quotes, a boost or
 //! a suffix. In a small table it is rare, and would outweigh the words that matter. If a query has no other term to score,
-//! its common words count.
+//! its stop words count.
 
 use std::collections::BTreeMap;
 
@@ -164,8 +164,8 @@ struct Compiler<'a> {
     terms: BTreeMap<Term, usize>,
     /// By term and column.
     weights: BTreeMap<(usize, Option<u32>), f64>,
-    /// The weights of plain common words, which are used only if `weights` is empty.
-    common_weights: BTreeMap<(usize, Option<u32>), f64>,
+    /// The weights of plain stop words, which are used only if `weights` is empty.
+    stop_word_weights: BTreeMap<(usize, Option<u32>), f64>,
     phrases: Vec<Phrase>,
     words: usize,
     fuzzy_words: usize,
@@ -337,8 +337,9 @@ impl Compiler<'_> {
             self.words += 1;
             let starts_word = word_start.replace(token.span.start) != Some(token.span.start);
             if let Some(term) = self.term_of(&token, text, form, starts_word)? {
-                let is_common = place.is_plain_word && self.analyzer.is_common(token.text);
-                words.push((token.position, self.term(term, place, is_common)));
+                let is_stop_word =
+                    place.is_plain_word && self.analyzer.is_unscored_stop_word(token.text);
+                words.push((token.position, self.term(term, place, is_stop_word)));
             }
         }
         let slop = match form {
@@ -381,13 +382,13 @@ impl Compiler<'_> {
         }
     }
 
-    fn term(&mut self, term: Term, place: ParseContext, is_common: bool) -> usize {
+    fn term(&mut self, term: Term, place: ParseContext, is_stop_word: bool) -> usize {
         let next = self.terms.len();
         let at = *self.terms.entry(term).or_insert(next);
         if place.scores {
             let column = place.column.filter(|_| place.boost.is_some());
-            let weights = if is_common {
-                &mut self.common_weights
+            let weights = if is_stop_word {
+                &mut self.stop_word_weights
             } else {
                 &mut self.weights
             };
@@ -415,7 +416,7 @@ impl Compiled {
             analyzer,
             terms: BTreeMap::new(),
             weights: BTreeMap::new(),
-            common_weights: BTreeMap::new(),
+            stop_word_weights: BTreeMap::new(),
             phrases: Vec::new(),
             words: 0,
             fuzzy_words: 0,
@@ -443,7 +444,7 @@ impl Compiled {
             .collect();
         first.sort_unstable();
         if compiler.weights.is_empty() {
-            compiler.weights = compiler.common_weights;
+            compiler.weights = compiler.stop_word_weights;
         }
         let scored = compiler.weights.into_iter();
         let scored = scored.map(|((term, column), weight)| Scored {

@@ -2,7 +2,8 @@
 //!
 //! The text is analyzed as the index does it. A word is marked if a part of the query outside of NOT
 //! selects it. The words of a phrase are marked only where they form the phrase. The text need not
-//! satisfy the whole query, because the other columns of its row may hold the rest.
+//! satisfy the whole query, because the other columns of its row may hold the rest. A stop word that
+//! adds nothing to the score is not marked.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -129,7 +130,10 @@ impl Highlighter {
                 nodes.iter().for_each(|node| self.mark(node, found, see));
             }
             Node::Leaf(Leaf::Term(term)) => {
-                found.positions[*term].iter().for_each(|at| see(*at, *term));
+                let scored = &self.query.scored;
+                if scored.binary_search_by_key(term, |own| own.term).is_ok() {
+                    found.positions[*term].iter().for_each(|at| see(*at, *term));
+                }
             }
             Node::Leaf(Leaf::Phrase(phrase)) => {
                 let phrase = &self.query.phrases[*phrase];

@@ -5,8 +5,8 @@
 //! the rankings, so a score does not depend on the plan.
 //!
 //! Ranks alone let the weakest text match outweigh the best vector, which ruins searches of small tables. So unless the call
-//! gives `k`, we depart from the paper: with several rankings, each term is multiplied by the *strength* of its match. A
-//! strength depends only on the values within the ranking's depth, and so on no hidden row.
+//! says `strength => false`, we depart from the paper: with several rankings, each term is multiplied by the *strength* of
+//! its match. A strength depends only on the values within the ranking's depth, and so on no hidden row.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -51,7 +51,7 @@ pub static RANK_OF_KEY: Function = row(
 );
 
 /// The function that combines a row's ranks in several search rankings into one score, by reciprocal rank fusion:
-/// `Σ weight / (k + rank)`. Its arguments are `(key, k, weights, ranking…)`, where `key` identifies the row.
+/// `Σ weight / (k + rank)`. Its arguments are `(key, k, weights, strength, ranking…)`, where `key` identifies the row.
 pub static FUSED_SCORE: Function = array(
     "rrf",
     &[Argument::Any],
@@ -63,8 +63,8 @@ pub static FUSED_SCORE: Function = array(
 .sees_null();
 
 /// The function that combines several search rankings by reciprocal rank fusion, and returns the keys of the best rows.
-/// Its arguments are `(count, k, weights, ranking…)`. A row scores `weight / (k + rank)` in each ranking. The best
-/// `count` rows are taken, plus ties, or all rows if `count` is NULL.
+/// Its arguments are `(count, k, weights, strength, ranking…)`. The best `count` rows are taken, plus ties, or all rows
+/// if `count` is NULL.
 pub static FUSED_KEYS: Function = row(
     "rrf_keys",
     &[Argument::Any],
@@ -75,9 +75,9 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
-/// The function that computes a fused score from a row's ranks. Its arguments are `k`, `weights`, and four for each
-/// ranking: the row's rank and value, and the first and last distance, which are NULL for text scores. A rank is NULL if
-/// the ranking lacks the row, and the score is NULL if all rankings do.
+/// The function that computes a fused score from a row's ranks. Its arguments are `k`, `weights`, `strength`, and four
+/// for each ranking: the row's rank and value, and the first and last distance, which are NULL for text scores. A rank is
+/// NULL if the ranking lacks the row, and the score is NULL if all rankings do.
 pub static SCORE_OF_RANKS: Function = row(
     "rrf_of_ranks",
     &[Argument::Any],
@@ -161,7 +161,7 @@ fn not_negative(value: &Value, what: &str) -> Result<f64> {
     }
 }
 
-/// The checked arguments `k` and `weights` of `rrf`.
+/// The checked arguments `k`, `weights` and `strength` of `rrf`.
 struct Formula {
     k: f64,
     weights: Vec<f64>,
@@ -170,8 +170,8 @@ struct Formula {
 
 impl Formula {
     /// Checks the arguments for a number of rankings, and fills in their defaults.
-    fn new(k: &Value, weights: &Value, rankings: usize) -> Result<Formula> {
-        let uses_strength = matches!(k, Value::Null) && rankings > 1;
+    fn new(k: &Value, weights: &Value, strength: &Value, rankings: usize) -> Result<Formula> {
+        let uses_strength = !matches!(strength, Value::Bool(false)) && rankings > 1;
         let k = match k {
             Value::Null => K_DEFAULT,
             k => not_negative(k, "the constant k")?,
@@ -267,11 +267,11 @@ fn rank_of_key(arguments: &[Value]) -> Result<Value> {
 }
 
 fn score_of_ranks(arguments: &[Value]) -> Result<Value> {
-    let [k, weights, places @ ..] = arguments else {
+    let [k, weights, strength, places @ ..] = arguments else {
         return Err(wrong_arguments(arguments));
     };
     let places = places.as_chunks::<4>().0;
-    let formula = Formula::new(k, weights, places.len())?;
+    let formula = Formula::new(k, weights, strength, places.len())?;
     let mut score = None;
     for (ranking, place) in places.iter().enumerate() {
         let [Value::Int8(rank), Value::Float8(value), first, last] = place else {
@@ -286,12 +286,12 @@ fn score_of_ranks(arguments: &[Value]) -> Result<Value> {
     Ok(score.map_or(Value::Null, Value::Float8))
 }
 
-/// The score of each key, from `(k, weights, ranking…)`. A ranking without rows is NULL.
+/// The score of each key, from `(k, weights, strength, ranking…)`. A ranking without rows is NULL.
 fn fuse(arguments: &[Value]) -> Result<HashMap<Vec<u8>, f64>> {
-    let [k, weights, rankings @ ..] = arguments else {
+    let [k, weights, strength, rankings @ ..] = arguments else {
         return Err(wrong_arguments(arguments));
     };
-    let formula = Formula::new(k, weights, rankings.len())?;
+    let formula = Formula::new(k, weights, strength, rankings.len())?;
     let mut scores = HashMap::new();
     for (ranking, list) in rankings.iter().enumerate() {
         let Value::Array(list) = list else {
@@ -323,7 +323,7 @@ fn fused_score(arguments: &[Evaluated], rows: usize, _: &DataType) -> Result<Arr
     if rows == 0 {
         return Ok(Arc::new(Float64Array::new_null(0)));
     }
-    let types = [DataType::Float8, WEIGHTS].into_iter();
+    let types = [DataType::Float8, WEIGHTS, DataType::Bool].into_iter();
     let fixed = fixed.iter().zip(types.chain(std::iter::repeat(KEYS)));
     let fixed = fixed.map(|(argument, data_type)| argument.value(0, &data_type));
     let scores = fuse(&fixed.collect::<Result<Vec<_>>>()?)?;

@@ -259,13 +259,13 @@ impl Oracle {
     /// Frequencies of the scored terms in a document, repeats one by one.
     fn frequencies(&self, query: &Query, tokens: &[(u32, usize, String)]) -> Vec<u32> {
         let mut all = self.mentions(query, tokens);
-        if all.iter().any(|(is_common, _)| !is_common) {
-            all.retain(|(is_common, _)| !is_common);
+        if all.iter().any(|(is_stop_word, _)| !is_stop_word) {
+            all.retain(|(is_stop_word, _)| !is_stop_word);
         }
         all.into_iter().map(|(_, frequency)| frequency).collect()
     }
 
-    /// For each term outside of NOT: whether it is a plain common word, and its frequency in a document.
+    /// For each term outside of NOT: whether it is a plain stop word, and its frequency in a document.
     fn mentions(&self, query: &Query, tokens: &[(u32, usize, String)]) -> Vec<(bool, u32)> {
         let words = match query {
             Query::Not(_) => return Vec::new(),
@@ -279,13 +279,13 @@ impl Oracle {
             Query::Fuzzy(..) | Query::Near(..) | Query::Boost(..) => unreachable!("not generated"),
         };
         let count = |(_, wanted): &(u32, Wanted)| {
-            let is_common = matches!(
+            let is_stop_word = matches!(
                 (query, wanted),
-                (Query::Word(_), Wanted::Stem(stem)) if self.analyzer.is_common(stem)
+                (Query::Word(_), Wanted::Stem(stem)) if self.analyzer.is_unscored_stop_word(stem)
             );
             let tokens = tokens.iter();
             let found = tokens.filter(|(_, _, token)| self.finds(wanted, token));
-            (is_common, found.count() as u32)
+            (is_stop_word, found.count() as u32)
         };
         words.iter().map(count).collect()
     }

@@ -19,9 +19,10 @@ use crate::bind::record::call;
 const DEPTH_DEFAULT: i64 = 100;
 
 /// The named arguments, in the order in which a [`WindowCall`] has them.
-const OPTIONS: [(&str, DataType); 3] = [
+const OPTIONS: [(&str, DataType); 4] = [
     ("k", DataType::Float8),
     ("weights", WEIGHTS),
+    ("strength", DataType::Bool),
     ("depth", DataType::Int8),
 ];
 
@@ -32,7 +33,7 @@ pub(super) struct Fusion {
     /// An expression that encodes a row's primary key as bytes. Reciprocal rank fusion (`rrf`) uses it to recognize the
     /// same row in different rankings.
     pub key: Expr,
-    /// `k` and the weights.
+    /// The arguments `k`, `weights` and `strength`.
     options: Vec<Expr>,
     /// The rankings that `rrf(…)` combines into one score. Each pair has the ranking's sort order, and an expression that
     /// returns the primary keys and values of its top rows.
@@ -101,7 +102,7 @@ fn argument_parts(argument: &ast::FunctionArg) -> Option<(Option<String>, &ast::
 
 fn wrong_call() -> Failure {
     Failure::new(SqlState::UndefinedFunction, "invalid arguments of rrf").with_hint(
-        "Write rrf(ranking, …), optionally with the arguments weights => ARRAY[…], k => … and depth => ….",
+        "Write rrf(ranking, …), optionally with the arguments weights => ARRAY[…], k => …, depth => … and strength => false.",
     )
 }
 
@@ -114,7 +115,7 @@ pub(super) fn bind_call(binder: &mut Binder<'_>, call: &ast::Function) -> Result
     if call.over.is_some() || list.duplicate_treatment.is_some() || !list.clauses.is_empty() {
         return Err(wrong_call());
     }
-    let (mut order, mut options) = (Vec::new(), [None, None, None]);
+    let (mut order, mut options) = (Vec::new(), OPTIONS.map(|_| None));
     for argument in &list.args {
         let (name, value) = argument_parts(argument).ok_or_else(wrong_call)?;
         let Some(name) = name else {
