@@ -39,6 +39,32 @@ scenario("tabs keep their results, a saved query returns, and a link can only re
   tab.expectStatus(403);
 });
 
+scenario("saved queries travel in a file, and can then only read", async (tab) => {
+  const { page, visit, write, click, see, field, download } = tab;
+  async function upload(text: string) {
+    const [chooser] = await Promise.all([page.waitForEvent("filechooser"), click("Import queries")]);
+    await chooser.setFiles({ name: "queries.json", mimeType: "application/json", buffer: Buffer.from(text) });
+  }
+  await node.sql("CREATE TABLE pots AS SELECT 1 AS id");
+  await visit("query");
+  await write("DELETE FROM pots");
+  await click("Save");
+  await field("Name").fill("Empty");
+  await page.keyboard.press("Enter");
+  await click("Close Empty");
+  const file = await download("Export queries");
+  assert.deepEqual(JSON.parse(file), [{ name: "Empty", sql: "DELETE FROM pots", params: [] }]);
+  await click("Delete Empty");
+  await upload('[{"name": "Valid", "sql": "SELECT 1"}, null]');
+  await see("entry 2 of the file is not a saved query");
+  await upload(file);
+  await click("Empty");
+  assert.equal(await download("Export queries"), file);
+  await click("Run");
+  await see("25006");
+  tab.expectStatus(403);
+});
+
 scenario("charts and exports have all rows, as the server groups them", async (tab) => {
   const { page, visit, run, click, see, field, download } = tab;
   await node.sql(`CREATE TABLE takings AS SELECT n AS id, date '2025-01-01' + n % 700 AS day, (ARRAY['east', 'west', NULL])[n % 3 + 1] AS region,

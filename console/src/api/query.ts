@@ -29,7 +29,7 @@ export interface Statement {
 /** What a user's statement may do. The default is all that the login may. */
 export interface Rights {
   runAs?: Identity;
-  /** Why the statement can only read: its text has come from a link, or the console has generated it. */
+  /** Why the statement can only read: its text has come from a link or a file, or the console has generated it. */
   readOnly?: "link" | "generated";
 }
 

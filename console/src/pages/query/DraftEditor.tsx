@@ -41,8 +41,8 @@ export function RightsBar() {
         <div className="rights" data-hue={readOnly === "link" ? "amber" : "grey"}>
           <Lock />
           <span>
-            {readOnly === "link" && "This text came from a link. Read all of it before you run it. "}This tab can only
-            read.
+            {readOnly === "link" && "This text came from a link or a file. Read all of it before you run it. "}This tab
+            can only read.
           </span>
           <Button isSmall onClick={() => edit({ readOnly: undefined })}>
             Allow writes

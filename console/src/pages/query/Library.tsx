@@ -9,6 +9,7 @@ import { quoteName } from "../../sql/text";
 import { useStore } from "../../store";
 import { Button } from "../../ui/controls";
 import { remember } from "./draft";
+import { QueryFile } from "./QueryFile";
 import { openIn, openTab, savedQueries, saveQuery } from "./tabs";
 
 interface Props {
@@ -54,6 +55,7 @@ export function Library(props: Props) {
           />
         </div>
       ))}
+      <QueryFile />
       <h2>Tables</h2>
       {tables?.length === 0 && <small className="muted">{filter ? "None matches." : "None yet."}</small>}
       {tables?.map((table) => (
