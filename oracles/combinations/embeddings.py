@@ -1,11 +1,11 @@
-"""Embeddings on the tables of a round. PostgreSQL has none, so the vectors are compared with the function of the endpoint.
+"""Embeddings and `rerank` on the tables of a round. PostgreSQL has neither, so the endpoint's functions judge.
 
 A model and a table in the vault stay, so the attacks and the checks after a dump, a restore and a kill cover them too.
 """
 
 import functools
 
-from events.embeddings import Endpoint, wrong_rows
+from events.embeddings import Endpoint, score_of, wrong_rows
 
 from . import writes
 from .connection import OWNER, Difference
@@ -29,6 +29,8 @@ def endpoint():
 def create(round_):
     node, url = round_.node.connection, f"http://127.0.0.1:{endpoint().server_port}/{SECRET}"
     node.must(f"""CREATE MODEL IF NOT EXISTS "a""b" WITH (url = '{url}', dimensions = 3, api_key = '{SECRET}')""")
+    options = f"task = 'rerank', provider = 'cohere', url = '{url}', api_key = '{SECRET}'"
+    node.must(f'CREATE MODEL IF NOT EXISTS "order" WITH ({options})')
     node.must('GRANT USAGE ON MODEL "a""b" TO PUBLIC')
     node.must(
         'CREATE TABLE IF NOT EXISTS vault.embedded (id serial PRIMARY KEY, "user" text, "select" vector(3) EMBED ("user") USING "a""b")'
@@ -37,12 +39,22 @@ def create(round_):
     node.must('WAIT FOR CONSUMER vault.embedded."select"')
 
 
+def check_rerank(node, table, text):
+    """Each row gets the score of its own text."""
+    sql = f"SELECT {text}, rerank('order', 'red', {text}) FROM {table.sql}"
+    for own, score in node.must(sql):
+        expected = score_of("red", own) if own else {None: None, "": 0}[own]
+        if (score and float(score)) != expected:
+            raise Difference(f"{sql}\n  has the score {score} for {own!r}")
+
+
 def check(round_):
     """Embeds a text of each table, and writes at random. No vector is ever outdated, and in the end none is missing."""
     node, pairs = round_.node.connection, []
     for table in round_.schema.tables:
         if texts := [column for column in table.columns if column.type == "text" and not column.is_field]:
             text = round_.draw.choice(texts).sql
+            check_rerank(node, table, text)
             sql = f'ALTER TABLE {table.sql} ADD embedded vector(3) EMBED ({text}) USING "a""b"'
             answer = node.run(sql, OWNER)
             round_.log(sql, answer.code)

@@ -139,10 +139,34 @@ def fused(draw):
     methods = "hnsw", "fulltext"
     table, first = ranking_index(draw, *methods)
     second = draw.pick(index for index in table.indexes if index.method in methods)
-    rankings = ", ".join(ranking(draw, table, index) for index in (first, second))
+    rankings = ", ".join(ranking(draw, table, index) for index in (first, second)) + draw.maybe(", strength => false")
     # Scores depend on how ties are ranked, and a reload changes that in a table without a key.
     rows = table.sql + draw.maybe(", generate_series(1, 2) AS twice")
     return Statement(f"SELECT count(*) FROM (SELECT 1 FROM {rows} ORDER BY rrf({rankings}) DESC LIMIT 3) AS best", "")
+
+
+def varied(draw):
+    """`mmr` numbers the rows that have a vector, within each partition of its window."""
+    table = draw.table()
+    column, rows = draw.column(table, ordered=True), f"FROM {table.sql} WHERE {draw.condition(table)}"
+    vector = f"CASE WHEN {column.sql} IS NOT NULL THEN '[1,2]'::vector END"
+    window = f"OVER (PARTITION BY {column.sql})"
+    return Statement(
+        f"SELECT mmr({vector}, '[1,0]') {window} {rows}",
+        f"SELECT CASE WHEN {column.sql} IS NOT NULL THEN row_number() {window} END {rows}",
+    )
+
+
+def chunked(draw):
+    """Chunks without an overlap have all the characters of their text, except for white space."""
+    table = draw.table()
+    text = f"t.{draw.pick(c for c in draw.columns(table, fields=False) if c.type == 'text').sql}"
+    length = "coalesce(sum(length(regexp_replace({}, '\\s', '', 'g'))), 0)"
+    rows = f"FROM {table.sql} t"
+    return Statement(
+        f"SELECT {length.format('chunk')} {rows}, text_chunks({text}, {draw.randint(2, 9)}, 0) AS c (chunk)",
+        f"SELECT {length.format(text)} {rows}",
+    )
 
 
 def faceted(draw):
@@ -245,7 +269,7 @@ def typed(draw):
 
 def without_index(draw):
     """Every round runs all of QUERIES with and without indexes. One of these is enough for that."""
-    return draw.choice([unnested, rows_from, recursive, typed, described, sampled])(draw)
+    return draw.choice([unnested, rows_from, recursive, typed, described, sampled, varied, chunked])(draw)
 
 
 QUERIES = [
