@@ -214,7 +214,7 @@ struct Import {
     /// The file's format; by default its extension decides
     #[arg(long, value_parser = source::format_parser())]
     format: Option<FileFormat>,
-    /// The table that receives the rows of a file; a missing one is created. By default the file's name decides
+    /// The table that receives the rows of a file; a missing one is created. Without it, a new table is named after the file
     #[arg(long)]
     into: Option<String>,
     /// The server; by default the running one, or else an embedded node in ./ndb-data
@@ -471,6 +471,9 @@ async fn import_file(import: Import) -> Result<Exit> {
             Err(failure) => return Ok(not_connected(&failure)),
         },
     };
+    if import.into.is_none() {
+        load::mapping::check_missing(&client, &into).await?;
+    }
     let progress = Arc::new(Progress::default());
     tokio::spawn(progress.clone().watch());
     let loaded = source::file(

@@ -132,3 +132,12 @@ pub async fn is_missing(client: &Client, table: &str) -> Result<bool> {
     );
     Ok(!client.sql(query, &name).await?.collect().await?.is_empty())
 }
+
+/// Fails if a table exists whose name was only derived from the name of a file.
+pub async fn check_missing(client: &Client, table: &str) -> Result<()> {
+    anyhow::ensure!(
+        is_missing(client, table).await?,
+        "table {table} already exists\n  add the rows to it with --into {table}, or name a new table with --into"
+    );
+    Ok(())
+}

@@ -415,3 +415,20 @@ async fn arrays_of_names_become_object_identifiers() {
     let found = rows(&server.connect().await, "TABLE t").await;
     assert_eq!(found, [[Some("{integer}".to_owned())]]);
 }
+
+#[tokio::test]
+async fn the_name_of_a_file_selects_only_a_new_table() {
+    let folder = Folder::new("import");
+    let server = start(&folder, "CREATE TABLE users (id INT)").await;
+    let import = |file: &str| {
+        std::fs::write(folder.path().join(file), "id\n1\n").expect("it is written");
+        fed(ndb(&server, folder.path(), &["import", file]), b"")
+    };
+    let refused = import("users.old.csv");
+    assert!(!refused.status.success(), "{refused:?}");
+    assert!(text(&refused.stderr).contains("--into users"));
+    assert!(import("Sales Q1.csv").status.success());
+    let client = server.connect().await;
+    assert!(rows(&client, "TABLE users").await.is_empty());
+    assert_eq!(rows(&client, "TABLE sales_q1").await.len(), 1);
+}
