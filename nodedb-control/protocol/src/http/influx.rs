@@ -23,6 +23,7 @@ use serde_json::json;
 
 use super::gzip::gunzip;
 use super::received::{Received, too_long};
+use super::url::parameters;
 use super::{Server, failed};
 use crate::buffers::Counted;
 use crate::line::{self, Precision, Target, Written};
@@ -41,39 +42,10 @@ pub(super) async fn ping() -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// Splits the query string of a URL into decoded pairs of name and value.
-pub(super) fn parameters(query: &str) -> Vec<(String, String)> {
-    let pairs = query.split('&').filter(|pair| !pair.is_empty());
-    let pairs = pairs.map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    pairs
-        .map(|(name, value)| (decoded(name), decoded(value)))
-        .collect()
-}
-
-/// Text without `%20` and `+`. What is no escape stays as it is.
-pub(super) fn decoded(text: &str) -> String {
-    let bytes = text.as_bytes();
-    let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
-    while let Some(byte) = bytes.get(at) {
-        let escaped = text.get(at + 1..at + 3).filter(|_| *byte == b'%');
-        match escaped.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
-            Some(escaped) => {
-                out.push(escaped);
-                at += 3;
-            }
-            None => {
-                out.push(if *byte == b'+' { b' ' } else { *byte });
-                at += 1;
-            }
-        }
-    }
-    String::from_utf8_lossy(&out).into_owned()
-}
-
 /// Where the points of a request go.
 fn target(query: &str) -> Result<Target> {
     let (mut database, mut precision) = (String::new(), Precision::NANOSECONDS);
-    for (name, value) in parameters(query) {
+    for (name, value) in parameters(query)? {
         match name.as_str() {
             // A bucket of version 2 may name a retention policy behind the database.
             "db" | "bucket" => {
@@ -240,13 +212,6 @@ fn code(status: StatusCode) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn parameters_are_decoded() {
-        let read = parameters("db=a%20b+c&precision=&x&%zz=%C3%A9");
-        let expected = [("db", "a b c"), ("precision", ""), ("x", ""), ("%zz", "é")];
-        assert_eq!(read, expected.map(|(n, v)| (n.to_owned(), v.to_owned())));
-    }
 
     #[test]
     fn targets() {

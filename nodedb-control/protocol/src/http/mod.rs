@@ -19,7 +19,9 @@ mod decoded;
 mod events;
 mod forwarded;
 mod gzip;
+mod header_list;
 mod influx;
+mod job;
 mod listener;
 mod live;
 pub(crate) mod mcp;
@@ -37,6 +39,7 @@ mod topics;
 mod trace;
 mod transactions;
 mod upload;
+mod url;
 mod value;
 
 use std::net::SocketAddr;
@@ -388,8 +391,8 @@ async fn query(
         Ok(shape) => shape,
         Err(failure) => return problem(StatusCode::NOT_ACCEPTABLE, &failure),
     };
-    let is_read_only = query.is_read_only;
-    if is_read_only
+    let is_read_only = query.is_read_only || principal.is_read_only();
+    if query.is_read_only
         && [transactions::HEADER, replies::HEADER]
             .iter()
             .any(|name| headers.contains_key(*name))

@@ -12,10 +12,8 @@ use nodedb_types::arrow_map::BatchBuilder;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use serde_json::value::RawValue;
 
-use crate::http::mcp::Message;
+use crate::http::mcp::{MESSAGE_BYTES_MAX, Message};
 
-/// The largest message, bytes. It bounds the number of values in the arguments of a tool.
-const MESSAGE_BYTES_MAX: usize = 1 << 20;
 /// A larger message is decoded on an offload thread, bytes.
 const INLINE_BYTES_MAX: usize = 16 << 10;
 

@@ -10,7 +10,7 @@ use nodedb_types::access::Authority;
 use nodedb_types::{DataType, Result, RoleId, Value};
 
 use super::monitor::Monitor;
-use super::recall_table::{batch_of, columns_of};
+use super::virtual_table::{batch_of, columns_of};
 
 /// The number of locations in the view, besides the archive. The one that was written longest ago is removed first.
 const LOCATIONS_MAX: usize = 16;

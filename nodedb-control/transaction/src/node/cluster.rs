@@ -11,7 +11,7 @@ use nodedb_expr::catalog::{ResultColumn, VirtualTable};
 use nodedb_types::{CollectionId, CommitTs, DataType, DatabaseId, Result, Value};
 use tokio::sync::watch;
 
-use super::recall_table::{batch_of, columns_of};
+use super::virtual_table::{batch_of, columns_of};
 
 /// The interface through which sessions reach the Raft thread. The server provides it.
 pub trait Raft: Send + Sync {

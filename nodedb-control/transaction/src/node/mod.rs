@@ -34,6 +34,7 @@ pub mod text_statistics;
 pub mod topics;
 pub mod transactions;
 pub mod upcall;
+mod virtual_table;
 
 use std::any::Any;
 use std::rc::Rc;

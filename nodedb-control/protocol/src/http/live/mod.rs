@@ -28,9 +28,9 @@ use nodedb_types::{Failure, Result, SqlState};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, Interval, MissedTickBehavior};
 
-use super::influx::parameters;
 use super::received::{self, Received};
 use super::request::{Query, Text};
+use super::url::parameters;
 use super::{Server, failed, problem};
 use crate::login::Admitted;
 use crate::shared::Listening;
@@ -48,7 +48,11 @@ pub(super) async fn token_from_address(mut request: Request, next: Next) -> Resp
         .uri()
         .query()
         .filter(|_| request.uri().path() == PATH);
-    for (name, value) in parameters(query.unwrap_or_default()) {
+    let all = match parameters(query.unwrap_or_default()) {
+        Ok(all) => all,
+        Err(failure) => return failed(&failure),
+    };
+    for (name, value) in all {
         let (header, value) = match &*name {
             "access_token" => (header::AUTHORIZATION, format!("Bearer {value}")),
             super::DATABASE_HEADER => (
@@ -72,7 +76,7 @@ fn invalid(message: String) -> Failure {
 /// The statement of `?sql=…&params=[…]`, if there is one.
 fn statement_in(address: &str) -> Result<Option<Text>> {
     let (mut sql, mut params) = (None, Vec::new());
-    for (name, value) in parameters(address) {
+    for (name, value) in parameters(address)? {
         match name.as_str() {
             "sql" => sql = Some(value),
             "params" => {

@@ -3,6 +3,7 @@
 //! Each request has one JSON-RPC message and gets one JSON reply. The server keeps no state and opens no event stream. A
 //! client logs in like any other, as a rule with a token. Its statements can only read, unless the address has
 //! `?writes=allow`. An agent cannot change its address. `ndb mcp` sends the same messages over the native protocol.
+//! The tools are here because their parameters, rows and errors have the JSON form of the HTTP API.
 
 mod describe;
 mod graphs;
@@ -18,29 +19,27 @@ use axum::Extension;
 use axum::extract::{ConnectInfo, RawQuery, Request, State};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
-use futures::channel::oneshot;
-use nodedb_control::worker::pool::Purpose;
 use nodedb_transaction::node::Worker;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
-use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::{Failure, Result, SqlState};
 use serde_json::Value as Json;
 use serde_json::value::RawValue;
 
-use super::influx::parameters;
-use super::{Server, failed, problem, received, trace};
+use super::job::{self, Job};
+use super::url::parameters;
+use super::{Server, failed, problem, received};
 pub(crate) use message::Message;
 use message::VERSIONS;
 use tools::Tool;
 
 const VERSION_HEADER: &str = "mcp-protocol-version";
-/// Largest message, bytes.
-const MESSAGE_BYTES_MAX: usize = 4 << 20;
+/// The largest message over any protocol, bytes. It bounds the number of values in the arguments of a tool.
+pub(crate) const MESSAGE_BYTES_MAX: usize = 1 << 20;
 
 fn allows_writes(address: &str) -> Result<bool> {
     let mut allows = false;
-    for (name, value) in parameters(address) {
+    for (name, value) in parameters(address)? {
         match (&*name, &*value) {
             ("writes", "allow" | "refuse") => allows = value == "allow",
             _ => {
@@ -107,26 +106,9 @@ async fn call(
     tool: Tool,
     arguments: String,
 ) -> Result<Json> {
-    let parent = trace::parent(headers);
-    let (mut told, telling) = oneshot::channel();
-    server.pool.submit_as(
-        Purpose::of(principal.claimant()),
-        Box::new(move |worker: Rc<Worker>| {
-            Box::pin(async move {
-                let called = async {
-                    let mut session = tool.session(&worker, origin, &principal)?;
-                    session.trace_under(parent);
-                    tool.run(&mut session, &arguments).await
-                };
-                let called = tokio::select! {
-                    called = called => called,
-                    () = told.cancellation() => return,
-                    () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
-                };
-                // The client may be gone.
-                let _ = told.send(called);
-            })
-        }),
-    )?;
-    telling.await.unwrap_or_else(|_| Err(stopping()))
+    let open =
+        move |worker: &Rc<Worker>, principal: &Principal| tool.session(worker, origin, principal);
+    let job: Job<Json> =
+        Box::new(move |session| Box::pin(async move { tool.run(session, &arguments).await }));
+    job::run(server, principal, headers, open, job).await
 }

@@ -35,8 +35,8 @@ use nodedb_types::role::{Right, Role};
 use nodedb_types::{Failure, Result, RoleId, SqlState};
 use serde_json::{Value as Json, json};
 
-use super::influx::parameters;
 use super::routes::Segment;
+use super::url::parameters;
 use super::{Server, failed, hex, problem, received, trace};
 use crate::login::Admitted;
 use file::{File, Format, Preview};
@@ -167,7 +167,7 @@ impl Upload {
 fn described(address: &str) -> Result<(String, Format, Notation)> {
     let (mut name, mut format) = (String::new(), None);
     let (mut nulls, mut dates) = (Vec::new(), None);
-    for (parameter, value) in parameters(address) {
+    for (parameter, value) in parameters(address)? {
         match &*parameter {
             "name" if value.len() <= NAME_BYTES_MAX => name = value,
             "name" => {

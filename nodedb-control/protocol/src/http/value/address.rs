@@ -7,7 +7,7 @@ use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::{Failure, Result, SqlState};
 
-use crate::http::influx::{decoded, parameters};
+use crate::http::url::{decoded, parameters};
 
 const PREFIX: &str = "/v1/values/";
 /// Bounds the size of the statement.
@@ -32,11 +32,12 @@ impl Address {
         let (path, query) = text.split_once('?').unwrap_or((text, ""));
         let names = path.strip_prefix(PREFIX).unwrap_or_default().splitn(4, '/');
         // A plus sign stands for a space only in the query string.
-        let names = Vec::from_iter(names.map(|name| decoded(&name.replace('+', "%2B"))));
+        let names = names.map(|name| decoded(&name.replace('+', "%2B")));
+        let names = names.collect::<Result<Vec<_>>>()?;
         let Ok([schema, table, column]) = <[String; 3]>::try_from(names) else {
             return Err(invalid("the path must name a schema, a table and a column"));
         };
-        let conditions = parameters(query);
+        let conditions = parameters(query)?;
         if !(1..=CONDITIONS_MAX).contains(&conditions.len()) {
             return Err(invalid(format!(
                 "the row must be named by 1 to {CONDITIONS_MAX} URL parameters"

@@ -7,7 +7,7 @@ use axum::body::Bytes;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
-use crate::http::console::items;
+use crate::http::header_list::items;
 
 /// Applies if a browser opens the value as a page: it gets an origin of its own, and no scripts.
 const POLICY: &str = "sandbox; default-src 'none'; frame-ancestors 'none'";

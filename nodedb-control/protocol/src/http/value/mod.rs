@@ -16,23 +16,20 @@ use axum::body::Bytes;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::{HeaderMap, StatusCode, Uri};
 use axum::response::{IntoResponse, Response};
-use futures::channel::oneshot;
-use futures::future::LocalBoxFuture;
 use nodedb_control::session::Session;
 use nodedb_control::session::execution::{Execution, Tag};
-use nodedb_control::worker::pool::Purpose;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::transaction::Modes;
 use nodedb_transaction::node::activity::Origin;
 use nodedb_transaction::node::principal::Principal;
 use nodedb_transaction::node::{Counters, Worker};
-use nodedb_transaction::shutdown::{Stage, stopping};
 use nodedb_types::limits::{ROW_BYTES_MAX, VALUE_BYTES_MAX};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, arrow_map, budget, text};
 use xxhash_rust::xxh3::xxh3_128;
 
+use super::job::{self, Job};
 use super::received::{self, Refused, refused};
-use super::{Server, cancel, problem, replies, request, trace, transactions};
+use super::{Server, cancel, problem, replies, request, transactions};
 use crate::buffers::Counted;
 use crate::shared::Listening;
 use address::Address;
@@ -48,9 +45,6 @@ const UNSUPPORTED: [&str; 4] = [
     "if-match",
 ];
 const UNSUPPORTED_BY_PUT: [&str; 3] = ["if-none-match", "if-unmodified-since", "content-range"];
-
-/// The work of one request in its session.
-type Job<T> = Box<dyn for<'a> FnOnce(&'a mut Session) -> LocalBoxFuture<'a, Result<T>> + Send>;
 
 /// Handles the `GET` of a value, by its address or by a link.
 pub(super) async fn get(
@@ -103,6 +97,14 @@ fn not_found() -> Refused {
     (StatusCode::NOT_FOUND, failure)
 }
 
+/// A write is forbidden in a session that is always read-only. In another session, trying again later can help.
+fn refused_in_session(failure: Failure, is_read_only: bool) -> Refused {
+    match failure.code() {
+        SqlState::ReadOnly if is_read_only => (StatusCode::FORBIDDEN, failure),
+        _ => refused(failure),
+    }
+}
+
 fn ambiguous() -> Failure {
     let message = "the address names more than one row";
     Failure::new(SqlState::CardinalityViolation, message)
@@ -124,11 +126,7 @@ async fn download(
     let address = Address::parse(address).map_err(refused)?;
     let job: Job<Value> = Box::new(move |session| Box::pin(read(session, address)));
     let found = in_session(server, (origin, principal.clone()), headers, job).await;
-    let found = found.map_err(|failure| match failure.code() {
-        // Trying again later does not help here.
-        SqlState::ReadOnly => (StatusCode::FORBIDDEN, failure),
-        _ => refused(failure),
-    })?;
+    let found = found.map_err(|failure| refused_in_session(failure, true))?;
     let (media_type, bytes) = match found {
         Value::Bytea(bytes) => (media::type_of(&bytes), bytes),
         Value::Text(text) => (media::TEXT, text.into_bytes()),
@@ -161,42 +159,25 @@ async fn upload(
         _ => refused(failure),
     })?;
     let job: Job<bool> = Box::new(move |session| Box::pin(write(session, address, body)));
+    let is_read_only = client.1.is_read_only();
     let is_written = in_session(server, client, &headers, job).await;
     is_written
-        .map_err(refused)?
+        .map_err(|failure| refused_in_session(failure, is_read_only))?
         .then_some(())
         .ok_or_else(not_found)
 }
 
-/// Runs `job` in a new session on a worker. It stops if the client disconnects.
+/// Runs `job` in a new session with the default settings.
 async fn in_session<T: Send + 'static>(
     server: &Server,
     (origin, principal): (Origin, Principal),
     headers: &HeaderMap,
     job: Job<T>,
 ) -> Result<T> {
-    let parent = trace::parent(headers);
-    let (mut sender, reply) = oneshot::channel();
-    server.pool.submit_as(
-        Purpose::of(principal.claimant()),
-        Box::new(move |worker: Rc<Worker>| {
-            Box::pin(async move {
-                let work = async {
-                    let mut session = Session::open(&worker, origin, &principal, [], Vec::new())?;
-                    session.trace_under(parent);
-                    job(&mut session).await
-                };
-                let done = tokio::select! {
-                    done = work => done,
-                    () = sender.cancellation() => return,
-                    () = worker.node.shutdown.reached(Stage::Over) => Err(stopping()),
-                };
-                // The client may be gone.
-                let _ = sender.send(done);
-            })
-        }),
-    )?;
-    let done = reply.await.map_err(|_| stopping())?;
+    let open = move |worker: &Rc<Worker>, principal: &Principal| {
+        Session::open(worker, origin, principal, [], Vec::new())
+    };
+    let done = job::run(server, principal, headers, open, job).await;
     // The client has not written the statement.
     done.map_err(Failure::without_position)
 }

@@ -16,7 +16,7 @@ use nodedb_types::access::Authority;
 use nodedb_types::{DataType, Result, Value};
 
 use super::monitor::{self, Monitor};
-use super::recall_table::{batch_of, columns_of};
+use super::virtual_table::{batch_of, columns_of};
 use super::{Node, Worker};
 use history::{Counts, History, Interval, Moment};
 

@@ -5,7 +5,7 @@ use nodedb_expr::catalog::{Counted, ResultColumn, VirtualTable};
 use nodedb_types::{DataType, Result, Value};
 
 use super::{SpaceTable, sizes};
-use crate::node::recall_table::{batch_of, columns_of};
+use crate::node::virtual_table::{batch_of, columns_of};
 
 const COLUMNS: [(&str, DataType); 3] = [
     ("database", DataType::Text(None)),

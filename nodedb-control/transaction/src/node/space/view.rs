@@ -13,7 +13,7 @@ use super::{Measurement, sees_all_sizes, sees_size_of};
 use crate::catalog::consumer::{self, shown};
 use crate::catalog::{Snapshot, system};
 use crate::node::Node;
-use crate::node::recall_table::{batch_of, columns_of};
+use crate::node::virtual_table::{batch_of, columns_of};
 
 const TEXT: DataType = DataType::Text(None);
 const COLUMNS: [(&str, DataType); 6] = [
