@@ -389,7 +389,11 @@ fn connect_consumers(node: &nodedb_transaction::node::Node, config: &Config, log
     let http = outbound::Http::new(config.consumers.outbound_allow.clone());
     // The node was just made, so nothing is set yet.
     let _ = node.sessions.consumers.log.set(log_hold);
-    let models = crate::local_models::Models::new(http.clone(), config.data_dir.join("models"));
+    let (folder, memory) = (
+        config.data_dir.join("models"),
+        crate::memory::of_node(config) as usize,
+    );
+    let models = crate::local_models::Models::new(http.clone(), folder, memory);
     let _ = node.sessions.consumers.local_models.set(Box::new(models));
     let _ = node.sessions.consumers.outbound.set(Box::new(http));
 }

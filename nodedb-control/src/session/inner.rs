@@ -50,7 +50,7 @@ pub(super) struct Inner {
     pub claim: RefCell<Option<nodedb_bridge::plan::RowWrite>>,
     /// The seed of `random()` in the next statement, once the session has called `setseed`.
     pub random_seed: Cell<Option<u64>>,
-    pub model_calls: Cell<super::routine::embed::Calls>,
+    pub model_calls: Cell<super::routine::model_calls::Calls>,
     pub returned_types: super::routine::ReturnedTypes,
 }
 

@@ -1,49 +1,32 @@
 //! The local provider: the loaded models, and the threads on which `nodedb-inference` runs them.
 
 mod hub;
+mod loaded;
+mod turns;
 
-use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
-use nodedb_inference::{CrossEncoder, SentenceModel};
+use nodedb_inference::{CrossEncoder, SentenceModel, WEIGHTS, unusable};
 use nodedb_protocol::outbound::Http;
-use nodedb_transaction::node::model::LocalModels;
+use nodedb_transaction::node::model::{Caller, LocalModels};
 use nodedb_types::{Failure, Result};
-use tokio::sync::{OnceCell, Semaphore};
+use tokio::sync::Semaphore;
 
-/// Models of one kind that stay in memory. Another one replaces one of them.
-const LOADED_MAX: usize = 8;
+use loaded::Loaded;
+use turns::Turns;
+
+/// The loaded models of one kind take at most the server's memory divided by this, in addition to that memory.
+const MEMORY_SHARE: usize = 8;
 /// Texts in one pass through a model. Between passes, other calls get their turn and a cancelled one ends.
 const PASS_TEXTS: usize = 8;
-
-type Slot<M> = Arc<OnceCell<Arc<M>>>;
 
 /// The models of one kind.
 struct Kind<M> {
     files: &'static [&'static str],
     read: fn(&Path) -> Result<M>,
-    loaded: Mutex<BTreeMap<String, Slot<M>>>,
-}
-
-impl<M> Kind<M> {
-    fn new(files: &'static [&'static str], read: fn(&Path) -> Result<M>) -> Kind<M> {
-        let loaded = Mutex::default();
-        Kind {
-            files,
-            read,
-            loaded,
-        }
-    }
-
-    fn slot(&self, model: &str) -> Slot<M> {
-        let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
-        if loaded.len() >= LOADED_MAX && !loaded.contains_key(model) {
-            loaded.pop_first();
-        }
-        loaded.entry(model.to_owned()).or_default().clone()
-    }
+    loaded: Loaded<M>,
 }
 
 pub struct Models {
@@ -54,18 +37,29 @@ pub struct Models {
     cross_encoders: Kind<CrossEncoder>,
     /// Models use at most half of the processors.
     threads: Arc<Semaphore>,
+    turns: Turns,
 }
 
 impl Models {
-    pub fn new(http: Http, folder: PathBuf) -> Models {
+    /// `memory` is the memory of the server, in bytes.
+    pub fn new(http: Http, folder: PathBuf, memory: usize) -> Models {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let threads = Arc::new(Semaphore::new(processors.div_ceil(2)));
         Models {
             http,
             folder,
-            sentence_models: Kind::new(SentenceModel::FILES, SentenceModel::read),
-            cross_encoders: Kind::new(CrossEncoder::FILES, CrossEncoder::read),
+            sentence_models: Kind {
+                files: SentenceModel::FILES,
+                read: SentenceModel::read,
+                loaded: Loaded::new(memory / MEMORY_SHARE),
+            },
+            cross_encoders: Kind {
+                files: CrossEncoder::FILES,
+                read: CrossEncoder::read,
+                loaded: Loaded::new(memory / MEMORY_SHARE),
+            },
             threads,
+            turns: Turns::new(processors.div_ceil(2)),
         }
     }
 
@@ -78,9 +72,24 @@ impl Models {
                 hub::fetch(&self.http, model, kind.files, &self.folder).await?
             };
             let read = kind.read;
-            self.compute(move || read(&folder)).await?.map(Arc::new)
+            let read_with_size = move || -> Result<(M, usize)> {
+                let model = read(&folder)?;
+                let weights = std::fs::metadata(folder.join(WEIGHTS)).map_err(unusable)?;
+                Ok((model, weights.len() as usize))
+            };
+            self.compute(read_with_size).await?
         };
-        kind.slot(model).get_or_try_init(load).await.cloned()
+        kind.loaded.get(model, load).await
+    }
+
+    /// Runs one pass through a model, at the cost of `caller`.
+    async fn pass<T: Send + 'static>(
+        &self,
+        caller: &Caller,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T> {
+        let turn = self.turns.take(caller).await?;
+        self.compute(move || turn.run(work)).await
     }
 
     async fn compute<T: Send + 'static>(
@@ -104,6 +113,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 impl LocalModels for Models {
     fn embed<'a>(
         &'a self,
+        caller: &'a Caller,
         model: &'a str,
         texts: Vec<String>,
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>> {
@@ -112,7 +122,7 @@ impl LocalModels for Models {
             let mut vectors = Vec::with_capacity(texts.len());
             for texts in texts.chunks(PASS_TEXTS) {
                 let (model, texts) = (model.clone(), texts.to_vec());
-                vectors.extend(self.compute(move || model.embed(&texts)).await?);
+                vectors.extend(self.pass(caller, move || model.embed(&texts)).await?);
             }
             Ok(vectors)
         })
@@ -120,6 +130,7 @@ impl LocalModels for Models {
 
     fn rerank<'a>(
         &'a self,
+        caller: &'a Caller,
         model: &'a str,
         query: &'a str,
         texts: Vec<String>,
@@ -129,7 +140,10 @@ impl LocalModels for Models {
             let mut scores = Vec::with_capacity(texts.len());
             for texts in texts.chunks(PASS_TEXTS) {
                 let (model, query, texts) = (model.clone(), query.to_owned(), texts.to_vec());
-                scores.extend(self.compute(move || model.score(&query, &texts)).await?);
+                scores.extend(
+                    self.pass(caller, move || model.score(&query, &texts))
+                        .await?,
+                );
             }
             Ok(scores)
         })

@@ -12,6 +12,7 @@ use nodedb_transaction::catalog::model::{self, Model, Options, Provider, Task, i
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::system;
+use nodedb_transaction::node::model::Caller;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 
@@ -119,7 +120,7 @@ async fn configure(
         .iter()
         .try_for_each(|(name, value)| options.set(name, value))?;
     let consumers = &ddl.worker().node.sessions.consumers;
-    check_task(options)?;
+    check_options_for_task(options)?;
     if options.provider != Provider::Local {
         return match (&options.url, options.task) {
             (None, Task::Rerank) => Err(invalid("a model at an endpoint needs the option url")),
@@ -147,8 +148,12 @@ async fn configure(
         return Err(invalid("a local model needs the option model")
             .with_hint("Specify a name such as 'sentence-transformers/all-MiniLM-L6-v2', or the absolute path of a directory."));
     };
+    let caller = Caller {
+        claimant: ddl.context.deadline.claimant(),
+        throttle: None,
+    };
     if options.task == Task::Rerank {
-        let loaded = stop.unless(models.rerank(model, "", Vec::new())).await?;
+        let loaded = stop.unless(models.rerank(&caller, model, "", Vec::new())).await?;
         let warning = loaded.err().map(|failure| {
             Failure::new(SqlState::Warning, failure.message()).with_hint(
                 failure
@@ -160,7 +165,7 @@ async fn configure(
     }
     if options.dimensions == 0 {
         let sample = stop
-            .unless(models.embed(model, vec!["sample".to_owned()]))
+            .unless(models.embed(&caller, model, vec!["sample".to_owned()]))
             .await??;
         options.set("dimensions", &sample.concat().len().to_string())?;
     }
@@ -168,7 +173,7 @@ async fn configure(
 }
 
 /// Fails with 22023 if the other options do not suit the model's task.
-fn check_task(options: &Options) -> Result<()> {
+fn check_options_for_task(options: &Options) -> Result<()> {
     Err(invalid(match (options.task, options.provider) {
         (Task::Embed, Provider::Cohere | Provider::Tei) => {
             "the providers 'cohere' and 'tei' need task = 'rerank'"

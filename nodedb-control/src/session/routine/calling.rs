@@ -34,7 +34,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
 use super::direct;
-use super::rerank::Merged;
+use super::merged_reranks::Merged;
 use super::restricted::{Restricted, check_may_call, domain_owner};
 use crate::session::compute::Planner;
 use crate::session::execution::{Execution, Tag};
@@ -483,7 +483,7 @@ fn serve<'a>(
             role,
             calls.first().map(|call| &*call.callee.routine),
         )?;
-        let merged = Merged::of(&mut calls);
+        let merged = Merged::merge(&mut calls);
         let mut results = Vec::with_capacity(calls.len());
         // A call is charged for its own result only while it runs.
         let mut memory = (calls.len() > 1).then(|| Charge::new(scope.session.account()));

@@ -12,7 +12,7 @@ use nodedb_types::arrow_map::value_at;
 use nodedb_types::datatype::table::pseudo;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
-use super::embed;
+use super::model_calls;
 use crate::session::Session;
 
 /// A longer sleep is as good as an endless one, and its end still fits the clock.
@@ -33,7 +33,9 @@ pub(super) async fn run_internal(
             end.saturating_sub(now_us(&session.worker.node.clock)) as f64
         }
         (Internal::Embed, [Value::Text(model), Value::Text(text)]) => {
-            return deadline.guard(embed::embed(session, model, text)).await?;
+            return deadline
+                .guard(model_calls::embed(session, model, text))
+                .await?;
         }
         (Internal::SetConfig, [name, value, is_local]) => {
             session.check_unrestricted("set_config()")?;

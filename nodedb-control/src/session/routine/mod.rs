@@ -6,7 +6,7 @@
 //! | [`direct`] | queries that are only one call, which need no plan |
 //! | [`sql`] | bodies in SQL |
 //! | [`internal`] | `pg_sleep`, `set_config`, `txid_current` and their like |
-//! | [`embed`], [`rerank`] | the functions that call a model |
+//! | [`model_calls`], [`merged_reranks`] | the functions that call a model |
 //! | [`aggregate`] | the transitions and the result of a user-defined aggregate |
 //! | [`event`] | the functions of change streams, topics and schedules |
 //! | [`restricted`] | calls by schema changes, loads and jobs, which may only read |
@@ -18,10 +18,10 @@ mod aggregate;
 pub(super) mod calling;
 pub(super) mod definition;
 mod direct;
-pub(super) mod embed;
 mod internal;
 pub(super) mod isolated;
-mod rerank;
+mod merged_reranks;
+pub(super) mod model_calls;
 mod restricted;
 mod sql;
 mod unchecked;
@@ -143,7 +143,7 @@ impl Session {
             Language::Sql => Box::pin(run_sql(session, &call.callee, call.arguments)).await,
             Language::PlPgSql => Box::pin(run_plpgsql(session, call, may_commit)).await,
             Language::Internal(Internal::Rerank) => {
-                let scores = Box::pin(embed::rerank(session, &call.arguments));
+                let scores = Box::pin(model_calls::rerank(session, &call.arguments));
                 deadline.guard(scores).await?
             }
             Language::Internal(function) => {

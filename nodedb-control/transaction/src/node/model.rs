@@ -3,11 +3,13 @@
 //! An error never quotes the key or the endpoint's answer. It can name the endpoint's host, so it goes through [`redacted`]
 //! before a role sees it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::budget::account::Charge;
 use nodedb_bridge::budget::share::Claimant;
+use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::outbound::{Client, Request, undelivered};
 use nodedb_bridge::runtime;
 use nodedb_types::access::Authority;
@@ -27,12 +29,19 @@ const ESCAPED_BYTES: usize = 6;
 /// A larger answer is parsed on another thread.
 const INLINE_ANSWER_BYTES: usize = 64 << 10;
 
+/// Who is charged for the memory and the CPU time of a call (B2).
+pub struct Caller {
+    pub claimant: Claimant,
+    pub throttle: Option<Arc<Throttle>>,
+}
+
 /// Runs models inside the server process. `nodedb-server` implements it.
 pub trait LocalModels: Send + Sync {
     /// Returns one embedding vector for each text. `model` is a name on the model hub, or the absolute path of a folder.
     /// The first call loads the model, and dropping the future stops the work.
     fn embed<'a>(
         &'a self,
+        caller: &'a Caller,
         model: &'a str,
         texts: Vec<String>,
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>>;
@@ -40,6 +49,7 @@ pub trait LocalModels: Send + Sync {
     /// Like [`LocalModels::embed`], for a cross-encoder. Returns the relevance of each text to `query`, from 0 to 1.
     fn rerank<'a>(
         &'a self,
+        caller: &'a Caller,
         model: &'a str,
         query: &'a str,
         texts: Vec<String>,
@@ -73,11 +83,11 @@ struct Score {
 
 /// A client for models. It reuses its connection between calls.
 #[derive(Default)]
-pub struct Embedder {
+pub struct ModelClient {
     client: Option<Box<dyn Client>>,
     /// How long to wait before a retry, as requested by the last response of the model's endpoint.
     pub retry_after: Duration,
-    /// Whether the last request to the embedding model failed in a way that is worth a retry, such as HTTP 429 or 5xx.
+    /// Whether the last request to the model failed in a way that is worth a retry, such as HTTP 429 or 5xx.
     pub is_unavailable: bool,
     /// Whether the model has refused the last request because of its load or a rate limit.
     pub is_busy: bool,
@@ -111,13 +121,13 @@ pub fn redacted(model: &Model, readers: &[&Authority], failure: Failure) -> Fail
     Failure::new(failure.code(), message).with_hint("The server's log has the cause.")
 }
 
-impl Embedder {
+impl ModelClient {
     /// Returns one embedding vector for each text, with the model's dimensions. Fails with 22023 or 54000 if the model
     /// rejects a text, and with 39000 if the model is unavailable or its response is invalid.
     pub fn embed<'a>(
         &'a mut self,
         worker: &'a Worker,
-        claimant: Claimant,
+        caller: &'a Caller,
         model: &'a Model,
         texts: &'a [&'a str],
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>> {
@@ -129,14 +139,14 @@ impl Embedder {
                 let vectors = if options.provider == Provider::Local {
                     let models = worker.node.sessions.consumers.local_models()?;
                     let name = options.model.as_deref().unwrap_or_default();
-                    models.embed(name, owned(texts)).await?
+                    models.embed(caller, name, owned(texts)).await?
                 } else {
                     let mut body = json!({ "input": texts });
                     if options.send_dimensions {
                         body["dimensions"] = json!(options.dimensions);
                     }
                     let bytes = texts.len() * options.dimensions as usize * ELEMENT_BYTES;
-                    self.request(worker, claimant, options, (body, bytes), parse)
+                    self.request(worker, caller.claimant, options, (body, bytes), parse)
                         .await?
                 };
                 check(&vectors, texts.len(), options.dimensions as usize).map(|()| vectors)
@@ -145,11 +155,11 @@ impl Embedder {
         })
     }
 
-    /// Returns the relevance of each text to `query`. Fails like [`Embedder::embed`].
+    /// Returns the relevance of each text to `query`. Fails like [`ModelClient::embed`].
     pub fn rerank<'a>(
         &'a mut self,
         worker: &'a Worker,
-        claimant: Claimant,
+        caller: &'a Caller,
         model: &'a Model,
         query: &'a str,
         texts: &'a [&'a str],
@@ -162,7 +172,7 @@ impl Embedder {
                 let scores = if options.provider == Provider::Local {
                     let models = worker.node.sessions.consumers.local_models()?;
                     let name = options.model.as_deref().unwrap_or_default();
-                    models.rerank(name, query, owned(texts)).await?
+                    models.rerank(caller, name, query, owned(texts)).await?
                 } else {
                     let body = match options.provider {
                         Provider::Tei => {
@@ -171,7 +181,7 @@ impl Embedder {
                         _ => json!({ "query": query, "documents": texts }),
                     };
                     let bytes = texts.iter().map(|text| text.len() * ESCAPED_BYTES).sum();
-                    self.request(worker, claimant, options, (body, bytes), parse_scores)
+                    self.request(worker, caller.claimant, options, (body, bytes), parse_scores)
                         .await?
                 };
                 if scores.len() != texts.len() || !scores.iter().all(|score| score.is_finite()) {

@@ -30,7 +30,7 @@ use nodedb_transaction::catalog::consumer::Position;
 use nodedb_transaction::catalog::model::{self, Model};
 use nodedb_transaction::catalog::{Snapshot, system};
 use nodedb_transaction::execute::nested::RunAs;
-use nodedb_transaction::node::model::{Embedder, is_refusal, redacted};
+use nodedb_transaction::node::model::{ModelClient, is_refusal, redacted};
 use nodedb_transaction::transaction::StatementContext;
 use nodedb_transaction::write;
 use nodedb_types::arrow_map::value_at;
@@ -284,7 +284,7 @@ impl Target {
 /// The consumer handler that computes the vectors of one `EMBED` column.
 pub struct Filler {
     id: CollectionId,
-    embedder: Embedder,
+    client: ModelClient,
     /// The vectors of a batch that is not written yet, by their texts. If that is repeated in parts, the model is not asked again.
     vectors: BTreeMap<String, Vec<f32>>,
     /// Hashes the texts of postponed rows. Its key is secret, so a client cannot choose two texts with one hash.
@@ -299,7 +299,7 @@ impl Filler {
     pub fn new(id: CollectionId) -> Filler {
         Filler {
             id,
-            embedder: Embedder::default(),
+            client: ModelClient::default(),
             vectors: BTreeMap::new(),
             hasher: RandomState::new(),
             is_model_down: false,
@@ -324,16 +324,15 @@ impl Filler {
         model: &Model,
         texts: &[&str],
     ) -> Result<Vec<Vec<f32>>> {
-        let (worker, claimant, embedder) =
-            (session.worker(), session.claimant(), &mut self.embedder);
+        let (worker, caller, client) = (session.worker(), &session.model_caller(), &mut self.client);
         let mut rounds = 0;
         loop {
-            let vectors = embedder.embed(worker, claimant, model, texts).await;
+            let vectors = client.embed(worker, caller, model, texts).await;
             let shown = |failure| redacted(model, &[&session.who()], failure);
             let failure = match vectors.map_err(shown) {
                 Err(failure)
                     if self.has_failed
-                        && !embedder.is_busy
+                        && !client.is_busy
                         && failure.sqlstate().starts_with("39") =>
                 {
                     failure
@@ -344,8 +343,8 @@ impl Filler {
                 let message = format!("{}, although it accepts another text", failure.message());
                 return Err(Failure::new(SqlState::InvalidParameterValue, message));
             }
-            if embedder
-                .embed(worker, claimant, model, &[PROBE])
+            if client
+                .embed(worker, caller, model, &[PROBE])
                 .await
                 .is_err()
             {
@@ -455,7 +454,7 @@ impl Handler for Filler {
     }
 
     fn retry_after(&mut self) -> Duration {
-        std::mem::take(&mut self.embedder.retry_after)
+        std::mem::take(&mut self.client.retry_after)
     }
 
     /// The payload has the position and the text of each column of the key.

@@ -1,4 +1,4 @@
-//! Merges the calls of `rerank()`, which [`super::embed`] runs.
+//! Merges the calls of `rerank()`, which [`super::model_calls`] runs.
 //!
 //! A model is far quicker with several texts at once. So the calls that a statement sends together become one invocation,
 //! which has the arguments of all of them. It passes the same checks as a single call.
@@ -12,7 +12,7 @@ pub(super) struct Merged(Vec<bool>);
 
 impl Merged {
     /// Replaces `calls` by one, if they are several calls of `rerank()`. The calls of a request have one callee and role.
-    pub(super) fn of(calls: &mut Vec<Invocation>) -> Option<Merged> {
+    pub(super) fn merge(calls: &mut Vec<Invocation>) -> Option<Merged> {
         let is_rerank = |call: &Invocation| {
             call.callee.routine.language == Language::Internal(Internal::Rerank)
         };

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::budget::account::Charge;
 use nodedb_transaction::catalog::model::{Model, Task};
-use nodedb_transaction::node::model::{Embedder, redacted};
+use nodedb_transaction::node::model::{Caller, ModelClient, redacted};
 use nodedb_transaction::transaction::routine_calls::Returned;
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};
 use nodedb_types::role_budget::Limit;
@@ -20,19 +20,29 @@ const PAUSE_MS_MAX: u64 = 5_000;
 /// A session forgets the vectors that it has kept when they take more.
 const KEPT_BYTES_MAX: usize = 1 << 20;
 
-/// The state that a session keeps between calls of `embed()`, including a cache of vectors.
+/// The state that a session keeps between calls of models, including a cache of vectors.
 #[derive(Default)]
 pub(crate) struct Calls {
-    embedder: Embedder,
-    /// The statement's start and the model of the last call.
+    client: ModelClient,
+    /// The statement's start and the model of the last call of `embed()`.
     of: Option<(i64, Arc<Model>)>,
     /// The vectors of that statement and model by their texts, since a join repeats its calls.
     vectors: HashMap<String, Value>,
     memory: Option<Charge>,
 }
 
+impl Session {
+    /// Returns who is charged for the resources of the session's calls of models.
+    pub fn model_caller(&self) -> Caller {
+        Caller {
+            claimant: self.claimant(),
+            throttle: self.account().throttle().cloned(),
+        }
+    }
+}
+
 /// Computes the embedding vector of a text, or NULL for an empty text. Requires the `USAGE` privilege on the model.
-pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<Value> {
+pub(super) async fn embed(session: &Session, model: &str, text: &str) -> Result<Value> {
     let model = session.catalog().model(model)?.clone();
     model.check_usage(&session.who())?;
     model.check_task(Task::Embed)?;
@@ -57,14 +67,14 @@ pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<
         (calls.of, calls.vectors, calls.memory) = (of, HashMap::new(), None);
     }
     if !calls.vectors.contains_key(text) {
-        budget::spend(session, Limit::ModelCallsPerMinute)?;
-        let call = async |embedder: &mut Embedder| {
-            embedder
-                .embed(&session.worker, session.claimant(), &model, &[text])
+        budget::spend_model_call(session)?;
+        let call = async |client: &mut ModelClient| {
+            client
+                .embed(&session.worker, &session.model_caller(), &model, &[text])
                 .await
         };
         let vector = Value::Vector(
-            with_retries(session, &model, &mut calls.embedder, call)
+            with_retries(session, &model, &mut calls.client, call)
                 .await?
                 .concat(),
         );
@@ -85,7 +95,7 @@ pub(crate) async fn embed(session: &Session, model: &str, text: &str) -> Result<
 
 /// Scores texts for queries. `arguments` has the model, the query and the text of one call, or those of several in
 /// sequence. Requires the `USAGE` privilege on each model. An empty text or query has the score 0.
-pub(crate) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Returned> {
+pub(super) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Returned> {
     let mut groups = BTreeMap::<(&str, &str), Vec<(usize, &str)>>::new();
     for (at, call) in arguments.chunks(3).enumerate() {
         let [Value::Text(model), Value::Text(query), Value::Text(text)] = call else {
@@ -105,15 +115,21 @@ pub(crate) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Ret
         rows.retain(|(_, text)| !text.is_empty() && !query.is_empty());
         for rows in rows.chunks(model.options.texts_max()) {
             for _ in rows {
-                budget::spend(session, Limit::ModelCallsPerMinute)?;
+                budget::spend_model_call(session)?;
             }
             let texts = Vec::from_iter(rows.iter().map(|(_, text)| *text));
-            let call = async |embedder: &mut Embedder| {
-                embedder
-                    .rerank(&session.worker, session.claimant(), &model, query, &texts)
+            let call = async |client: &mut ModelClient| {
+                client
+                    .rerank(
+                        &session.worker,
+                        &session.model_caller(),
+                        &model,
+                        query,
+                        &texts,
+                    )
                     .await
             };
-            let found = with_retries(session, &model, &mut calls.embedder, call).await?;
+            let found = with_retries(session, &model, &mut calls.client, call).await?;
             for ((at, _), score) in rows.iter().zip(found) {
                 scores[*at] = Value::Float8(score);
             }
@@ -130,19 +146,19 @@ pub(crate) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Ret
 async fn with_retries<T>(
     session: &Session,
     model: &Model,
-    embedder: &mut Embedder,
-    call: impl AsyncFn(&mut Embedder) -> Result<T>,
+    client: &mut ModelClient,
+    call: impl AsyncFn(&mut ModelClient) -> Result<T>,
 ) -> Result<T> {
     let (runtime, mut attempts) = (&session.worker.runtime, 0);
     loop {
-        let failure = match call(embedder).await {
+        let failure = match call(client).await {
             Ok(answer) => return Ok(answer),
             Err(failure) => failure,
         };
         let pause_ms =
-            (CONSUMER_BACKOFF_MS_MIN << attempts).max(embedder.retry_after.as_millis() as u64);
+            (CONSUMER_BACKOFF_MS_MIN << attempts).max(client.retry_after.as_millis() as u64);
         attempts += 1;
-        if !embedder.is_unavailable || attempts == EMBED_ATTEMPTS || pause_ms > PAUSE_MS_MAX {
+        if !client.is_unavailable || attempts == EMBED_ATTEMPTS || pause_ms > PAUSE_MS_MAX {
             // The error leaves a `SECURITY DEFINER` function, so the role that has logged in reads it too.
             let login = session.catalog().authority(session.login.id);
             return Err(redacted(model, &[&session.who(), &login], failure));
