@@ -94,7 +94,7 @@ await startPortal();
 const folder = join(root, "examples/notes");
 cpSync("../../examples/notes", folder, { recursive: true, filter: (path) => !path.endsWith(".data") });
 symlinkSync(resolve(".."), join(root, "bindings"));
-const example = spawn(process.execPath, ["dev/start.js", "--port", "0", "--issuer", issuer], {
+const example = spawn(process.execPath, ["dev/start.js", "--port", "0", "--stand-in-model", "--issuer", issuer], {
   cwd: folder,
   env: { ...process.env, NDB: resolve(NDB) },
   stdio: ["ignore", "pipe", "inherit"],

@@ -1,5 +1,5 @@
 // Runs a copy of `examples/notes/` by its start script, and follows its tutorial as two users. The tests build on each other.
-// With `NOTES_SCREENSHOTS=folder` they also write pictures.
+// With `NOTES_SCREENSHOTS=folder` they also write pictures. With `NOTES_REAL_MODEL=1` the server downloads its model.
 
 import assert from "node:assert/strict";
 import { execFileSync, spawn } from "node:child_process";
@@ -16,7 +16,8 @@ const folder = join(root, "examples/notes");
 cpSync("../../examples/notes", folder, { recursive: true, filter: (path) => !path.endsWith(".data") });
 symlinkSync(resolve(".."), join(root, "bindings"));
 
-const example = spawn(process.execPath, ["dev/start.js", "--port", "0"], {
+const model = process.env.NOTES_REAL_MODEL ? [] : ["--stand-in-model"];
+const example = spawn(process.execPath, ["dev/start.js", "--port", "0", ...model], {
   cwd: folder,
   env: { ...process.env, NDB: resolve(NDB) },
   stdio: ["ignore", "pipe", "inherit"],
@@ -95,7 +96,7 @@ test("the tutorial's excerpts are in the example", () => {
 test("a search finds notes by their meaning, and a shared note enters an open search", async () => {
   await ada.click("Add sample notes");
   await ada.fill("Search", "my cat is ill");
-  await bob.fill("Search", "holiday");
+  await bob.fill("Search", "hotel for the trip");
   await ada.see("1 note by words and meaning");
   await ada.see("Vet on Thursday");
   await bob.see("0 notes by words and meaning");

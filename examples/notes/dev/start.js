@@ -32,7 +32,7 @@ const { values: options } = parseArgs({
     port: { type: "string", default: "8000" },
     "token-seconds": { type: "string", default: "300" },
     issuer: { type: "string" },
-    "local-model": { type: "boolean" },
+    "stand-in-model": { type: "boolean" },
     "model-url": { type: "string" },
     model: { type: "string", default: "stand-in" },
   },
@@ -117,10 +117,12 @@ async function provider(site) {
   };
 }
 
-/** Returns the statements that define the model. Without an option for a real one it starts the stand-in. */
+/** Returns the statements that define the model. By default the server runs it. */
 async function modelSql() {
-  if (options["local-model"])
+  if (!options["stand-in-model"] && !options["model-url"]) {
+    console.log("The first start downloads a model of 90 MB. Without a network, add --stand-in-model.");
     return `CREATE MODEL IF NOT EXISTS notes_model WITH (provider = 'local', model = '${LOCAL_MODEL}');`;
+  }
   const url = literal(options["model-url"] ?? `${await serve(port(2), model)}/v1/embeddings`);
   return `
     CREATE MODEL IF NOT EXISTS notes_model WITH (url = ${url}, dimensions = ${DIMENSIONS});
