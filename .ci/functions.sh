@@ -25,6 +25,24 @@ has_data() { # has_data FOLDER SOURCE: whether the test data has this folder; re
     return 1
 }
 
+download_model() { # download_model NAME FILE…: the files that every model has and these, under their paths on the Hub
+    local file
+    for file in config.json tokenizer.json model.safetensors "${@:2}"; do
+        curl --silent --show-error --fail --location --retry 3 --create-dirs \
+            --output "$cache/nodedb-ci-models/$1/resolve/main/$file" \
+            "${HF_ENDPOINT:-https://huggingface.co}/$1/resolve/main/$file" || return
+    done
+}
+
+mirror_models() { # serves the downloaded models until the command ends, and points HF_ENDPOINT at them
+    local output port
+    exec {output}< <(exec python3 -u -m http.server --bind 127.0.0.1 --directory "$cache/nodedb-ci-models" 0 2>/dev/null)
+    # shellcheck disable=SC2064
+    trap "kill $!" EXIT
+    # It prints "Serving HTTP on 127.0.0.1 port 40000 …".
+    read -r _ _ _ _ _ port _ <&"$output" && export HF_ENDPOINT=http://127.0.0.1:$port
+}
+
 install_from_conda() { # install_from_conda PACKAGE VERSION
     rm -rf "$cache/nodedb-ci-$1-$2"
     has micromamba || { echo "put $1 $2 or micromamba on the PATH"; return 1; }

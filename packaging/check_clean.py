@@ -8,21 +8,17 @@ in such a system, and starts its entry point.
 It needs root, debootstrap, iproute2 and curl. It downloads Debian's packages, the npm package koffi, and a model.
 """
 
-import ipaddress
 import json
 import os
 import re
-import shlex
 import shutil
 import signal
-import socket
 import ssl
 import subprocess
 import sys
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
-from urllib.parse import urlsplit
 
 from clean_root import OUTSIDE, Root, minimal, with_languages
 
@@ -41,17 +37,17 @@ SEARCH = "SELECT body FROM tickets ORDER BY rrf(bm25_score(tickets, $1), meaning
 # The question has no word of its answer.
 QUESTION, ANSWER = "I can't log in", "Forgot my password"
 
-# Each program takes a location and its options, and prints the best row.
+# Each program takes a location, and prints the best row.
 PYTHON = f"""
-import json, sys, nodedb
-with nodedb.connect(sys.argv[1], autocommit=True, **json.loads(sys.argv[2])) as db:
+import sys, nodedb
+with nodedb.connect(sys.argv[1], autocommit=True) as db:
     for statement in {SCHEMA!r}:
         db.execute(statement)
     print(db.execute({SEARCH.replace("$1", "%(words)s")!r}, {{"words": {QUESTION!r}}}).fetchone()[0])
 """
 NODE = f"""
 import {{ connect }} from "{NAMES["node"]}";
-const db = await connect(process.argv[2], JSON.parse(process.argv[3]));
+const db = await connect(process.argv[2]);
 for (const statement of {json.dumps(SCHEMA)}) await db.query(statement);
 console.log((await db.query({json.dumps(SEARCH)}, [{json.dumps(QUESTION)}])).rows[0].body);
 await db.close();
@@ -102,24 +98,15 @@ def application(work: Path, packages: list[Path], program: str, text: str) -> Ro
     return root
 
 
-def hub_settings() -> dict[str, str]:
-    """A model hub with a private address must be allowed."""
-    host = urlsplit(os.environ.get("HF_ENDPOINT", "https://huggingface.co")).hostname
-    return {} if ipaddress.ip_address(socket.gethostbyname(host)).is_global else {"outbound_allow": host}
-
-
 def expect_searches(root: Root, ndb: str, program: str):
-    settings = hub_settings()
-    flags = " ".join(f"--{name.replace('_', '-')} {value}" for name, value in settings.items())
     on_server = f"""
         mkfifo ready
-        {ndb} serve --pg-port 0 --http-port 0 --native-port 0 {flags} >ready &
+        {ndb} serve --pg-port 0 --http-port 0 --native-port 0 >ready &
         exec 3<ready
         read -r line <&3
-        {program} "ndb://${{line##*native=}}" {{}}"""
+        {program} ndb://${{line##*native=}}"""
     expect(f"a server answers {QUESTION!r} with {ANSWER!r}", root.run(on_server).strip(), ANSWER)
-    embedded = f"{program} embedded {shlex.quote(json.dumps(settings))}"
-    expect("an embedded node gives that answer too", root.run(embedded).strip(), ANSWER)
+    expect("an embedded node gives that answer too", root.run(f"{program} embedded").strip(), ANSWER)
 
 
 def npm_files(dist: Path, kind: str) -> list[Path]:
