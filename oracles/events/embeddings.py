@@ -406,6 +406,46 @@ def reranking(node, options):
     return problems
 
 
+def budget_of_an_owner(node, options):
+    endpoint, problems = Endpoint(), []
+    url = f"http://127.0.0.1:{endpoint.server_port}/"
+    run(
+        node,
+        f"CREATE MODEL paid WITH (url = '{url}', api_key = '{KEY}', dimensions = {len(vector_of('a'))})",
+        "CREATE ROLE thrifty LOGIN",
+        "ALTER ROLE thrifty BUDGET (model_calls_per_minute = '10')",
+        "GRANT USAGE ON MODEL paid TO thrifty",
+        "CREATE SCHEMA thrifty AUTHORIZATION thrifty",
+    )
+    same = "CREATE OR REPLACE FUNCTION same(x text) RETURNS text IMMUTABLE LANGUAGE plpgsql AS 'BEGIN {} RETURN x; END'"
+    many = "IF current_setting(''application_name'') = ''consumer'' THEN "
+    many += "FOR i IN 1..30 LOOP PERFORM embed(''paid'', ''n'' || i); END LOOP; END IF;"
+    add = "ALTER TABLE own ALTER v ADD EMBED (same(a)) USING paid"
+    steps = [
+        (same.format(many), None),
+        (f"CREATE TABLE own (id int PRIMARY KEY, a text, v vector({len(vector_of('a'))}))", None),
+        ("INSERT INTO own SELECT g, 'a' FROM generate_series(1, 20) g", None),
+        (add, "53N01"),
+        (f"UPDATE own SET v = '{list(vector_of('a'))}' WHERE id > 1", None),
+        (add, None),
+        (same.format(""), "53N01"),
+    ]
+    with psycopg.connect(node.url(role="thrifty"), autocommit=True) as connection:
+        for statement, expected in steps:
+            try:
+                code = connection.execute(statement) and None
+            except psycopg.Error as error:
+                code = error.sqlstate
+            problems += expect(statement, code, expected)
+    error = "SELECT last_error FROM ndb_consumers JOIN ndb_embeddings ON id = consumer_id WHERE table_name = 'own'"
+    deadline = time.monotonic() + 20
+    while not (found := run(node, error)[0][0] or "") and time.monotonic() < deadline:
+        time.sleep(0.1)
+    problems += expect("calls in the expression are limited", "model_calls_per_minute" in found, True)
+    run(node, "DROP OWNED BY thrifty CASCADE", "DROP ROLE thrifty", "DROP MODEL paid")
+    return problems
+
+
 def memory_of_requests(node, options):
     """Requests to an endpoint that hangs count against the memory limit."""
     has_ended = threading.Event()
@@ -502,6 +542,7 @@ def main():
         queries,
         expressions,
         reranking,
+        budget_of_an_owner,
         memory_of_requests,
         copies_and_secrets,
     ]

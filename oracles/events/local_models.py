@@ -1,7 +1,7 @@
 """Models inside the server, against the recorded answers of the package `sentence-transformers`.
 
 Each vector must have a cosine of at least 0.999 with the recorded one, and each score of the cross-encoder must agree. Further
-checks: a folder, a proxy, a cancelled call, and the demo with and without a network. It downloads two models from the
+checks: a folder, a proxy, a cancelled call, budgets, and the demo with and without a network. It downloads two models from the
 Hugging Face Hub, or from `HF_ENDPOINT`.
 
 `--record` writes `local_models.json` again. Only that needs `sentence-transformers`.
@@ -20,7 +20,10 @@ import subprocess
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor, as_completed
 from pathlib import Path
+
+import psycopg
 
 from testbed.server import Server
 
@@ -128,6 +131,31 @@ def scores(node, _):
     return problems + expect("it ends soon", time.monotonic() - started < 10, True)
 
 
+def budgets(node, _):
+    run(node, "CREATE ROLE greedy LOGIN", "GRANT USAGE ON MODEL judge TO greedy")
+    heavy = "SELECT max(rerank('judge', 'q', repeat('word ', 500) || g)) FROM generate_series(1, 8) g"
+
+    def seconds(query, role="greedy"):
+        started = time.monotonic()
+        with psycopg.connect(node.url(role=role)) if role else connect(node) as connection:
+            connection.execute(query)
+        return time.monotonic() - started
+
+    one, threads = seconds(heavy), math.ceil(len(os.sched_getaffinity(0)) / 2)
+    with ThreadPoolExecutor(10 * threads) as pool:
+        flood = [pool.submit(seconds, heavy) for _ in range(10 * threads)]
+        next(as_completed(flood))
+        pool.submit(seconds, "SELECT rerank('judge', 'a', 'b')", None).result()
+        problems = expect("another role does not wait for all", sum(own.done() for own in flood) <= 5 * threads, True)
+    # One pass uses up the CPU time of far longer than the next statement may wait.
+    run(node, "ALTER ROLE greedy BUDGET (cpu_per_second = '5ms')")
+    try:
+        seconds(f"SET statement_timeout = {int(4000 * one)}; {heavy}; {heavy}")
+        return problems + ["the CPU time of a model is not charged"]
+    except psycopg.Error as error:
+        return problems + expect("beyond the budget", error.sqlstate in ("57014", "53N01"), True)
+
+
 def demo(node, ndb):
     folder, problems = f"{node.folder}/demo", []
     for has_model, expected in ((False, "This part is left out"), (True, "│ ndb-barista")):
@@ -149,7 +177,7 @@ def main():
         return record()
     node, results = Server(options.ndb, cores=2), []
     try:
-        for check in (vectors, scores, demo):
+        for check in (vectors, scores, budgets, demo):
             results.append(check(node, options.ndb))
             print(*results[-1], sep="\n", end="\n" * bool(results[-1]), flush=True)
     finally:

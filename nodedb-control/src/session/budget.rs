@@ -168,6 +168,21 @@ pub fn spend(session: &Session, limit: Limit) -> Result<()> {
     })
 }
 
+/// Counts one text that a routine sends to a model. In a background job, the job's owner pays, because no client has paid
+/// for that call. Fails with 53N01 if it comes too early.
+pub(super) fn spend_model_call(session: &Session) -> Result<()> {
+    let limit = Limit::ModelCallsPerMinute;
+    if of_client(session).is_some() {
+        return spend(session, limit);
+    }
+    match session.principal().allowance(&session.worker.node) {
+        Some(own) if own.limit(limit).is_some() => {
+            own.spend(limit, session.worker.runtime.now_ns())
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Returns the timeout of a statement for which the session has asked for `wanted_ns`.
 pub(super) fn timeout_ns(session: &Session, wanted_ns: Option<u64>) -> Option<u64> {
     let Some(own) = &session.kept.spending else {

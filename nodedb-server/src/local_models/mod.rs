@@ -10,7 +10,7 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use nodedb_inference::{CrossEncoder, SentenceModel, WEIGHTS, unusable};
 use nodedb_protocol::outbound::Http;
-use nodedb_transaction::node::model::{Caller, LocalModels};
+use nodedb_transaction::node::model::{LocalModels, Requester};
 use nodedb_types::{Failure, Result};
 use tokio::sync::Semaphore;
 
@@ -82,13 +82,13 @@ impl Models {
         kind.loaded.get(model, load).await
     }
 
-    /// Runs one pass through a model, at the cost of `caller`.
+    /// Runs one pass through a model, at the cost of `requester`.
     async fn pass<T: Send + 'static>(
         &self,
-        caller: &Caller,
+        requester: &Requester,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T> {
-        let turn = self.turns.take(caller).await?;
+        let turn = self.turns.take(requester).await?;
         self.compute(move || turn.run(work)).await
     }
 
@@ -113,7 +113,7 @@ async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) 
 impl LocalModels for Models {
     fn embed<'a>(
         &'a self,
-        caller: &'a Caller,
+        requester: &'a Requester,
         model: &'a str,
         texts: Vec<String>,
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>> {
@@ -122,7 +122,7 @@ impl LocalModels for Models {
             let mut vectors = Vec::with_capacity(texts.len());
             for texts in texts.chunks(PASS_TEXTS) {
                 let (model, texts) = (model.clone(), texts.to_vec());
-                vectors.extend(self.pass(caller, move || model.embed(&texts)).await?);
+                vectors.extend(self.pass(requester, move || model.embed(&texts)).await?);
             }
             Ok(vectors)
         })
@@ -130,7 +130,7 @@ impl LocalModels for Models {
 
     fn rerank<'a>(
         &'a self,
-        caller: &'a Caller,
+        requester: &'a Requester,
         model: &'a str,
         query: &'a str,
         texts: Vec<String>,
@@ -141,7 +141,7 @@ impl LocalModels for Models {
             for texts in texts.chunks(PASS_TEXTS) {
                 let (model, query, texts) = (model.clone(), query.to_owned(), texts.to_vec());
                 scores.extend(
-                    self.pass(caller, move || model.score(&query, &texts))
+                    self.pass(requester, move || model.score(&query, &texts))
                         .await?,
                 );
             }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use nodedb_bridge::budget::share::Claimant;
 use nodedb_bridge::budget::throttle::Throttle;
 use nodedb_bridge::schedule::thread_cpu_ns;
-use nodedb_transaction::node::model::Caller;
+use nodedb_transaction::node::model::Requester;
 use nodedb_types::{Failure, Result};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -33,10 +33,10 @@ impl Turns {
     }
 
     /// Waits for the caller's earlier passes, and then while its CPU time is used up.
-    pub(super) async fn take(&self, caller: &Caller) -> Result<Turn> {
-        let permit = self.queue_of(caller.claimant).acquire_owned().await;
+    pub(super) async fn take(&self, requester: &Requester) -> Result<Turn> {
+        let permit = self.queue_of(requester.claimant).acquire_owned().await;
         let _permit = permit.map_err(|_| Failure::internal("the queue of a model is closed"))?;
-        let throttle = caller.throttle.clone();
+        let throttle = requester.throttle.clone();
         if let Some(throttle) = &throttle
             && let Some(until_ns) = throttle.paused_until_ns()
         {

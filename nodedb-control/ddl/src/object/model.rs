@@ -12,7 +12,7 @@ use nodedb_transaction::catalog::model::{self, Model, Options, Provider, Task, i
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::system;
-use nodedb_transaction::node::model::Caller;
+use nodedb_transaction::node::model::Requester;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
 use nodedb_types::{Failure, RelationName, Result, SqlState};
 
@@ -148,12 +148,14 @@ async fn configure(
         return Err(invalid("a local model needs the option model")
             .with_hint("Specify a name such as 'sentence-transformers/all-MiniLM-L6-v2', or the absolute path of a directory."));
     };
-    let caller = Caller {
+    let requester = Requester {
         claimant: ddl.context.deadline.claimant(),
         throttle: None,
     };
     if options.task == Task::Rerank {
-        let loaded = stop.unless(models.rerank(&caller, model, "", Vec::new())).await?;
+        let loaded = stop
+            .unless(models.rerank(&requester, model, "", Vec::new()))
+            .await?;
         let warning = loaded.err().map(|failure| {
             Failure::new(SqlState::Warning, failure.message()).with_hint(
                 failure
@@ -165,7 +167,7 @@ async fn configure(
     }
     if options.dimensions == 0 {
         let sample = stop
-            .unless(models.embed(&caller, model, vec!["sample".to_owned()]))
+            .unless(models.embed(&requester, model, vec!["sample".to_owned()]))
             .await??;
         options.set("dimensions", &sample.concat().len().to_string())?;
     }

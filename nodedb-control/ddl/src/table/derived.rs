@@ -396,6 +396,9 @@ pub(crate) async fn recompute(
     let values = rewrite::same(table, table.kept().filter(|at| !is_outdated(at)));
     let (owner, new) = (rewrite::owner_of(ddl, table), Collection::clone(table));
     rewrite::replace(&owner, &Arc::new(unchanged), new, Some(&values), stop).await?;
+    for at in Vec::from_iter(table.kept().filter(is_outdated)) {
+        super::embedding::pay_for_backfill(&owner, &table.name, &table.columns[at].name).await?;
+    }
     let catalog = ddl.catalog();
     let now = catalog.require(&table.name)?;
     for index in catalog.indexes_of(now.id).filter(|_| !now.is_partitioned()) {

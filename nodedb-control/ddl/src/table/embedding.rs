@@ -9,14 +9,19 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use arrow::array::AsArray;
+use arrow::datatypes::Int64Type;
 use nodedb_expr::array::is_array;
+use nodedb_sql::build::Sql;
 use nodedb_sql::name::fold;
+use nodedb_sql::sql;
 use nodedb_sql::statement::model::Embed;
 use nodedb_sql::statement::table::{ColumnClause, ColumnDefinition};
 use nodedb_sql::stored::stored_expression;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_transaction::catalog::consumer::Position;
 use nodedb_transaction::catalog::model::{Task, address, expression};
+use nodedb_transaction::transaction::payments;
 use nodedb_types::properties::Embedding;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState};
 use sqlparser::ast::Expr;
@@ -94,12 +99,30 @@ pub async fn add(
         Box::pin(rewrite::as_owner(ddl, &old, changed, stop)).await?;
         changed = Collection::clone(ddl.catalog().require(table)?);
     }
+    pay_for_backfill(ddl, table, name).await?;
     let table = changed.id;
     changed.properties.embeddings.push(embedding);
     ddl.replace(changed).await?;
     consumer::create(ddl, id, &[table], Start::AfterCommit, stop).await?;
     // Its lag counts from now.
     consumer::set_position(ddl, id, Position::at(ddl.worker().node.clock.now())).await
+}
+
+/// Charges one model call for each row that has no vector in `column`. Fails with 53N01 beyond the budget.
+pub(super) async fn pay_for_backfill(
+    ddl: &DdlContext,
+    table: &RelationName,
+    column: &str,
+) -> Result<()> {
+    let count = async {
+        let (from, column) = (Sql::relation(table), Sql::name(column));
+        let query = sql!("SELECT count(*) FROM {} WHERE {} IS NULL", from, column);
+        let row = ddl.first_row(table, &query).await?;
+        Ok(row.map_or(0, |row| {
+            row.column(0).as_primitive::<Int64Type>().value(0) as u64
+        }))
+    };
+    payments::pay_for_model_calls(&ddl.reader(), Box::pin(count)).await
 }
 
 /// Returns the position of the column that holds the text `source`. For an expression it may add a hidden column to

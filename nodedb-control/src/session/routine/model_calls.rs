@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nodedb_bridge::budget::account::Charge;
 use nodedb_transaction::catalog::model::{Model, Task};
-use nodedb_transaction::node::model::{Caller, ModelClient, redacted};
+use nodedb_transaction::node::model::{ModelClient, Requester, redacted};
 use nodedb_transaction::transaction::routine_calls::Returned;
 use nodedb_types::limits::{CONSUMER_BACKOFF_MS_MIN, EMBED_ATTEMPTS};
 use nodedb_types::role_budget::Limit;
@@ -33,8 +33,8 @@ pub(crate) struct Calls {
 
 impl Session {
     /// Returns who is charged for the resources of the session's calls of models.
-    pub fn model_caller(&self) -> Caller {
-        Caller {
+    pub fn model_requester(&self) -> Requester {
+        Requester {
             claimant: self.claimant(),
             throttle: self.account().throttle().cloned(),
         }
@@ -70,7 +70,7 @@ pub(super) async fn embed(session: &Session, model: &str, text: &str) -> Result<
         budget::spend_model_call(session)?;
         let call = async |client: &mut ModelClient| {
             client
-                .embed(&session.worker, &session.model_caller(), &model, &[text])
+                .embed(&session.worker, &session.model_requester(), &model, &[text])
                 .await
         };
         let vector = Value::Vector(
@@ -122,7 +122,7 @@ pub(super) async fn rerank(session: &Session, arguments: &[Value]) -> Result<Ret
                 client
                     .rerank(
                         &session.worker,
-                        &session.model_caller(),
+                        &session.model_requester(),
                         &model,
                         query,
                         &texts,

@@ -30,7 +30,7 @@ const ESCAPED_BYTES: usize = 6;
 const INLINE_ANSWER_BYTES: usize = 64 << 10;
 
 /// Who is charged for the memory and the CPU time of a call (B2).
-pub struct Caller {
+pub struct Requester {
     pub claimant: Claimant,
     pub throttle: Option<Arc<Throttle>>,
 }
@@ -41,7 +41,7 @@ pub trait LocalModels: Send + Sync {
     /// The first call loads the model, and dropping the future stops the work.
     fn embed<'a>(
         &'a self,
-        caller: &'a Caller,
+        requester: &'a Requester,
         model: &'a str,
         texts: Vec<String>,
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>>;
@@ -49,7 +49,7 @@ pub trait LocalModels: Send + Sync {
     /// Like [`LocalModels::embed`], for a cross-encoder. Returns the relevance of each text to `query`, from 0 to 1.
     fn rerank<'a>(
         &'a self,
-        caller: &'a Caller,
+        requester: &'a Requester,
         model: &'a str,
         query: &'a str,
         texts: Vec<String>,
@@ -127,7 +127,7 @@ impl ModelClient {
     pub fn embed<'a>(
         &'a mut self,
         worker: &'a Worker,
-        caller: &'a Caller,
+        requester: &'a Requester,
         model: &'a Model,
         texts: &'a [&'a str],
     ) -> LocalBoxFuture<'a, Result<Vec<Vec<f32>>>> {
@@ -139,14 +139,14 @@ impl ModelClient {
                 let vectors = if options.provider == Provider::Local {
                     let models = worker.node.sessions.consumers.local_models()?;
                     let name = options.model.as_deref().unwrap_or_default();
-                    models.embed(caller, name, owned(texts)).await?
+                    models.embed(requester, name, owned(texts)).await?
                 } else {
                     let mut body = json!({ "input": texts });
                     if options.send_dimensions {
                         body["dimensions"] = json!(options.dimensions);
                     }
                     let bytes = texts.len() * options.dimensions as usize * ELEMENT_BYTES;
-                    self.request(worker, caller.claimant, options, (body, bytes), parse)
+                    self.request(worker, requester.claimant, options, (body, bytes), parse)
                         .await?
                 };
                 check(&vectors, texts.len(), options.dimensions as usize).map(|()| vectors)
@@ -159,7 +159,7 @@ impl ModelClient {
     pub fn rerank<'a>(
         &'a mut self,
         worker: &'a Worker,
-        caller: &'a Caller,
+        requester: &'a Requester,
         model: &'a Model,
         query: &'a str,
         texts: &'a [&'a str],
@@ -172,7 +172,7 @@ impl ModelClient {
                 let scores = if options.provider == Provider::Local {
                     let models = worker.node.sessions.consumers.local_models()?;
                     let name = options.model.as_deref().unwrap_or_default();
-                    models.rerank(caller, name, query, owned(texts)).await?
+                    models.rerank(requester, name, query, owned(texts)).await?
                 } else {
                     let body = match options.provider {
                         Provider::Tei => {
@@ -181,8 +181,14 @@ impl ModelClient {
                         _ => json!({ "query": query, "documents": texts }),
                     };
                     let bytes = texts.iter().map(|text| text.len() * ESCAPED_BYTES).sum();
-                    self.request(worker, caller.claimant, options, (body, bytes), parse_scores)
-                        .await?
+                    self.request(
+                        worker,
+                        requester.claimant,
+                        options,
+                        (body, bytes),
+                        parse_scores,
+                    )
+                    .await?
                 };
                 if scores.len() != texts.len() || !scores.iter().all(|score| score.is_finite()) {
                     return Err(undelivered(

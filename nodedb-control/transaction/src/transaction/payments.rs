@@ -27,6 +27,20 @@ pub(crate) fn pay(context: &StatementContext, limit: Limit, units: u64) -> Resul
     Ok(())
 }
 
+/// Counts the model calls that a schema change leaves to an `EMBED` column. `calls` is awaited only if they are limited.
+pub async fn pay_for_model_calls(
+    context: &StatementContext,
+    calls: impl Future<Output = Result<u64>>,
+) -> Result<()> {
+    let limit = Limit::ModelCallsPerMinute;
+    let activity = context.worker.node.sessions.activity(context.session);
+    let most = activity.and_then(|own| own.allowance.as_ref()?.limit(limit));
+    match most {
+        Some(_) => pay(context, limit, calls.await?),
+        None => Ok(()),
+    }
+}
+
 /// Counts rows that the server stores for the client against `system_bytes_per_day`. `sizes` has the bytes of data of each
 /// row. Fails with 53N01 if they do not fit.
 pub fn pay_for_rows(

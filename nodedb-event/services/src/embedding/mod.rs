@@ -324,10 +324,14 @@ impl Filler {
         model: &Model,
         texts: &[&str],
     ) -> Result<Vec<Vec<f32>>> {
-        let (worker, caller, client) = (session.worker(), &session.model_caller(), &mut self.client);
+        let (worker, requester, client) = (
+            session.worker(),
+            &session.model_requester(),
+            &mut self.client,
+        );
         let mut rounds = 0;
         loop {
-            let vectors = client.embed(worker, caller, model, texts).await;
+            let vectors = client.embed(worker, requester, model, texts).await;
             let shown = |failure| redacted(model, &[&session.who()], failure);
             let failure = match vectors.map_err(shown) {
                 Err(failure)
@@ -344,7 +348,7 @@ impl Filler {
                 return Err(Failure::new(SqlState::InvalidParameterValue, message));
             }
             if client
-                .embed(worker, caller, model, &[PROBE])
+                .embed(worker, requester, model, &[PROBE])
                 .await
                 .is_err()
             {

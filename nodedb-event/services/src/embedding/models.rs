@@ -1,13 +1,13 @@
 //! `SHOW MODELS`, and the rows of `ndb_models` and `ndb_embeddings`.
 //!
-//! Every role sees which models there are. Only the owner sees a URL, and only a superuser can ask for a key.
+//! Every role sees which models there are. Only the owner sees a URL or a folder, and only a superuser can ask for a key.
 
 use std::sync::Arc;
 
 use nodedb_control::session::utility::{self, TEXT};
 use nodedb_expr::catalog::ResultColumn;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::catalog::model::{self, Model};
+use nodedb_transaction::catalog::model::{self, Model, Provider};
 use nodedb_types::access::{Authority, Grant};
 use nodedb_types::acl::AclItem;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
@@ -61,6 +61,8 @@ pub(crate) fn models(
             .whole
             .as_ref()
             .map(|all| Vec::from_iter(all.iter().map(|grant| item(grant).to_string())).join("\n"));
+        let is_folder = |name: &str| options.provider == Provider::Local && name.starts_with('/');
+        let is_shown = |name: &&str| !is_folder(name) || access.is_owned_by(who);
         let mut row: Vec<Value> = vec![
             model.name.to_string().into(),
             role(access.owner).into(),
@@ -70,7 +72,7 @@ pub(crate) fn models(
                 .as_deref()
                 .filter(|_| access.is_owned_by(who))
                 .into(),
-            options.model.as_deref().into(),
+            options.model.as_deref().filter(is_shown).into(),
             match options.dimensions {
                 0 => Value::Null,
                 dimensions => Value::Int4(dimensions as i32),
