@@ -118,6 +118,23 @@ async fn a_value_has_the_rules_of_its_statement() {
 }
 
 #[tokio::test]
+async fn permanent_refusals_of_a_write() {
+    let (server, _owner, _folder) = open("values-refusals").await;
+    let reply = put(&server, &photos("content?album=%FE"), ADA, b"new").await;
+    reply.refused(400, "22021");
+    let sql = b"CREATE TOKEN page FOR ada VALID FOR '1 hour' RESTRICTED READ ONLY";
+    let created = request(&server, "POST /v1/query", &format!("{SQL}{OWNER}"), sql).await;
+    let created = created.json();
+    let token = created["rows"][0][0].as_str().expect("a token");
+    let login = format!("Authorization: Bearer {token}\r\n");
+    let reply = put(&server, FIRST, &login, b"new").await;
+    reply.refused(403, "25006");
+    let sql = b"UPDATE photos SET caption = 'new'";
+    let reply = request(&server, "POST /v1/query", &format!("{SQL}{login}"), sql).await;
+    reply.refused(403, "25006");
+}
+
+#[tokio::test]
 async fn a_value_is_stored_as_sent_and_never_served_as_a_page() {
     let (server, owner, _folder) = open("values-media").await;
     let large = [&b"\xff\xd8\xff\0"[..], &vec![7; 3 << 20]].concat();

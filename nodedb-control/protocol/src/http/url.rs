@@ -16,7 +16,9 @@ pub(super) fn decoded(text: &str) -> Result<String> {
     let bytes = text.as_bytes();
     let (mut out, mut at) = (Vec::with_capacity(bytes.len()), 0);
     while let Some(byte) = bytes.get(at) {
-        let escaped = text.get(at + 1..at + 3).filter(|hex| *byte == b'%' && !hex.starts_with('+'));
+        let escaped = text
+            .get(at + 1..at + 3)
+            .filter(|hex| *byte == b'%' && !hex.starts_with('+'));
         match escaped.and_then(|hex| u8::from_str_radix(hex, 16).ok()) {
             Some(escaped) => {
                 out.push(escaped);

@@ -64,6 +64,12 @@ impl Principal {
         self.restricted.is_some()
     }
 
+    /// Whether the login can never write, because of its token.
+    pub fn is_read_only(&self) -> bool {
+        let terms = self.restricted.as_ref();
+        terms.is_some_and(|own| own.restriction.is_read_only)
+    }
+
     pub fn subject(&self) -> Option<&Subject> {
         self.restricted.as_ref()?.subject.as_ref()
     }
