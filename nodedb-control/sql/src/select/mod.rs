@@ -305,6 +305,9 @@ pub(crate) fn item(parser: &mut Parser) -> ParseResult<SelectItem> {
     let expr = parser.expr()?;
     let options = match &expr {
         Expr::QualifiedWildcard(_, token) => star_options(parser, token.clone())?,
+        Expr::CompoundFieldAccess { .. } if parser.sees("exclude") && is(parser.ahead(1), "(") => {
+            return crate::grammar::unsupported("EXCLUDE after the fields of an expression");
+        }
         _ => star(AttachedToken::empty()),
     };
     let is_labelled = parser.eat("as")

@@ -72,24 +72,40 @@ fn statistics(at: usize, column: &ResultColumn) -> [Sql; STATISTICS.len()] {
             DataType::Bool | DataType::Date | DataType::Timestamp | DataType::TimestampTz
         );
     let hashed = if is_hashed { &value } else { &text };
-    let of_numbers = |template| {
-        if is_number(of) {
-            Sql::fill(template, &[&value])
-        } else {
-            null()
-        }
+    // Beyond these bounds, a sum of squares or the cast to `double precision` could fail.
+    let fits = match of {
+        DataType::Float8 => Some(sql!("abs({}) <= 1e140", value)),
+        DataType::Numeric(_) => Some(sql!(
+            "{} = 0 OR abs({}) BETWEEN 1e-140 AND 1e140",
+            value,
+            value
+        )),
+        _ => None,
     };
+    let of_numbers = |template, fits: Option<&Sql>| match (Sql::fill(template, &[&value]), fits) {
+        _ if !is_number(of) => null(),
+        (call, Some(fits)) => sql!(
+            "CASE WHEN bool_and({}) THEN {} FILTER (WHERE {}) END",
+            fits,
+            call,
+            fits
+        ),
+        (call, None) => call,
+    };
+    let moment = |template| of_numbers(template, fits.as_ref());
+    let quartile =
+        |template| of_numbers(template, fits.as_ref().filter(|_| of != DataType::Float8));
     [
         Sql::string(&column.name),
         Sql::string(&column.declared().data_type.name()),
         min,
         max,
         sql!("least(approx_count_distinct({}), count({}))", hashed, value),
-        of_numbers("avg({})"),
-        of_numbers("stddev({})"),
-        of_numbers("percentile_cont(0.25) WITHIN GROUP (ORDER BY {})"),
-        of_numbers("percentile_cont(0.5) WITHIN GROUP (ORDER BY {})"),
-        of_numbers("percentile_cont(0.75) WITHIN GROUP (ORDER BY {})"),
+        moment("avg({})"),
+        moment("stddev({})"),
+        quartile("percentile_cont(0.25) WITHIN GROUP (ORDER BY {})"),
+        quartile("percentile_cont(0.5) WITHIN GROUP (ORDER BY {})"),
+        quartile("percentile_cont(0.75) WITHIN GROUP (ORDER BY {})"),
         sql!("count(*)"),
         sql!(
             "100.0 * (count(*) - count({})) / nullif(count(*), 0)",
