@@ -22,7 +22,7 @@ const OPTIONS: [(usize, &str); 8] = [
 ];
 /// The table, the column, the text, the model, and whether the consumer is paused.
 const EMBEDDINGS: &str = "SELECT quote_ident(e.schema_name) || '.' || quote_ident(e.table_name), quote_ident(e.column_name), \
-     CASE WHEN e.is_expression THEN e.source_column ELSE quote_ident(e.source_column) END, \
+     CASE WHEN e.is_expression THEN pg_get_expr(e.source_column, 0) ELSE quote_ident(e.source_column) END, \
      quote_ident(e.model), c.state = 'paused' \
      FROM pg_catalog.ndb_embeddings e LEFT JOIN pg_catalog.ndb_consumers c ON c.id = e.consumer_id ORDER BY 1, 2";
 

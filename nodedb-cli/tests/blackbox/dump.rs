@@ -454,6 +454,11 @@ async fn rows_and_definitions_follow_what_they_need() {
         CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END';
         CREATE TRIGGER skip INSTEAD OF INSERT ON named FOR EACH ROW EXECUTE FUNCTION skip();
         CREATE FUNCTION put() RETURNS void BEGIN ATOMIC INSERT INTO named VALUES (1); END;
+        CREATE MODEL m WITH (url = 'http://localhost:1/', dimensions = 2);
+        CREATE FUNCTION clean(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT $1';
+        CREATE TABLE embedded (id int PRIMARY KEY, a text, v vector(2) EMBED (clean(a)) USING m);
+        CREATE FUNCTION score(a text) RETURNS float8 RETURN rerank('r', a, embed('m', a)::text);
+        CREATE VIEW scored AS SELECT score(a) FROM embedded;
         ALTER TABLE computed ADD g int GENERATED ALWAYS AS (x + f(NULL)) STORED";
     from.connect().await.batch_execute(sql).await.expect(sql);
     let file = folders[0].path().join("1.sql");

@@ -32,8 +32,8 @@ pub use bind::{
 pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
 pub use bind::{CREATED_TABLE, PartitionCheck, is_same_condition, output_name};
 pub use bind::{
-    CallSite, Operands, check_body, declared_type, has_built_in_meaning, is_built_in, result_of,
-    routine_of, schema_of_call,
+    CallSite, Operands, check_body, declared_type, has_built_in_meaning, is_built_in, is_fallback,
+    result_of, routine_of, schema_of_call,
 };
 pub use bind::{
     Conflict, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,

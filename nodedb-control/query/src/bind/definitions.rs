@@ -66,7 +66,7 @@ struct Definitions;
 
 impl DefinitionBinder for Definitions {
     fn is_built_in(&self, name: &str) -> bool {
-        super::is_built_in(name)
+        super::is_built_in(name) && !super::is_fallback(name)
     }
 
     fn output_name(&self, e: &ast::Expr) -> String {

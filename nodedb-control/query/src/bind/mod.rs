@@ -162,7 +162,7 @@ pub use routine::callers::{CallSite, Operands, schema_of_call};
 pub use routine::define::{declared_type, routine_of};
 pub use routine::plpgsql;
 pub use routine::reach::{may_grant_access, read_by_rules};
-pub use routine::{has_built_in_meaning, is_built_in};
+pub use routine::{has_built_in_meaning, is_built_in, is_fallback};
 pub use select::output_name;
 pub use stored::{Place, rebound, with_renamed_routine};
 pub use system_column::INTERNAL_CTID;

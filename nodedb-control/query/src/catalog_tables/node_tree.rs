@@ -67,9 +67,10 @@ impl Place {
 
 impl Lookup {
     /// Implements `pg_get_expr`. A text that refers to no place, such as the bound of a partition, is SQL already.
+    /// If it is a stored expression, it gets the schemas that the search path requires.
     pub(super) fn printed_tree(&self, tree: &str, is_pretty: bool) -> Option<String> {
         let Some((place, oid, position)) = Place::read(tree) else {
-            return Some(tree.to_owned());
+            return Some(self.snapshot.expression(tree));
         };
         let snapshot = &self.snapshot;
         let keys = |table: &nodedb_types::Collection, columns: &[usize]| {

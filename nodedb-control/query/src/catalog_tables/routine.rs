@@ -317,7 +317,9 @@ fn dependencies(snapshot: &Snapshot) -> Vec<Values> {
     let mut rows = Vec::new();
     for routine in catalog.routines() {
         let relations = routine.required_relations().filter_map(id_of);
-        let all = relations.chain(routine.requires.routines.iter().copied());
+        // A dump would wait in vain for a built-in routine, such as `embed`.
+        let called = routine.requires.routines.iter().copied();
+        let all = relations.chain(called.filter(|id| listed.contains(&collection_oid(*id))));
         let others = all.filter(|id| *id != routine.id);
         let literals = routine.bound_texts();
         let literals = literals.flat_map(|text| snapshot.literal_targets(text));

@@ -27,7 +27,7 @@ use crate::context::BindContext;
 /// The binder operations that the catalog tables need for stored definitions. It is a trait because the binder itself
 /// depends on the catalog tables.
 pub(crate) trait DefinitionBinder: Send + Sync {
-    /// Whether a built-in function has this name.
+    /// Whether a stored call of this name without a schema can mean a built-in function.
     fn is_built_in(&self, name: &str) -> bool;
 
     /// The name of an output column that has no alias.
@@ -287,6 +287,9 @@ impl Snapshot {
             }
             None
         });
+        if edits.names.is_empty() && edits.operands.is_empty() {
+            return text.to_owned();
+        }
         edits.text(&tree)
     }
 

@@ -208,7 +208,8 @@ impl Snapshot {
             [] => self.routines_named(&public).next().is_none(),
             all => !is_taken && all.iter().all(|own| own.name == public),
         };
-        if is_plain {
+        let is_fallback = nodedb_query::is_fallback(name);
+        if is_plain && !is_fallback {
             return Ok(None);
         }
         let bound = self.bind_as_role(|context| schema_of_call(call, operands, context));
@@ -216,6 +217,7 @@ impl Snapshot {
             Ok(Some(schema)) if schema != PG_CATALOG => {
                 return Ok((is_taken || schema != PUBLIC).then_some(schema));
             }
+            Ok(Some(schema)) if is_fallback => return Ok(Some(schema)),
             Ok(_) if !is_taken || Package::of_function(name).is_some() => return Ok(None),
             Ok(_) => true,
             Err(failure) if failure.code() == SqlState::AmbiguousFunction => return Err(failure),

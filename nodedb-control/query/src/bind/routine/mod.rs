@@ -4,6 +4,7 @@
 //! |---|---|
 //! | this | finds the routines of a name, and binds a call of the one that is chosen |
 //! | [`statement`] | calls in `FROM`, and `CALL` |
+//! | [`names`] | the names that built-in functions have |
 //! | [`overload`] | the choice among them, and polymorphic types |
 //! | [`inline`] | simple functions in SQL as expressions |
 //! | [`define`] | `CREATE FUNCTION` and `CREATE PROCEDURE` |
@@ -17,6 +18,7 @@ pub(super) mod body;
 pub(super) mod callers;
 pub(super) mod define;
 mod inline;
+mod names;
 mod overload;
 pub mod plpgsql;
 pub(super) mod reach;
@@ -25,12 +27,10 @@ pub(super) mod statement;
 
 use std::sync::Arc;
 
-use nodedb_expr::aggregate::Aggregate;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::extension::Package;
 use nodedb_expr::function::resolve::resolve;
-use nodedb_expr::function::set::{is_set_function, record};
-use nodedb_expr::function::{Argument, absent, highlight, is_only_in_catalog, overloads};
+use nodedb_expr::function::{Argument, is_only_in_catalog};
 use nodedb_expr::name::{PG_CATALOG, denied, name_parts, schema_and_name};
 use nodedb_expr::rel::{SetCall, SetCallKind};
 use nodedb_expr::routine::{Callee, Compiled, Declared, Routine, RoutineKind, internal_routines};
@@ -47,6 +47,7 @@ use sqlparser::tokenizer::{Location, Span};
 
 use super::name::{Scope, fold_case};
 use super::{Binder, catalog, collation, document, domain, type_of, variable, view};
+pub use names::{has_built_in_meaning, is_built_in, is_fallback};
 use overload::{Actual, Candidate, Given, Wanted};
 
 /// Words of the grammar that look like calls.
@@ -391,6 +392,14 @@ impl Binder<'_> {
         if let Some(rank) = self.rank_of_built_in(schema.as_deref(), &name) {
             candidates.extend(built_in(&name, given).map(|own| Candidate { rank, ..own }));
         }
+        let is_of_user = |own: &Candidate| {
+            let routine = own.routine.as_ref();
+            routine.is_some_and(|routine| routine.name.schema() != PG_CATALOG)
+        };
+        let fits = |own: &Candidate| is_of_user(own) && own.takes(&given.types);
+        if is_fallback(&name) && candidates.iter().any(fits) {
+            candidates.retain(is_of_user);
+        }
         let mut best = overload::best(candidates, &given.types);
         let is_variable = |at: usize| {
             let is_in_routine = self.statement.variables.in_scope.is_some();
@@ -499,13 +508,14 @@ impl Binder<'_> {
         Ok(())
     }
 
-    /// The name of a built-in function with its schema, if `written` has none and `public` has routines of that name.
+    /// The name of a built-in function with its schema, if `written` has none and a routine of `public` could take the call.
     fn contested_built_in(&self, written: &ast::ObjectName) -> Option<(Location, Vec<ast::Ident>)> {
         let [only] = name_parts(written).ok()?[..] else {
             return None;
         };
         let (name, catalog) = (fold_case(only), &self.context.catalog);
-        if KEYWORDS.contains(&&*name) || catalog.routines_named(&(*name).into()).is_empty() {
+        let is_free = !is_fallback(&name) && catalog.routines_named(&(*name).into()).is_empty();
+        if KEYWORDS.contains(&&*name) || is_free {
             return None;
         }
         let (package, installed) = (Package::of_function(&name), catalog.extensions());
@@ -816,43 +826,6 @@ fn fields_of(data_type: DataType) -> Vec<(String, DataType)> {
         .iter()
         .map(|f| (f.name.clone(), f.data_type))
         .collect()
-}
-
-/// Whether a built-in function has this name.
-pub fn is_built_in(name: &str) -> bool {
-    !overloads(name).is_empty()
-        || Aggregate::named(name).is_some()
-        || nodedb_expr::aggregate::ordered_set::ORDERED_SETS
-            .iter()
-            .any(|(own, _)| *own == name)
-        || is_set_function(name)
-        || record(name).is_some()
-        || super::window::kind(name).is_some()
-        || absent::is_absent(name)
-}
-
-/// Whether `name` is a built-in function, or function-like syntax that the binder handles itself, such as `rrf` or
-/// `time_bucket_gapfill`.
-pub fn has_built_in_meaning(name: &str) -> bool {
-    const OF_BINDER: [&str; 11] = [
-        "enum_first",
-        "enum_last",
-        "enum_range",
-        "facet",
-        "interpolate",
-        "locf",
-        "median",
-        "rrf",
-        "time_bucket_gapfill",
-        super::cells::ARRAY_CELLS,
-        super::history::DIFF,
-    ];
-    is_built_in(name)
-        || OF_BINDER.contains(&name)
-        || nodedb_bridge::op::text::function_named(name).is_some()
-        || highlight::FUNCTIONS.iter().any(|own| own.name == name)
-        || super::populate::Populate::named(name).is_some()
-        || nodedb_expr::algorithm::Algorithm::named(name).is_some()
 }
 
 /// The built-in function that would be called if there were no routine.

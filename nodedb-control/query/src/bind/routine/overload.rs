@@ -121,7 +121,7 @@ impl Candidate {
         })
     }
 
-    fn takes(&self, types: &[Option<DataType>]) -> bool {
+    pub(super) fn takes(&self, types: &[Option<DataType>]) -> bool {
         let pairs = || self.wanted.iter().copied().zip(types.iter().copied());
         let converts = |pair| match pair {
             (Wanted::Is(wanted), Some(given)) => casts_implicitly(given, wanted),
