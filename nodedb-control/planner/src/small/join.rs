@@ -278,9 +278,12 @@ impl Planner<'_> {
         starts.sort_by(|(_, a), (_, b)| a.total.total_cmp(&b.total));
         let (mut best, mut rows_max): (Option<Planned>, f64) = (None, f64::INFINITY);
         let (mut depends_on_values, mut ignores_goal) = (false, false);
-        let cost = |planned: &Planned, ignores_goal: bool| match ignores_goal {
-            true => planned.total,
-            false => planned.cost_for(&demand),
+        let cost = |planned: &Planned, ignores_goal: bool| {
+            if ignores_goal {
+                planned.total
+            } else {
+                planned.cost_for(&demand)
+            }
         };
         for (at, start) in starts {
             let first_rows = start.rows;
