@@ -188,6 +188,11 @@ fn value_text(value: &Json, type_name: &str) -> Option<String> {
             let mut text = String::from("{");
             for (at, value) in values.iter().enumerate() {
                 text.push_str(if at > 0 { "," } else { "" });
+                // A vector and a JSON value can be JSON arrays too.
+                if value.is_array() && !element.contains("vec") && !element.starts_with("json") {
+                    text.extend(value_text(value, type_name));
+                    continue;
+                }
                 match value_text(value, element) {
                     Some(value) => nodedb_types::text::push_element(&value, &mut text),
                     None => text.push_str("NULL"),
