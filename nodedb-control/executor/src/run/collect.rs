@@ -346,18 +346,19 @@ impl Collected {
         match (self.how.kind, self.how.returns) {
             (AggregateKind::StringAgg, DataType::Bytea) => bytes(&rows),
             (AggregateKind::StringAgg, _) => text(&rows),
+            (AggregateKind::ArrayAgg, DataType::Array(element))
+                if !matches!(self.how.types[0], DataType::Array(_)) =>
+            {
+                let items = rows.iter().map(|row| &row[0]);
+                nodedb_types::value::Array::new(element, items).map(Value::Array)
+            }
             (AggregateKind::ArrayAgg, returns) => {
                 let items = if self.how.order.is_empty() && !self.how.distinct {
                     Cow::Borrowed(&self.values[..])
                 } else {
                     rows.iter().map(|row| row[0].clone()).collect()
                 };
-                match self.how.types[0] {
-                    DataType::Array(_) => {
-                        nodedb_expr::function::array::accumulated(&items, &returns)
-                    }
-                    _ => nodedb_expr::function::array::made(&items, &returns),
-                }
+                nodedb_expr::function::array::accumulated(&items, &returns)
             }
             (kind @ (AggregateKind::RangeUnion | AggregateKind::RangeIntersection), returns) => {
                 let values = rows.iter().map(|row| &row[0]);

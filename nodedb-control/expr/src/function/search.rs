@@ -12,15 +12,19 @@ use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, Float64Array};
+use arrow::array::{ArrayRef, AsArray, BinaryArray, Float64Array};
+use arrow::buffer::OffsetBuffer;
+use arrow::datatypes::Float64Type;
 use nodedb_types::json::Json;
+use nodedb_types::row::ValueRef;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
 use super::json::json;
 use super::set::SetFunction;
 use super::{Argument, Function, INT8, TEXT_TYPE, array, compare, row, wrong_arguments};
-use crate::batch::Evaluated;
+use crate::batch::{Evaluated, nulls_of_any};
+use crate::size::check_length;
 
 /// The SQL type in which a ranked search result is passed to rank fusion (`rrf`): an array of results of [`ENTRY`],
 /// with the best row first. It is also the type of the fused rows' encoded keys.
@@ -39,7 +43,8 @@ pub static ENTRY: Function = row(
     DataType::Bytea,
     entry,
     "a row's key with its distance or text score",
-);
+)
+.with_fast_path(entries);
 
 /// The function that finds a row in a ranking. Its arguments are `(ranking, key)`.
 pub static RANK_OF_KEY: Function = row(
@@ -229,17 +234,27 @@ struct Entry<'a> {
 }
 
 impl<'a> Entry<'a> {
-    fn read(item: &'a Value) -> Option<Entry<'a>> {
-        let Value::Bytea(bytes) = item else {
-            return None;
-        };
-        let (kind, rest) = bytes.split_first()?;
-        let (value, key) = rest.split_first_chunk()?;
-        Some(Entry {
-            is_score: *kind == 1,
-            value: f64::from_le_bytes(*value),
-            key,
-        })
+    /// The number of bytes before the key.
+    const HEAD: usize = 1 + size_of::<f64>();
+
+    fn write(&self, out: &mut Vec<u8>) {
+        out.push(u8::from(self.is_score));
+        out.extend_from_slice(&self.value.to_le_bytes());
+        out.extend_from_slice(self.key);
+    }
+
+    /// Returns the entry at a position below the length of `ranking`.
+    fn read(ranking: &'a Array, at: usize) -> Result<Entry<'a>> {
+        if let ValueRef::Bytea([kind, rest @ ..]) = ranking.view().get(at)?
+            && let Some((value, key)) = rest.split_first_chunk()
+        {
+            return Ok(Entry {
+                is_score: *kind == 1,
+                value: f64::from_le_bytes(*value),
+                key,
+            });
+        }
+        Err(Failure::internal("a malformed entry in a ranking"))
     }
 }
 
@@ -252,18 +267,58 @@ fn entry(arguments: &[Value]) -> Result<Value> {
     else {
         return Err(wrong_arguments(arguments));
     };
-    let parts: [&[u8]; 3] = [&[u8::from(*is_score)], &value.to_le_bytes(), key];
-    Ok(Value::Bytea(parts.concat()))
+    let mut bytes = Vec::with_capacity(Entry::HEAD + key.len());
+    let entry = Entry {
+        is_score: *is_score,
+        value: *value,
+        key,
+    };
+    entry.write(&mut bytes);
+    Ok(Value::Bytea(bytes))
+}
+
+/// Computes [`entry`] for all rows of a ranking, in one buffer.
+fn entries(arguments: &[Evaluated], _: &DataType) -> Option<ArrayRef> {
+    let [kinds, values, keys] = arguments else {
+        return None;
+    };
+    if !kinds.scalar
+        || values.scalar
+        || keys.scalar
+        || nulls_of_any(arguments, keys.array.len()).is_some()
+    {
+        return None;
+    }
+    let is_score = kinds.array.as_boolean_opt()?.value(0);
+    let values = values.array.as_primitive_opt::<Float64Type>()?.values();
+    let keys = keys.array.as_binary_opt::<i32>()?;
+    let lengths = || keys.offsets().lengths().map(|key| Entry::HEAD + key);
+    let size = lengths().sum();
+    check_length(size).ok()?;
+    budget::reserve(size);
+    let mut bytes = Vec::with_capacity(size);
+    for (&value, key) in budget::ticking(values.iter().zip(keys.iter().flatten())) {
+        Entry {
+            is_score,
+            value,
+            key,
+        }
+        .write(&mut bytes);
+    }
+    let offsets = OffsetBuffer::from_lengths(lengths());
+    Some(Arc::new(BinaryArray::new(offsets, bytes.into(), None)))
 }
 
 fn rank_of_key(arguments: &[Value]) -> Result<Value> {
     let [Value::Array(ranking), Value::Bytea(key)] = arguments else {
         return Err(wrong_arguments(arguments));
     };
-    let items = ranking.items()?;
-    let has_key = |item: &Value| Entry::read(item).is_some_and(|entry| entry.key == &key[..]);
-    let at = budget::ticking(&items).position(has_key);
-    Ok(at.map_or(Value::Null, |at| Value::Int8(at as i64 + 1)))
+    for at in 0..ranking.len() {
+        if Entry::read(ranking, at)?.key == &key[..] {
+            return Ok(Value::Int8(at as i64 + 1));
+        }
+    }
+    Ok(Value::Null)
 }
 
 fn score_of_ranks(arguments: &[Value]) -> Result<Value> {
@@ -287,7 +342,7 @@ fn score_of_ranks(arguments: &[Value]) -> Result<Value> {
 }
 
 /// The score of each key, from `(k, weights, strength, ranking…)`. A ranking without rows is NULL.
-fn fuse(arguments: &[Value]) -> Result<HashMap<Vec<u8>, f64>> {
+fn fuse(arguments: &[Value]) -> Result<HashMap<&[u8], f64>> {
     let [k, weights, strength, rankings @ ..] = arguments else {
         return Err(wrong_arguments(arguments));
     };
@@ -297,20 +352,21 @@ fn fuse(arguments: &[Value]) -> Result<HashMap<Vec<u8>, f64>> {
         let Value::Array(list) = list else {
             continue;
         };
-        budget::reserve(2 * list.bytes().len() + list.len() * 2 * size_of::<Value>());
-        let items = list.items()?;
-        let ends = [items.first(), items.last()].map(|item| item.and_then(Entry::read));
-        let [Some(first), Some(last)] = ends else {
+        let Some(end) = list.len().checked_sub(1) else {
             continue;
         };
-        for (at, entry) in budget::ticking(items.iter().filter_map(Entry::read).enumerate()) {
+        budget::reserve(list.bytes().len() + list.len() * 2 * size_of::<Value>());
+        scores.reserve(list.len());
+        let (first, last) = (Entry::read(list, 0)?, Entry::read(list, end)?);
+        for at in 0..=end {
+            let entry = Entry::read(list, at)?;
             let strength = if entry.is_score {
                 score_strength(entry.value)
             } else {
                 distance_strength(entry.value, first.value, last.value)
             };
             let term = formula.term(ranking, (at + 1) as f64, strength);
-            *scores.entry(entry.key.to_vec()).or_insert(0.0) += term;
+            *scores.entry(entry.key).or_insert(0.0) += term;
         }
     }
     Ok(scores)
@@ -326,9 +382,10 @@ fn fused_score(arguments: &[Evaluated], rows: usize, _: &DataType) -> Result<Arr
     let types = [DataType::Float8, WEIGHTS, DataType::Bool].into_iter();
     let fixed = fixed.iter().zip(types.chain(std::iter::repeat(KEYS)));
     let fixed = fixed.map(|(argument, data_type)| argument.value(0, &data_type));
-    let scores = fuse(&fixed.collect::<Result<Vec<_>>>()?)?;
+    let fixed = fixed.collect::<Result<Vec<_>>>()?;
+    let scores = fuse(&fixed)?;
     let score = |row| match keys.value(row, &DataType::Bytea)? {
-        Value::Bytea(key) => Ok(scores.get(&key).copied()),
+        Value::Bytea(key) => Ok(scores.get(&key[..]).copied()),
         _ => Ok(None),
     };
     let all = (0..rows).map(score).collect::<Result<Float64Array>>()?;
@@ -339,16 +396,18 @@ fn fused_keys(arguments: &[Value]) -> Result<Value> {
     let Some((count, fixed)) = arguments.split_first() else {
         return Err(wrong_arguments(arguments));
     };
-    let mut scored: Vec<(Vec<u8>, f64)> = fuse(fixed)?.into_iter().collect();
-    scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(&b.0)));
+    let mut scored: Vec<(&[u8], f64)> = fuse(fixed)?.into_iter().collect();
+    scored.sort_unstable_by(|a, b| b.1.total_cmp(&a.1).then_with(|| a.0.cmp(b.0)));
     if let Value::Int8(count @ 1..) = count
         && let Some((_, last)) = scored.get(*count as usize - 1)
     {
         let last = *last;
         scored.retain(|(_, score)| *score >= last);
     }
-    let keys = scored.into_iter().map(|(key, _)| Value::Bytea(key));
-    Array::new(Element::Bytea, &keys.collect::<Vec<_>>()).map(Value::Array)
+    let keys = scored
+        .into_iter()
+        .map(|(key, _)| Value::Bytea(key.to_vec()));
+    Array::from_values(Element::Bytea, keys).map(Value::Array)
 }
 
 fn page_end(arguments: &[Value]) -> Result<Value> {
