@@ -106,7 +106,7 @@ async fn a_native_value_is_within_the_range_of_its_type() {
 #[tokio::test]
 async fn a_body_is_counted_before_it_is_decoded() {
     let node = Node::start("requests-http").await;
-    let values = format!("[{}0]", "[0],".repeat(500_000));
+    let values = format!("[{}0]", "[0],".repeat(260_000));
     for (path, member) in [
         ("/v1/query", "schema"),
         ("/v1/query", "statements"),
