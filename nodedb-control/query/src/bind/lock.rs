@@ -67,7 +67,8 @@ pub(super) fn locking(
 }
 
 /// Records which rows of a scanned table the role may lock, in case a locking clause applies to the scan. This must happen
-/// when the scan is bound, because only then does the binder know the owner of any enclosing view.
+/// when the scan is bound, because only then does the binder know the owner of any enclosing view. The scan must already
+/// be filtered by the policies for `SELECT`.
 pub(super) fn note_lockable_table(binder: &mut Binder<'_>, scan: &Scan) -> Result<()> {
     let table = &scan.collection;
     let mut lockable = binder.may_lock(table).map(|()| None);
@@ -78,7 +79,10 @@ pub(super) fn note_lockable_table(binder: &mut Binder<'_>, scan: &Scan) -> Resul
             table.name
         );
         lockable = Err(Failure::new(SqlState::WrongObjectType, message));
-    } else if lockable.is_ok() && policy::is_guarded(binder, table) {
+    } else if lockable.is_ok()
+        && policy::is_guarded(binder, table)
+        && policy::differs_from_select(binder, table, PolicyCommand::Update)
+    {
         let allowed = policy::using_condition(binder, table, &scan.columns, PolicyCommand::Update)?;
         lockable = Ok(Some(allowed));
     }

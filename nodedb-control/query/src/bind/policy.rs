@@ -45,6 +45,17 @@ pub(super) fn is_guarded(binder: &Binder<'_>, collection: &Collection) -> bool {
         && !who.unrestricted_tables.contains(&collection.name)
 }
 
+/// Whether the role has other row policies for `command` than for `SELECT`. If not, one test of a row serves both.
+pub(super) fn differs_from_select(
+    binder: &Binder<'_>,
+    collection: &Collection,
+    command: PolicyCommand,
+) -> bool {
+    let (who, commands) = (binder.who(), [PolicyCommand::Select, command]);
+    let mut all = collection.policies.all.iter();
+    all.any(|policy| commands.contains(&policy.command) && policy.is_for(&who))
+}
+
 /// Filters a scan down to the rows that have not expired and that the row policies for `command` allow.
 pub(super) fn seen(binder: &mut Binder<'_>, rel: Rel, command: PolicyCommand) -> Result<Rel> {
     let Rel::Scan(scan) = &rel else {
@@ -301,7 +312,7 @@ pub(super) fn guard_target(
     }
     if is_guarded(binder, &scan.collection) {
         let mut allowed = using_condition(binder, &scan.collection, &scan.columns, command)?;
-        if is_read {
+        if is_read && differs_from_select(binder, &scan.collection, command) {
             let shown = using_condition(
                 binder,
                 &scan.collection,
