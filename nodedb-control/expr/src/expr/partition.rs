@@ -64,6 +64,18 @@ pub enum Child {
     Level(Level),
 }
 
+impl Partitions {
+    /// If the root is partitioned by ranges of only `column`, returns the place of the leaf `table` in their ascending
+    /// order. Returns `None` for the default partition, and for a leaf that is not directly below the root.
+    pub fn place_in_order(&self, column: ColumnId, table: &Collection) -> Option<usize> {
+        let root = &self.root;
+        let is_key = matches!(root.key[..], [Expr::Column { id, .. }] if id == column);
+        let is_it = |(_, child): &(KeyRange, usize)| matches!(root.children[*child], Child::Leaf(at) if self.leaves[at].scan.collection.id == table.id);
+        let is_ordered = is_key && root.strategy() == Strategy::Range;
+        root.ranges.iter().position(is_it).filter(|_| is_ordered)
+    }
+}
+
 impl Level {
     pub fn new(table: Arc<Collection>, key: Vec<Expr>) -> Level {
         Level {

@@ -134,6 +134,7 @@ pub enum Node {
     /// The working table of the innermost recursion, under these column ids.
     Working(Vec<ColumnId>),
     /// The rows of all branches, merged by `order`. Each branch is sorted by `order`, and all have the same columns.
+    /// Without an order, the rows of each branch follow those of the branch before.
     Append {
         branches: Vec<Node>,
         order: Vec<SortKey>,

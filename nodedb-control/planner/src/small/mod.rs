@@ -14,6 +14,7 @@ mod estimate;
 mod grouping;
 mod join;
 mod operators;
+mod partition_order;
 mod parts;
 mod ranking;
 mod read;

@@ -379,18 +379,22 @@ impl Planner<'_> {
         let is_page = demand.goal.is_some()
             && !demand.order.is_empty()
             && (demand.terms.iter().all(|term| term.uses.is_subset(&own)) || is_short());
+        let (mut sides, mut in_turn) = (sides.to_vec(), None);
+        if is_page {
+            sides = sides.into_iter().flat_map(branches_of).collect();
+            in_turn = super::partition_order::sorted(&sides, columns, &demand.order[0]);
+        }
         let mut branches = Vec::new();
-        for side in sides.into_iter().flat_map(|side| {
-            if is_page {
-                branches_of(side)
-            } else {
-                vec![side]
-            }
-        }) {
+        for side in in_turn.as_ref().unwrap_or(&sides) {
             let branch = self.project(side, &renaming(side, columns), &demand)?;
             branches.push(branch.sort(&demand.order));
         }
-        let planned = Planned::append(branches, demand.order);
+        let sorted = demand.order.len();
+        demand.order.retain(|_| in_turn.is_none());
+        let planned = Planned {
+            sorted,
+            ..Planned::append(branches, demand.order)
+        };
         Some(if all {
             planned
         } else {

@@ -135,7 +135,10 @@ impl Run<'_> {
         }
         let is_likely_met = |goal: usize| {
             let first = branches.first().and_then(shares::leading_read);
-            first.is_some_and(|read| read.rows_each >= (GROWTH * goal) as f64)
+            // Ordered reads are those of range partitions, of which a page mostly needs one or two.
+            first.is_some_and(|read| {
+                !read.order.is_empty() || read.rows_each >= (GROWTH * goal) as f64
+            })
         };
         let is_in_turn = |goal: &usize| scope.outer.len() > 1 || is_likely_met(*goal);
         let parts = if let Some(goal) = goal.filter(|goal| order.is_empty() && is_in_turn(goal)) {
