@@ -104,7 +104,8 @@ def cpu_time(site):
 
 
 def commit_time(site):
-    eve, ada = limit(site, "commit_time_per_second = '1ms', statement_timeout = '20s'")
+    # The next commit is refused if its wait exceeds the timeout. A fast machine needs only 20 ms, which means 20 s.
+    eve, ada = limit(site, "commit_time_per_second = '1ms', statement_timeout = '10s'")
     site.sql("TRUNCATE texts; INSERT INTO words VALUES (-1, repeat('x', 400000))")
     slow = TEXT.replace("1000", "6000")
     with ThreadPoolExecutor(CLIENTS) as pool:
