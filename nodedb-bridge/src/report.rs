@@ -80,6 +80,8 @@ pub struct PageReport {
     pub bytes_max: u64,
     /// The number of pages read from the shards' files since startup.
     pub read: u64,
+    /// The number of times since startup that a read has found its page in memory.
+    pub hits: u64,
     /// The number of pages evicted since startup.
     pub evicted: u64,
 }

@@ -715,6 +715,15 @@ pub const SYNC_REPLY_BYTES_MAX: usize = 1 << 30;
 /// wait is short so that, in a deadlock with a client's transaction, the subscription gives up first.
 pub const SYNC_LOCK_WAIT_MS: u64 = 50;
 
+/// The maximum size in bytes of an extension's script. The script is parsed as a whole before it runs.
+pub const EXTENSION_SCRIPT_BYTES_MAX: u64 = 16 << 20;
+
+/// The maximum size in bytes of an extension's control file. Any role can make the server read these files.
+pub const EXTENSION_CONTROL_BYTES_MAX: u64 = 64 << 10;
+
+/// The maximum number of files in the folder of extensions. Each statement that uses the folder lists it.
+pub const EXTENSION_FILES_MAX: usize = 10_000;
+
 /// The maximum number of databases on a node. Each background job visits all of them every second.
 pub const DATABASES_MAX: usize = 1000;
 

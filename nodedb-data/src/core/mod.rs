@@ -672,6 +672,7 @@ fn page_report(buffer_pool: &BufferPool) -> PageReport {
         unwritten_bytes: buffer_pool.dirty() as u64,
         bytes_max: buffer_pool.limit() as u64,
         read: stats.read,
+        hits: buffer_pool.hits(),
         evicted: stats.evicted,
     }
 }

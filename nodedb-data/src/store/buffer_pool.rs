@@ -155,6 +155,8 @@ pub struct BufferPool {
     /// With faults: the pages that are readable, oldest first.
     recent: RefCell<VecDeque<Weak<dyn PooledPage>>>,
     stats: Cell<BufferPoolStats>,
+    /// Reads that have found their page in memory.
+    hits: Cell<u64>,
     budget: Rc<Budget>,
     spawn: Spawn,
 }
@@ -206,6 +208,7 @@ impl BufferPool {
             entries: Cell::new(0),
             recent: RefCell::default(),
             stats: Cell::default(),
+            hits: Cell::new(0),
             budget,
             spawn,
         })
@@ -256,6 +259,16 @@ impl BufferPool {
 
     pub fn stats(&self) -> BufferPoolStats {
         self.stats.get()
+    }
+
+    /// The number of reads that have found their page in memory.
+    pub fn hits(&self) -> u64 {
+        self.hits.get()
+    }
+
+    #[inline]
+    pub(super) fn note_hit(&self) {
+        self.hits.set(self.hits.get().wrapping_add(1));
     }
 
     /// Whether dirty pages fill more than half of the pool, so that a checkpoint should write them.

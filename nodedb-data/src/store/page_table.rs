@@ -212,6 +212,7 @@ impl<L: Pageable> PageFrame<L> {
             return Err(PageMiss::new(self.clone()));
         }
         self.is_used.set(true);
+        self.buffer_pool.note_hit();
         let content = Ref::map(self.content.borrow(), |c| {
             c.as_ref().expect("a readable page is in memory")
         });

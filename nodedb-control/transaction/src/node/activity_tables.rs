@@ -138,6 +138,12 @@ impl SessionTables for Registry {
                 if hides_totals(&reader.who, catalog) {
                     fields.retain(|(name, _)| !name.starts_with("tup_"));
                 }
+                // These count the reads of all databases, so a policy in any of them hides them (S1).
+                let mut all = node.catalogs.snapshots().into_iter();
+                if !all.any(|own| hides_totals(&reader.who, &own)) {
+                    fields.retain(|(name, _)| !name.starts_with("blks_"));
+                    fields.extend(super::monitor::blocks(&node));
+                }
                 fields
             }
             Counted::Table(own) => {

@@ -71,6 +71,7 @@ pub(super) struct CoreTotals {
     checkpoints: Counter,
     checkpoint_bytes: Counter,
     pages_read: Counter,
+    page_hits: Counter,
     wal_records: Counter,
     pub wal_bytes: Counter,
     wal_syncs: Counter,
@@ -127,6 +128,7 @@ pub fn collect_cores(worker: &Worker) -> LocalBoxFuture<'_, Result<Vec<CoreRepor
             .checkpoint_bytes
             .raise(sum(|r| r.checkpoints.written_bytes));
         totals.pages_read.raise(sum(|r| r.pages.read));
+        totals.page_hits.raise(sum(|r| r.pages.hits));
         totals.wal_records.raise(sum(|r| r.activity.wal_records));
         totals
             .wal_bytes
@@ -205,6 +207,15 @@ pub(super) fn log_gaps(node: &Node) -> Vec<Fields> {
     gaps.into_iter().flatten().map(row).collect()
 }
 
+/// The columns of `pg_stat_database` that count the reads of all buffer pools.
+pub(super) fn blocks(node: &Node) -> Fields {
+    let cores = &node.monitor.cores;
+    vec![
+        ("blks_read", cores.pages_read.value()),
+        ("blks_hit", cores.page_hits.value()),
+    ]
+}
+
 /// The row of `pg_stat_database` with `datid` 0. All databases share the buffer pools and the temporary files.
 pub(super) fn shared_by_databases(node: &Node, reader: &Authority) -> Fields {
     let mut row: Fields = vec![("datid", Value::Int8(0))];
@@ -212,13 +223,9 @@ pub(super) fn shared_by_databases(node: &Node, reader: &Authority) -> Fields {
         let files = node.executor.as_ref().and_then(|own| own.temporary_files());
         row.extend(DatabaseCounters::default().fields(0, node.started_us));
         // The last value of a column counts.
-        row.extend([
-            ("blks_read", node.monitor.cores.pages_read.value()),
-            (
-                "temp_bytes",
-                Value::Int8(files.map_or(0, |own| own.written_bytes() as i64)),
-            ),
-        ]);
+        row.extend(blocks(node));
+        let written = files.map_or(0, |own| own.written_bytes() as i64);
+        row.push(("temp_bytes", Value::Int8(written)));
     }
     row
 }
