@@ -1,5 +1,6 @@
 //! Schema objects as the catalog keeps them and cores receive them.
 
+pub mod collated;
 pub mod dropped;
 pub mod history;
 mod mask;
@@ -264,13 +265,6 @@ impl Reference {
         key.len() == to.len()
             && key.iter().all(|column| to.contains(column))
             && to.iter().all(|column| key.contains(column))
-    }
-
-    /// Returns the unique index that this foreign key references. `to` is the referenced table, and `indexes` are its
-    /// indexes. `None` if the foreign key references the primary key.
-    pub fn index<'a>(&self, to: &Collection, indexes: &'a [Arc<Index>]) -> Option<&'a Arc<Index>> {
-        let mut indexes = indexes.iter().filter(|_| !self.is_to(&to.key));
-        indexes.find(|index| index.is_key() && self.is_to(&index.columns))
     }
 }
 

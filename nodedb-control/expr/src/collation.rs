@@ -23,6 +23,9 @@ use nodedb_sql::name::ident;
 use nodedb_types::datatype::table::citext::CITEXT;
 use nodedb_types::name::{NameResolver, SearchPath, Sought};
 use nodedb_types::quote::quoted;
+pub use nodedb_types::schema::collated::{
+    KEY_FUNCTION, declared_columns, key_column_name, keyed_column,
+};
 use nodedb_types::{CollectionId, DataType, Failure, RelationName, Result, SqlState, budget};
 use sqlparser::ast::ObjectName;
 use unicode_normalization::UnicodeNormalization;
@@ -55,10 +58,6 @@ pub const DEFAULT: &str = "default";
 /// The end of the [`UserCollation::order`] of a nondeterministic collation.
 pub const NONDETERMINISTIC: &str = "@nondeterministic";
 
-/// The function with which the hidden column of an index computes equality keys. For an argument without a nondeterministic
-/// collation, it returns the argument.
-pub const KEY_FUNCTION: &str = "ndb_collation_key";
-
 pub fn is_nondeterministic(order: &str) -> bool {
     order.ends_with(NONDETERMINISTIC)
 }
@@ -66,31 +65,6 @@ pub fn is_nondeterministic(order: &str) -> bool {
 /// Returns the built-in collation of a [`UserCollation::order`].
 pub fn built_in_of(order: &str) -> &str {
     order.strip_suffix(NONDETERMINISTIC).unwrap_or(order)
-}
-
-/// Returns the name of the hidden column that has the equality keys of a column.
-pub fn key_column_name(of: &str) -> String {
-    ["(", &nodedb_types::quote::quoted(of), ")"].concat()
-}
-
-/// If the column at `at` is a hidden one with the equality keys of another column, returns the position of that column.
-pub fn keyed_column(table: &nodedb_types::Collection, at: usize) -> Option<usize> {
-    let own = &table.columns[at];
-    own.default
-        .as_ref()
-        .filter(|text| own.is_hidden && text.contains(KEY_FUNCTION))?;
-    let found = table
-        .shown()
-        .find(|(_, other)| key_column_name(&other.name) == own.name);
-    found.map(|(at, _)| at)
-}
-
-/// Returns the positions of an index's columns as they were declared, without the hidden columns of equality keys.
-pub fn declared_columns(table: &nodedb_types::Collection, columns: &[usize]) -> Vec<usize> {
-    columns
-        .iter()
-        .map(|at| keyed_column(table, *at).unwrap_or(*at))
-        .collect()
 }
 
 /// The collations that sort by code point, with their OIDs.

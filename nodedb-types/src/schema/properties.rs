@@ -196,6 +196,9 @@ pub struct IndexProperties {
     /// Whether an ordered index accepts a row whose entry is too long, and leaves it to queries to test that row. A partial
     /// index does, because it has entries for the rows outside of its condition too.
     pub takes_long_values: bool,
+    /// Whether this unique index is a `PRIMARY KEY` with a nondeterministic collation. The bytes of such a key do not
+    /// identify a row, so the table stores its rows under hidden keys.
+    pub is_collated_key: bool,
 }
 
 /// An `EXCLUDE` constraint, which forbids conflicting rows. Each indexed column has an operator. Two rows conflict
