@@ -1,13 +1,14 @@
 //! Background maintenance of a core, one step in each turn.
 //!
 //! It frees old row versions that no snapshot reads (MVCC garbage collection), frees dropped tables
-//! and indexes, evicts pages from the buffer pool, merges the runs of indexes, and links the rows of vector indexes.
+//! and indexes, evicts pages from the buffer pool, merges the runs of indexes, links the rows of vector indexes, and
+//! builds prefix filters.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
 use std::rc::Rc;
 
-use nodedb_types::{CommitTs, Result};
+use nodedb_types::{CollectionId, CommitTs, Result};
 
 use super::queue::Queue;
 use super::state::State;
@@ -17,6 +18,7 @@ use crate::index::step::Stop;
 use crate::pace::{Budget, UNITS_PER_TURN};
 use crate::shard::table::Table;
 use crate::store::buffer_pool::{Loan, PageMiss, SWEEP_UNITS};
+use crate::store::prefix_filter::BUILD_UNITS;
 
 /// What each of the pieces that are counted beforehand may take of a turn. They run before merging
 /// and dismantling, which take what is left.
@@ -272,6 +274,29 @@ impl State {
         });
     }
 
+    /// Queues a table that was just read, if its searches have asked for a prefix filter.
+    pub fn build_filters_later(&self, collection: CollectionId) {
+        if self.buffer_pool.wants_filters.take() {
+            for table in self.tables(collection, None).iter().flatten() {
+                self.maintenance.merge_later(table);
+            }
+        }
+    }
+
+    /// Works on the prefix filters of a table's key index. Returns true if more work is ready at once.
+    fn build_key_filters(self: &Rc<State>, table: &Rc<Table>) -> bool {
+        loop {
+            match table.build_key_filter() {
+                Ok(true) if self.budget.spend(BUILD_UNITS) => {}
+                Ok(more) => return more,
+                Err(miss) => {
+                    self.merge_after(miss, table);
+                    return false;
+                }
+            }
+        }
+    }
+
     fn merge_step(self: &Rc<State>) -> Result<bool> {
         if self.maintenance.unmerged.borrow().is_empty() {
             return Ok(false);
@@ -283,7 +308,8 @@ impl State {
         }
         // Tables without indexes are only measured.
         for _ in 1..TABLES_PER_TURN {
-            let is_plain = |table: &mut Rc<Table>| !table.is_indexed();
+            let is_plain =
+                |table: &mut Rc<Table>| !table.is_indexed() && !self.build_key_filters(table);
             let Some(table) = self
                 .maintenance
                 .unmerged
@@ -329,6 +355,7 @@ impl State {
                 Err(Stop::Failed(failure)) => return Err(failure),
             }
         }
+        more |= self.build_key_filters(&table);
         self.report_invalid(&table);
         if more {
             self.maintenance.unmerged.borrow_mut().push_back(table);

@@ -184,6 +184,7 @@ impl State {
             search.keys(table, None)
         });
         self.budget.spend(search.units);
+        self.build_filters_later(seek.shape.collection);
         statement.account.examine(search.examined);
         if searched.is_ok() {
             reply.send(Frame::Found(search.found)).await?;
@@ -278,7 +279,9 @@ impl State {
         {
             tables.retain(|rows| shards.contains(&rows.shard()));
         }
-        set::run(completed.as_deref().unwrap_or(query), tables, &context).await
+        let report = set::run(completed.as_deref().unwrap_or(query), tables, &context).await;
+        self.build_filters_later(query.collection);
+        report
     }
 
     /// Handles `Op::Changed`: sends the old or the new versions of the rows that differ between two snapshots.

@@ -160,9 +160,18 @@ impl<'a> Search<'a> {
             tested?;
         }
         let mut queue = Queue::default();
+        let key_filters = table.key_filters();
+        let filters = method.map_or(Some(&*key_filters), |method| method.prefix_filters());
         for range in seek.ranges_of(table.shard) {
-            if !self.has_enough(range) {
-                self.walk(table, method, range, &changed, &mut queue)?;
+            let (low, high) = (seek.low(range.bounds), seek.high(range.bounds));
+            let common = low.iter().zip(high).take_while(|(a, b)| a == b).count();
+            if filters.is_some_and(|filters| filters.excludes(&low[..common])) {
+                self.pay(INDEX_STEP as usize)?;
+            } else if !self.has_enough(range)
+                && !self.walk(table, method, range, &changed, &mut queue)?
+                && let Some(filters) = filters.filter(|_| common == low.len())
+            {
+                filters.note_miss(low);
             }
         }
         self.read_queued(table, &mut queue).map(drop)
@@ -205,6 +214,7 @@ impl<'a> Search<'a> {
     }
 
     /// Offers the rows of one range in index order, except those in `changed`. The last ones may stay in the queue.
+    /// Returns whether the range has an entry.
     fn walk(
         &mut self,
         table: &Table,
@@ -212,15 +222,17 @@ impl<'a> Search<'a> {
         range: &'a SeekRange,
         changed: &[u32],
         queue: &mut Queue<'a>,
-    ) -> Step<()> {
+    ) -> Step<bool> {
         self.pay(SEARCH_UNITS as usize)?;
-        let (seek, mut outcome) = (self.seek, Ok(true));
+        let (seek, mut outcome, mut has_entry) = (self.seek, Ok(true), false);
         let (low, high) = (seek.low(range.bounds), seek.high(range.bounds));
         // The row behind the limit shows that the range has no more ties.
         let (mut queued, mut ahead) = (0, range.limit.saturating_add(1).min(FIRST_AHEAD_MAX));
         let mut see = |entry: &[u8], id: u32| {
             self.examined += 1;
-            outcome = if compare(entry, low).is_lt() || compare(entry, high).is_ge() {
+            let is_inside = compare(entry, low).is_ge() && compare(entry, high).is_lt();
+            has_entry |= is_inside;
+            outcome = if !is_inside {
                 Ok(false)
             } else if id == 0 || changed.binary_search(&id).is_ok() {
                 self.pay(INDEX_STEP as usize).map(|()| true)
@@ -241,7 +253,7 @@ impl<'a> Search<'a> {
             (None, true) => table.walk_keys(Bound::Included(low), true, &mut see)?,
             (None, false) => table.walk_keys(Bound::Excluded(high), false, &mut see)?,
         }
-        outcome.map(drop)
+        outcome.map(|_| has_entry)
     }
 
     /// Offers the rows in the queue, and empties it. Returns false if the range of the last one needs no more rows.

@@ -28,6 +28,7 @@ use super::{
 use crate::executor::message_of;
 use crate::pace::{Budget, Turn};
 use crate::row_set::{BlockSet, RowSet};
+use crate::store::prefix_filter::PrefixFilters;
 
 /// The state for evaluating one predicate with an index. Its concrete type depends on the index method, and is erased
 /// here.
@@ -237,6 +238,7 @@ pub trait DynIndexMethod {
         after: (&[u8], u32),
         see: &mut dyn FnMut(&[u8], u32) -> bool,
     ) -> Step<()>;
+    fn prefix_filters(&self) -> Option<&PrefixFilters>;
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool>;
     fn ranges(&self, source: &Source) -> Option<KeyRanges>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
@@ -497,6 +499,10 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
         see: &mut dyn FnMut(&[u8], u32) -> bool,
     ) -> Step<()> {
         self.valid()?.walk_from(direction, after, see)
+    }
+
+    fn prefix_filters(&self) -> Option<&PrefixFilters> {
+        self.method.as_ref().ok()?.prefix_filters()
     }
 
     fn holds(&self, source: &Source, order: &[u8]) -> Option<bool> {

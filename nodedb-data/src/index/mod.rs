@@ -57,6 +57,7 @@ use self::step::Step;
 use crate::pace::{Budget, Turn};
 use crate::row_set::{BlockSet, RowSet};
 use crate::store::buffer_pool::BufferPool;
+use crate::store::prefix_filter::PrefixFilters;
 
 pub use entries::EntrySink;
 pub use erased::{DynIndexMethod, HashScan, Ranking, Source};
@@ -450,6 +451,11 @@ pub trait IndexMethod: 'static {
     ) -> Step<()> {
         let _ = (direction, after, see);
         Err(Failure::internal("the index does not order").into())
+    }
+
+    /// The filters that tell with which prefixes no entry of [`IndexMethod::walk_from`] begins.
+    fn prefix_filters(&self) -> Option<&PrefixFilters> {
+        None
     }
 
     /// Whether an index entry with the key `order` matches the predicate. Returns `None` if the row must be read to decide

@@ -59,6 +59,13 @@ pub(super) fn before(bytes: &[u8]) -> Box<[u8]> {
     before.into_boxed_slice()
 }
 
+/// Counts the entries of a step that was allowed `piece` of them as examined. Returns the step's work units.
+fn account(piece: usize, step: &RangeStep<'_>, turn: &Turn<'_>) -> u32 {
+    let entries = (piece - step.left) as u32;
+    turn.budget.examine(entries.into());
+    INDEX_STEP * entries + LOOKUP * step.pages + step.filter_units()
+}
+
 fn integer(value: &Value) -> Option<i64> {
     match value {
         Value::Int2(n) => Some(i64::from(*n)),
@@ -197,19 +204,15 @@ impl Keys {
         let fields = sink.fields(columns.map(|at| (*at, table.columns[*at].data_type)));
         while self.cursor.low().is_some() && !sink.is_full() {
             let (piece, mut decoded) = (PIECE.min(sink.rows_max - sink.batch.rows()), Ok(0));
-            let mut step = RangeStep {
-                left: piece,
-                pages: 0,
-                see: &mut |key, row| {
-                    if let Ok(units) = decoded {
-                        decoded = sink.push(&fields, key, row).map(|more| units + more);
-                    }
-                },
+            let mut see = |key: &[u8], row| {
+                if let Ok(units) = decoded {
+                    decoded = sink.push(&fields, key, row).map(|more| units + more);
+                }
             };
+            let mut step = RangeStep::new(piece, &mut see);
             let polled = rows.poll_ranges(&mut self.cursor, &mut step, &mut self.reading, turn);
-            let (entries, pages) = ((piece - step.left) as u32, step.pages);
-            turn.budget.examine(entries.into());
-            let has_budget = turn.spend(INDEX_STEP * entries + LOOKUP * pages + decoded?);
+            let units = account(piece, &step, turn);
+            let has_budget = turn.spend(units + decoded?);
             ready!(polled)?;
             if !has_budget {
                 return Poll::Pending;
@@ -241,18 +244,13 @@ impl Keys {
         while !self.done && self.met <= enough {
             let piece = (enough - self.met).min(self.piece as u64 - 1) as usize + 1;
             let (builder, met) = (&mut self.builder, &mut self.met);
-            let mut step = RangeStep {
-                left: piece,
-                pages: 0,
-                see: &mut |_, row| {
-                    builder.insert(row);
-                    *met += 1;
-                },
+            let mut see = |_: &[u8], row| {
+                builder.insert(row);
+                *met += 1;
             };
+            let mut step = RangeStep::new(piece, &mut see);
             let polled = rows.poll_ranges(&mut self.cursor, &mut step, &mut self.reading, turn);
-            let entries = (piece - step.left) as u32;
-            turn.budget.examine(entries.into());
-            let has_budget = turn.spend(INDEX_STEP * entries + LOOKUP * step.pages);
+            let has_budget = turn.spend(account(piece, &step, turn));
             ready!(polled)?;
             self.piece = PIECE.min(3 * self.piece);
             if self.cursor.low().is_none() {

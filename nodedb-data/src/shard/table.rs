@@ -3,7 +3,7 @@
 //! Owned by the core of the shard and shared by its tasks; nothing borrowed from it is held over
 //! an await. Changes come only through [`super::apply`], in log order.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, Ref, RefCell};
 use std::num::NonZeroU64;
 use std::ops::Bound;
 use std::rc::Rc;
@@ -34,6 +34,7 @@ use crate::store::ids::{IdAllocator, IdRun, ShardIds};
 use crate::store::key_index::{KeyEntry, KeyIndex};
 use crate::store::key_page::PageStore;
 use crate::store::location::LocationTable;
+use crate::store::prefix_filter::PrefixFilters;
 use crate::store::row_log::{self, Location, RowLog, Version};
 
 /// An index of the table.
@@ -172,7 +173,12 @@ impl Table {
         buffer_pool: &Rc<BufferPool>,
     ) -> Table {
         let mut pages = PageStore::new(buffer_pool, PageKind::Keys);
-        let keys = KeyIndex::new(&mut pages);
+        let mut keys = KeyIndex::new(&mut pages);
+        let key_columns = collection
+            .key
+            .iter()
+            .map(|at| (collection.columns[*at].data_type, false));
+        keys.filters = PrefixFilters::new(key_columns, buffer_pool);
         let has_columns = collection.engine.has_columns();
         let columns = has_columns.then(|| RefCell::new(Columns::new(buffer_pool, share)));
         Table {
@@ -447,6 +453,16 @@ impl Table {
         }
         entries.truncate(before + max);
         Ok(())
+    }
+
+    /// The prefix filters of the key index.
+    pub fn key_filters(&self) -> Ref<'_, PrefixFilters> {
+        Ref::map(self.keys.borrow(), |keys| &keys.filters)
+    }
+
+    /// Does one step of building a prefix filter for the key index. Returns false if none is needed.
+    pub fn build_key_filter(&self) -> Result<bool, PageMiss> {
+        self.keys.borrow_mut().build_filter(&self.pages.borrow())
     }
 
     /// Calls `see` with the entries of the key index, starting at `from`, until it returns false.

@@ -139,10 +139,15 @@ pub struct BufferPool {
     pinned: Cell<usize>,
     /// Bytes of pages that the vector graphs of this core need in memory. The graphs count them, to limit their growth.
     pub graph_bytes: Cell<usize>,
-    /// Bytes that large transactions and the MVCC history use, and that no account is charged. The pool shrinks by as much.
+    /// Bytes that large transactions, the MVCC history and prefix filters use, and that no account is charged. The pool
+    /// shrinks by as much.
     pub lent_bytes: Rc<Cell<usize>>,
     /// Bytes of index entries that wait for their pages. The ordered indexes count them, to limit their total.
     pub buffered_bytes: Rc<Cell<usize>>,
+    /// The part of `lent_bytes` that prefix filters use.
+    pub filter_bytes: Rc<Cell<usize>>,
+    /// Set by a read after which an index of its table may need a prefix filter.
+    pub wants_filters: Cell<bool>,
     pub on_damage: OnceCell<DamageHandler>,
     /// Bytes that the start has read ahead of their use.
     preloaded: Cell<usize>,
@@ -201,6 +206,8 @@ impl BufferPool {
             graph_bytes: Cell::new(0),
             lent_bytes: Rc::default(),
             buffered_bytes: Rc::default(),
+            filter_bytes: Rc::default(),
+            wants_filters: Cell::new(false),
             on_damage: OnceCell::new(),
             preloaded: Cell::new(0),
             reads: Cell::new(0),

@@ -18,6 +18,7 @@ pub use self::ranges::{RangeCursor, RangeStep};
 use super::buffer_pool::PageMiss;
 use super::key_page::{PAGE_BYTES, PAGE_BYTES_MIN, Page, PageId, PageStore};
 use super::node;
+use super::prefix_filter::PrefixFilters;
 
 /// Deepest tree: with at least two cells a page, 2^32 keys need no more; usual ones have four.
 const DEPTH_MAX: usize = 40;
@@ -30,6 +31,7 @@ pub struct KeyIndex {
     len: usize,
     /// Cleared before a leaf is split or emptied.
     finger: Option<Finger>,
+    pub filters: PrefixFilters,
 }
 
 /// The leaf that was changed last. Loads and columnar conversion change neighbouring keys, which
@@ -61,6 +63,7 @@ impl KeyIndex {
             root,
             len,
             finger: None,
+            filters: PrefixFilters::default(),
         }
     }
 
@@ -148,6 +151,7 @@ impl KeyIndex {
                     self.insert_cell(store, path, leaf, slot, key, value);
                 }
                 self.len += 1;
+                self.filters.add(key);
                 Ok(None)
             }
         }
@@ -185,6 +189,7 @@ impl KeyIndex {
             if !fits || !node::insert(page, slot, key, value) {
                 break;
             }
+            self.filters.add(key);
             (slot, done) = (slot + 1, done + 1);
         }
         self.len += done - 1;
@@ -539,7 +544,7 @@ mod tests {
                 let (mut cursor, mut seen) = (RangeCursor::new(&ranges), Vec::new());
                 while cursor.low().is_some() {
                     let see = &mut |_: &[u8], id: u32| seen.push(id);
-                    let mut step = RangeStep { left: step_max, pages: 0, see };
+                    let mut step = RangeStep::new(step_max, see);
                     retry(&store, |s| index.scan_ranges(s, &mut cursor, &mut step));
                 }
                 let wanted = model.iter().filter(|(pair, _)| ranges.contains(&key(*pair)));

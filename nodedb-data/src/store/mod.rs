@@ -5,6 +5,7 @@
 //! * [`location`]: from a surrogate to its newest version.
 //! * [`columns`]: columnar storage.
 //! * [`key_index`] over [`key_page`]: from a key to its surrogate.
+//! * [`prefix_filter`]: which prefixes the key index or an ordered index lacks.
 //! * [`history`]: old versions and tombstones that snapshots may still read.
 //! * [`ids`]: the allocation of surrogates.
 //!
@@ -33,4 +34,5 @@ pub mod key_page;
 pub mod location;
 pub mod node;
 pub mod page_table;
+pub mod prefix_filter;
 pub mod row_log;

@@ -82,13 +82,8 @@ fn put(node: &mut Node, rng: &mut Rng, id: i64) {
     node.write(vec![row]).unwrap().result.unwrap();
 }
 
-#[test]
-fn ranges_have_the_first_rows_of_their_snapshot() {
-    let mut machine = Machine::new(3, 4);
-    if machine.collection().engine.has_columns() {
-        return;
-    }
-    let (mut node, mut rng) = (with_collection(&mut machine, 1), Rng::new(3));
+fn with_index(machine: &mut Machine) -> Node {
+    let mut node = with_collection(machine, 1);
     let build = SchemaStep::BuildIndex {
         index: INDEX,
         snapshot: CommitTs(0),
@@ -97,6 +92,16 @@ fn ranges_have_the_first_rows_of_their_snapshot() {
     for step in [added, build, SchemaStep::PublishIndex(INDEX)] {
         node.schema(step).unwrap().unwrap();
     }
+    node
+}
+
+#[test]
+fn ranges_have_the_first_rows_of_their_snapshot() {
+    let mut machine = Machine::new(3, 4);
+    if machine.collection().engine.has_columns() {
+        return;
+    }
+    let (mut node, mut rng) = (with_index(&mut machine), Rng::new(3));
     (0..60).for_each(|id| put(&mut node, &mut rng, id));
     let guard = node.slot.acquire();
     let at = guard.snapshot();
@@ -123,4 +128,28 @@ fn ranges_have_the_first_rows_of_their_snapshot() {
     }
     let too_many = [(0, 100, u32::MAX); 20];
     assert_eq!(seek(&mut node, None, false, &too_many, at), None);
+}
+
+#[test]
+fn prefix_filters_are_built_after_misses_and_follow_the_writes() {
+    let mut machine = Machine::new(5, 4);
+    if machine.collection().engine.has_columns() {
+        return;
+    }
+    let (mut node, mut rng) = (with_index(&mut machine), Rng::new(5));
+    let mut present = std::collections::BTreeSet::new();
+    for _ in 0..300 {
+        let n = rng.below(1000) as i32;
+        present.insert(n);
+        let row = node.put(n.into(), Some(n), "t");
+        node.write(vec![row]).unwrap().result.unwrap();
+        let at = node.slot.acquire().snapshot();
+        let keys = [n, rng.below(1000) as i32];
+        let expected = keys.map(|n| Vec::from_iter(present.get(&n).map(|n| i64::from(*n))));
+        for index in [None, Some(INDEX)] {
+            let found = seek(&mut node, index, false, &keys.map(|n| (n, n, 2)), at);
+            assert_eq!(found, Some(expected.to_vec()), "{keys:?} in {index:?}");
+        }
+    }
+    assert!(node.cores[0].state.buffer_pool.filter_bytes.get() > 0);
 }

@@ -179,6 +179,10 @@ impl IndexMethod for Inverted {
         Ok(Some(source.keys.holds(&keys)).filter(|holds| *holds || !is_null))
     }
 
+    fn work(&mut self, budget: &Budget) -> Step<()> {
+        self.entries.work(budget)
+    }
+
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {
         let hashes = self.orders(row)?.into_iter().map(|order| match order {
             Order::Value(bytes) => entry_hash(surrogate.get(), &bytes),

@@ -37,6 +37,7 @@ use super::step::{self, Step, Stop, pay};
 use super::{Estimate, Hashes, IndexMethod, IndexSnapshot, LoadedPart, OrderPosition, Truth, mix};
 use crate::pace::{Budget, INDEX_STEP, Turn};
 use crate::row_set::{BlockSet, RowSet};
+use crate::store::prefix_filter::PrefixFilters;
 
 pub use self::inverted::Inverted;
 
@@ -75,9 +76,15 @@ struct Content {
 }
 
 impl Content {
-    fn new(index: &Index, leaf_bytes: usize, pages: Pages) -> Content {
+    fn new(index: &Index, collection: &Collection, leaf_bytes: usize, pages: Pages) -> Content {
+        let columns = index.columns.iter().enumerate().map(|(at, position)| {
+            let data_type = collection.columns[*position].data_type;
+            (data_type, index.walk_order(at).descending)
+        });
+        let mut values = Values::new(leaf_bytes, pages);
+        values.filters = PrefixFilters::new(columns, values.pages.buffer_pool());
         Content {
-            values: Values::new(leaf_bytes, pages),
+            values,
             nulls: RowSet::new(),
             long: index.properties.takes_long_values.then(RowSet::new),
             nulls_id: None,
@@ -211,7 +218,7 @@ impl Ordered {
         Ok(Ordered {
             column,
             data_type: collection.columns[column].data_type,
-            content: Content::new(index, leaf_bytes, pages),
+            content: Content::new(index, collection, leaf_bytes, pages),
             null: key::of(&Value::Null)?.into_boxed_slice(),
             is_digested: index.method == nodedb_bridge::op::ordered::HASH.method,
         })
@@ -490,6 +497,14 @@ impl IndexMethod for Ordered {
         see: &mut dyn FnMut(&[u8], u32) -> bool,
     ) -> Step<()> {
         self.walk(direction, Some(after), see).map(drop)
+    }
+
+    fn prefix_filters(&self) -> Option<&PrefixFilters> {
+        Some(&self.content.values.filters)
+    }
+
+    fn work(&mut self, budget: &Budget) -> Step<()> {
+        self.content.values.build_filters(budget)
     }
 
     fn holds(&self, source: &OrderedSource, order: &[u8]) -> Option<bool> {

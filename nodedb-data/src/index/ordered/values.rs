@@ -28,6 +28,7 @@ use crate::index::snapshot::{LoadedPart, SnapshotPart, malformed};
 use crate::index::step::Step;
 use crate::store::buffer_pool::Loan;
 use crate::store::extent::BLOCK_BYTES;
+use crate::store::prefix_filter::PrefixFilters;
 
 /// The maximum size of a B+tree leaf, in bytes. A leaf with a single entry may be larger.
 pub(super) const LEAF_BYTES: usize = BLOCK_BYTES;
@@ -130,6 +131,7 @@ pub(super) struct Values {
     rows: u64,
     /// Memory of the insert buffers.
     buffered: Loan,
+    pub(super) filters: PrefixFilters,
 }
 
 impl Values {
@@ -142,6 +144,7 @@ impl Values {
             sums: OnceCell::new(),
             bytes: OnceCell::new(),
             rows: 0,
+            filters: PrefixFilters::default(),
         }
     }
 
@@ -373,6 +376,7 @@ impl Values {
     /// A row change must insert its new entries before it removes the old ones. A removal may delete a leaf, and that
     /// leaf's key range then passes to a leaf that is not pinned.
     pub(super) fn insert(&mut self, value: &[u8], row: u32) -> Result<()> {
+        self.filters.add(value);
         let key = key_of(value, row);
         let at = self.leaf_for(key);
         if self.pages.is_in_memory(self.child(at).page) {

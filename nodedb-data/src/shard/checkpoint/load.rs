@@ -195,7 +195,8 @@ impl LoadTable<'_, '_> {
         let locations = self.reader.get_pages(&entry.locations, locations).await?;
         let log = self.shard.log.clone();
         let table = Table::new(self.shard.share, entry.collection.clone(), log, buffer_pool);
-        if let Some((pages, keys)) = keys {
+        if let Some((pages, mut keys)) = keys {
+            keys.filters = std::mem::take(&mut table.keys.borrow_mut().filters);
             *table.pages.borrow_mut() = pages;
             *table.keys.borrow_mut() = keys;
         }

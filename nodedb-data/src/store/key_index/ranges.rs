@@ -12,12 +12,18 @@ use super::KeyIndex;
 use crate::store::buffer_pool::PageMiss;
 use crate::store::key_page::{Page, PageId, PageStore};
 use crate::store::node;
+use crate::store::prefix_filter::{EXCLUDED_PER_UNIT, PrefixFilters};
+
+/// A step ends when the prefix filters have excluded so many ranges.
+const EXCLUDED_MAX: usize = 256;
 
 /// A position in a list of ranges. It only moves forward.
 pub struct RangeCursor {
     ranges: Remaining,
     /// The key at which the current range goes on, once a part of it has been read.
     from: Option<Vec<u8>>,
+    /// The number of all ranges.
+    len: usize,
 }
 
 enum Remaining {
@@ -33,16 +39,39 @@ pub struct RangeStep<'a> {
     /// The number of pages that the step has entered.
     pub pages: u32,
     /// Takes the key and the id of each row in the ranges.
-    pub see: &'a mut dyn FnMut(&[u8], u32),
+    see: &'a mut dyn FnMut(&[u8], u32),
+    /// The number of ranges that the prefix filters have excluded.
+    excluded: usize,
+}
+
+impl<'a> RangeStep<'a> {
+    pub fn new(left: usize, see: &'a mut dyn FnMut(&[u8], u32)) -> RangeStep<'a> {
+        RangeStep {
+            left,
+            pages: 0,
+            see,
+            excluded: 0,
+        }
+    }
+
+    /// The work units for the ranges that the prefix filters have excluded.
+    pub fn filter_units(&self) -> u32 {
+        self.excluded.div_ceil(EXCLUDED_PER_UNIT) as u32
+    }
 }
 
 impl RangeCursor {
     pub fn new(ranges: &KeyRanges) -> RangeCursor {
+        let len = ranges.len();
         let ranges = match ranges {
             KeyRanges::Between(ranges) => Remaining::Between(ranges.clone(), 0),
             KeyRanges::Prefixes(keys) => Remaining::Prefixes(keys.cursor()),
         };
-        RangeCursor { ranges, from: None }
+        RangeCursor {
+            ranges,
+            from: None,
+            len,
+        }
     }
 
     /// The number of ranges that are finished.
@@ -92,6 +121,26 @@ impl RangeCursor {
         }
     }
 
+    /// Returns the prefix of the current range, if it has one and none of its keys has been read.
+    fn unread_prefix(&self) -> Option<&[u8]> {
+        match &self.ranges {
+            Remaining::Prefixes(keys) if self.from.is_none() => keys.key(),
+            _ => None,
+        }
+    }
+
+    /// Finishes the next ranges that `filters` exclude. Returns false if that has ended the step.
+    fn pass_excluded(&mut self, filters: Option<&PrefixFilters>, step: &mut RangeStep<'_>) -> bool {
+        while step.excluded < EXCLUDED_MAX {
+            match (self.unread_prefix(), filters) {
+                (Some(prefix), Some(filters)) if filters.excludes(prefix) => self.advance(),
+                _ => return true,
+            }
+            step.excluded += 1;
+        }
+        false
+    }
+
     /// Skips the keys of the current range that are below `key`.
     pub fn skip_to(&mut self, key: &[u8]) {
         debug_assert!(self.reaches(key), "the key is in the current range");
@@ -114,13 +163,16 @@ impl KeyIndex {
         cursor: &mut RangeCursor,
         step: &mut RangeStep<'_>,
     ) -> Result<(), PageMiss> {
-        scan_page(store, self.root, None, cursor, step)
+        // A list that is longer than the index is passed faster by the index's keys.
+        let filters = (cursor.len <= self.len).then_some(&self.filters);
+        scan_page(store, filters, self.root, None, cursor, step)
     }
 }
 
 /// Scans a subtree whose keys are below `fence`.
 fn scan_page(
     store: &PageStore,
+    filters: Option<&PrefixFilters>,
     id: PageId,
     fence: Option<&[u8]>,
     cursor: &mut RangeCursor,
@@ -129,16 +181,27 @@ fn scan_page(
     let page = &*store.read(id)?;
     step.pages += 1;
     while step.left > 0
+        && cursor.pass_excluded(filters, step)
         && let Some(low) = cursor.low_within(fence)
     {
         if node::level(page) == 0 {
             let (Ok(slot) | Err(slot)) = node::search(page, low);
+            let next = if slot < node::count(page) {
+                Some(node::key(page, slot))
+            } else {
+                fence
+            };
+            if let (Some(filters), Some(prefix)) = (filters, cursor.unread_prefix())
+                && next.is_none_or(|next| !next.starts_with(prefix))
+            {
+                filters.note_miss(prefix);
+            }
             scan_leaf(page, slot, fence, cursor, step);
         } else {
             let slot = node::child_slot(page, low);
             let next = (slot < node::count(page)).then(|| node::key(page, slot));
             let child = PageId(node::child(page, slot));
-            scan_page(store, child, next.or(fence), cursor, step)?;
+            scan_page(store, filters, child, next.or(fence), cursor, step)?;
         }
     }
     Ok(())

@@ -18,6 +18,14 @@ impl KeyIndex {
     ) -> Result<(), PageMiss> {
         walk_page(store, self.root, from, ascending, see).map(drop)
     }
+
+    /// Does one step of building a prefix filter. Returns false if none is needed.
+    pub fn build_filter(&mut self, store: &PageStore) -> Result<bool, PageMiss> {
+        self.filters.build(self.len as u64, |from, see| {
+            let from = Bound::Included(from);
+            walk_page(store, self.root, from, true, &mut |key, _| see(key)).map(drop)
+        })
+    }
 }
 
 /// Returns false if `see` has ended the walk.

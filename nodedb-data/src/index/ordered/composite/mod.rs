@@ -30,6 +30,7 @@ use crate::index::{
 };
 use crate::pace::{Budget, INDEX_STEP, Turn};
 use crate::row_set::{BlockSet, RowSet};
+use crate::store::prefix_filter::PrefixFilters;
 
 pub use self::source::CompositeSource;
 
@@ -80,7 +81,7 @@ impl Composite {
         Composite {
             columns: index.columns.iter().enumerate().map(column).collect(),
             readable: readable_columns(collection, index),
-            content: Content::new(index, leaf_bytes, pages),
+            content: Content::new(index, collection, leaf_bytes, pages),
         }
     }
 
@@ -277,6 +278,14 @@ impl IndexMethod for Composite {
     ) -> Step<()> {
         let values = &self.content.values;
         values.walk(direction, Some(after), see).map(drop)
+    }
+
+    fn prefix_filters(&self) -> Option<&PrefixFilters> {
+        Some(&self.content.values.filters)
+    }
+
+    fn work(&mut self, budget: &Budget) -> Step<()> {
+        self.content.values.build_filters(budget)
     }
 
     fn holds(&self, source: &CompositeSource, order: &[u8]) -> Option<bool> {

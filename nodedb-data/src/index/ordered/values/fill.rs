@@ -65,6 +65,7 @@ impl Values {
         skipped: &RowSet,
         budget: &Budget,
     ) -> Step<()> {
+        self.filters.clear();
         let bytes_max = self.leaf_bytes - self.leaf_bytes / FREE_PART;
         loop {
             merge.read(&self.pages)?;

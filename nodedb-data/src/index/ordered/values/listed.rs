@@ -1,23 +1,29 @@
 //! One pass over the entries that begin with the keys of a sorted list.
 //!
 //! The list and the tree have the same order. So a key that lies in the current leaf needs no descent, and each leaf is
-//! fetched once. Between steps the position is a key, which stays valid while entries come and go.
+//! fetched once. Between steps the position is a key, which stays valid while entries come and go. Keys that the
+//! tree's prefix filters exclude are not searched.
 
 use nodedb_bridge::plan::{SortedCursor, SortedKeys};
 use nodedb_types::Result;
 
 use super::Values;
 use crate::index::ordered::gather::LOOKUP;
-use crate::index::ordered::node::{Key, Node};
+use crate::index::ordered::node::{Key, LAST, Node};
 use crate::index::ordered::postings::Postings;
 use crate::index::step::{Step, pay};
 use crate::pace::{Budget, INDEX_STEP};
 use crate::store::node::compare;
+use crate::store::prefix_filter::{BUILD_UNITS, EXCLUDED_PER_UNIT, PrefixFilters};
 
 pub(in crate::index::ordered) struct ListWalk {
     keys: SortedCursor,
     /// Where the entries of the current key go on: the value, the block, and the first row in that block.
     from: Option<(Vec<u8>, u32, u16)>,
+    /// Whether an entry of the current key has been shown.
+    has_entries: bool,
+    /// The number of all keys.
+    len: usize,
 }
 
 /// The value that a scan's callback returns after each entry, to say how the scan continues.
@@ -45,6 +51,8 @@ impl ListWalk {
         ListWalk {
             keys: keys.cursor(),
             from: None,
+            has_entries: false,
+            len: keys.len(),
         }
     }
 
@@ -53,9 +61,26 @@ impl ListWalk {
         self.keys.passed()
     }
 
-    fn next_key(&mut self) {
+    /// Finishes a key that was searched.
+    fn next_key(&mut self, filters: Option<&PrefixFilters>) {
+        if let (false, Some(filters), Some(key)) = (self.has_entries, filters, self.keys.key()) {
+            filters.note_miss(key);
+        }
         self.keys.advance();
-        self.from = None;
+        (self.from, self.has_entries) = (None, false);
+    }
+
+    /// Finishes the next keys that `filters` exclude.
+    fn pass_excluded(&mut self, filters: Option<&PrefixFilters>, budget: &Budget) -> Step<()> {
+        while let (None, Some(filters), Some(key)) = (&self.from, filters, self.keys.key())
+            && filters.excludes(key)
+        {
+            self.keys.advance();
+            if self.keys.passed().is_multiple_of(EXCLUDED_PER_UNIT) {
+                pay(budget, INDEX_STEP)?;
+            }
+        }
+        Ok(())
     }
 
     /// The least entry that has not been shown.
@@ -69,6 +94,7 @@ impl ListWalk {
     fn scan_leaf(
         &mut self,
         node: &Node<Postings>,
+        filters: Option<&PrefixFilters>,
         budget: &Budget,
         see: &mut impl FnMut(Key<'_>, &Postings, u16) -> Result<Visit>,
     ) -> Step<LeafEnd> {
@@ -88,6 +114,7 @@ impl ListWalk {
                     .is_some_and(|own| compare(own, key).is_eq())
             };
             if self.keys.key().is_some_and(begins_it) {
+                self.has_entries = true;
                 let from = std::mem::take(&mut first_row);
                 if let Visit::StopAt(row) = see((value, block), node.item(at), from)? {
                     self.from = Some((value.to_vec(), block + (row >> 16), row as u16));
@@ -96,10 +123,11 @@ impl ListWalk {
                 at += 1;
                 continue;
             }
-            self.next_key();
+            self.next_key(filters);
             self.keys.skip_below(value);
             budget.examine(1);
             pay(budget, INDEX_STEP)?;
+            self.pass_excluded(filters, budget)?;
             match self.keys.key() {
                 Some(key) if compare(key, value).is_le() => {}
                 Some(key) if !node.is_before((key, 0)) => at = node.rank_from(at, (key, 0)),
@@ -122,8 +150,11 @@ impl Values {
         budget: &Budget,
         mut see: impl FnMut(Key<'_>, &Postings, u16) -> Result<Visit>,
     ) -> Step<bool> {
+        // A list that is longer than the index is passed faster by the index's entries.
+        let filters = (walk.len as u64 <= self.rows).then_some(&self.filters);
+        walk.pass_excluded(filters, budget)?;
         while let Some(at) = walk.low().and_then(|low| self.locate(low)) {
-            match walk.scan_leaf(&self.leaf(at)?.node, budget, &mut see)? {
+            match walk.scan_leaf(&self.leaf(at)?.node, filters, budget, &mut see)? {
                 LeafEnd::Stopped => return Ok(false),
                 LeafEnd::BeforeKey => {}
                 LeafEnd::InKey => {
@@ -134,12 +165,29 @@ impl Values {
                     if walk.keys.key().is_some_and(|key| value.starts_with(key)) {
                         walk.from = Some((value.to_vec(), block, 0));
                     } else {
-                        walk.next_key()
+                        walk.next_key(filters);
+                        walk.pass_excluded(filters, budget)?;
                     }
                 }
             }
             pay(budget, LOOKUP)?;
         }
         Ok(true)
+    }
+
+    /// Builds the prefix filters that the searches have asked for.
+    pub(in crate::index::ordered) fn build_filters(&mut self, budget: &Budget) -> Step<()> {
+        loop {
+            let mut filters = std::mem::take(&mut self.filters);
+            let built = filters.build(self.rows, |from, see| {
+                let scanned = self.scan((from, 0), LAST, |(value, _), _| Ok(see(value)));
+                scanned.map(drop)
+            });
+            self.filters = filters;
+            if !built? {
+                return Ok(());
+            }
+            pay(budget, BUILD_UNITS)?;
+        }
     }
 }
