@@ -112,7 +112,8 @@ class Run:
         values, is_score = dict(self.ask(f"SELECT id, {expression} FROM t")), "bm25" in expression
         keys = [row["id"] for row in rows if values[row["id"]] is not None and (not is_score or values[row["id"]] > 0)]
         keys.sort(key=lambda key: (-values[key] if is_score else values[key], key))
-        return is_score, [(key, values[key]) for key in keys[:depth]]
+        words = len(expression.split("'")[1].split()) if is_score else 0
+        return words, [(key, values[key]) for key in keys[:depth]]
 
     def order(self, rows, end):
         """An ORDER BY clause, the score as SQL, and the keys with their scores in that order."""

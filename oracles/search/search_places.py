@@ -130,7 +130,7 @@ class Model:
         return sorted(((row.id, math.dist(row.v, v)) for row in self.rows), key=lambda x: x[1])
 
     def fused(self, words, v):
-        return fuse([(False, self.nearest(v)), (True, [x for x in self.best(words, self.rows) if x[1]])])
+        return fuse([(0, self.nearest(v)), (len(words.split()), [x for x in self.best(words, self.rows) if x[1]])])
 
     def fused_members(self, words, v):
         """A row has as many members with a role above 0 as the remainder of its id says."""

@@ -2,29 +2,24 @@
 //!
 //! They are not in the table of functions, because the binder adds the definition of a full-text
 //! index to their arguments. These are, in order: the text, the query, the two marks, the most words
-//! (or NULL), the text's position among the index's columns (or NULL), the number of these columns,
-//! their names, and the name and value of each option.
+//! (or NULL), the text's position among the index's columns (or NULL), and the
+//! [definition](super::text_index).
 
 use std::cell::RefCell;
 use std::rc::Rc;
 
-use nodedb_bridge::op::text::analyze::Analyzer;
 use nodedb_bridge::op::text::highlight::Highlighter;
-use nodedb_bridge::op::text::{parse, parse_web};
-use nodedb_types::{Failure, Result, SqlState, Value, budget};
+use nodedb_types::{Failure, Result, SqlState, Value};
 
+use super::text_index::{KEPT_QUERY_BYTES_MAX, read_query};
 use super::{Argument, Function, TEXT_TYPE, row, wrong_arguments};
 use crate::size::check_size;
-
-/// A highlighter for a longer query is not kept, bytes.
-const KEPT_QUERY_BYTES_MAX: usize = 64 << 10;
 
 /// A highlighter, and the arguments that it was made from.
 struct Kept {
     is_web: bool,
     query: String,
     definition: Vec<Value>,
-    analyzer: Rc<Analyzer>,
     highlighter: Rc<Highlighter>,
 }
 
@@ -81,53 +76,28 @@ fn highlight(values: &[Value], is_web: bool) -> Result<Value> {
 }
 
 fn highlighter(query: &str, definition: &[Value], is_web: bool) -> Result<Rc<Highlighter>> {
-    let (analyzer, kept) = LAST.with_borrow(|last| {
+    let kept = LAST.with_borrow(|last| {
         let last = last.as_ref().filter(|kept| kept.definition == definition);
         let same = last.filter(|kept| kept.is_web == is_web && kept.query == query);
-        let analyzer = last.map(|kept| kept.analyzer.clone());
-        (analyzer, same.map(|kept| kept.highlighter.clone()))
+        same.map(|kept| kept.highlighter.clone())
     });
     if let Some(kept) = kept {
         return Ok(kept);
     }
-    let [column, Value::Int4(columns), texts @ ..] = definition else {
+    let [column, index @ ..] = definition else {
         return Err(wrong_arguments(definition));
-    };
-    let texts = texts.iter().filter_map(|text| match text {
-        Value::Text(text) => Some(text.as_str()),
-        _ => None,
-    });
-    let texts: Vec<&str> = texts.collect();
-    let (names, options) = texts.split_at(*columns as usize);
-    let analyzer = match analyzer {
-        Some(kept) => kept,
-        None => {
-            // Each word of the lists is stemmed.
-            budget::spend(options.iter().map(|text| text.len()).sum());
-            let options = options.as_chunks().0.iter();
-            let options = options.map(|[name, value]| ((*name).to_owned(), (*value).to_owned()));
-            Rc::new(Analyzer::new(
-                &options.collect::<Vec<_>>(),
-                *columns as u32,
-            )?)
-        }
     };
     let column = match column {
         Value::Int4(column) => Some(*column as usize),
         _ => None,
     };
-    let parsed = if is_web {
-        parse_web(query)
-    } else {
-        parse(query, names)?
-    };
-    let highlighter = Rc::new(Highlighter::new(&parsed, analyzer.clone(), column)?);
+    let (parsed, analyzer) = read_query(query, is_web, index)?;
+    let highlighter = Rc::new(Highlighter::new(&parsed, analyzer, column)?);
     if query.len() <= KEPT_QUERY_BYTES_MAX {
         LAST.set(Some(Kept {
             is_web,
             query: query.to_owned(),
             definition: definition.to_vec(),
-            analyzer,
             highlighter: highlighter.clone(),
         }));
     }

@@ -74,6 +74,7 @@ mod string;
 pub mod subscript;
 mod system;
 mod template;
+pub mod text_index;
 pub mod text_search;
 pub mod tile;
 mod time;

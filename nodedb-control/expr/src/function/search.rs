@@ -6,7 +6,7 @@
 //!
 //! Ranks alone let the weakest text match outweigh the best vector, which ruins searches of small tables. So unless the call
 //! says `strength => false`, we depart from the paper: with several rankings, each term is multiplied by the *strength* of
-//! its match. A strength depends only on the values within the ranking's depth, and so on no hidden row.
+//! its match. A strength depends only on the query and on the values within the ranking's depth, and so on no hidden row.
 
 use std::cmp::Ordering;
 use std::collections::HashMap;
@@ -33,10 +33,13 @@ pub const WEIGHTS: DataType = DataType::Array(Element::Float8);
 
 /// The constant of the paper.
 const K_DEFAULT: f64 = 60.0;
-/// The BM25 score of one word that is in one of about 150 rows. `benches/relevance.py` changes little from 2 to 10.
-const SCORE_OF_HALF_STRENGTH: f64 = 5.0;
+/// The BM25 score of one word that is in one of 20 rows. Decision 0103 has the measurements.
+const WORD_SCORE_OF_FULL_STRENGTH: f64 = 3.0;
+/// The strength of the last distance of a ranking. It keeps the score of that row above 0.
+const DISTANCE_STRENGTH_MIN: f64 = 0.01;
 
-/// The function that packs a row of a ranking into one value. Its arguments are `(is_score, value, key)`.
+/// The function that packs a row of a ranking into one value. Its arguments are `(words, value, key)`. `words` is
+/// the number of [scored words](super::text_index::SCORED_WORDS) for a text score, and 0 for a distance.
 pub static ENTRY: Function = row(
     "rrf_entry",
     &[Argument::Any; 3],
@@ -80,9 +83,9 @@ pub static FUSED_KEYS: Function = row(
 .variadic()
 .sees_null();
 
-/// The function that computes a fused score from a row's ranks. Its arguments are `k`, `weights`, `strength`, and four
-/// for each ranking: the row's rank and value, and the first and last distance, which are NULL for text scores. A rank is
-/// NULL if the ranking lacks the row, and the score is NULL if all rankings do.
+/// The function that computes a fused score from a row's ranks. Its arguments are `k`, `weights`, `strength`, and five
+/// for each ranking: the row's rank, `words` and the value as for [`ENTRY`], and the first and last distance, which are NULL
+/// for text scores. A rank is NULL if the ranking lacks the row, and the score is NULL if all rankings do.
 pub static SCORE_OF_RANKS: Function = row(
     "rrf_of_ranks",
     &[Argument::Any],
@@ -205,30 +208,33 @@ impl Formula {
     }
 }
 
-/// The strength of a text match, below 1. BM25 grows with the number and the rarity of the matched words.
-fn score_strength(score: f64) -> f64 {
-    score / (score + SCORE_OF_HALF_STRENGTH)
+/// The strength of a text match for a query of so many words. BM25 is a sum over the words, so a long query gives high
+/// scores to rows that match little of it. The mean does not. It is also lower in a small table, where no word is rare.
+fn score_strength(score: f64, words: f64) -> f64 {
+    score / words / WORD_SCORE_OF_FULL_STRENGTH
 }
 
-/// The strength of a distance in a ranking from `first` to `last`. A row at half of the last distance has 1. The unit of
-/// the distances does not matter, and a ranking whose rows are all about equally far has little influence.
+/// The strength of a distance in a ranking from `first` to `last`. A row at half of the last distance has about 1. The
+/// unit of the distances does not matter, and a ranking whose rows are all about equally far has little influence.
 fn distance_strength(distance: f64, first: f64, last: f64) -> f64 {
     if first >= last {
         return 1.0;
     }
     // Inner products are negative.
     let share = (last - distance) / last.abs().max(first.abs());
-    if share.is_nan() {
+    let share = if share.is_nan() {
         // A distance is infinite.
-        2.0 * f64::from(u8::from(distance < last))
+        f64::from(u8::from(distance < last))
     } else {
-        2.0 * share
-    }
+        share
+    };
+    2.0 * share + DISTANCE_STRENGTH_MIN
 }
 
-/// A row in a ranking. Its bytes are 1 for a text score or 0 for a distance, that value in 8 bytes, and the row's key.
+/// A row in a ranking. Its bytes are 1 for a text score or 0 for a distance, the value in 8 bytes, and the row's key.
 struct Entry<'a> {
     is_score: bool,
+    /// The distance, or the strength of the text score.
     value: f64,
     key: &'a [u8],
 }
@@ -236,6 +242,21 @@ struct Entry<'a> {
 impl<'a> Entry<'a> {
     /// The number of bytes before the key.
     const HEAD: usize = 1 + size_of::<f64>();
+
+    /// Creates an entry from the arguments of [`ENTRY`].
+    fn new(words: f64, value: f64, key: &'a [u8]) -> Entry<'a> {
+        let is_score = words > 0.0;
+        let value = if is_score {
+            score_strength(value, words)
+        } else {
+            value
+        };
+        Entry {
+            is_score,
+            value,
+            key,
+        }
+    }
 
     fn write(&self, out: &mut Vec<u8>) {
         out.push(u8::from(self.is_score));
@@ -260,7 +281,7 @@ impl<'a> Entry<'a> {
 
 fn entry(arguments: &[Value]) -> Result<Value> {
     let [
-        Value::Bool(is_score),
+        Value::Float8(words),
         Value::Float8(value),
         Value::Bytea(key),
     ] = arguments
@@ -268,28 +289,23 @@ fn entry(arguments: &[Value]) -> Result<Value> {
         return Err(wrong_arguments(arguments));
     };
     let mut bytes = Vec::with_capacity(Entry::HEAD + key.len());
-    let entry = Entry {
-        is_score: *is_score,
-        value: *value,
-        key,
-    };
-    entry.write(&mut bytes);
+    Entry::new(*words, *value, key).write(&mut bytes);
     Ok(Value::Bytea(bytes))
 }
 
 /// Computes [`entry`] for all rows of a ranking, in one buffer.
 fn entries(arguments: &[Evaluated], _: &DataType) -> Option<ArrayRef> {
-    let [kinds, values, keys] = arguments else {
+    let [words, values, keys] = arguments else {
         return None;
     };
-    if !kinds.scalar
+    if !words.scalar
         || values.scalar
         || keys.scalar
         || nulls_of_any(arguments, keys.array.len()).is_some()
     {
         return None;
     }
-    let is_score = kinds.array.as_boolean_opt()?.value(0);
+    let words = words.array.as_primitive_opt::<Float64Type>()?.value(0);
     let values = values.array.as_primitive_opt::<Float64Type>()?.values();
     let keys = keys.array.as_binary_opt::<i32>()?;
     let lengths = || keys.offsets().lengths().map(|key| Entry::HEAD + key);
@@ -298,12 +314,7 @@ fn entries(arguments: &[Evaluated], _: &DataType) -> Option<ArrayRef> {
     budget::reserve(size);
     let mut bytes = Vec::with_capacity(size);
     for (&value, key) in budget::ticking(values.iter().zip(keys.iter().flatten())) {
-        Entry {
-            is_score,
-            value,
-            key,
-        }
-        .write(&mut bytes);
+        Entry::new(words, value, key).write(&mut bytes);
     }
     let offsets = OffsetBuffer::from_lengths(lengths());
     Some(Arc::new(BinaryArray::new(offsets, bytes.into(), None)))
@@ -325,16 +336,23 @@ fn score_of_ranks(arguments: &[Value]) -> Result<Value> {
     let [k, weights, strength, places @ ..] = arguments else {
         return Err(wrong_arguments(arguments));
     };
-    let places = places.as_chunks::<4>().0;
+    let places = places.as_chunks::<5>().0;
     let formula = Formula::new(k, weights, strength, places.len())?;
     let mut score = None;
     for (ranking, place) in places.iter().enumerate() {
-        let [Value::Int8(rank), Value::Float8(value), first, last] = place else {
+        let [
+            Value::Int8(rank),
+            Value::Float8(words),
+            Value::Float8(value),
+            first,
+            last,
+        ] = place
+        else {
             continue;
         };
         let strength = match (first, last) {
             (Value::Float8(first), Value::Float8(last)) => distance_strength(*value, *first, *last),
-            _ => score_strength(*value),
+            _ => score_strength(*value, *words),
         };
         *score.get_or_insert(0.0) += formula.term(ranking, *rank as f64, strength);
     }
@@ -361,7 +379,7 @@ fn fuse(arguments: &[Value]) -> Result<HashMap<&[u8], f64>> {
         for at in 0..=end {
             let entry = Entry::read(list, at)?;
             let strength = if entry.is_score {
-                score_strength(entry.value)
+                entry.value
             } else {
                 distance_strength(entry.value, first.value, last.value)
             };

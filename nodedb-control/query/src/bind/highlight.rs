@@ -79,16 +79,9 @@ fn index_definition(binder: &Binder<'_>, of: &Expr) -> Option<Vec<Expr>> {
         .iter()
         .filter(|index| index.method == "fulltext");
     let index = indexes.min_by_key(|index| (!index.columns.contains(&position), index.id.0))?;
-    let number = |n: Option<usize>| {
-        let value = n.map_or(Value::Null, |n| Value::Int4(n as i32));
-        Expr::Constant(value, DataType::Int4)
-    };
     let column = index.columns.iter().position(|at| *at == position);
-    let mut arguments = vec![number(column), number(Some(index.columns.len()))];
-    let names = index.columns.iter();
-    arguments.extend(names.map(|at| text(&scan.collection.columns[*at].name)));
-    for (name, value) in &index.options {
-        arguments.extend([text(name), text(value)]);
-    }
+    let column = column.map_or(Value::Null, |at| Value::Int4(at as i32));
+    let mut arguments = vec![Expr::Constant(column, DataType::Int4)];
+    arguments.extend(super::text_search::definition(&scan.collection, index));
     Some(arguments)
 }

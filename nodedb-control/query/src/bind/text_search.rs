@@ -13,11 +13,12 @@ use std::sync::Arc;
 use nodedb_bridge::op::text::TextFunction;
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::search::{DEFERRED_MATCH, DEFERRED_SCORE};
+use nodedb_expr::function::text_index::SCORED_WORDS;
 use nodedb_expr::rel::search::deferred;
 use nodedb_expr::rel::{ColumnId, Extra, JoinKind, Rel, Scan, SetKind};
 use nodedb_planner::relational::for_subqueries;
 use nodedb_planner::relational::search::columns_used;
-use nodedb_types::{DataType, Failure, Index, Result, SqlState, Value};
+use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::Binder;
@@ -35,6 +36,8 @@ pub(super) struct Searches {
     pub extras: HashMap<u32, Vec<Extra>>,
     /// The query of each search, by its column.
     queries: BTreeMap<ColumnId, Expr>,
+    /// How the query of each text score is read, by its column. A union has the syntax of its first branch.
+    syntaxes: HashMap<ColumnId, Syntax>,
     /// The scans with a full-text index inside views and subqueries. The flag says whether a search can reach the scan.
     inner: BTreeMap<u32, (Arc<Scan>, bool)>,
     /// Pairs of the first column of a relation and the column of a search that names it.
@@ -44,6 +47,14 @@ pub(super) struct Searches {
     shared: BTreeMap<u32, shared::Cte>,
     /// By scan id: the condition of the rows that a score counts, or the reason why the scan has no scores.
     counted: HashMap<u32, Result<Expr, &'static str>>,
+}
+
+/// What decides the words of a query.
+#[derive(Clone)]
+struct Syntax {
+    function: &'static TextFunction,
+    table: Arc<Collection>,
+    index: Arc<Index>,
 }
 
 /// A set operation inside a view or a subquery.
@@ -71,6 +82,17 @@ fn text_indexes(scan: &Scan) -> impl Iterator<Item = &Arc<Index>> {
     scan.indexes
         .iter()
         .filter(|index| index.method == "fulltext")
+}
+
+/// Returns the [definition](nodedb_expr::function::text_index) of a full-text index, as arguments of a function.
+pub(super) fn definition(table: &Collection, index: &Index) -> Vec<Expr> {
+    let count = Expr::Constant(Value::Int4(index.columns.len() as i32), DataType::Int4);
+    let names = index.columns.iter().map(|at| &table.columns[*at].name);
+    let options = index.options.iter().flat_map(|(name, value)| [name, value]);
+    let texts = names
+        .chain(options)
+        .map(|text| Expr::Constant(Value::Text(text.clone()), TEXT));
+    std::iter::once(count).chain(texts).collect()
 }
 
 impl Searches {
@@ -196,6 +218,23 @@ impl Searches {
                 Expr::Column { id, .. } => self.queries.contains_key(id),
                 other => deferred(other).is_some(),
             }
+    }
+
+    /// If `e` is a text score, returns an expression that counts the scored words of its query.
+    pub(super) fn scored_words(&self, e: &Expr) -> Option<Expr> {
+        let (id, query) = match e {
+            Expr::Column { id, .. } => (*id, self.queries.get(id)?),
+            other => deferred(other)?,
+        };
+        let syntax = self.syntaxes.get(&id)?;
+        let is_web = syntax.function.name == "text_search_score";
+        let mut arguments = vec![query.clone(), Expr::bool(is_web)];
+        arguments.extend(definition(&syntax.table, &syntax.index));
+        Some(super::record::call(
+            &SCORED_WORDS,
+            arguments,
+            DataType::Float8,
+        ))
     }
 
     /// Adds the searches to the scans of `rel`, and carries their columns to the operators that use them.
@@ -425,6 +464,14 @@ impl Search {
             .searches
             .queries
             .insert(column, self.query.clone());
+        if self.function.is_score {
+            let syntax = Syntax {
+                function: self.function,
+                table: table.clone(),
+                index: index.clone(),
+            };
+            statement.searches.syntaxes.insert(column, syntax);
+        }
         binder.count_expressions(copied)?;
         Ok(column)
     }
@@ -501,6 +548,9 @@ impl Search {
         }
         added.push(((id, self.returns), sides));
         searches.queries.insert(id, self.query.clone());
+        if let Some(syntax) = searches.syntaxes.get(&sides[0]).cloned() {
+            searches.syntaxes.insert(id, syntax);
+        }
         id
     }
 

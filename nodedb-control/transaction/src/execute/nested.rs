@@ -246,10 +246,7 @@ impl RunAs {
         statement: &ast::Statement,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
-        self.check_owned(&catalog)?;
-        let hints = hints(&parameters);
-        let bound = self.bind(nodedb_query::bind, &catalog, context, statement, &hints)?;
-        self.instantiate(catalog, context, &bound, &parameters)
+        self.plan_with(nodedb_query::bind, catalog, context, statement, &parameters)
     }
 
     /// Like [`RunAs::plan_over`], for a statement that may contain expressions from the catalog.
@@ -260,16 +257,27 @@ impl RunAs {
         statement: &ast::Statement,
         parameters: Vec<Value>,
     ) -> Result<Plan> {
-        self.check_owned(&catalog)?;
-        let hints = hints(&parameters);
-        let bound = self.bind(
+        self.plan_with(
             nodedb_query::bind_stored,
-            &catalog,
+            catalog,
             context,
             statement,
-            &hints,
-        )?;
-        self.instantiate(catalog, context, &bound, &parameters)
+            &parameters,
+        )
+    }
+
+    fn plan_with(
+        &self,
+        bind: Bind,
+        catalog: Arc<Snapshot>,
+        context: &mut StatementContext,
+        statement: &ast::Statement,
+        parameters: &[Value],
+    ) -> Result<Plan> {
+        self.check_owned(&catalog)?;
+        let hints = hints(parameters);
+        let bound = self.bind(bind, &catalog, context, statement, &hints)?;
+        self.instantiate(catalog, context, &bound, parameters)
     }
 
     /// Like [`RunAs::plan_over`], for a statement with a user's query. That may show sizes, which are measured first.

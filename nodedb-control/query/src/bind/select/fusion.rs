@@ -7,6 +7,8 @@
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::search::{ENTRY, FUSED_KEYS, FUSED_SCORE, KEYS, WEIGHTS};
 use nodedb_expr::rel::{Scan, WindowCall, WindowKind};
+use nodedb_planner::relational::search::columns_used;
+use nodedb_planner::relational::visible;
 use nodedb_types::limits::RANKINGS_MAX;
 
 use super::search::{
@@ -106,8 +108,8 @@ fn wrong_call() -> Failure {
     )
 }
 
-/// Binds a call of `rrf` (reciprocal rank fusion) as a window call. The rankings become the window's sort keys, and the
-/// values of [`OPTIONS`] become the call's arguments.
+/// Binds a call of `rrf` (reciprocal rank fusion) as a window call. The rankings become the window's sort keys. The
+/// call's arguments are the values of [`OPTIONS`], and then each ranking's argument `words` of [`ENTRY`].
 pub(super) fn bind_call(binder: &mut Binder<'_>, call: &ast::Function) -> Result<WindowCall> {
     let ast::FunctionArguments::List(list) = &call.args else {
         return Err(wrong_call());
@@ -136,9 +138,16 @@ pub(super) fn bind_call(binder: &mut Binder<'_>, call: &ast::Function) -> Result
     }
     let options = options.into_iter().zip(OPTIONS);
     let options = options.map(|(given, (_, data_type))| given.unwrap_or(null(data_type)));
+    let mut arguments: Vec<Expr> = options.collect();
+    for key in &order {
+        let words = binder.statement.searches.scored_words(&key.expr);
+        let words = words.unwrap_or(Expr::Constant(Value::Float8(0.0), DataType::Float8));
+        binder.count_expressions(search::expression_size(&words))?;
+        arguments.push(words);
+    }
     Ok(WindowCall {
         kind: WindowKind::Fusion,
-        arguments: options.collect(),
+        arguments,
         returns: DataType::Float8,
         ..nodedb_planner::relational::row_number(Vec::new(), order)
     })
@@ -211,11 +220,13 @@ pub(super) fn shows_hidden_order(scan: &Scan, shape: &Shape<'_>) -> bool {
     scan.hints.is_key_hidden && (shape.limits.with_ties || shape.is_distinct)
 }
 
-/// Removes the depth from the arguments of an `rrf` call, and returns it with its default. NULL stands for all rows.
-pub(super) fn take_depth(fused: &mut WindowCall, limits: &Limits) -> Expr {
+/// Leaves an `rrf` call only the arguments `k`, `weights` and `strength`. Returns the number of words of each ranking, and
+/// the depth with its default. A depth of NULL stands for all rows.
+pub(super) fn take_words_and_depth(fused: &mut WindowCall, limits: &Limits) -> (Vec<Expr>, Expr) {
+    let words = fused.arguments.split_off(OPTIONS.len());
     let depths = fused.arguments.pop().into_iter();
     let depths = depths.chain([page_end(limits, DEPTH_DEFAULT)]);
-    Expr::Coalesce(depths.collect(), DataType::Int8)
+    (words, Expr::Coalesce(depths.collect(), DataType::Int8))
 }
 
 /// Removes the `rrf` call from `windows` and turns its rankings into subqueries over `rows`, the rows that pass the
@@ -257,10 +268,10 @@ pub(super) fn of_table(
     {
         rows.expose(column, false);
     }
-    let depth = take_depth(&mut fused, limits);
+    let (words, depth) = take_words_and_depth(&mut fused, limits);
     let mut rankings = Vec::new();
-    for order in fused.order {
-        let keys = best_keys(binder, rows, scan, &order, depth.clone())?;
+    for (order, words) in fused.order.into_iter().zip(words) {
+        let keys = best_keys(binder, rows, scan, &order, words, depth.clone())?;
         rankings.push((order, keys));
     }
     Ok(Fusion {
@@ -277,6 +288,7 @@ fn best_keys(
     rows: &mut Rel,
     scan: &Scan,
     order: &SortKey,
+    mut words: Expr,
     depth: Expr,
 ) -> Result<Expr> {
     let mut rows = search::copy_of_rows(&mut binder.statement, rows)?;
@@ -293,16 +305,26 @@ fn best_keys(
     } else {
         ties = vec![ascending(key.clone())];
     }
+    // Each row can have a query of its own. Any other query stays outside of the top-k, which an index computes.
+    let own = visible(&rows);
+    let is_of_row = columns_used(&words)
+        .iter()
+        .any(|used| own.iter().any(|(id, _)| *id == used.0));
+    let words_at = is_of_row.then_some(items.len());
+    items.extend(is_of_row.then(|| words.clone()));
     let items = items.into_iter().map(|e| (String::new(), e)).collect();
     let sorted = binder.finish_select(rows, items, keys, false, None)?;
     let value = Expr::column(sorted.columns[0].0, DataType::Float8);
+    if let Some(at) = words_at {
+        words = Expr::column(sorted.columns[at].0, DataType::Float8);
+    }
     let best = Rel::Limit {
         input: Box::new(sorted.rel),
         limit: Some(depth),
         offset: None,
     };
     let best = filtered(best, is_ranked(value.clone(), order.descending));
-    let entry = vec![Expr::bool(order.descending), value.clone(), key];
+    let entry = vec![words, value.clone(), key];
     let entry = call(&ENTRY, entry, DataType::Bytea);
     let by_value = SortKey {
         expr: value,

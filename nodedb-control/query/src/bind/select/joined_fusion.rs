@@ -130,17 +130,18 @@ fn by_windows(
     mut fused: WindowCall,
     limits: &Limits,
 ) -> Result<Rel> {
-    let depth = vec![fusion::take_depth(&mut fused, limits)];
+    let (words, depth) = fusion::take_words_and_depth(&mut fused, limits);
     let depth = (
         binder.column_id(),
-        binder.call("row_count", depth, Span::empty())?,
+        binder.call("row_count", vec![depth], Span::empty())?,
     );
     let last = Expr::column(depth.0, DataType::Int8);
     binder.count_expressions(search::expression_size(&depth.1))?;
     let (mut values, mut calls, mut arguments) = (vec![depth], Vec::new(), fused.arguments);
     let mut ends = Vec::new();
-    for ranking in fused.order {
+    for (ranking, words) in fused.order.into_iter().zip(words) {
         let (value_id, rank_id) = (binder.column_id(), binder.column_id());
+        let words_id = binder.column_id();
         let (value, rank) = (
             Expr::column(value_id, DataType::Float8),
             Expr::column(rank_id, DataType::Int8),
@@ -172,7 +173,11 @@ fn by_windows(
             data_type: e.data_type(),
             branches: vec![(counts.clone(), e)],
         };
-        arguments.extend([if_counted(rank), value.clone()]);
+        arguments.extend([
+            if_counted(rank),
+            Expr::column(words_id, DataType::Float8),
+            value.clone(),
+        ]);
         for kind in [AggregateKind::Min, AggregateKind::Max] {
             if ranking.descending {
                 arguments.push(null(DataType::Float8));
@@ -188,7 +193,7 @@ fn by_windows(
             arguments.push(Expr::column(end_id, DataType::Float8));
             ends.push((end_id, end));
         }
-        values.push((value_id, ranking.expr));
+        values.extend([(value_id, ranking.expr), (words_id, words)]);
     }
     let input = Box::new(extended(&binder.statement, rows, values));
     let score = call(&SCORE_OF_RANKS, arguments, DataType::Float8);
