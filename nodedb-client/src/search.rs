@@ -68,7 +68,7 @@ impl Query {
 
     /// Orders the rows by reciprocal rank fusion, like [`Query::fuse`]. `k` is the constant that is added to each rank, and
     /// `depth` is the number of rows taken from each ranking. `None` selects the default. Each rank counts by the strength
-    /// of its match, whatever `k` is. To fuse by ranks alone, call `rrf` in SQL with `strength => false`.
+    /// of its match, whatever `k` is. To fuse by ranks alone, use [`Query::fuse_ranks`].
     pub fn fuse_with(
         mut self,
         rankings: impl IntoIterator<Item = Ranking>,
@@ -77,9 +77,29 @@ impl Query {
         score: &str,
     ) -> Query {
         let rankings = rankings.into_iter().map(|ranking| ranking.0).collect();
-        self.0.order = Order::Fusion(Fusion { rankings, k, depth });
+        self.0.order = Order::Fusion(Fusion {
+            rankings,
+            k,
+            depth,
+            is_by_ranks: false,
+        });
         self.0.score = Some(score.to_owned());
         self
+    }
+
+    /// Like [`Query::fuse_with`], but only the ranks count, as with `strength => false` in SQL.
+    pub fn fuse_ranks(
+        self,
+        rankings: impl IntoIterator<Item = Ranking>,
+        k: Option<f64>,
+        depth: Option<u64>,
+        score: &str,
+    ) -> Query {
+        let mut query = self.fuse_with(rankings, k, depth, score);
+        if let Order::Fusion(fusion) = &mut query.0.order {
+            fusion.is_by_ranks = true;
+        }
+        query
     }
 
     /// Adds a facet as a result column called `name`. The facet holds the exact count of each value of `column`, over all

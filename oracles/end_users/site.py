@@ -20,7 +20,7 @@ import websockets.sync.client
 ISSUER, AUDIENCE, SECRET = "https://login.example", "notes", "s" * 64
 ORIGIN = "https://app.example"
 DENIED, EXCEEDED, EXPIRED, REFUSED = "42501", "53N01", "28000", "28P01"
-NATIVE_VERSION = 8
+NATIVE_VERSION = 9
 
 SCHEMA = f"""
 CREATE ROLE $role; ALTER ROLE $role BUDGET (requests_per_second = 'unlimited');

@@ -77,7 +77,7 @@ pub struct TextFunction {
     /// Whether the function returns a score. Otherwise it returns whether the row matches.
     pub is_score: bool,
     /// Its queries are written as for a web search engine.
-    is_web: bool,
+    pub is_web: bool,
 }
 
 const fn function(name: &'static str, is_score: bool, is_web: bool) -> TextFunction {

@@ -179,6 +179,19 @@ async fn a_search_says_what_sql_says() {
     assert_eq!(found, expected);
     let by_default = search.clone().fuse(rankings(), "score");
     assert_ne!(rows(&client, by_default).await.unwrap(), expected);
+    let by_ranks = search
+        .clone()
+        .fuse_ranks(rankings(), Some(1.0), Some(3), "score");
+    let sql = sql.replace("k => 1", "k => 1, strength => false");
+    let plain = client
+        .sql(&sql, &[])
+        .await
+        .unwrap()
+        .collect()
+        .await
+        .unwrap();
+    assert_ne!(plain, expected);
+    assert_eq!(rows(&client, by_ranks).await.unwrap(), plain);
     let counted = |value: Option<&str>, count| FacetValue {
         value: value.map(str::to_owned),
         count,

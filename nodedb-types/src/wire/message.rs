@@ -606,6 +606,7 @@ mod tests {
                 }],
                 k: Some(20.0),
                 depth: None,
+                is_by_ranks: true,
             }),
             options: SearchOptions {
                 computed: vec![("a".to_owned(), facet), ("b".to_owned(), Computed::Total)],

@@ -35,7 +35,7 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"NDB1");
 /// The protocol's name in a TLS handshake (ALPN).
 pub const ALPN: &[u8] = b"ndb";
 /// The protocol version of this build. A client and a server must have the same one.
-pub const VERSION: u16 = 8;
+pub const VERSION: u16 = 9;
 /// The command tag in the reply to a ping while a transaction is open. The tag is [`IN_FAILED_TRANSACTION`] in a
 /// failed transaction, and empty outside a transaction.
 pub const IN_TRANSACTION: &str = "IN TRANSACTION";

@@ -14,6 +14,8 @@ pub struct Fusion {
     pub k: Option<f64>,
     /// How many of the best rows of each ranking take part in the rank fusion.
     pub depth: Option<u64>,
+    /// Whether only the ranks count, as with `strength => false` in SQL.
+    pub is_by_ranks: bool,
 }
 
 /// One input of a rank fusion: a distance operator or a text score, together with its weight.
@@ -79,6 +81,7 @@ impl Fusion {
         });
         w.option(self.k, write_float);
         w.option(self.depth, Writer::u64);
+        w.u8(self.is_by_ranks.into());
     }
 
     pub(super) fn read(r: &mut Reader<'_>) -> Result<Fusion> {
@@ -92,6 +95,7 @@ impl Fusion {
             })?,
             k: r.option(read_float)?,
             depth: r.option(Reader::u64)?,
+            is_by_ranks: r.u8()? != 0,
         })
     }
 }

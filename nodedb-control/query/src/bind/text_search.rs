@@ -227,8 +227,7 @@ impl Searches {
             other => deferred(other)?,
         };
         let syntax = self.syntaxes.get(&id)?;
-        let is_web = syntax.function.name == "text_search_score";
-        let mut arguments = vec![query.clone(), Expr::bool(is_web)];
+        let mut arguments = vec![query.clone(), Expr::bool(syntax.function.is_web)];
         arguments.extend(definition(&syntax.table, &syntax.index));
         Some(super::record::call(
             &SCORED_WORDS,

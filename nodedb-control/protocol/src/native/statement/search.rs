@@ -62,6 +62,7 @@ impl Builder {
         let options = [
             ("weights", Value::from(weights)),
             ("k", fusion.k.into()),
+            ("strength", Value::Bool(!fusion.is_by_ranks)),
             ("depth", fusion.depth.map_or(Value::Null, count)),
         ];
         for (name, value) in options {
