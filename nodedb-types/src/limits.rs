@@ -145,6 +145,10 @@ pub const LEXEME_POSITION_MAX: u16 = (1 << 14) - 1;
 pub const LEXEME_POSITIONS_MAX: usize = 256;
 /// The maximum depth of a `tsquery` tree, which is read recursively. A chain of `&` has one level for each word.
 pub const TSQUERY_DEPTH_MAX: usize = 4096;
+/// The maximum number of labels of an `ltree` path, and of levels of an `lquery`, as in PostgreSQL.
+pub const LTREE_LABELS_MAX: usize = 65_535;
+/// The maximum length of a label of an `ltree` path, in characters, as in PostgreSQL.
+pub const LTREE_LABEL_CHARACTERS_MAX: usize = 255;
 /// The maximum depth of a `jsonpath` tree, which is read recursively. Each step of the path is one level.
 pub const JSONPATH_DEPTH_MAX: usize = 1024;
 /// The maximum number of lexemes in a `tsvector` for a `gin` index to index them individually. A row with more lexemes

@@ -126,6 +126,7 @@ states! {
     AmbiguousFunction = "42725", "several functions or operators fit equally well";
     UndefinedTable = "42P01", "no such collection";
     InvalidName = "42602", "text that is not a name";
+    NameTooLong = "42622", "a label that is too long";
     GeneratedAlways = "428C9", "a value for a column that is always generated";
     UndefinedParameter = "42P02", "no such parameter";
     DuplicateColumn = "42701", "the column is named twice";

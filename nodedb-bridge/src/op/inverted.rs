@@ -8,11 +8,17 @@
 //! A key is the position of its column in the index (1 byte), a [`Tag`] and a payload. Indexes store them, so another
 //! form needs a new version of their snapshots.
 
+mod geometric;
+mod hstore;
 mod json;
 mod keys;
+mod ltree;
 pub mod trigram;
 
 use nodedb_types::datatype::table::Comparison;
+use nodedb_types::datatype::table::geometric::{BOX, CIRCLE, POINT, POLYGON};
+use nodedb_types::datatype::table::hstore::{HSTORE, Hstore};
+use nodedb_types::datatype::table::ltree::{LTREE, text as path_of};
 use nodedb_types::datatype::table::tsquery::{Node, Operator, TSQUERY};
 use nodedb_types::datatype::table::tsvector::{Document, TSVECTOR};
 use nodedb_types::limits::{INVERTED_BYTES_MAX, INVERTED_LEXEMES_MAX, INVERTED_LOOKUPS_MAX};
@@ -66,6 +72,12 @@ pub enum Class {
     Lexemes,
     Trigrams,
     Elements,
+    /// The keys and pairs of an `hstore`.
+    Pairs,
+    /// An `ltree` path, or each path of an array.
+    Paths,
+    /// The place of a point, box, polygon or circle.
+    Cells,
     /// The whole value is indexed as a single key, as with the extensions `btree_gin` and `btree_gist`.
     Whole,
 }
@@ -94,6 +106,9 @@ impl Class {
             );
         let own = match data_type {
             TSVECTOR => Some(Class::Lexemes),
+            HSTORE => Some(Class::Pairs),
+            POINT | BOX | POLYGON | CIRCLE => (!is_gin).then_some(Class::Cells),
+            _ if !is_gin && data_type.element_or_self() == LTREE => Some(Class::Paths),
             DataType::Jsonb => is_gin.then_some(Class::Json),
             DataType::Array(_) => (is_gin && is_ordered).then_some(Class::Elements),
             _ => is_ordered.then_some(Class::Whole),
@@ -116,6 +131,14 @@ impl Class {
             ("jsonb_ops" | "jsonb_path_ops", true) => own.filter(|own| *own == Class::Json),
             ("array_ops", true) => own.filter(|own| *own == Class::Elements),
             ("tsvector_ops", _) => own.filter(|own| *own == Class::Lexemes),
+            ("gin_hstore_ops", true) | ("gist_hstore_ops", false) => {
+                own.filter(|own| *own == Class::Pairs)
+            }
+            ("gist_ltree_ops", false) => own.filter(|_| data_type == LTREE),
+            ("gist__ltree_ops", false) => {
+                own.filter(|own| *own == Class::Paths && data_type != LTREE)
+            }
+            ("poly_ops", false) => own.filter(|_| data_type == POLYGON),
             _ if of_type == Some(definition.catalog_name) => own,
             ("text_ops", _) if is_text => own,
             ("range_ops", false) if definition.category == "R" => own,
@@ -180,6 +203,16 @@ impl Class {
                     keys.push(maker.whole(&key::of(item)?));
                 }
             }
+            (Class::Pairs, Value::Logical(own)) if own.byte_length() <= INVERTED_BYTES_MAX => {
+                keys.extend(hstore::keys(maker, Hstore::of(value)?));
+            }
+            (Class::Paths, Value::Logical(_)) => keys.push(ltree::key(maker, path_of(value)?)),
+            (Class::Paths, Value::Array(array)) if array.bytes().len() <= INVERTED_BYTES_MAX => {
+                for item in array.items()?.iter().filter(|item| !item.is_null()) {
+                    keys.push(ltree::key(maker, path_of(item)?));
+                }
+            }
+            (Class::Cells, _) if let Some(key) = geometric::key(maker, value) => keys.push(key),
             (Class::Whole, _) => keys.push(maker.whole(&key::of(value)?)),
             _ => keys.push(maker.key(Tag::TooLarge, &[])),
         }
@@ -246,6 +279,9 @@ pub fn candidates(collection: &Collection, index: &Index, call: &Call) -> Option
     use Argument::{Column, Constant};
     let (name, column, value, rest) = match (&*call.name, &call.arguments[..]) {
         (name, [Column(column), Constant(value), rest @ ..]) => (name, column, value, rest),
+        ("@>", [Constant(value @ Value::Logical(_)), Column(column)]) => {
+            ("<@", column, value, &[][..])
+        }
         (name, [Constant(value), Column(column), rest @ ..]) => {
             (commuted(name)?, column, value, rest)
         }
@@ -270,6 +306,9 @@ pub fn candidates(collection: &Collection, index: &Index, call: &Call) -> Option
         (Class::Elements, "&&", Value::Array(array)) => {
             Keys::any(array.items().ok()?.iter().map(whole))
         }
+        (Class::Pairs, ..) => hstore::needed(maker, name, value),
+        (Class::Paths, ..) => ltree::needed(maker, name, value),
+        (Class::Cells, ..) => geometric::needed(maker, name, value),
         (Class::Whole, "=", _) => whole(value),
         _ => None,
     };
@@ -283,7 +322,7 @@ pub fn candidates(collection: &Collection, index: &Index, call: &Call) -> Option
 /// The operator that means the same with its operands swapped.
 fn commuted(name: &str) -> Option<&str> {
     Some(match name {
-        "@@" | "@@@" | "&&" | "%" => name,
+        "@@" | "@@@" | "&&" | "%" | "~=" => name,
         "<@" => "@>",
         "<%" => "%>",
         "<<%" => "%>>",

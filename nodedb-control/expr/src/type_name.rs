@@ -201,7 +201,7 @@ fn custom(name: &ast::ObjectName, modifiers: &[String]) -> Result<DataType> {
             let of = DataType::from_spelling(name).ok_or_else(|| bad_modifier(name))?;
             with_precision(of, Some(digits))
         }
-        (name, _) if name == "hstore" || absent::named(name).is_some() => {
+        (name, _) if absent::named(name).is_some() => {
             return Err(Failure::unsupported(format!("the type {name}")));
         }
         (name, [])

@@ -19,6 +19,7 @@ pub use reader::decimal;
 use std::fmt::Write;
 
 use crate::budget;
+use crate::datatype::table::hstore::{HSTORE, Hstore};
 use crate::datatype::table::numbers;
 use crate::datetime::{self, TimeZone};
 use crate::failure::Result;
@@ -268,12 +269,13 @@ fn write_record(record: &Record, out: &mut String, write: fn(&Value, &mut String
 }
 
 /// Appends a value as `to_jsonb` writes it. Unlike [`write_value`], it writes a geometry as GeoJSON, which has no M and
-/// rounds the coordinates.
+/// rounds the coordinates. An `hstore` becomes an object.
 pub fn write_jsonb(value: &Value, out: &mut String) {
     match value {
         Value::Geometry(ewkb) if let Ok(text) = geojson::format_cast(ewkb) => {
             out.push_str(&canonical(&text).unwrap_or(text));
         }
+        Value::Logical(own) if own.data_type() == HSTORE => write_text(value, out),
         Value::Array(array) => array.write_nested(["[", ", ", "]"], out, write_jsonb),
         Value::Record(record) => write_record(record, out, write_jsonb),
         other => write_value(other, out),
@@ -290,6 +292,12 @@ pub fn write_text(value: &Value, out: &mut String) {
         Value::Logical(_) if let Some(array) = numbers::as_array(value) => write_text(&array, out),
         Value::Array(array) => array.write_nested(["[", ",", "]"], out, write_text),
         Value::Record(record) => write_fields(record, ",", out),
+        Value::Logical(v)
+            if v.data_type() == HSTORE
+                && let Ok(pairs) = Hstore::of(value) =>
+        {
+            pairs.write_json(out, quote);
+        }
         Value::Geometry(ewkb) if let Ok(text) = geojson::format_cast(ewkb) => out.push_str(&text),
         other => write_value(other, out),
     }

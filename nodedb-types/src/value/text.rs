@@ -15,6 +15,7 @@ mod style;
 use std::fmt::Write;
 
 use crate::budget;
+use crate::datatype::table::geometric::{self, Shape, is_geometric};
 use crate::datatype::table::{range, time, timetz};
 use crate::datetime;
 use crate::failure::{Failure, Result};
@@ -130,6 +131,14 @@ pub fn format_in(value: &Value, style: &Style, out: &mut String) {
         Value::Bytea(v) => bytes::format_escaped(v, out),
         Value::Array(v) => array::format(v, out, |item, out| format_in(item, style, out)),
         Value::Record(v) => record::format(v, out, |field, out| format_in(field, style, out)),
+        Value::Logical(v)
+            if is_geometric(v.data_type())
+                && let Ok(shape) = Shape::of(value) =>
+        {
+            geometric::write(&shape, out, |v, out| {
+                float::format_rounded(v, digits(15), out)
+            });
+        }
         Value::Logical(_) => range::format_in(value, style, out),
         other => format(other, out),
     }

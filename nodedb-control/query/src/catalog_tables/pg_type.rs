@@ -12,6 +12,7 @@ use nodedb_types::access::Access;
 use nodedb_types::datatype::oid::of_type;
 use nodedb_types::datatype::table::box2d::BOX2D;
 use nodedb_types::datatype::table::box3d::BOX3D;
+use nodedb_types::datatype::table::geometric::{BOX, LINE, LSEG, POINT};
 use nodedb_types::datatype::table::numbers;
 use nodedb_types::datatype::table::string::{CHAR, NAME, NODE_TREE, VARCHAR};
 use nodedb_types::datatype::{STANDARD_DOMAINS, TYPES};
@@ -129,6 +130,8 @@ fn function_prefix(name: &str, category: &str) -> String {
     match category {
         "R" if name.contains("multirange") => "multirange_".to_owned(),
         "R" => "range_".to_owned(),
+        "G" if name == "polygon" => "poly_".to_owned(),
+        _ if name == "ltxtquery" => "ltxtq_".to_owned(),
         _ if name != "cidr" && old.iter().any(|old| name.starts_with(old)) => name.to_owned(),
         _ => format!("{name}_"),
     }
@@ -156,6 +159,8 @@ pub(super) fn built_in_types() -> Vec<Type> {
         let element = match numbers::array_type(own.data_type) {
             Some(array) => array.element_or_self().oid(),
             None if own.data_type == NAME => CHAR.oid(),
+            None if matches!(own.data_type, POINT | LINE) => DataType::Float8.oid(),
+            None if matches!(own.data_type, LSEG | BOX) => POINT.oid(),
             None => 0,
         };
         let array = own.array.map(|array| array.oid);
@@ -171,13 +176,8 @@ pub(super) fn built_in_types() -> Vec<Type> {
             )
         }
     });
-    let absent = absent::all().map(|own| Type {
-        element: match own.name {
-            "point" | "line" => DataType::Float8.oid().into(),
-            "lseg" | "box" => absent::named("point").map_or(0, i64::from),
-            _ => 0,
-        },
-        ..new(
+    let absent = absent::all().map(|own| {
+        new(
             own.oid.into(),
             own.name,
             own.length,

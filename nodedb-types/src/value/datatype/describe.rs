@@ -39,6 +39,10 @@ pub mod oid {
     pub const HALFVEC: u32 = 16400;
     pub const SPARSEVEC: u32 = 16402;
     pub const CITEXT: u32 = 16410;
+    pub const HSTORE: u32 = 16460;
+    pub const LTREE: u32 = 16462;
+    pub const LQUERY: u32 = 16464;
+    pub const LTXTQUERY: u32 = 16466;
     pub const VARCHAR_ARRAY: u32 = 1015;
     pub const RECORD: u32 = 2249;
     /// The lowest OID for user-defined types and for the row types of relations.

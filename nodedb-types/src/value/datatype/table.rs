@@ -13,11 +13,14 @@ pub mod box3d;
 pub mod bpchar;
 pub mod citext;
 pub mod counter;
+pub mod geometric;
 pub mod h3index;
 pub mod halfvec;
+pub mod hstore;
 pub mod identifier;
 pub mod json;
 pub mod jsonpath;
+pub mod ltree;
 pub mod macaddr;
 pub mod network;
 pub mod numbers;
@@ -92,6 +95,17 @@ pub static TYPES: &[&TypeDefinition] = &[
     &range::TSTZ[1],
     &range::DATE[0],
     &range::DATE[1],
+    &hstore::DEFINITION,
+    &ltree::DEFINITION,
+    &ltree::PATTERN_DEFINITION,
+    &ltree::SEARCH_DEFINITION,
+    &geometric::DEFINITIONS[0],
+    &geometric::DEFINITIONS[1],
+    &geometric::DEFINITIONS[2],
+    &geometric::DEFINITIONS[3],
+    &geometric::DEFINITIONS[4],
+    &geometric::DEFINITIONS[5],
+    &geometric::DEFINITIONS[6],
     &snapshot::DEFINITION,
     &snapshot::TXID_DEFINITION,
     &halfvec::DEFINITION,

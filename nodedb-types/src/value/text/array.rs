@@ -4,6 +4,7 @@ use std::iter::Peekable;
 use std::str::Chars;
 
 use crate::budget;
+use crate::datatype::table::geometric::BOX;
 use crate::failure::{Failure, Result};
 use crate::sqlstate::SqlState;
 use crate::value::{Array, DataType, Dimension, Element, Value};
@@ -13,10 +14,20 @@ pub(super) fn is_blank(c: char) -> bool {
     matches!(c, ' ' | '\t' | '\n' | '\r' | '\x0b' | '\x0c')
 }
 
+/// The character between elements. The text of a `box` has commas outside of parentheses.
+fn delimiter(element: Element) -> char {
+    if DataType::from(element) == BOX {
+        ';'
+    } else {
+        ','
+    }
+}
+
 /// Reads the text of an array.
 struct Reader<'a> {
     text: &'a str,
     chars: Peekable<Chars<'a>>,
+    delimiter: char,
     /// The texts of the elements, `None` for NULL.
     items: Vec<Option<String>>,
 }
@@ -83,7 +94,7 @@ impl Reader<'_> {
             return Ok(vec![0]);
         }
         let (mut count, mut inner) = (0, None);
-        while count == 0 || self.eat(',') {
+        while count == 0 || self.eat(self.delimiter) {
             let own = match self.peek() {
                 Some('{') => self.braces(depth + 1)?,
                 _ => self.element().map(|()| Vec::new())?,
@@ -117,8 +128,8 @@ impl Reader<'_> {
             }
         } else {
             // Blanks at the end mean nothing unless a backslash says otherwise.
-            let mut kept = 0;
-            while let Some(c) = self.chars.next_if(|c| !matches!(c, ',' | '}')) {
+            let (mut kept, ends) = (0, [self.delimiter, '}']);
+            while let Some(c) = self.chars.next_if(|c| !ends.contains(c)) {
                 match c {
                     '{' | '"' => return Err(self.bad()),
                     '\\' => item.push(self.next()?),
@@ -139,10 +150,11 @@ impl Reader<'_> {
 }
 
 /// The shape of an array and the texts of its elements, `None` for NULL. 22P02 for text that is no array.
-fn read(text: &str) -> Result<(Vec<Dimension>, Vec<Option<String>>)> {
+fn read(text: &str, delimiter: char) -> Result<(Vec<Dimension>, Vec<Option<String>>)> {
     let mut reader = Reader {
         text,
         chars: text.chars().peekable(),
+        delimiter,
         items: Vec::new(),
     };
     let declared = reader.bounds()?;
@@ -164,7 +176,11 @@ fn read(text: &str) -> Result<(Vec<Dimension>, Vec<Option<String>>)> {
 
 /// Appends an element to the text form of an array. It is quoted if it would be misread without quotes.
 pub fn push_element(element: &str, out: &mut String) {
-    let special = |c: char| "{},\"\\".contains(c) || is_blank(c);
+    push_delimited(element, ',', out);
+}
+
+fn push_delimited(element: &str, delimiter: char, out: &mut String) {
+    let special = |c: char| c == delimiter || "{}\"\\".contains(c) || is_blank(c);
     let bare =
         !element.is_empty() && !element.contains(special) && !element.eq_ignore_ascii_case("null");
     if bare {
@@ -188,7 +204,7 @@ pub(super) fn parse(
     read: impl Fn(&str, &DataType) -> Result<Value>,
 ) -> Result<Value> {
     let data_type = DataType::from(element);
-    let (dimensions, items) = self::read(text)?;
+    let (dimensions, items) = self::read(text, delimiter(element))?;
     let items = items.into_iter();
     let items = items.map(|item| item.map_or(Ok(Value::Null), |text| read(&text, &data_type)));
     let items = items.collect::<Result<Vec<Value>>>()?;
@@ -203,12 +219,14 @@ pub(super) fn format(array: &Array, out: &mut String, show: impl Fn(&Value, &mut
         out.push('=');
     }
     let mut shown = String::new();
-    array.write_nested(["{", ",", "}"], out, |value, out| match value {
+    let (delimiter, mut bytes) = (delimiter(array.element()), [0; 4]);
+    let separator: &str = delimiter.encode_utf8(&mut bytes);
+    array.write_nested(["{", separator, "}"], out, |value, out| match value {
         Value::Null => out.push_str("NULL"),
         value => {
             shown.clear();
             show(value, &mut shown);
-            push_element(&shown, out);
+            push_delimited(&shown, delimiter, out);
         }
     });
 }
@@ -221,7 +239,7 @@ mod tests {
     fn elements_of_text() {
         let some = |items: &[&str]| items.iter().map(|i| Some((*i).to_owned())).collect();
         let read = |text| {
-            read(text)
+            read(text, ',')
                 .map(|(_, items)| items)
                 .map_err(|f| f.code().code())
         };
@@ -254,7 +272,7 @@ mod tests {
             text.push(',');
             push_element(element, &mut text);
             text.push('}');
-            let (_, read) = read(&text).expect("an array");
+            let (_, read) = read(&text, ',').expect("an array");
             let wanted = Some(element.to_owned());
             assert_eq!(read, [wanted.clone(), wanted], "{text}");
         }

@@ -1,5 +1,6 @@
 //! The settings of a session that the text forms of values depend on.
 
+use crate::datatype::table::geometric::is_geometric;
 use crate::datatype::table::range::Kind;
 use crate::datatype::table::time::TIME;
 use crate::datatype::table::timetz::TIMETZ;
@@ -43,6 +44,7 @@ impl Formats {
                 }
                 DataType::Interval => self.intervals != IntervalStyle::default(),
                 DataType::Float4 | DataType::Float8 => self.float_digits.is_some(),
+                shape if is_geometric(shape) => self.float_digits.is_some(),
                 DataType::Bytea => self.escapes_bytes,
                 DataType::Record(_) => true,
                 _ => false,
