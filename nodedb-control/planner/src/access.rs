@@ -22,7 +22,7 @@ mod order;
 pub mod partitions;
 mod path;
 mod planned;
-mod restriction;
+pub(crate) mod restriction;
 pub mod routing;
 pub mod scan;
 pub mod selectivity;
@@ -243,6 +243,8 @@ pub struct Chain {
     has_barrier: bool,
     /// Whether arrays may come in the order of their index keys, which is right only for their first elements.
     pub(crate) takes_key_order: bool,
+    /// Whether rows that are equal in `order` may come in any order, instead of that of their keys.
+    pub(crate) ignores_ties: bool,
 }
 
 impl Chain {
@@ -294,6 +296,7 @@ pub fn chain_of(rel: &Rel) -> Option<Chain> {
             count: None,
             has_barrier: false,
             takes_key_order: false,
+            ignores_ties: false,
         }),
         Rel::Filter { input, predicate } => {
             let mut chain = chain_of(input).filter(Chain::is_open)?;

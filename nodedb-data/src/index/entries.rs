@@ -52,14 +52,21 @@ impl EntrySink {
     /// Adds the values in the entry of a row, unless the row is skipped. Returns the work beyond finding the entry.
     #[inline]
     pub fn push(&mut self, fields: &[Field], entry: &[u8], row: u32) -> Result<u32> {
-        if !self.skipped.contains(row) {
-            let mut rest = entry;
-            for field in fields {
-                rest = field.read(rest, &mut self.batch)?;
-            }
-            self.batch.end_row();
-            self.taken.insert(row);
+        if self.skipped.contains(row) {
+            return Ok((entry.len() / BYTES_PER_UNIT) as u32);
         }
+        self.taken.insert(row);
+        self.decode(fields, entry)
+    }
+
+    /// Like [`EntrySink::push`], but neither skips nor remembers the row.
+    #[inline]
+    pub fn decode(&mut self, fields: &[Field], entry: &[u8]) -> Result<u32> {
+        let mut rest = entry;
+        for field in fields {
+            rest = field.read(rest, &mut self.batch)?;
+        }
+        self.batch.end_row();
         Ok((entry.len() / BYTES_PER_UNIT) as u32)
     }
 }

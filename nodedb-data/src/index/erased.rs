@@ -243,6 +243,7 @@ pub trait DynIndexMethod {
     fn ranges(&self, source: &Source) -> Option<KeyRanges>;
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>>;
     fn order_columns(&self) -> usize;
+    fn decodable_columns(&self) -> Vec<usize>;
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64>;
     fn slow_row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Option<SlowHash>;
     fn hash_scan(&self) -> HashScan;
@@ -519,6 +520,11 @@ impl<E: IndexMethod> DynIndexMethod for Erased<E> {
 
     fn order_columns(&self) -> usize {
         self.method.as_ref().map_or(1, E::order_columns)
+    }
+
+    fn decodable_columns(&self) -> Vec<usize> {
+        let method = self.method.as_ref();
+        method.map_or(Vec::new(), E::decodable_columns)
     }
 
     fn row_hash(&self, surrogate: Surrogate, row: &RowView<'_>) -> Result<u64> {

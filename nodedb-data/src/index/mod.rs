@@ -484,6 +484,11 @@ pub trait IndexMethod: 'static {
         1
     }
 
+    /// The leading table columns whose exact values can be decoded from the keys that [`IndexMethod::poll_walk`] returns.
+    fn decodable_columns(&self) -> Vec<usize> {
+        Vec::new()
+    }
+
     /// Computes the checksum of the index entries that this row should have, or 0 if it should have none. The checksum is
     /// the XOR of the 64-bit hashes of each (row id, entry) pair. `CHECK COLLECTION` compares it with
     /// [`IndexMethod::poll_hashes`].

@@ -44,7 +44,7 @@ pub(super) enum OrderSource<'q> {
 }
 
 impl<'q> OrderSource<'q> {
-    fn of(order: &'q Order) -> Result<(OrderSource<'q>, Direction)> {
+    pub(super) fn of(order: &'q Order) -> Result<(OrderSource<'q>, Direction)> {
         match order {
             Order::Key(direction) => Ok((OrderSource::Key, *direction)),
             Order::Index {

@@ -320,10 +320,7 @@ async fn rows(
     }
     match &query.order {
         Order::Any => any(query, parts, cx, sender).await,
-        Order::Key(_) | Order::Index { .. } => Ok(Totals {
-            set_rows: ordered::send(cx, parts, &query.order, sender).await?,
-            ..Totals::default()
-        }),
+        Order::Key(_) | Order::Index { .. } => in_order(query, parts, cx, sender).await,
         Order::Rank(RankSpec {
             index: Some(index),
             rank: IndexRank::Vector(rank),
@@ -343,6 +340,26 @@ async fn rows(
             })
         }
     }
+}
+
+async fn in_order(
+    query: &SetQuery,
+    parts: &[Part],
+    cx: &Context,
+    sender: &mut Sender<'_>,
+) -> Result<Totals> {
+    let mut totals = Totals::default();
+    if let Some(page) = walk::covered::Page::of(query, parts)?
+        && let Some(batch) = Box::pin(page.rows(cx, query, parts)).await?
+    {
+        totals.from_index = batch.num_rows() as u64;
+        if batch.num_rows() > 0 {
+            cx.send(Frame::Batch(batch)).await?;
+        }
+    } else {
+        totals.set_rows = ordered::send(cx, parts, &query.order, sender).await?;
+    }
+    Ok(totals)
 }
 
 async fn any(

@@ -8,6 +8,7 @@
 //!
 //! While many entries match, each row is read once: its [copy](super::copies) is tested, sorted and sent.
 
+pub(super) mod covered;
 mod entries;
 
 use std::borrow::Cow;

@@ -34,6 +34,7 @@ pub(super) struct Wanted<'a> {
     terms: Vec<Term>,
     /// Whether the row id, or the hidden key of a table without a primary key, follows the terms.
     ends_with_row_key: bool,
+    ignores_ties: bool,
 }
 
 /// A scan of the primary key or an ordered index that gives the first terms of an `ORDER BY`.
@@ -90,6 +91,7 @@ impl<'a> Wanted<'a> {
             conditions,
             terms,
             ends_with_row_key,
+            ignores_ties: chain.ignores_ties,
         })
     }
 
@@ -219,7 +221,8 @@ impl<'a> Wanted<'a> {
                 .any(|term| Some(term.0) == column);
             is_sorted && is_its_key(data_type)
         };
-        let ties = if shown.iter().flat_map(Expr::columns).all(is_same_in_ties) {
+        let are_ignored = self.ignores_ties && walk.terms == self.terms.len();
+        let ties = if are_ignored || shown.iter().flat_map(Expr::columns).all(is_same_in_ties) {
             Ties::Any
         } else {
             Ties::By(self.ties(&walk).to_vec())

@@ -8,7 +8,7 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use nodedb_bridge::op::ordered::{Op, exact};
 use nodedb_expr::coercion::is_integer;
-use nodedb_expr::expr::Expr;
+use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::function::Kernel;
 use nodedb_expr::function::cast::cast;
 use nodedb_expr::function::compare::CompareOp;
@@ -49,10 +49,18 @@ impl Restriction {
         e: &Expr,
         is_wanted: &dyn Fn(usize) -> bool,
     ) -> Option<Restriction> {
-        let column = |e: &Expr| {
-            let at = scan.position(bare_column(without_monotonic_cast(e))?)?;
+        Restriction::among(e, &|id| {
+            let at = scan.position(id)?;
             is_wanted(at).then(|| (at, scan.collection.columns[at].data_type.unrounded()))
-        };
+        })
+    }
+
+    /// Like [`Restriction::of`]. `find` returns the position and the type of a column that is wanted.
+    fn among(
+        e: &Expr,
+        find: &dyn Fn(ColumnId) -> Option<(usize, DataType)>,
+    ) -> Option<Restriction> {
+        let column = |e: &Expr| find(bare_column(without_monotonic_cast(e))?);
         let is = |truth| Op::In(vec![Value::Bool(truth)]);
         let (column, op, is_exact) = match e {
             Expr::Column { .. } => (column(e)?.0, is(true), true),
@@ -123,6 +131,58 @@ impl Restriction {
             Op::In(values) => values.len() <= 1,
             op => *op == Op::IsNull,
         }
+    }
+}
+
+/// Returns comparisons of columns with constants that are true wherever `e` is, such as a range for `name LIKE 'ab%'`.
+/// They can pass a security barrier although `e` cannot, and depend on nothing but the constants of `e`.
+pub(crate) fn implied_comparisons(e: &Expr) -> Option<Expr> {
+    match e {
+        Expr::And(terms) => {
+            let all = Vec::from_iter(terms.iter().filter_map(implied_comparisons));
+            (!all.is_empty()).then(|| Expr::all(all))
+        }
+        Expr::Or(terms) => {
+            let any = terms.iter().map(implied_comparisons);
+            any.collect::<Option<_>>().map(Expr::Or)
+        }
+        _ => comparisons_of_column(e),
+    }
+}
+
+/// Converts the restriction of a condition on one column back into a condition.
+fn comparisons_of_column(e: &Expr) -> Option<Expr> {
+    let [(id, data_type)] = e.columns()[..] else {
+        return None;
+    };
+    let of_constants = match data_type {
+        // The bound of a prefix may end with a blank, which a comparison would ignore.
+        DataType::Char(_) => return None,
+        DataType::Text(_) => DataType::Text(None),
+        other if other == other.unrounded() => other,
+        _ => return None,
+    };
+    let column = || Box::new(Expr::column(id, data_type));
+    let constant = |value| Expr::Constant(value, of_constants);
+    let bound = |end, [included, excluded]: [CompareOp; 2]| match end {
+        Included(value) => Some(Expr::Compare(included, column(), Box::new(constant(value)))),
+        Excluded(value) => Some(Expr::Compare(excluded, column(), Box::new(constant(value)))),
+        Unbounded => None,
+    };
+    let own = Restriction::among(e, &|_| Some((0, data_type)));
+    match own.filter(|own| !own.is_computed)?.op {
+        Op::In(values) if values.is_empty() => Some(Expr::bool(false)),
+        Op::In(values) => {
+            let list = values.into_iter().map(constant).collect();
+            Some(Expr::InList(column(), list))
+        }
+        Op::Range { low, high } => {
+            let low = bound(low, [CompareOp::GtEq, CompareOp::Gt]);
+            let high = bound(high, [CompareOp::LtEq, CompareOp::Lt]);
+            let ends = Vec::from_iter(low.into_iter().chain(high));
+            (!ends.is_empty()).then(|| Expr::all(ends))
+        }
+        _ => None,
     }
 }
 
@@ -230,7 +290,7 @@ fn integer_floor(value: &Value, data_type: DataType) -> Option<(i128, bool)> {
 
 /// Converts a constant to a column's type. Returns `Some(None)` if no value of that type equals it, and `None` if the
 /// two cannot be compared in that type.
-pub(super) fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
+pub(crate) fn within(value: &Value, data_type: &DataType) -> Option<Option<Value>> {
     if value.is_null() {
         return Some(None);
     }

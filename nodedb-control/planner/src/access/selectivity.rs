@@ -36,7 +36,7 @@ pub(crate) enum Basis {
 pub(crate) struct Estimator<'a> {
     scan: &'a Scan,
     sample: Arc<Sample>,
-    table_rows: f64,
+    pub table_rows: f64,
     pub basis: Basis,
 }
 
@@ -114,7 +114,7 @@ impl<'a> Estimator<'a> {
         })
     }
 
-    fn column(&self, at: usize) -> Option<&ColumnStatistics> {
+    pub(crate) fn column(&self, at: usize) -> Option<&ColumnStatistics> {
         self.sample.column(&self.scan.collection, at)
     }
 

@@ -322,6 +322,8 @@ pub struct Read {
     /// The position in `lookups` of an equality whose outer values are expected to have no gaps. Their range may be read.
     pub consecutive: Option<usize>,
     pub order: Vec<SortKey>,
+    /// Whether no result depends on the order of the rows that are equal in `order`, or on which of the last ones are read.
+    pub(crate) ignores_ties: bool,
     pub(crate) kept: KeptFetches,
     pub(crate) kept_get: OnceLock<KeptGet>,
 }
@@ -359,6 +361,7 @@ impl Read {
             rows_without: Vec::new(),
             consecutive: None,
             order: Vec::new(),
+            ignores_ties: false,
             kept: Default::default(),
             kept_get: Default::default(),
         }

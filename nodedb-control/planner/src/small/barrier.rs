@@ -10,21 +10,30 @@ use nodedb_expr::rel::{Rel, SetKind};
 use super::estimate::WEAK_ROWS;
 use super::term::{self, Ids, Term};
 use super::{Demand, Planned, Planner};
+use crate::access::restriction::implied_comparisons;
 use crate::plan::small::{Node, Step};
 use crate::relational::fail_closed::reads_safe_columns;
 
 impl Planner<'_> {
-    /// Plans a security barrier over `input`. Only leakproof conditions and sort keys pass it.
+    /// Plans a security barrier over `input`. Only leakproof conditions and sort keys pass it, and the comparisons
+    /// that other conditions imply.
     pub(super) fn barrier(&mut self, input: &Rel, mut demand: Demand) -> Option<Planned> {
         self.fence(input)?;
         let passes = |e: &Expr| term::is_leakproof(e) && reads_safe_columns(input, e);
         let above = demand.retain(|term| passes(&term.expr));
+        let plain = above.iter().filter(|term| !term.has_subquery);
+        let implied = plain.filter_map(|term| implied_comparisons(&term.expr));
+        let implied = implied.flat_map(Expr::conjuncts).filter(passes);
+        demand.terms.extend(implied.map(term::term));
         let keys = demand.order.iter();
         let safe = keys.take_while(|key| passes(&key.expr)).count();
         demand.order.truncate(safe);
         let planned = self.rel(input, demand)?;
-        // A plan for one execution has the values of such parts, so these conditions pass the barrier.
-        let passes_later = |term: &Term| passes(&without_computed_values(&term.expr));
+        // A plan for one execution has the values of such parts, so these conditions pass the barrier or imply others.
+        let passes_later = |term: &Term| {
+            let e = without_computed_values(&term.expr);
+            passes(&e) || e.columns().len() == 1 && e.any(|e| matches!(e, Expr::Parameter(..)))
+        };
         if self.is_for_all_values && planned.rows >= WEAK_ROWS && above.iter().any(passes_later) {
             return None;
         }

@@ -10,7 +10,7 @@ use nodedb_expr::rel::{Scan, SortKey};
 use nodedb_types::{DataType, Index, Value};
 
 use super::UNBOUNDED;
-use super::term::{Ids, is_false, is_known};
+use super::term::{Ids, equal, is_false, is_known};
 use crate::access::expression_index::partial;
 use crate::access::selectivity::Estimator;
 
@@ -40,6 +40,17 @@ enum Restriction {
     Common,
     /// The column has so many bounds.
     Bounds(usize),
+}
+
+/// Combines what several conditions say about one column, if all of them hold.
+fn strongest(all: impl Iterator<Item = Option<Restriction>>) -> Option<Restriction> {
+    use Restriction::{Bounds, Common, Values};
+    all.flatten().reduce(|one, other| match (one, other) {
+        (Values(a), Values(b)) => Values(a.min(b)),
+        (Bounds(a), Bounds(b)) => Bounds(a + b),
+        (Values(count), _) | (_, Values(count)) => Values(count),
+        (Common, _) | (_, Common) => Common,
+    })
 }
 
 fn is_never_null(scan: &Scan, e: &Expr) -> bool {
@@ -163,6 +174,13 @@ impl<'a> Paths<'a> {
             Expr::Not(a) if reads(a) => Restriction::Common,
             Expr::Not(a) if matches!(&**a, Expr::IsNull(a) if reads(a)) => Restriction::Bounds(0),
             Expr::Column { .. } if reads(e) => Restriction::Common,
+            Expr::Not(a) => self.negated(a, column)?,
+            Expr::Compare(CompareOp::Eq, a, b) | Expr::Same(a, b) => match b.constant()? {
+                Value::Bool(true) => self.restriction(a, column)?,
+                Value::Bool(false) if !matches!(e, Expr::Same(..)) => self.negated(a, column)?,
+                _ => return None,
+            },
+            Expr::And(terms) => strongest(terms.iter().map(|e| self.restriction(e, column)))?,
             Expr::Call {
                 function,
                 arguments,
@@ -175,6 +193,21 @@ impl<'a> Paths<'a> {
             },
             _ => return None,
         })
+    }
+
+    /// What a condition says about a column in the rows for which it is false.
+    fn negated(&self, e: &Expr, column: usize) -> Option<Restriction> {
+        match e {
+            Expr::Or(terms) => strongest(terms.iter().map(|e| self.negated(e, column))),
+            Expr::Compare(CompareOp::Eq, ..) => None,
+            Expr::Compare(CompareOp::NotEq, a, b) => {
+                self.restriction(&equal((**a).clone(), (**b).clone()), column)
+            }
+            // The opposite comparison is a single bound too.
+            Expr::Compare(..) => self.restriction(e, column),
+            Expr::Not(inner) => self.restriction(inner, column),
+            _ => None,
+        }
     }
 
     /// Returns the estimated rows that satisfy the conditions, and the positions of the conditions that indexes serve.

@@ -1,7 +1,7 @@
 //! Aggregates, `DISTINCT` and windows. Conditions on their keys pass them, and over sorted input they stop early.
 
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::function::compare::{CompareOp, is_ordered};
+use nodedb_expr::function::compare::{CompareOp, is_float, is_its_key, is_ordered};
 use nodedb_expr::rel::{
     AggregateCall, AggregateKind, FrameBound, FrameUnits, Rel, SortKey, WindowCall, WindowKind,
 };
@@ -24,6 +24,27 @@ fn count(rows: i64) -> Option<Expr> {
 fn has_column(keys: &[Expr], id: ColumnId) -> bool {
     keys.iter()
         .any(|e| matches!(e, Expr::Column { id: own, .. } if *own == id))
+}
+
+/// Whether the result of a call is the same for each order of its rows.
+fn ignores_order(call: &AggregateCall) -> bool {
+    let of = call.arguments.first().map(Expr::data_type);
+    match call.kind {
+        AggregateKind::Count | AggregateKind::CountStar => true,
+        AggregateKind::Sum | AggregateKind::Avg => !call.distinct && !of.is_some_and(is_float),
+        AggregateKind::Min | AggregateKind::Max => of.is_some_and(is_its_key),
+        _ => false,
+    }
+}
+
+/// Tells the reads that give a node its order that they need not sort their ties. The caller takes only complete runs.
+fn ignore_ties(node: &mut Node) {
+    match node {
+        Node::Read(read) => read.ignores_ties = true,
+        Node::Append { branches, .. } => branches.iter_mut().for_each(ignore_ties),
+        Node::Stage { input, step, .. } if matches!(**step, Step::Project(_)) => ignore_ties(input),
+        _ => {}
+    }
 }
 
 impl Planner<'_> {
@@ -79,6 +100,15 @@ impl Planner<'_> {
             planned = self.lift(planned, e)?;
         }
         let needs = runs(&order[..planned.sorted]);
+        let is_one_run =
+            |(_, e): &(ColumnId, Expr)| order[..planned.sorted].iter().any(|key| key.expr == *e);
+        if keys.iter().all(is_one_run)
+            && keys.iter().all(|(_, e)| is_its_key(e.data_type()))
+            && calls.iter().all(|(_, call)| ignores_order(call))
+            && !keys.is_empty()
+        {
+            ignore_ties(&mut planned.node);
+        }
         // The general executor lets the cores aggregate a large part of one table.
         let is_scan = matches!(&planned.node, Node::Read(read) if read.lookups.is_empty());
         if self.tables == 1 && is_scan && planned.sorted == 0 && planned.rows >= WEAK_ROWS {

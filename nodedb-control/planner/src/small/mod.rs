@@ -43,6 +43,7 @@ use crate::relational::fail_closed::needs_subplan;
 use estimate::WEAK_ROWS;
 pub use parts::{Part, parts};
 pub use request::{Fetch, Request, Requests};
+pub use sampled::PopularValues;
 pub use seek::{is_supported as is_scalar_expression, seek_plan};
 use term::{Ids, Term};
 

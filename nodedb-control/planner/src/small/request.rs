@@ -76,6 +76,7 @@ impl<'a> Requests<'a> {
         chain.conjuncts.clone_from(&self.conjuncts);
         chain.order.clone_from(&self.read.order);
         chain.takes_key_order = true;
+        chain.ignores_ties = self.read.ignores_ties;
         for key in &mut chain.order {
             key.expr = given.fold(key.expr.clone())?;
         }

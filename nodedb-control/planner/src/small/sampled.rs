@@ -1,17 +1,71 @@
-//! Corrects the schema's estimate of a read with the table's sample.
+//! Corrects the schema's estimate of a read with the table's sample, and finds the values for which it is far too low.
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::rel::Scan;
+use nodedb_types::Value;
 
 use super::UNBOUNDED;
 use super::estimate::WEAK_ROWS;
+use crate::access::restriction::within;
 use crate::access::selectivity::{Basis, Estimator};
-use crate::plan::small::{Node, Read};
+use crate::plan::small::{Equality, Node, Read};
 
 /// An estimate of one row would make the read count as unique.
 const ROWS_MIN: f64 = 2.0;
 /// A leading read that is estimated at so many rows is almost certain to make the executor give up.
 const LARGE_ROWS_MIN: f64 = 2.0 * Read::LEADING_ROWS_MAX as f64;
+/// A popular value has at least so many times the rows of an average one.
+const POPULAR_FACTOR: f64 = 8.0;
+
+/// The values of a lookup that have far more rows than the average, such as the parents with thousands of children.
+pub struct PopularValues<'a> {
+    /// The lookup whose column has the most distinct values.
+    pub key: &'a Equality,
+    estimator: Estimator<'a>,
+    read: &'a Read,
+    column: usize,
+    share_min: f64,
+}
+
+impl<'a> PopularValues<'a> {
+    /// Returns `None` unless the sample has a popular value with at least `rows_min` rows.
+    pub fn of(read: &'a Read, rows_min: usize) -> Option<PopularValues<'a>> {
+        if !read.is_seek || read.rows_each <= 1.0 {
+            return None;
+        }
+        let estimator = Estimator::of(&read.scan)?;
+        let keys = read.lookups.iter().filter_map(|(_, key)| {
+            let key = key.as_ref()?;
+            let column = read.scan.position(key.inner.as_column()?)?;
+            Some((estimator.distinct(column)?, column, key))
+        });
+        let (distinct, column, key) = keys.max_by(|a, b| a.0.total_cmp(&b.0))?;
+        let share_min = (POPULAR_FACTOR / distinct).max(rows_min as f64 / estimator.table_rows);
+        let (_, largest) = estimator.column(column)?.frequent().next()?;
+        (largest >= share_min).then_some(PopularValues {
+            key,
+            estimator,
+            read,
+            column,
+            share_min,
+        })
+    }
+
+    /// Whether a value of the key's outer side is popular.
+    pub fn contains(&self, value: &Value) -> bool {
+        let data_type = self.read.scan.collection.columns[self.column].data_type;
+        let Some((value, column)) = within(value, &data_type)
+            .flatten()
+            .zip(self.estimator.column(self.column))
+        else {
+            return false;
+        };
+        column
+            .frequent()
+            .take_while(|(_, share)| *share >= self.share_min)
+            .any(|(own, _)| *own == value)
+    }
+}
 
 /// Estimates the rows that indexes return for the conditions at the positions `served`. `guessed` is the estimate from the
 /// schema. The sample does not change whether a read counts as unique or as unrestricted. Also returns the result's basis.

@@ -111,11 +111,16 @@ pub(super) fn is_known(e: &Expr, own: &Ids) -> bool {
 /// Whether an expression is leakproof for all values of its parameters. Even a part without columns must not fail,
 /// because a hidden row may decide whether it is evaluated.
 pub(super) fn is_leakproof(e: &Expr) -> bool {
+    let is_safe_array = |array: &Expr| match array {
+        // `ARRAY(SELECT …)` is bound as the subquery's array, or else an empty one.
+        Expr::Coalesce(list, _) => list.iter().all(is_leakproof),
+        other => is_leakproof(other),
+    };
     let filled = |part: &Expr| match part {
         // An interval can be too long for a batch.
         Expr::Parameter(_, of) if of.element_or_self() == DataType::Interval => None,
         Expr::Parameter(_, data_type) => Some(Expr::column(ColumnId(0), *data_type)),
-        Expr::InArray(operand, array) if is_leakproof(array) => {
+        Expr::InArray(operand, array) if is_safe_array(array) => {
             Some(Expr::InList(operand.clone(), Vec::new()))
         }
         _ => None,

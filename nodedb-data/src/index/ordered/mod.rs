@@ -59,6 +59,8 @@ pub struct Ordered {
     null: Box<[u8]>,
     /// Whether it stores [`key::digested`] keys, as a hash index does.
     is_digested: bool,
+    /// Whether the exact values of the column can be decoded from their key bytes.
+    is_decodable: bool,
 }
 
 /// What an index holds and a checkpoint writes.
@@ -180,6 +182,18 @@ impl Content {
     }
 }
 
+/// Counts the leading columns of an index whose exact values a scan can decode. The last may be a simple array.
+fn decodable_count(collection: &Collection, index: &Index) -> usize {
+    use DataType::{Array, Int2, Int4, Int8, Text, Uuid};
+    let readable = nodedb_bridge::op::ordered::readable_columns(collection, index);
+    let is_simple = |column: &usize| match collection.columns[*column].data_type {
+        Array(of) => matches!(DataType::from(of), Int2 | Int4 | Int8 | Text(None) | Uuid),
+        _ => false,
+    };
+    let has_array = index.columns.get(readable).is_some_and(is_simple);
+    readable + usize::from(has_array && !index.walk_order(readable).descending)
+}
+
 /// Whether a leaf can hold an entry.
 fn fits(entry: &[u8]) -> bool {
     entry.len() <= nodedb_types::limits::KEY_BYTES_MAX
@@ -221,6 +235,7 @@ impl Ordered {
             content: Content::new(index, collection, leaf_bytes, pages),
             null: key::of(&Value::Null)?.into_boxed_slice(),
             is_digested: index.method == nodedb_bridge::op::ordered::HASH.method,
+            is_decodable: decodable_count(collection, index) > 0,
         })
     }
 
@@ -518,6 +533,10 @@ impl IndexMethod for Ordered {
 
     fn ranges(&self, source: &OrderedSource) -> Option<KeyRanges> {
         Some(source.ranges.clone())
+    }
+
+    fn decodable_columns(&self) -> Vec<usize> {
+        Vec::from_iter((self.is_decodable && !self.is_digested).then_some(self.column))
     }
 
     fn order_bytes(&self, row: &RowView<'_>, _: usize) -> Result<Box<[u8]>> {

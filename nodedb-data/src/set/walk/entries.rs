@@ -53,18 +53,12 @@ pub(super) async fn first_rows(
         OrderSource::Index { columns, .. } if ways.iter().all(|way| way.ends_with(columns)) => true,
         OrderSource::Index { .. } => return Ok(false),
     };
-    let is_unchanged = |part: &Part| matches!(part.next_changed_block(cx, 0), Ok(None));
-    if parts.len() > SHARDS_MAX || limit > STRETCH_MAX || !parts.iter().all(is_unchanged) {
+    if limit > STRETCH_MAX {
         return Ok(false);
     }
-    let mut runs = Vec::with_capacity(parts.len());
-    for (part, way) in parts.iter().zip(ways) {
-        let run = Run::new(part, way)?;
-        if run.is_filtered() || !way.is_one_range() {
-            return Ok(false);
-        }
-        runs.push(run);
-    }
+    let Some(mut runs) = unfiltered_runs(cx, parts, ways)? else {
+        return Ok(false);
+    };
     let wanted = limit + usize::from(sorts_ties);
     let (mut rows, mut last, mut has_ties) = (Vec::with_capacity(wanted), None, false);
     while sorts_ties || rows.len() < limit {
@@ -89,7 +83,7 @@ pub(super) async fn first_rows(
         (last, has_ties) = (Some(entry), has_ties || is_tied);
         cx.spend(1 + runs.len() as u32 / 4).await?;
     }
-    if !parts.iter().all(is_unchanged) {
+    if !are_unchanged(cx, parts) {
         return Ok(false);
     }
     if has_ties {
@@ -98,6 +92,63 @@ pub(super) async fn first_rows(
         gather.presorted = rows;
     }
     Ok(true)
+}
+
+/// Passes the entries of the matching rows to `take` in order, until it returns false. `limit` is the most that it takes.
+/// Returns false if a condition needs the rows, or if any row has changed since the snapshot. The entries are void then.
+pub(super) async fn merge(
+    cx: &Context,
+    parts: &[Part],
+    ways: &[WalkPlan],
+    limit: usize,
+    take: &mut dyn FnMut(&OrderPosition) -> Result<bool>,
+) -> Result<bool> {
+    let Some(mut runs) = unfiltered_runs(cx, parts, ways)? else {
+        return Ok(false);
+    };
+    for missing in (1..=limit).rev() {
+        for run in &mut runs {
+            while run.entries.is_empty() && !run.is_over {
+                run.read_more(cx, missing, parts.len()).await?;
+            }
+        }
+        let Some((at, entry)) = take_first(&mut runs) else {
+            break;
+        };
+        if !runs[at].terms.hold(&entry.0) {
+            return Ok(false);
+        }
+        if !take(&entry)? {
+            break;
+        }
+        cx.spend(2 + runs.len() as u32 / 4).await?;
+    }
+    Ok(are_unchanged(cx, parts))
+}
+
+fn are_unchanged(cx: &Context, parts: &[Part]) -> bool {
+    let is_unchanged = |part: &Part| matches!(part.next_changed_block(cx, 0), Ok(None));
+    parts.iter().all(is_unchanged)
+}
+
+/// Prepares the scan of each shard. Returns `None` unless the entries of one range tell which rows match.
+fn unfiltered_runs<'a>(
+    cx: &Context,
+    parts: &'a [Part],
+    ways: &'a [WalkPlan],
+) -> Result<Option<Vec<Run<'a>>>> {
+    if parts.len() > SHARDS_MAX || !are_unchanged(cx, parts) {
+        return Ok(None);
+    }
+    let mut runs = Vec::with_capacity(parts.len());
+    for (part, way) in parts.iter().zip(ways) {
+        let run = Run::new(part, way)?;
+        if run.is_filtered() || !way.is_one_range() {
+            return Ok(None);
+        }
+        runs.push(run);
+    }
+    Ok(Some(runs))
 }
 
 /// Adds rows to the sort of `gather`. Each is the position of a part and a row id.

@@ -288,6 +288,8 @@ impl Run<'_> {
             (Needs::Prefix(rows), _) => rows.saturating_add(1),
             _ if matches!(join, Some(Step::Join { is_left: true, .. })) => goal + 1,
             (_, Step::Aggregate { .. }) if join.is_none() => 2 * (goal + 1),
+            // The input has a margin of its own, so a second round is likely to read nothing.
+            (Needs::Runs(_), Step::Sort(_) | Step::Window(_)) if has_runs(input) => goal + 1,
             _ => goal + goal.max(1).isqrt(),
         };
         let (mut pending, mut parts) = (scope.each().origins, Vec::new());
@@ -435,6 +437,14 @@ fn next_goal(asked: usize, kept: usize, goal: usize, rounds: usize) -> usize {
     let missing = asked.saturating_mul(goal - kept) / kept;
     let more = missing.saturating_add(missing.isqrt());
     asked + more.max(asked * rounds / 8 + 1).min(2 * GROWTH * asked)
+}
+
+/// Whether a node is a step that takes only complete runs of its input.
+fn has_runs(node: &Node) -> bool {
+    let Node::Stage { input, needs, step } = node else {
+        return false;
+    };
+    matches!(needs, Needs::Runs(_)) || matches!(**step, Step::Project(_)) && has_runs(input)
 }
 
 /// Whether the leading input of a node is a list of values. That is true of the single row that holds the results of

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use arrow::array::UInt32Array;
 use arrow::compute::take;
-use nodedb_bridge::plan::Order;
+use nodedb_bridge::plan::{Direction, Order, SetQuery, Source};
 use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_planner::plan::small::{Read, Subplan};
@@ -22,7 +22,7 @@ use super::{Abort, BYTES_MAX, Outcome, Run, is_final};
 /// The fewest and the most rows that are tested together.
 const CHUNK_MIN: usize = 8;
 const CHUNK_MAX: usize = 256;
-/// The factor by which the limit of an ordered request exceeds the goal, and grows if too few rows are visible.
+/// The factor by which the limit of a request exceeds the goal, and grows if too few rows are visible.
 const GROWTH: usize = 4;
 
 /// Collects the visible rows of one request.
@@ -41,6 +41,19 @@ struct Visible {
     bytes: usize,
 }
 
+/// Makes the first rows of a query without an order the same for each limit, because hidden rows make the limit grow.
+fn fix_order(query: &mut SetQuery) {
+    let is_keys = |own: &Source| matches!(own, Source::Keys(_));
+    let is_no_index = |own: &Source| is_keys(own) || matches!(own, Source::Expression(_));
+    let is_key_range = query.sources.iter().any(is_keys) && query.sources.iter().all(is_no_index);
+    // An oblivious scan collects a range before it returns a row. But the role may be unable to read the key.
+    if is_key_range && !query.hints.is_oblivious && !query.hints.breaks_ties_by_id {
+        query.order = Order::Key(Direction::Ascending);
+    } else {
+        query.hints.is_oblivious = true;
+    }
+}
+
 impl PolicyRead<'_> {
     /// Returns the visible rows of a request, or at least the first `goal` of them. Returns `None` if they are too many.
     /// If `keeps_order` is set, the result ends where a row that was not read could come next ([`certain_rows`]).
@@ -53,14 +66,21 @@ impl PolicyRead<'_> {
         let goal = goal.filter(|_| fetch.has_goal || self.read.order.is_empty());
         let is_ordered =
             matches!(&fetch.request, Request::Query(query) if !matches!(query.order, Order::Any));
-        // Without an order, a limit could change which rows come first.
-        let mut limit = goal.filter(|_| is_ordered);
+        let is_many = |goal: &usize| {
+            matches!(fetch.request, Request::Query(_))
+                && self.read.rows_each > threshold(goal.saturating_mul(GROWTH), 0) as f64
+        };
+        let mut limit = goal.filter(|goal| is_ordered || is_many(goal));
         let goal = goal.unwrap_or(usize::MAX);
         'request: loop {
             limit = limit.map(|rows| rows.saturating_mul(threshold(GROWTH, 2)));
             let mut request = fetch.request.clone();
             if let Request::Query(query) = &mut request {
-                Arc::make_mut(query).limit = limit.map(|rows| rows as u64);
+                let query = Arc::make_mut(query);
+                query.limit = limit.map(|rows| rows as u64);
+                if limit.is_some() && !is_ordered {
+                    fix_order(query);
+                }
             }
             let (mut visible, mut of_cores) = (Visible::default(), Vec::new());
             for reply in self.run.context.host.send(request).await {

@@ -11,7 +11,7 @@ use nodedb_bridge::reply::{Frame, ReplyReader};
 use nodedb_expr::expr::{Expr, eval};
 use nodedb_planner::access::partitions::{can_match, uses_key};
 use nodedb_planner::plan::small::{Mode, Overflow, Read};
-use nodedb_planner::small::{Fetch, Request, Requests};
+use nodedb_planner::small::{Fetch, PopularValues, Request, Requests};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{Failure, ShardId, budget, threshold};
 
@@ -97,7 +97,7 @@ impl Run<'_> {
         let groups = (!pruning.is_empty()).then(|| groups_by(&pruning, scope));
         let groups = groups.transpose()?;
         let Some(groups) = groups.filter(|own| own.firsts.len() <= PRUNED_VALUES_MAX) else {
-            return self.read_for_all(read, scope, goal).await;
+            return self.read_popular_apart(read, scope, goal).await;
         };
         let mut is_possible: Vec<bool> = Vec::new();
         for first in &groups.firsts {
@@ -109,15 +109,41 @@ impl Run<'_> {
         let kept = all.filter(|(group, _)| is_possible[**group as usize]);
         let kept = Vec::from_iter(kept.map(|(_, at)| at));
         let outer = &scope.outer.take(kept.clone())?;
-        let rows = Box::pin(self.read_for_all(read, Scope { outer, ..scope }, goal)).await?;
+        let scope = Scope { outer, ..scope };
+        let rows = Box::pin(self.read_popular_apart(read, scope, goal)).await?;
         Ok(rows.among_all(&kept))
     }
 
+    /// Gives each popular value a request with its own limit, because a shared request would read all of its rows.
+    async fn read_popular_apart(
+        &self,
+        read: &Read,
+        scope: Scope<'_>,
+        goal: Option<usize>,
+    ) -> Outcome<Rows> {
+        let popular = popular_rows(read, scope, goal)?;
+        if popular.is_empty() {
+            return self.read_for_all(read, scope, goal, true).await;
+        }
+        let mut others = scope.each().origins;
+        others.retain(|at| popular.binary_search(at).is_err());
+        let mut parts = Vec::new();
+        for (positions, may_share) in [(others, true), (popular, false)] {
+            let outer = &scope.outer.take(positions.clone())?;
+            let scope = Scope { outer, ..scope };
+            let rows = Box::pin(self.read_for_all(read, scope, goal, may_share)).await?;
+            parts.push(rows.among_all(&positions));
+        }
+        scope.sort(Rows::concat(parts)?, &[])
+    }
+
+    /// Without `may_share`, each distinct outer row gets a request of its own.
     async fn read_for_all(
         &self,
         read: &Read,
         scope: Scope<'_>,
         goal: Option<usize>,
+        may_share: bool,
     ) -> Outcome<Rows> {
         let count = scope.outer.len();
         if count == 0 {
@@ -134,6 +160,7 @@ impl Run<'_> {
         let is_short =
             read.has_few_rows && is_many && read.lookups.iter().all(|(_, key)| key.is_some());
         if count > 1
+            && may_share
             && (pushed.is_none() || read.order.is_empty() && !is_separate || is_short)
             && let Some(batch) = Batch::new(read, scope)?
         {
@@ -364,6 +391,23 @@ impl Run<'_> {
         }
         Ok(Some(parts))
     }
+}
+
+/// Returns the ascending positions of the outer rows that are likely to have far more than `goal` rows.
+fn popular_rows(read: &Read, scope: Scope<'_>, goal: Option<usize>) -> Outcome<Vec<u32>> {
+    let goal = goal.filter(|_| scope.outer.len() > 1);
+    let rows_min = goal.map(|goal| goal.saturating_add(threshold(ROWS_PER_REQUEST, 0)));
+    let Some(popular) = rows_min.and_then(|rows| PopularValues::of(read, rows)) else {
+        return Ok(Vec::new());
+    };
+    let (outer, mut positions) = (&popular.key.outer, Vec::new());
+    let values = scope.evaluate(outer, scope.outer)?;
+    for at in 0..scope.outer.len() {
+        if popular.contains(&value_at(&values, at, &outer.data_type())?) {
+            positions.push(at as u32);
+        }
+    }
+    Ok(positions)
 }
 
 /// Groups the outer rows by the columns that conditions refer to.

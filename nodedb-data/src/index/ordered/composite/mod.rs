@@ -39,6 +39,8 @@ pub struct Composite {
     columns: Vec<Column>,
     /// So many of them, from the first on, can be decoded from the entries.
     readable: usize,
+    /// Like `readable`, for an ordered scan, which also decodes arrays.
+    decodable: usize,
     content: Content,
 }
 
@@ -81,6 +83,7 @@ impl Composite {
         Composite {
             columns: index.columns.iter().enumerate().map(column).collect(),
             readable: readable_columns(collection, index),
+            decodable: super::decodable_count(collection, index),
             content: Content::new(index, collection, leaf_bytes, pages),
         }
     }
@@ -298,6 +301,11 @@ impl IndexMethod for Composite {
 
     fn order_bytes(&self, row: &RowView<'_>, columns: usize) -> Result<Box<[u8]>> {
         self.beginning(row, columns)
+    }
+
+    fn decodable_columns(&self) -> Vec<usize> {
+        let columns = self.columns[..self.decodable].iter();
+        columns.map(|column| column.position).collect()
     }
 
     fn order_columns(&self) -> usize {
