@@ -61,6 +61,16 @@ SAMPLES = {
     "regdictionary": words("english_stem|simple|unaccent"),
     "regclass": words("t|v|t_s|q|p|p1|sums|pg_class"),
     "regtype": words("integer|mood"),
+    "regproc": words("f|now"),
+    "regprocedure": words("f(int)|now()"),
+    "regoper": words("0"),
+    "regoperator": words("0"),
+    "regnamespace": words("public|hidden"),
+    "regrole": [NAME, f"{NAME}_user"],
+    "regcollation": words('"C"|"POSIX"'),
+    "refcursor": words("abc|"),
+    "unknown": words("abc|"),
+    "void": [""],
     "oid": ["='t'::regclass", "='t_s'::regclass", "='v'::regclass", "='f'::regproc", "='mood'::regtype", "23", "0"],
     "tid": words("(0,1)|(7,2)"),
     "xid": words("5|0"),
@@ -84,9 +94,46 @@ SAMPLES = {
     "double precision[]": words("{0.25,0.5}|{}|{0,NULL,1}|{{0.1},{0.9}}|{2}"),
     "int4range": words("[1,5)|[3,9)|[5,7)|empty|(,2)"),
     "int8range": words("[1,5)|empty"),
+    "daterange": words("[2020-01-01,2020-02-01]|empty"),
+    "tsrange": words("[2020-01-01,2020-02-01]|empty"),
+    "tstzrange": words("[2020-01-01,2020-02-01]|empty"),
+    "smallint[]": words("{1,2}|{}|{1,NULL}|{{1},{2}}"),
+    "bigint[]": words("{2,7}|{0,0}|{1}"),
+    "oid[]": words("{23,25}|{}|{23,NULL}|{{23},{25}}"),
+    "regtype[]": words("{text,integer}|{}"),
+    "regclass[]": words("{pg_class}|{}"),
+    "regproc[]": words("{0}|{}"),
+    "interval[]": words("{3 hours,2 seconds}|{0,0}|{0}"),
+    "point": words("(1,2)|(0,0)|(-1.5,1e10)"),
+    "lseg": words("[(0,0),(2,2)]|[(0,2),(2,0)]|[(1,1),(1,1)]"),
+    "line": words("{1,-1,0}|{0,1,-2}|{1,0,3}"),
+    "box": words("(2,2),(0,0)|(3,4),(1,1)|(5,5),(5,5)"),
+    "path": words("[(0,0),(2,2),(4,0)]|((0,0),(0,3),(3,0))|[(1,1)]"),
+    "polygon": words("((0,0),(0,3),(3,0))|((1,1),(1,4),(4,4),(4,1))|((1,1))"),
+    "circle": words("<(0,0),2>|<(3,1),1.5>|<(1,1),0>"),
     "numrange": words("[1.0,2.5]|(2.5,)|empty"),
     "int4multirange": words("{[1,3),[5,9)}|{[2,6)}|{}|{(,1)}"),
     "nummultirange": words("{[1.0,2.5],(3,4)}|{}"),
+}
+
+# The values for a cast where the OIDs of the ordinary samples differ between servers.
+REGISTRIES = [name for name in SAMPLES if re.fullmatch("reg[a-z]+", name)]
+CAST_SAMPLES = {
+    **{(name, to): ["0"] for name in REGISTRIES for to in ("oid", "integer", "bigint")},
+    **{(name, to): ["0"] for name in ("smallint", "integer", "bigint", "oid") for to in REGISTRIES},
+    **{(name, "regtype"): words("23|25|0") for name in ("smallint", "integer", "bigint", "oid")},
+    **{("oid", to): words("23|0|4294967295") for to in ("integer", "bigint")},
+    **{(name, "regclass"): words("t|hidden.h|nothing") for name in ("text", "character varying")},
+}
+# The targets of the casts that apply a modifier.
+MODIFIED = {
+    "bit": "bit(4)",
+    "bit varying": "varbit(2)",
+    "character": "char(2)",
+    "character varying": "varchar(2)",
+    "interval": "interval(0)",
+    "numeric": "numeric(5,1)",
+    **{f"{name} {zone} time zone": f"{name}(1) {zone} time zone" for name in ("time", "timestamp") for zone in ("with", "without")},
 }
 
 # Each polymorphic signature is called once for each of these assignments of types.
@@ -123,7 +170,9 @@ OBJECTS = {
 
 # The functions, the type and the position of an argument (None is any, -1 the last), and its samples. The first match wins.
 ARGUMENTS = [
-    ("[<=>]+|min|max|.*larger|.*smaller", "oid", None, words("23|25|0|4294967295")),
+    ("(array|record|domain|enum|range|multirange)_in", "oid", None, words("23|0")),
+    (".*in|bit|varbit|bpchar|varchar|numeric|interval|time(stamp)?(tz)?|.*typmodout", "integer", None, words("-1|6|2")),
+    ("[<=>]+|min|max|.*oid.*|int[48]", "oid", None, words("23|25|0|4294967295")),
     ("has_.*|pg_has_role|makeaclitem", "text", -1, PRIVILEGES),
     ("makeaclitem", "text", None, words("SELECT|usage|x")),
     ("has_.*|pg_has_role", "name", None, ROLES),
@@ -197,6 +246,8 @@ LEFT_OUT = re.compile(
     r"pg_control_.*|brin_desummarize_range|pg_import_system_collations|pg_log_backend_memory_contexts|pgp_pub_.*|pgp_key_id|"
     r"pg_mcv_list_items|pg_tablespace_databases|pg_get_multixact_members|point)"
 )
+# Functions that change the state of the server, or show its statistics.
+ADMINISTERING = re.compile(r"binary_upgrade_.*|pg_stat_.*|pg_stop_making.*|lo(read|write)|pg_rotate_.*|pg_nextoid")
 # The value depends on the server or on the moment. Only the type is compared, and whether there is a value.
 UNSTABLE = re.compile(
     r"random|gen_.*|uuid_generate_v(1|1mc|4)|.*_timestamp\(\)|now|timeofday|version|inet_(client|server)_.*|pg_backend_pid|"

@@ -38,6 +38,11 @@ SELECT false, oprname::text, 'o', ' ', array_remove(ARRAY[oprleft, oprright], 0:
 FROM pg_operator WHERE oprname = ANY (%s)
 ORDER BY 2, 5
 """
+MANUAL = "/usr/share/doc/postgresql-doc-15/html"
+KEYWORDS = (
+    "extract|position|overlay|substring|.*normalize.*|(current|session)_.*|bit|char|interval|numeric|time|timestamp|varchar|"
+    "RI_.*"
+)
 FLOATS = {700: 1e-6, 701: 1e-14}
 # The OIDs of users' types differ between servers.
 FIRST_USER_OID = 16384
@@ -121,6 +126,8 @@ def difference(expected, got, is_unstable):
 def literal(sample, type_name=None):
     if sample is not None and sample.startswith("=") and sample[1] in "'(BR":
         return sample[1:] + ("::oid" if type_name == "oid" else "")
+    if type_name == "cstring":
+        type_name = None
     text = "NULL" if sample is None else "'" + sample.replace("'", "''") + "'"
     return f"{text}::{'bpchar' if type_name == 'character' else type_name}" if type_name else text
 
@@ -136,6 +143,7 @@ class Overload:
     defaults: int
     returns_set: bool
     returns_record: bool
+    result: str = ""
 
     def __str__(self):
         return f"{self.name}({', '.join(self.declared)})"
@@ -164,6 +172,8 @@ class Overload:
         return found
 
     def samples_at(self, types, at):
+        if types[at] == "cstring" and self.result in samples.SAMPLES:
+            return [value.removeprefix("=B").strip("'") for value in samples.SAMPLES[self.result] if "::" not in value] + ["x"]
         for names, type_name, position, values in samples.ARGUMENTS:
             is_type = type_name == types[at] or re.fullmatch(type_name.replace("[]", r"\[\]"), types[at])
             if re.fullmatch(names, self.name) and is_type and position in (None, at, at - len(types)):
@@ -185,7 +195,7 @@ class Overload:
         if self.kind == "o":
             *left, right = (f"({argument})" for argument in arguments)
             return " ".join([*left, self.name, right])
-        is_keyword = re.fullmatch("extract|position|overlay|substring|.*normalize.*|(current|session)_.*", self.name)
+        is_keyword = re.fullmatch(KEYWORDS, self.name)
         name = "information_schema." * self.is_helper + (f'pg_catalog."{self.name}"' if is_keyword else self.name)
         if self.aggregate_kind in "oh":
             return f"{name}({', '.join(arguments[:-1])}) WITHIN GROUP (ORDER BY {arguments[-1]})"
@@ -226,6 +236,11 @@ class Comparison:
         lines = pathlib.Path(__file__).with_name("signature_differences.txt").read_text().splitlines()
         self.known = [re.compile(line) for line in lines if line and not line.startswith("#")]
 
+    def close(self):
+        for session in (self.reference, self.own):
+            session.connection.close()
+            session.drop()
+
     def compare(self, statement, is_unstable, expected=None):
         expected, got = expected or self.reference.ask(statement), self.own.ask(statement)
         if kind := difference(expected, got, is_unstable):
@@ -257,7 +272,11 @@ class Comparison:
                 overload.select([literal(None, name) for name in overload.type_lists()[0]]), False, Answer("0A000")
             )
             self.conclude("overloads", str(overload), "left out")
-            return
+        else:
+            self.call_overload(overload)
+            self.conclude("overloads", str(overload), "agree")
+
+    def call_overload(self, overload):
         rng = random.Random(f"{self.arguments.seed} {overload}")
         is_unstable = overload.matches(samples.UNSTABLE) or overload.name == "age" and len(overload.declared) == 1
         for types in overload.type_lists():
@@ -268,7 +287,6 @@ class Comparison:
                     self.compare(statement, is_unstable)
             else:
                 self.compare_scalars(overload, types, tuples, is_unstable)
-        self.conclude("overloads", str(overload), "agree")
 
     def check_example(self, page, text):
         statement = text if re.match("(?i)select ", text) else f"SELECT {text}"
@@ -297,7 +315,7 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--ref", required=True)
     parser.add_argument("--dut", required=True)
-    parser.add_argument("--manual", default="/usr/share/doc/postgresql-doc-15/html")
+    parser.add_argument("--manual", default=MANUAL)
     parser.add_argument("--only", default="", help="a pattern for the overloads and examples that are run")
     parser.add_argument("--share", type=float, default=1, help="the part of them that is run")
     parser.add_argument("--calls", type=int, default=12, help="the most lists of arguments for one overload")
@@ -322,9 +340,7 @@ def main():
     )
     for what in ("overloads", "examples"):
         print(f"{what}: " + ", ".join(f"{count} {key[1]}" for key, count in sorted(counts.items()) if key[0] == what))
-    for session in (comparison.reference, comparison.own):
-        session.connection.close()
-        session.drop()
+    comparison.close()
     return bool(counts["overloads", "differ"] or counts["examples", "differ"])
 
 

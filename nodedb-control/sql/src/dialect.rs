@@ -135,6 +135,11 @@ impl Dialect for NodeDialect {
         POSTGRES.prec_value(precedence)
     }
 
+    /// The clause carries the operator of `ORDER BY … USING`.
+    fn supports_with_fill(&self) -> bool {
+        true
+    }
+
     as_postgres! {
         supports_unicode_string_literal
         supports_filter_during_aggregation

@@ -17,6 +17,7 @@
 //! | `ONLY table` | `with_ordinality` of a table without arguments | [`is_only`] |
 //! | `UNSET field` | the assigned value | [`is_unset`] |
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
+//! | `ORDER BY … USING ~<~` | `WITH FILL` of the sort key | [`sort_operator`] |
 //! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
 //! | `GRAPH_TABLE (… MATCH …)` | the argument of a function in `FROM` | [`graph_table`] |
 //! | `SEARCH`, `CYCLE` | the settings of the `WITH` query | [`clauses::Search`], [`clauses::Cycle`] |
@@ -78,6 +79,7 @@ pub(crate) enum Tag {
     SpecialCall,
     CurrentOf,
     Summarize,
+    Sort(SortOperator),
 }
 
 impl Tag {
@@ -104,6 +106,7 @@ impl Tag {
             Tag::SpecialCall => "CALL",
             Tag::CurrentOf => "CURRENT OF",
             Tag::Summarize => "SUMMARIZE",
+            Tag::Sort(operator) => operator.symbol(),
         }
     }
 
@@ -126,6 +129,47 @@ impl Tag {
     fn is_name(self, node: &ObjectName) -> bool {
         matches!(&node.0[..], [ObjectNamePart::Identifier(node)] if self.is(node))
     }
+}
+
+/// An operator of `ORDER BY … USING` other than `<` and `>`, which are `ASC` and `DESC`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SortOperator(&'static str);
+
+impl SortOperator {
+    const ALL: [SortOperator; 4] = [
+        SortOperator("~<~"),
+        SortOperator("~>~"),
+        SortOperator("*<"),
+        SortOperator("*>"),
+    ];
+
+    pub fn named(symbol: &str) -> Option<SortOperator> {
+        SortOperator::ALL.into_iter().find(|own| own.0 == symbol)
+    }
+
+    pub fn symbol(self) -> &'static str {
+        self.0
+    }
+
+    pub fn is_descending(self) -> bool {
+        self.0.contains('>')
+    }
+
+    /// Whether it orders rows by their images. The others order texts by their bytes.
+    pub fn is_of_rows(self) -> bool {
+        self.0.starts_with('*')
+    }
+
+    pub(crate) fn token(self) -> Token {
+        Token::make_word(self.0, Some(TAG_QUOTE))
+    }
+}
+
+/// Returns the operator after `USING` in a sort key. The key's `asc` has the direction of that operator.
+pub fn sort_operator(key: &ast::OrderByExpr) -> Option<SortOperator> {
+    let tag = key.with_fill.as_ref()?.from.as_ref()?;
+    let mut all = SortOperator::ALL.into_iter();
+    all.find(|own| Tag::Sort(*own).is_expr(tag))
 }
 
 pub(crate) fn symmetric(low: Expr) -> Expr {

@@ -102,6 +102,14 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 last.token = operator("@@@");
                 continue;
             }
+            // The operators that compare the images of rows, such as `*=`.
+            (
+                next @ (Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq),
+                [.., last],
+            ) if last.token == Token::Mul && last.span.end == span.start => {
+                last.token = operator(&format!("*{next}"));
+                continue;
+            }
             // PostGIS's `@>>` comes as two tokens.
             (Token::Gt, [.., last])
                 if last.token == Token::AtArrow && last.span.end == span.start =>

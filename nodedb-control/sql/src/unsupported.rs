@@ -20,12 +20,6 @@ const CONSTRUCTS: &[(&str, &str)] = &[
     ("is document", "XML"),
     ("is not document", "XML"),
     (") overlaps (", "OVERLAPS"),
-    ("_ * <", "comparing the images of rows"),
-    ("_ * <=", "comparing the images of rows"),
-    ("_ * =", "comparing the images of rows"),
-    ("_ * <>", "comparing the images of rows"),
-    ("_ * >=", "comparing the images of rows"),
-    ("_ * >", "comparing the images of rows"),
 ];
 
 /// Returns the 0A000 error for the first known unsupported construct in a statement's tokens, if there is one.

@@ -10,9 +10,7 @@ use nodedb_types::limits::NAME_BYTES_MAX;
 use nodedb_types::schema::{
     AtCommit, IndexState, Reference, ReferenceAction, ReferenceTiming, Unique,
 };
-use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Index, IndexId, Result, SqlState, budget,
-};
+use nodedb_types::{Collection, CollectionId, Failure, Index, IndexId, Result, SqlState, budget};
 use sqlparser::ast::Ident;
 
 use crate::index::collated;
@@ -220,15 +218,6 @@ pub(crate) fn free_name(
         .unwrap_or_default()
 }
 
-/// Whether values of the one type can refer to keys of the other.
-fn fits(from: DataType, to: DataType) -> bool {
-    let is_integer = |t| matches!(t, DataType::Int2 | DataType::Int4 | DataType::Int8);
-    let is_text = DataType::is_string;
-    from.plain_name() == to.plain_name()
-        || is_integer(from) && (is_integer(to) || matches!(to, DataType::Numeric(_)))
-        || is_text(from) && is_text(to)
-}
-
 /// A foreign key, checked against the collection that it refers to. `indexes`: of the new collection.
 fn reference(
     collection: &Collection,
@@ -380,7 +369,7 @@ fn check_generated(collection: &Collection, reference: &Reference) -> Result<()>
 pub fn check_types(of: &Collection, reference: &Reference, to: &Collection) -> Result<()> {
     for (own, other) in reference.columns.iter().zip(&reference.to_columns) {
         let (own, other) = (&of.columns[*own], &to.columns[*other]);
-        if !fits(own.data_type, other.data_type) {
+        if !nodedb_transaction::write::can_refer(own.data_type, other.data_type) {
             return Err(Failure::new(
                 SqlState::DatatypeMismatch,
                 format!(

@@ -120,22 +120,13 @@ static OF_POSTGIS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
         .collect()
 });
 
-/// The undocumented functions of PostgreSQL that implement its types, operators and aggregates, such as `int4out`, as
-/// `name/n` for `n` arguments. `oracles/functions/absent_functions.py` writes the file.
-static SUPPORT_FUNCTIONS: LazyLock<BTreeSet<&str>> = LazyLock::new(|| {
-    include_str!("absent_postgresql.txt")
-        .split_whitespace()
-        .collect()
-});
-
-/// Whether PostgreSQL or PostGIS has an overload of this function or operator with so many arguments that NodeDB lacks.
+/// Whether PostGIS has an overload of this function or operator with so many arguments that NodeDB lacks.
 pub(crate) fn is_absent_overload(name: &str, types: &[Option<DataType>]) -> bool {
     let has_geometry = types
         .iter()
         .any(|of| matches!(of, Some(DataType::Geometry(_) | DataType::Geography(_))));
     let signature = format!("{name}/{}", types.len());
     (has_geometry || name.starts_with("st_")) && OF_POSTGIS.contains(&*signature)
-        || SUPPORT_FUNCTIONS.contains(&*signature)
 }
 
 /// Whether PostgreSQL or one of its known extensions has this function, but NodeDB does not.

@@ -5,6 +5,7 @@ use std::str::FromStr;
 use arrow::array::ArrayRef;
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::datatype::table::bpchar;
+use nodedb_types::datatype::table::identifier::is_identifier;
 use nodedb_types::datatype::table::json::{JSON, from_written};
 use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
 use nodedb_types::datetime::{date_of_timestamp, timestamp_of_date};
@@ -32,6 +33,24 @@ pub static WITH_BLANKS: Function = internal("bpcharout", &[Argument::Any], |valu
     let text = values.first().and_then(bpchar::with_blanks);
     text.map(Value::from)
         .ok_or_else(|| super::wrong_arguments(values))
+});
+
+/// Converts the result of an `ARRAY[…]` to an `int2vector` or an `oidvector`.
+pub static TO_VECTOR: Function = internal("vector_of", &[Argument::Array], |values, to| {
+    let [Value::Array(array)] = values else {
+        return Err(super::wrong_arguments(values));
+    };
+    let items = array.items()?;
+    if array.dimensions().len() != 1 || items.iter().any(Value::is_null) {
+        let message = format!("array is not a valid {}", to.plain_name());
+        return Err(Failure::new(SqlState::DatatypeMismatch, message));
+    }
+    let mut text = String::new();
+    for item in &items {
+        nodedb_types::text::format(item, &mut text);
+        text.push(' ');
+    }
+    nodedb_types::text::parse(&text, to)
 });
 
 /// Converts a value to the type `to`. An explicit cast truncates text and bit strings that are too long, whereas an
@@ -93,6 +112,8 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
             Ok(byte) => Ok(Value::Text(text_of_byte(byte.cast_unsigned()))),
             Err(_) => Err(super::arithmetic::out_of_range("\"char\"")),
         },
+        // Only a negative `integer` stands for the OID with the same bits.
+        (Value::Int8(..0), to) if is_identifier(*to) => Err(super::arithmetic::out_of_range("OID")),
         (Value::Bool(b), DataType::Int4) => Ok(Value::Int4(i32::from(b))),
         (Value::Int4(i), DataType::Bool) => Ok(Value::Bool(i != 0)),
         // Text of a bool is a word here, unlike in its output form.

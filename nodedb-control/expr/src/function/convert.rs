@@ -1,12 +1,14 @@
 //! Conversions of text: other encodings, Unicode escapes, qualified names, and the binary forms of values.
 
-use nodedb_types::datatype::table::string::NAME;
+use nodedb_types::datatype::table::string::{NAME, byte_of};
+use nodedb_types::datetime::{is_finite, is_finite_date};
 use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 
+use super::record::internal;
 use super::{
-    BOOL, BYTEA, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, TEXT, TEXT_TYPE, arguments, array,
-    row, wrong_arguments,
+    Argument, BOOL, BYTEA, FLOAT4, FLOAT8, Function, INT2, INT4, INT8, TEXT, TEXT_TYPE, arguments,
+    array, row, wrong_arguments,
 };
 
 /// PostgreSQL's encodings, in the order of their numbers.
@@ -141,7 +143,7 @@ fn parse_ident(values: &[Value]) -> Result<Value> {
     Ok(names.into())
 }
 
-fn send(values: &[Value]) -> Result<Value> {
+pub(super) fn send(values: &[Value]) -> Result<Value> {
     Ok(Value::Bytea(match values {
         [Value::Int2(n)] => n.to_be_bytes().into(),
         [Value::Int4(n)] => n.to_be_bytes().into(),
@@ -152,9 +154,31 @@ fn send(values: &[Value]) -> Result<Value> {
         [Value::Uuid(bytes)] => bytes.to_vec(),
         [Value::Text(text)] => text.as_bytes().to_vec(),
         [Value::Bytea(bytes)] => bytes.clone(),
-        other => return Err(wrong_arguments(other)),
+        [Value::Numeric(number)] => number.send().to_vec(),
+        [Value::Logical(own)] => own.send().to_vec(),
+        [Value::Jsonb(text)] => [&[1], text.as_bytes()].concat(),
+        [Value::Date(days)] if is_finite_date(*days) => (days - EPOCH_DAYS).to_be_bytes().into(),
+        [Value::Date(infinity)] => infinity.to_be_bytes().into(),
+        [Value::Timestamp(at) | Value::TimestampTz(at)] => {
+            let epoch = i64::from(EPOCH_DAYS) * 86_400_000_000 * i64::from(is_finite(*at));
+            at.wrapping_sub(epoch).to_be_bytes().into()
+        }
+        [Value::Interval(own)] => {
+            let (days, months) = (own.days.to_be_bytes(), own.months.to_be_bytes());
+            [&own.micros.to_be_bytes()[..], &days, &months].concat()
+        }
+        _ => return Err(Failure::unsupported("the binary form of an array or a row")),
     }))
 }
+
+/// The binary form of a value. The second argument says whether the value is a `"char"`, which looks like any text.
+pub static SEND: Function = internal("send", &[Argument::Any, BOOL], |values, _| match values {
+    [Value::Text(text), Value::Bool(true)] => Ok(Value::Bytea(vec![byte_of(text)])),
+    _ => send(&values[..1]),
+});
+
+/// The binary forms count from 2000-01-01. This is that day, counted from 1970-01-01.
+const EPOCH_DAYS: i32 = 10_957;
 
 const BYTES: DataType = DataType::Bytea;
 const BINARY: &str = "the binary form of a value";
@@ -177,7 +201,7 @@ pub(super) static FUNCTIONS: &[Function] = &[
     row("float4send", &[FLOAT4], BYTES, send, SENT),
     row("float8send", &[FLOAT8], BYTES, send, SENT),
     row("boolsend", &[BOOL], BYTES, send, BINARY),
-    row("uuid_send", &[super::Argument::Is(DataType::Uuid)], BYTES, send, BINARY),
+    row("uuid_send", &[Argument::Is(DataType::Uuid)], BYTES, send, BINARY),
     row("textsend", &[TEXT], BYTES, send, BINARY),
     row("byteasend", &[BYTEA], BYTES, send, BINARY),
 ];

@@ -1,10 +1,18 @@
-//! PostgreSQL's hash of a text, by which clients choose the numbers of advisory locks.
+//! PostgreSQL's hashes of values, by which clients choose the numbers of advisory locks.
 //!
 //! It is Bob Jenkins' `lookup3` over three words of 32 bits: blocks of 12 bytes are added and mixed in.
 
+use nodedb_types::datatype::table::counter::PG_LSN;
+use nodedb_types::datatype::table::identifier::OID;
+use nodedb_types::datatype::table::macaddr::{MACADDR, MACADDR8};
+use nodedb_types::datatype::table::network::INET;
+use nodedb_types::datatype::table::string::ACLITEM;
+use nodedb_types::datatype::table::time::TIME;
 use nodedb_types::{DataType, Result, Value};
 
-use super::{Function, INT8, TEXT, arguments, row};
+use super::convert::send;
+use super::record::internal;
+use super::{Argument, Function, INT8, TEXT, arguments, row, wrong_arguments};
 
 /// Added to the length at the beginning.
 const START: u32 = 0x9e37_79b9_u32.wrapping_add(3_923_095);
@@ -68,6 +76,55 @@ fn short(values: &[Value]) -> Result<Value> {
 fn long(values: &[Value]) -> Result<Value> {
     arguments!(values, Value::Text(text), Value::Int8(seed) => {
         Ok(Value::Int8(hash(text.as_bytes(), *seed as u64) as i64))
+    })
+}
+
+/// `hashint4`, `hashint4extended` and their like. A second argument is the seed of a hash of 64 bits.
+pub static HASH: Function = internal("hash", &[Argument::Any], |values, _| match values {
+    [value] => Ok(Value::Int4(of_value(value, 0)? as i32)),
+    [value, Value::Int8(seed)] => Ok(Value::Int8(of_value(value, *seed as u64)? as i64)),
+    other => Err(wrong_arguments(other)),
+})
+.variadic();
+
+/// Whether [`HASH`] takes a type.
+pub fn is_hashed(of: DataType) -> bool {
+    use DataType::{Float4, Float8, Int2, Int4, Int8, Interval, Timestamp, Uuid};
+    matches!(of, Int2 | Int4 | Int8 | Float4 | Float8 | Interval)
+        || matches!(of, Timestamp | Uuid | OID | PG_LSN | TIME)
+        || matches!(of, INET | MACADDR | MACADDR8)
+        || of.is_string() && of != ACLITEM
+}
+
+/// Equal numbers have the same hash, whatever their widths are.
+fn of_value(value: &Value, seed: u64) -> Result<u64> {
+    let integer = |number: i64| {
+        let high = (number >> 32) as i32;
+        let folded = number as i32 ^ if number < 0 { !high } else { high };
+        hash(&folded.to_le_bytes(), seed)
+    };
+    let float = |number: f64| match number {
+        0.0 => seed,
+        _ if number.is_nan() => hash(&f64::NAN.to_le_bytes(), seed),
+        _ => hash(&number.to_le_bytes(), seed),
+    };
+    let Value::Bytea(bytes) = send(std::slice::from_ref(value))? else {
+        unreachable!("a binary form is a bytea");
+    };
+    let number = || {
+        bytes
+            .iter()
+            .fold(0, |all, byte| all << 8 | i64::from(*byte))
+    };
+    Ok(match (value, value.data_type_hint()) {
+        (Value::Int2(own), _) => integer((*own).into()),
+        (Value::Float4(own), _) => float((*own).into()),
+        (Value::Float8(own), _) => float(*own),
+        (Value::Interval(own), _) => integer(own.span() as i64),
+        // The binary form also says whether it is a `cidr`, and how long it is.
+        (_, Some(INET)) => hash(&[&bytes[..2], &bytes[4..]].concat(), seed),
+        (Value::Text(_) | Value::Uuid(_), _) | (_, Some(MACADDR | MACADDR8)) => hash(&bytes, seed),
+        _ => integer(number()),
     })
 }
 

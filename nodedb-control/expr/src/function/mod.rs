@@ -13,6 +13,7 @@ pub mod array;
 pub mod auth;
 pub mod bit;
 pub mod byte_count;
+pub mod byte_order;
 mod bytes;
 pub mod cast;
 pub mod catalog;
@@ -22,14 +23,14 @@ mod citext;
 pub mod clause;
 pub mod collation;
 pub mod compare;
-mod convert;
+pub mod convert;
 mod crypto;
 pub mod datetime;
 pub(crate) mod decimal;
 pub mod document;
 pub mod extreme;
 mod fuzzy;
-mod hash;
+pub mod hash;
 pub mod highlight;
 pub mod history;
 pub mod interval;
@@ -401,6 +402,7 @@ static TABLES: &[&[Function]] = &[
     uuid::FUNCTIONS,
     bytes::FUNCTIONS,
     byte_count::FUNCTIONS,
+    byte_order::FUNCTIONS,
     normal::FUNCTIONS,
     pattern::FUNCTIONS,
     regexp::FUNCTIONS,

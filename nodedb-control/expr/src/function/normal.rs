@@ -38,6 +38,13 @@ pub(super) static FUNCTIONS: &[Function] = &[
     ),
     row(
         "is_normalized",
+        &[TEXT],
+        DataType::Bool,
+        |v| arguments!(v, Value::Text(s) => Ok(Value::Bool(normalized(s, "NFC")? == *s))),
+        "whether the text is in the form NFC",
+    ),
+    row(
+        "is_normalized",
         &[TEXT, TEXT],
         DataType::Bool,
         |v| arguments!(v, Value::Text(s), Value::Text(form) => Ok(Value::Bool(normalized(s, form)? == *s))),

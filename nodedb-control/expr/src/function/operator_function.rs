@@ -1,215 +1,104 @@
-//! PostgreSQL's names for the functions behind its operators, such as `int4pl` and `texteq`.
+//! The functions of PostgreSQL that its manual leaves out, such as `int4pl`, `texteq`, `btint4cmp` and `int4out`.
 //!
-//! They have no code of their own: the binder turns a call into the operator. All of them are strict.
+//! Most of them stand behind an operator or a type, and have no code of their own here: the binder turns a call into the
+//! operator or the cast. These are all strict. `support_functions.txt` lists them, and those that are refused.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use nodedb_types::DataType::{
-    self, Bool, Bytea, Date, Float4, Float8, Int2, Int4, Int8, Interval, Jsonb, Timestamp,
-    TimestampTz, Uuid,
-};
-use nodedb_types::datatype::table::identifier::OID;
-use nodedb_types::datatype::table::network::INET;
-use nodedb_types::datatype::table::time::TIME;
-use nodedb_types::datatype::table::timetz::TIMETZ;
-
-use super::compare::CompareOp;
-use super::overloads;
-
-const NUMERIC: DataType = DataType::Numeric(None);
-const TEXT: DataType = DataType::Text(None);
+use nodedb_types::DataType;
+use nodedb_types::datatype::TYPES;
+use nodedb_types::value::Element;
 
 /// What such a function computes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 pub enum Operation {
     /// The built-in operator or function with this name.
     Call(&'static str),
-    Compare(CompareOp),
+    /// -1, 0 or 1, by the order of this operator.
+    Order(&'static str),
     Larger,
     Smaller,
     /// The operand plus this number.
     Add(i32),
+    /// The cast of the operand to the type of the result.
+    Cast,
+    /// The value that a text stands for.
+    Input,
+    /// The text form of the operand.
+    Output,
+    /// The binary form of the operand.
+    Send,
+    /// The hash of the first operand. A second operand is a seed.
+    Hash,
+    /// The function is refused with 0A000.
+    Absent,
 }
 
-use Operation::{Add, Call, Compare, Larger, Smaller};
-
+/// One overload. Its types have the names that `pg_type` has.
 pub struct OperatorFunction {
-    pub operands: &'static [DataType],
-    pub returns: DataType,
+    pub operands: Vec<&'static str>,
+    pub returns: &'static str,
     pub operation: Operation,
 }
 
-/// The endings of names, each with its operation.
-type Endings = &'static [(&'static str, Operation)];
-
-const COMPARISONS: Endings = &[
-    ("eq", Compare(CompareOp::Eq)),
-    ("ne", Compare(CompareOp::NotEq)),
-    ("lt", Compare(CompareOp::Lt)),
-    ("le", Compare(CompareOp::LtEq)),
-    ("gt", Compare(CompareOp::Gt)),
-    ("ge", Compare(CompareOp::GtEq)),
-];
-const EXTREMES: Endings = &[("larger", Larger), ("smaller", Smaller)];
-const ARITHMETIC: Endings = &[
-    ("pl", Call("+")),
-    ("mi", Call("-")),
-    ("mul", Call("*")),
-    ("div", Call("/")),
-];
-const OF_INTEGERS: Endings = &[
-    ("mod", Call("%")),
-    ("and", Call("&")),
-    ("or", Call("|")),
-    ("xor", Call("#")),
-];
-const SHIFTS: Endings = &[("shl", Call("<<")), ("shr", Call(">>"))];
-const SIGNS: Endings = &[("um", Call("-")), ("up", Call("+")), ("abs", Call("abs"))];
-const COMPLEMENT: Endings = &[("not", Call("~"))];
-const OF_NUMERICS: Endings = &[
-    ("add", Call("+")),
-    ("sub", Call("-")),
-    ("mul", Call("*")),
-    ("div", Call("/")),
-    ("mod", Call("%")),
-    ("power", Call("^")),
-];
-const OF_NUMERIC: Endings = &[
-    ("uminus", Call("-")),
-    ("uplus", Call("+")),
-    ("abs", Call("abs")),
-    ("inc", Add(1)),
-];
-const LIKE: Endings = &[("like", Call("~~")), ("nlike", Call("!~~"))];
-const MATCHES: Endings = &[
-    ("iclike", Call("~~*")),
-    ("icnlike", Call("!~~*")),
-    ("regexeq", Call("~")),
-    ("regexne", Call("!~")),
-    ("icregexeq", Call("~*")),
-    ("icregexne", Call("!~*")),
-];
-const CONCATENATION: Endings = &[("cat", Call("||"))];
-const DIFFERENCE: Endings = &[("mi", Call("-"))];
-const WITH_INTERVAL: Endings = &[("pl_interval", Call("+")), ("mi_interval", Call("-"))];
-
-/// The beginning of the names and the types of the operands, for all that have comparisons.
-const COMPARED: &[(&str, &[DataType])] = &[
-    ("int24", &[Int2, Int4]),
-    ("int28", &[Int2, Int8]),
-    ("int42", &[Int4, Int2]),
-    ("int48", &[Int4, Int8]),
-    ("int82", &[Int8, Int2]),
-    ("int84", &[Int8, Int4]),
-    ("float48", &[Float4, Float8]),
-    ("float84", &[Float8, Float4]),
-    ("bool", &[Bool, Bool]),
-    ("bytea", &[Bytea, Bytea]),
-    ("uuid_", &[Uuid, Uuid]),
-    ("jsonb_", &[Jsonb, Jsonb]),
-];
-
-/// Like [`COMPARED`], for those that also have `larger` and `smaller`.
-const ORDERED: &[(&str, &[DataType])] = &[
-    ("int2", &[Int2, Int2]),
-    ("int4", &[Int4, Int4]),
-    ("int8", &[Int8, Int8]),
-    ("float4", &[Float4, Float4]),
-    ("float8", &[Float8, Float8]),
-    ("numeric_", &[NUMERIC, NUMERIC]),
-    ("date_", &[Date, Date]),
-    ("time_", &[TIME, TIME]),
-    ("timetz_", &[TIMETZ, TIMETZ]),
-    ("timestamp_", &[Timestamp, Timestamp]),
-    ("timestamptz_", &[TimestampTz, TimestampTz]),
-    ("interval_", &[Interval, Interval]),
-    ("oid", &[OID, OID]),
-    ("network_", &[INET, INET]),
-];
-
-/// The beginning of the names, the types of the operands, the type of the result, and the endings.
-type Family = (
-    &'static str,
-    &'static [DataType],
-    DataType,
-    &'static [Endings],
-);
-
-#[rustfmt::skip]
-const OTHERS: &[Family] = &[
-    ("int2", &[Int2, Int2], Int2, &[ARITHMETIC, OF_INTEGERS]),
-    ("int4", &[Int4, Int4], Int4, &[ARITHMETIC, OF_INTEGERS, SHIFTS]),
-    ("int8", &[Int8, Int8], Int8, &[ARITHMETIC, OF_INTEGERS]),
-    ("int2", &[Int2, Int4], Int2, &[SHIFTS]),
-    ("int8", &[Int8, Int4], Int8, &[SHIFTS]),
-    ("int2", &[Int2], Int2, &[SIGNS, COMPLEMENT]),
-    ("int4", &[Int4], Int4, &[SIGNS, COMPLEMENT, &[("inc", Add(1))]]),
-    ("int8", &[Int8], Int8, &[SIGNS, COMPLEMENT, &[("inc", Add(1)), ("dec", Add(-1))]]),
-    ("int24", &[Int2, Int4], Int4, &[ARITHMETIC]),
-    ("int28", &[Int2, Int8], Int8, &[ARITHMETIC]),
-    ("int42", &[Int4, Int2], Int4, &[ARITHMETIC]),
-    ("int48", &[Int4, Int8], Int8, &[ARITHMETIC]),
-    ("int82", &[Int8, Int2], Int8, &[ARITHMETIC]),
-    ("int84", &[Int8, Int4], Int8, &[ARITHMETIC]),
-    ("float4", &[Float4, Float4], Float4, &[ARITHMETIC]),
-    ("float8", &[Float8, Float8], Float8, &[ARITHMETIC]),
-    ("float48", &[Float4, Float8], Float8, &[ARITHMETIC]),
-    ("float84", &[Float8, Float4], Float8, &[ARITHMETIC]),
-    ("float4", &[Float4], Float4, &[SIGNS]),
-    ("float8", &[Float8], Float8, &[SIGNS]),
-    ("numeric_", &[NUMERIC, NUMERIC], NUMERIC, &[OF_NUMERICS]),
-    ("numeric_", &[NUMERIC], NUMERIC, &[OF_NUMERIC]),
-    ("bool", &[Bool, Bool], Bool, &[&[("and_statefunc", Smaller), ("or_statefunc", Larger)]]),
-    ("text", &[TEXT, TEXT], Bool, &[COMPARISONS.split_at(2).0, LIKE, MATCHES]),
-    ("text_", &[TEXT, TEXT], Bool, &[COMPARISONS.split_at(2).1]),
-    ("text_", &[TEXT, TEXT], TEXT, &[EXTREMES]),
-    ("text", &[TEXT, TEXT], TEXT, &[CONCATENATION]),
-    ("text", &[TEXT], Int4, &[&[("len", Call("length"))]]),
-    ("bytea", &[Bytea, Bytea], Bytea, &[CONCATENATION]),
-    ("bytea", &[Bytea, Bytea], Bool, &[LIKE]),
-    ("jsonb_", &[Jsonb, Jsonb], Jsonb, &[&[("concat", Call("||"))]]),
-    ("date_", &[Date, Date], Int4, &[DIFFERENCE]),
-    ("date_", &[Date, Int4], Date, &[&[("pli", Call("+")), ("mii", Call("-"))]]),
-    ("date_", &[Date, Interval], Timestamp, &[WITH_INTERVAL]),
-    ("time_", &[TIME, Interval], TIME, &[WITH_INTERVAL]),
-    ("timetz_", &[TIMETZ, Interval], TIMETZ, &[WITH_INTERVAL]),
-    ("timestamp_", &[Timestamp, Timestamp], Interval, &[DIFFERENCE]),
-    ("timestamp_", &[Timestamp, Interval], Timestamp, &[WITH_INTERVAL]),
-    ("timestamptz_", &[TimestampTz, TimestampTz], Interval, &[DIFFERENCE]),
-    ("timestamptz_", &[TimestampTz, Interval], TimestampTz, &[WITH_INTERVAL]),
-    ("interval_", &[Interval, Interval], Interval, &[ARITHMETIC.split_at(2).0]),
-    ("interval_", &[Interval, Float8], Interval, &[ARITHMETIC.split_at(2).1]),
-    ("interval_", &[Interval], Interval, &[&[("um", Call("-"))]]),
-];
-
-/// All of these functions by their names, except those that are ordinary built-in functions.
-pub static BY_NAME: LazyLock<BTreeMap<String, OperatorFunction>> = LazyLock::new(|| {
-    let mut all = BTreeMap::new();
-    let mut add =
-        |start: &str, operands: &'static [DataType], returns: DataType, endings: Endings| {
-            for &(ending, operation) in endings {
-                all.insert(
-                    [start, ending].concat(),
-                    OperatorFunction {
-                        operands,
-                        returns,
-                        operation,
-                    },
-                );
-            }
-        };
-    for &(start, operands) in COMPARED.iter().chain(ORDERED) {
-        add(start, operands, Bool, COMPARISONS);
+/// The overloads of each of these functions. Some are ordinary built-in functions too, which come first.
+pub static BY_NAME: LazyLock<BTreeMap<&str, Vec<OperatorFunction>>> = LazyLock::new(|| {
+    let mut all: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    let lines = include_str!("support_functions.txt").lines();
+    for line in lines.filter(|line| !line.starts_with('#')) {
+        let (name, function) = parse(line).expect("support_functions.txt is well-formed");
+        all.entry(name).or_default().push(function);
     }
-    for &(start, operands) in ORDERED {
-        add(start, operands, operands[0], EXTREMES);
-    }
-    for &(start, operands, returns, groups) in OTHERS {
-        for &endings in groups {
-            add(start, operands, returns, endings);
-        }
-    }
-    all.retain(|name, _| overloads(name).is_empty());
     all
 });
+
+fn parse(line: &'static str) -> Option<(&'static str, OperatorFunction)> {
+    let mut words = line.split(' ');
+    let name = words.next()?;
+    let operands = words.by_ref().take_while(|word| *word != ">").collect();
+    let returns = words.next()?;
+    let operation = match words.next() {
+        Some("call") => Operation::Call(words.next()?),
+        Some("order") => Operation::Order(words.next()?),
+        Some("larger") => Operation::Larger,
+        Some("smaller") => Operation::Smaller,
+        Some("add") => Operation::Add(words.next()?.parse().ok()?),
+        Some("cast") => Operation::Cast,
+        Some("input") => Operation::Input,
+        Some("output") => Operation::Output,
+        Some("send") => Operation::Send,
+        Some("hash") => Operation::Hash,
+        Some(_) => return None,
+        None => Operation::Absent,
+    };
+    let function = OperatorFunction {
+        operands,
+        returns,
+        operation,
+    };
+    Some((name, function))
+}
+
+/// Looks up a type of a signature. `cstring` is `text` here. `None` for a polymorphic type, and for one that NodeDB lacks.
+pub fn type_named(name: &str) -> Option<DataType> {
+    match (name, name.strip_prefix('_')) {
+        (_, Some(element)) => Element::of(type_named(element)?).map(DataType::Array),
+        ("cstring", _) => Some(DataType::Text(None)),
+        ("bpchar", _) => Some(DataType::BPCHAR),
+        ("anyarray" | "record", _) => None,
+        _ => {
+            let found = TYPES.iter().find(|own| own.catalog_name == name);
+            found.map(|own| own.data_type)
+        }
+    }
+}
+
+/// Returns the OID of a type of a signature. `None` for a type that NodeDB lacks.
+pub fn type_oid(name: &str) -> Option<u32> {
+    let known = TYPES.iter().find(|own| own.catalog_name == name);
+    let known = known.map(|own| own.oid);
+    known
+        .or_else(|| type_named(name).map(|own| own.oid()))
+        .or_else(|| crate::type_name::absent::named(name).filter(|_| name.starts_with("any")))
+}

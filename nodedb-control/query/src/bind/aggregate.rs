@@ -411,7 +411,7 @@ impl Binder<'_> {
             };
             for item in items {
                 let e = self.typed(&item.expr)?;
-                order.push(sort_key(e, item)?);
+                order.push(sort_key(&self.statement, e, item)?);
             }
         }
         let mut arguments = Vec::new();

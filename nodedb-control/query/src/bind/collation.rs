@@ -154,6 +154,15 @@ pub(super) fn collate(
     Ok(with_name(&COLLATE, bound, &name, of))
 }
 
+/// Overrides the collation of a text, if it has one, so that it sorts by its bytes.
+pub(super) fn by_code_point(statement: &Statement, e: Expr) -> Expr {
+    let of = e.data_type();
+    match common(statement, [&e]) {
+        Some(_) => with_name(&COLLATE, e, "ucs_basic", of),
+        None => e,
+    }
+}
+
 /// Gives an expression the collation `name` as an implicit one.
 pub(super) fn with_implicit(binder: &mut Binder<'_>, e: Expr, name: &str) -> Expr {
     binder.statement.rows.collations.are_used = true;

@@ -30,6 +30,7 @@ mod array;
 mod asof;
 mod at_time;
 mod bound;
+mod byte_order;
 mod catalog;
 mod cells;
 mod citext;

@@ -37,15 +37,20 @@ pub(super) fn comparison(op: &BinaryOperator) -> Option<CompareOp> {
         BinaryOperator::Gt => CompareOp::Gt,
         BinaryOperator::GtEq => CompareOp::GtEq,
         // OPERATOR(pg_catalog.=), as psql writes.
-        BinaryOperator::PGCustomBinaryOperator(parts) => match parts.last()?.as_str() {
-            "=" => CompareOp::Eq,
-            "<>" | "!=" => CompareOp::NotEq,
-            "<" => CompareOp::Lt,
-            "<=" => CompareOp::LtEq,
-            ">" => CompareOp::Gt,
-            ">=" => CompareOp::GtEq,
-            _ => return None,
-        },
+        BinaryOperator::PGCustomBinaryOperator(parts) => comparison_named(parts.last()?)?,
+        _ => return None,
+    })
+}
+
+/// Returns the `CompareOp` that has this symbol, if any.
+pub(super) fn comparison_named(symbol: &str) -> Option<CompareOp> {
+    Some(match symbol {
+        "=" => CompareOp::Eq,
+        "<>" | "!=" => CompareOp::NotEq,
+        "<" => CompareOp::Lt,
+        "<=" => CompareOp::LtEq,
+        ">" => CompareOp::Gt,
+        ">=" => CompareOp::GtEq,
         _ => return None,
     })
 }
@@ -250,6 +255,9 @@ impl Binder<'_> {
 
     /// Builds a call of the best matching overload of `name`, casting the arguments to its parameter types.
     pub(super) fn call(&mut self, name: &str, arguments: Vec<Expr>, span: Span) -> Result<Expr> {
+        if let Some(comparison) = super::byte_order::comparison(self, name, &arguments)? {
+            return Ok(comparison);
+        }
         let (name, arguments) = citext::without_case(self, name, arguments)?;
         let arguments = self.lists_as_arrays(name, arguments)?;
         let arguments = self.padded_arguments(name, arguments)?;

@@ -662,7 +662,7 @@ impl Binder<'_> {
         let mut keys = Vec::new();
         for item in order {
             let (expr, _) = self.order_expr(&item.expr, items)?;
-            let mut key = sort_key(expr, item)?;
+            let mut key = sort_key(&self.statement, expr, item)?;
             // As in a ranking by the index, rows without a text come last.
             key.nulls_first &=
                 item.options.nulls_first.is_some() || !self.statement.searches.is_score(&key.expr);
@@ -760,7 +760,7 @@ impl Binder<'_> {
                 )
                 .with_hint("Use the name or the position of an output column."));
             }
-            keys.push(sort_key(expr, item)?);
+            keys.push(sort_key(&self.statement, expr, item)?);
         }
         collation::collate_keys(&self.statement, &mut keys)?;
         Ok(keys)
@@ -859,10 +859,16 @@ pub(super) fn refuse_text_constant(e: &ast::Expr, clause: &str) -> Result<()> {
     }
 }
 
-pub(super) fn sort_key(expr: Expr, item: &ast::OrderByExpr) -> Result<SortKey> {
-    if item.with_fill.is_some() {
-        return Err(Failure::unsupported("WITH FILL"));
-    }
+pub(super) fn sort_key(
+    statement: &super::Statement,
+    expr: Expr,
+    item: &ast::OrderByExpr,
+) -> Result<SortKey> {
+    let expr = match nodedb_sql::extension::sort_operator(item) {
+        Some(operator) => super::byte_order::sorted_by(statement, expr, operator)?,
+        None if item.with_fill.is_some() => return Err(Failure::unsupported("WITH FILL")),
+        None => expr,
+    };
     nodedb_expr::function::compare::require_comparison(expr.data_type(), "an ordering operator")?;
     let descending = item.options.asc == Some(false);
     Ok(SortKey {

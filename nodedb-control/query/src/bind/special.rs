@@ -5,6 +5,7 @@ use nodedb_bridge::op::text;
 use nodedb_expr::aggregate::Aggregate;
 use nodedb_expr::coercion::{casts_explicitly, common_type};
 use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::cast::TO_VECTOR;
 use nodedb_expr::function::compare::{CompareOp, require_comparison};
 use nodedb_expr::function::extreme::{GREATEST, LEAST};
 use nodedb_expr::function::resolve::undefined;
@@ -13,7 +14,7 @@ use nodedb_expr::function::{absent, highlight, overloads};
 use nodedb_expr::name::schema_and_name;
 use nodedb_types::datatype::Registry;
 use nodedb_types::datatype::table::identifier::OID;
-use nodedb_types::datatype::table::{time, timetz};
+use nodedb_types::datatype::table::{numbers, time, timetz};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, Spanned};
 use sqlparser::tokenizer::Span;
@@ -46,6 +47,10 @@ impl Binder<'_> {
         }
         let bound = match (to, super::array::items_of(e)) {
             (DataType::Array(element), Some(items)) => self.array_of(items, element)?,
+            // As in PostgreSQL, no other array becomes an `oidvector` or an `int2vector`.
+            (_, Some(items)) if let Some(DataType::Array(element)) = numbers::array_type(to) => {
+                super::record::call(&TO_VECTOR, vec![self.array_of(items, element)?], to)
+            }
             _ => self.expr(e)?,
         };
         self.statement.parameters.note_domain(&bound, declared);
@@ -221,7 +226,8 @@ impl Binder<'_> {
                 );
                 let types: Vec<_> = bound.iter().map(type_of).collect();
                 let [Some(DataType::Date), Some(time::TIME | timetz::TIMETZ)] = types[..] else {
-                    return Err(self.at(undefined(&name, &types), span));
+                    let call = operator_function::call(self, &name, &bound)?;
+                    return call.ok_or_else(|| self.at(undefined(&name, &types), span));
                 };
                 let sum = self.call("+", bound, span)?;
                 self.convert(sum, to, true)
@@ -262,9 +268,7 @@ impl Binder<'_> {
                     return populate::bind_call(self, function, arguments.first().copied(), bound)
                         .map_err(|f| self.at(f, span));
                 }
-                if overloads(&name).is_empty()
-                    && let Some(call) = operator_function::call(self, &name, &bound)?
-                {
+                if let Some(call) = operator_function::call(self, &name, &bound)? {
                     return Ok(call);
                 }
                 // With an untyped literal, as in `pg_lsn('0/0')`, the cast comes before the functions of that name.

@@ -241,7 +241,7 @@ impl Binder<'_> {
         let mut order = Vec::new();
         for item in &spec.order_by {
             let e = self.typed(&item.expr)?;
-            order.push(sort_key(e, item)?);
+            order.push(sort_key(&self.statement, e, item)?);
         }
         collation::collate_keys(&self.statement, &mut order)?;
         let exclude = exclusion(&spec);

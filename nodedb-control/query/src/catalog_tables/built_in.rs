@@ -107,15 +107,7 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
             ..Signature::new(name, "f", arguments, ANY_ELEMENT)
         });
     }
-    for (name, own) in nodedb_expr::function::operator_function::BY_NAME.iter() {
-        let operands = own.operands.iter().map(|of| of.oid().into()).collect();
-        all.push(Signature::new(
-            name,
-            "f",
-            operands,
-            own.returns.oid().into(),
-        ));
-    }
+    all.extend(operator_functions());
     let types = built_in_types().into_iter();
     let mut prefixes: Vec<(String, i64)> = types.map(|own| (own.functions, own.oid)).collect();
     prefixes.extend(["enum_", "domain_"].map(|prefix| (prefix.to_owned(), ANY)));
@@ -136,6 +128,23 @@ static ROUTINES: LazyLock<Vec<Signature>> = LazyLock::new(|| {
     }
     all
 });
+
+/// The functions behind operators and operator classes. [`io_functions`] has those of types.
+fn operator_functions() -> impl Iterator<Item = Signature> {
+    use nodedb_expr::function::operator_function::Operation::{Absent, Cast, Input, Output, Send};
+    use nodedb_expr::function::operator_function::{BY_NAME, type_oid};
+    let unlisted = BY_NAME
+        .iter()
+        .filter(|(name, _)| nodedb_expr::function::overloads(name).is_empty());
+    unlisted
+        .flat_map(|(name, all)| all.iter().map(move |own| (name, own)))
+        .filter(|(_, own)| !matches!(own.operation, Absent | Cast | Input | Output | Send))
+        .filter_map(|(name, own)| {
+            let oid = |name: &&str| type_oid(name).map(i64::from);
+            let operands = own.operands.iter().map(oid).collect::<Option<_>>()?;
+            Some(Signature::new(name, "f", operands, oid(&own.returns)?))
+        })
+}
 
 /// The signatures of the four functions that read and write the text form and the binary form of a type.
 fn io_functions(prefix: &str, of: i64) -> [Signature; 4] {

@@ -423,7 +423,10 @@ impl NameLookup for Lookup {
                 self.name_of(exact, oid)
             }
             Some(name) => name.clone(),
-            None if oid == 0 => "-".to_owned(),
+            None if oid == 0 => match registry {
+                Registry::Operator | Registry::OperatorSignature => "0".to_owned(),
+                _ => "-".to_owned(),
+            },
             None if registry == Registry::Type
                 && format_type(oid, -1) != super::lookup::UNKNOWN_TYPE =>
             {

@@ -214,7 +214,14 @@ impl Print for ast::NamedWindowDefinition {
 
 impl Print for ast::OrderByExpr {
     fn print(&self, out: &mut Printer<'_>) {
-        out.put((&self.expr, Words(self.options)));
+        let Some(operator) = extension::sort_operator(self) else {
+            return out.put((&self.expr, Words(self.options)));
+        };
+        let nulls = ast::OrderByOptions {
+            asc: None,
+            ..self.options
+        };
+        out.put((&self.expr, " USING ", operator.symbol(), Words(nulls)));
     }
 }
 

@@ -10,6 +10,7 @@ mod window;
 use nodedb_types::budget;
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan};
 
+use crate::extension::SortOperator;
 use crate::grammar::{is, is_any};
 
 /// Changes the tokens around a word, which is the next of the input.
@@ -134,7 +135,8 @@ fn phrase(words: &str, span: Span) -> Vec<TokenWithSpan> {
         .collect()
 }
 
-/// Rewrites `ORDER BY a USING <` to `ASC`. The operator may also be `~<~`, or be written as `OPERATOR(pg_catalog.<)`.
+/// Rewrites `ORDER BY a USING <` to `ASC`. The operator may also be a [`SortOperator`], or be written as
+/// `OPERATOR(pg_catalog.<)`.
 fn sort_operator(tokens: &mut Tokens) {
     let is_spelled_out = tokens.sees(1, "operator (");
     let (at, length) = if is_spelled_out && tokens.sees(3, "pg_catalog .") && tokens.sees(6, ")") {
@@ -144,14 +146,21 @@ fn sort_operator(tokens: &mut Tokens) {
     } else {
         (1, 2)
     };
-    let order = match tokens.ahead(at) {
-        Token::Lt => "ASC",
-        Token::Gt => "DESC",
-        Token::CustomBinaryOperator(symbol) if symbol == "~<~" => "COLLATE ucs_basic ASC",
-        Token::CustomBinaryOperator(symbol) if symbol == "~>~" => "COLLATE ucs_basic DESC",
+    let (is_descending, operator) = match tokens.ahead(at) {
+        Token::Lt => (false, None),
+        Token::Gt => (true, None),
+        Token::CustomBinaryOperator(symbol) if let Some(own) = SortOperator::named(symbol) => {
+            (own.is_descending(), Some(own))
+        }
         _ => return,
     };
     let span = tokens.span(0);
     tokens.take(0, length);
-    tokens.insert(0, phrase(order, span));
+    tokens.insert(0, phrase(if is_descending { "DESC" } else { "ASC" }, span));
+    if let Some(operator) = operator {
+        let mut carrier = phrase("WITH FILL FROM", span);
+        carrier.push(TokenWithSpan::new(operator.token(), span));
+        let has_nulls = tokens.sees(1, "nulls first") || tokens.sees(1, "nulls last");
+        tokens.insert(if has_nulls { 3 } else { 1 }, carrier);
+    }
 }

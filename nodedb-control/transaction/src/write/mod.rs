@@ -61,7 +61,7 @@ use crate::transaction::counting::CountedWrite;
 use crate::transaction::locks::table;
 use crate::transaction::{StatementContext, admission, two_phase};
 
-pub use foreign_key::{compared, mixes_nulls, not_present};
+pub use foreign_key::{can_refer, compared, mixes_nulls, not_present};
 pub use staged::write_system;
 pub use tracked::is_identical;
 pub use unique::{Entries, put as put_hidden};

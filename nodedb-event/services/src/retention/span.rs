@@ -103,7 +103,11 @@ impl Span {
         for (of, reference) in guards {
             let referring = |at: usize| sql!("referring.{}", Sql::name(&of.columns[at].name));
             let pairs = reference.columns.iter().zip(&reference.to_columns);
-            let equal = pairs.map(|(from, to)| sql!("{} = {}", referring(*from), self.column(*to)));
+            let equal = pairs.map(|(from, to)| {
+                let (own, key) = (&of.columns[*from], &self.table.columns[*to]);
+                let value = nodedb_transaction::write::compared(referring(*from), own, key);
+                sql!("{} = {}", value, self.column(*to))
+            });
             deletion.push(sql!(
                 " AND NOT EXISTS (SELECT {} FROM {} AS referring WHERE {})",
                 referring(reference.columns[0]),

@@ -74,7 +74,11 @@ pub(in crate::bind) fn call(
     let collected = binder.aggregate_of(name, call.name.span(), |binder| {
         let mut keys = Vec::new();
         for item in &call.within_group {
-            keys.push(sort_key(binder.typed(&item.expr)?, item)?);
+            if nodedb_sql::extension::sort_operator(item).is_some_and(|own| own.is_of_rows()) {
+                return Err(Failure::unsupported("WITHIN GROUP by the images of rows"));
+            }
+            let e = binder.typed(&item.expr)?;
+            keys.push(sort_key(&binder.statement, e, item)?);
         }
         collect_values(binder, name, keys, call, &mut finish)
     })?;

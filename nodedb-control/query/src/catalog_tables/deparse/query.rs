@@ -69,6 +69,11 @@ pub(super) fn sort_key(node: &Node) -> Vec<Piece> {
 
 /// Prints the options of a sort key that are not the default.
 pub(super) fn direction(key: &ast::OrderByExpr) -> Option<Piece> {
+    if let Some(operator) = nodedb_sql::extension::sort_operator(key) {
+        let is_first = key.options.nulls_first.unwrap_or(operator.is_descending());
+        let nulls = if is_first { "FIRST" } else { "LAST" };
+        return Some(text(format!(" USING {} NULLS {nulls}", operator.symbol())));
+    }
     let words = match (key.options.asc == Some(false), key.options.nulls_first) {
         (false, Some(true)) => " NULLS FIRST",
         (false, _) => "",

@@ -188,9 +188,12 @@ async fn still(
     for keys in keys.chunks(threshold(KEYS_AT_A_TIME, 2)) {
         let mut rows = Referring::new(of, reference, &to);
         let (table, condition) = (Sql::relation(&of.name), rows.is_one_of(keys.iter()));
+        // Values of `citext` that are equal can refer to different texts.
+        let compared = (0..reference.columns.len()).map(|at| rows.compared(at));
         let query = sql!(
-            "SELECT DISTINCT {} FROM {} WHERE {}",
+            "SELECT DISTINCT {}, {} FROM {} WHERE {}",
             rows.columns(),
+            Sql::list(compared),
             table,
             condition
         );

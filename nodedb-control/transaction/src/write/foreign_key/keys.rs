@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use nodedb_expr::coercion::plain as without_modifiers;
-use nodedb_sql::build::Sql;
-use nodedb_sql::sql;
+use nodedb_types::datatype::table::citext::CITEXT;
 use nodedb_types::schema::Reference;
-use nodedb_types::{Collection, Column, DataType, Index, Result, Value, key};
+use nodedb_types::{Collection, DataType, Index, Result, Value, key};
 
 use super::mixes_nulls;
+use super::types::as_referenced;
+use crate::transaction::StatementContext;
 
 /// A set of distinct foreign key values, indexed by their encoded key bytes.
 #[derive(Clone, Default)]
@@ -33,7 +33,13 @@ impl Keys {
                 Ok(())
             };
         }
-        let entry = self.0.entry(key::of_all(values.clone())?);
+        let mut bytes = key::of_all(values.clone())?;
+        // Equal values of `citext` can refer to different texts.
+        let is_citext = |value: &&Value| value.data_type_hint() == Some(CITEXT);
+        for value in values.clone().filter(is_citext) {
+            bytes.extend(key::of(&value.clone().coerce(&DataType::Text(None))?)?);
+        }
+        let entry = self.0.entry(bytes);
         entry.or_insert_with(|| values.cloned().collect());
         Ok(())
     }
@@ -65,6 +71,7 @@ impl Keys {
 /// For each column of the referenced key, `order` gives the position of its value in `values`. `index` is the referenced
 /// unique index, or `None` for the primary key.
 pub(super) fn referenced_key(
+    context: &StatementContext,
     to: &Collection,
     index: Option<&Index>,
     reference: &Reference,
@@ -73,8 +80,8 @@ pub(super) fn referenced_key(
 ) -> Result<Option<Box<[u8]>>> {
     let mut referenced = Vec::with_capacity(order.len());
     for at in order {
-        let Some(value) = as_referenced(&values[*at], &to.columns[reference.to_columns[*at]])
-        else {
+        let column = &to.columns[reference.to_columns[*at]];
+        let Some(value) = as_referenced(context, &values[*at], column)? else {
             return Ok(None);
         };
         referenced.push(value);
@@ -85,24 +92,4 @@ pub(super) fn referenced_key(
     }
     let bytes = key::of_all(&referenced)?;
     Ok(key::check_length(&bytes).is_ok().then(|| bytes.into()))
-}
-
-/// Converts a value of a foreign key to the type of the referenced column. `None` if that type has no such value.
-pub(super) fn as_referenced(value: &Value, column: &Column) -> Option<Value> {
-    let data_type = match column.data_type {
-        padded if padded.is_blank_padded() => padded,
-        other => without_modifiers(other),
-    };
-    value.clone().coerce(&data_type).ok()
-}
-
-/// Builds the SQL expression that a query uses to compare a foreign key column with the column that it references. As in
-/// [`referenced_key`], trailing blanks are ignored if the referenced column is `char(n)`.
-pub fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
-    match (own.data_type, referenced.data_type) {
-        (DataType::Text(_), DataType::Char(_) | DataType::BPCHAR) => {
-            sql!("CAST({} AS {})", value, Sql::data_type(&DataType::BPCHAR))
-        }
-        _ => value,
-    }
 }

@@ -13,6 +13,7 @@ mod early;
 mod keys;
 mod masks;
 mod partitions;
+mod types;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -37,7 +38,7 @@ use nodedb_dispatch::route::{Pace, into_requests};
 
 pub(super) use early::{check_before_routines, check_unwritten};
 pub(super) use keys::Keys;
-pub use keys::compared;
+pub use types::{can_refer, compared};
 
 /// Keys that one statement about the rows of a foreign key names.
 const KEYS_AT_A_TIME: usize = 256;
@@ -558,13 +559,19 @@ impl<'a> Referring<'a> {
         Sql::name(&self.of.columns[self.reference.columns[at]].name)
     }
 
-    fn compared(&self, at: usize) -> Sql {
+    /// Converts a value of either side of the foreign key to the type in which they are compared.
+    fn comparable(&self, at: usize, value: Sql) -> Sql {
         let own = &self.of.columns[self.reference.columns[at]];
-        compared(
-            self.column(at),
-            own,
-            &self.to.columns[self.reference.to_columns[at]],
-        )
+        compared(value, own, &self.to.columns[self.reference.to_columns[at]])
+    }
+
+    fn compared(&self, at: usize) -> Sql {
+        self.comparable(at, self.column(at))
+    }
+
+    fn key_part(&mut self, at: usize, value: &Value) -> Sql {
+        let parameter = self.parameter(value.clone());
+        self.comparable(at, parameter)
     }
 
     fn columns(&self) -> Sql {
@@ -578,14 +585,14 @@ impl<'a> Referring<'a> {
 
     fn is(&mut self, key: &[Value]) -> Sql {
         let values = key.iter().enumerate();
-        let terms = values
-            .map(|(at, value)| sql!("{} = {}", self.compared(at), self.parameter(value.clone())));
+        let terms =
+            values.map(|(at, value)| sql!("{} = {}", self.compared(at), self.key_part(at, value)));
         Sql::join(" AND ", terms)
     }
 
     fn is_one_of<'k>(&mut self, keys: impl Iterator<Item = &'k Vec<Value>>) -> Sql {
         if self.reference.columns.len() == 1 {
-            let values = Sql::list(keys.map(|key| self.parameter(key[0].clone())));
+            let values = Sql::list(keys.map(|key| self.key_part(0, &key[0])));
             return sql!("{} IN ({})", self.compared(0), values);
         }
         // In groups, so that the depth of the expression stays within its limit.
@@ -637,12 +644,14 @@ impl<'a> Referring<'a> {
         let mut cases = Sql::default();
         for key in keys {
             let new = key.after.as_ref().and_then(|after| after.get(at));
-            let new = new.cloned().unwrap_or(Value::Null).coerce(&data_type)?;
-            // A parameter that is NULL would be a text.
-            let new = if new.is_null() {
-                sql!("NULL")
-            } else {
-                self.parameter(new)
+            let new = match new.cloned().unwrap_or(Value::Null) {
+                // A parameter that is NULL would be a text.
+                Value::Null => sql!("NULL"),
+                new if types::needs_zone(&new, data_type) => {
+                    let to = Sql::data_type(&data_type);
+                    sql!("CAST({} AS {})", self.parameter(new), to)
+                }
+                new => self.parameter(new.coerce(&data_type)?),
             };
             cases.push(sql!(" WHEN {} THEN {}", self.is(&key.before), new));
         }
@@ -723,7 +732,14 @@ fn referenced(
     let entries = index.and_then(|index| index.entries(&to));
     let mut rows = Vec::with_capacity(keys.len());
     for values in keys {
-        let key = keys::referenced_key(&to, index.map(Arc::as_ref), reference, &order, values)?;
+        let key = keys::referenced_key(
+            context,
+            &to,
+            index.map(Arc::as_ref),
+            reference,
+            &order,
+            values,
+        )?;
         let key = key.ok_or_else(|| not_present(of, reference, &to, values))?;
         let shard = context.shard_of(entries.as_ref().unwrap_or(&to), &key);
         let read = None;

@@ -11,8 +11,8 @@ use nodedb_types::partition::{self, Bound};
 use nodedb_types::schema::{Reference, ReferenceAction};
 use nodedb_types::{Collection, Failure, Result, Value};
 
-use super::keys::as_referenced;
 use super::target;
+use super::types::as_referenced;
 use crate::transaction::{Command, StatementContext};
 use crate::write::tracked::Written;
 
@@ -88,11 +88,11 @@ pub(super) async fn lock_keys(
         for key in keys {
             let value = |column: &usize| {
                 let at = reference.to_columns.iter().position(|own| own == column)?;
-                as_referenced(&key[at], &to.columns[*column])
+                as_referenced(context, &key[at], &to.columns[*column]).transpose()
             };
-            let values: Option<Vec<Value>> = to.partition_key().iter().map(value).collect();
+            let values: Option<Result<Vec<Value>>> = to.partition_key().iter().map(value).collect();
             match values
-                .map(|values| bounds.find(&values))
+                .map(|values| bounds.find(&values?))
                 .transpose()?
                 .flatten()
             {
