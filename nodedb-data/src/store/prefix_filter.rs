@@ -4,7 +4,7 @@
 //! such a search with one memory access, without a descent or a page. It is built only where it pays:
 //!
 //! 1. The tree reports each search for a prefix that found nothing ([`PrefixFilters::note_miss`]).
-//! 2. When the misses have cost as much as one scan of the tree, background maintenance builds a filter for that number of
+//! 2. When the misses have read as many leaves as the tree has, background maintenance builds a filter for that number of
 //!    columns ([`PrefixFilters::build`]). Entries that are inserted from then on are added as well.
 //! 3. Bits are never cleared, so deletes and growth cause false positives. These are misses again, and lead to a rebuild.
 //! 4. A filter is dropped when the tree takes many inserts without a search.
@@ -28,8 +28,10 @@ use super::buffer_pool::{BufferPool, Loan};
 /// With so many bits for each entry, and five for a prefix, at most 2 % of the absent prefixes pass.
 const BITS_PER_ENTRY: u64 = 10;
 const BITS_PER_PREFIX: u32 = 5;
-/// A miss costs as much as adding so many entries to a filter.
-const ENTRIES_PER_MISS: u64 = 16;
+/// About so many entries fit into a leaf. A miss reads one leaf, and a build reads all of them.
+const ENTRIES_PER_LEAF: u64 = 256;
+/// Rebuilds can repeat, as for a key that comes and goes. So they may take only as much CPU time as the misses.
+const REBUILT_ENTRIES_PER_MISS: u64 = 16;
 /// Background maintenance is asked after each so many misses.
 const MISSES_PER_REQUEST: u64 = 64;
 /// A filter is rebuilt once it excludes fewer than so many prefixes for each miss.
@@ -148,9 +150,14 @@ impl Column {
 
     fn needs_build(&self, entries: u64) -> bool {
         let misses = self.misses.get();
-        let is_worn = |filter: &Filter| filter.excluded.get() < misses * EXCLUDED_PER_MISS_MIN;
-        misses >= threshold(MISSES_PER_REQUEST.max(entries / ENTRIES_PER_MISS), 1)
-            && self.filter.as_deref().is_none_or(is_worn)
+        let entries_per_miss = match &self.filter {
+            None => ENTRIES_PER_LEAF,
+            Some(filter) if filter.excluded.get() < misses * EXCLUDED_PER_MISS_MIN => {
+                REBUILT_ENTRIES_PER_MISS
+            }
+            Some(_) => return false,
+        };
+        misses >= threshold(MISSES_PER_REQUEST.max(entries / entries_per_miss), 1)
     }
 }
 
