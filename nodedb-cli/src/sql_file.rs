@@ -130,6 +130,15 @@ pub fn statements(mut text: &str) -> Result<(Vec<Statement<'_>>, &str)> {
             Some(_) => bail!("line {line}: backslash commands need psql"),
             None => (start.trim_end(), ""),
         };
+        // The last statement before the down section needs no semicolon either.
+        let mut comments = split::tokens(sql).filter(|_| has_up);
+        let sql = match comments.find(|token| marker(token.text) == Some(Marker::Down)) {
+            Some(down) => {
+                rest = &start[down.start..];
+                sql[..down.start].trim_end()
+            }
+            None => sql,
+        };
         let mut rows = None;
         if script::copies_in(sql) {
             let (after, data) = rest.split_once('\n').unwrap_or_default();
@@ -169,6 +178,7 @@ mod tests {
             ("A;\r\n-- //@UNDO\r\nB;", Some(1)),
             ("-- Up\nA;\n-- Down\nB;", Some(1)),
             ("A;\n-- down\nB;", Some(2)),
+            ("-- migrate:up\nA;\nB\n-- migrate:down\nC;\nD;", Some(2)),
             ("-- migrate:down\nB;\n-- migrate:up\nA;", None),
             ("-- a comment\rA;\rB;", Some(2)),
         ] {

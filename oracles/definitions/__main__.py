@@ -1,6 +1,6 @@
 """Compares the text of definitions on NodeDB and on PostgreSQL 15. Run it from `oracles/`.
 
-    python -m definitions --ref DSN --dut DSN [--seed 1] [--rounds 1] [--size 2]
+    python -m definitions --ref DSN --dut DSN [--seed 1] [--rounds 1] [--size 2] [--elsewhere]
     python -m definitions --ref DSN --dut DSN --file schema.sql
     python -m definitions --ref DSN --dut DSN --application alembic knex
 
@@ -12,6 +12,7 @@ Both servers get a new database with the same schema: a random one, that of a fi
   search paths, and for a role without privileges.
 * NodeDB loads its own dump. The copy dumps as PostgreSQL's copy does, and its views have the rows of the original.
 
+With `--elsewhere`, a random schema is created in `home` and its extensions in `ext`, and `public` does not exist.
 A random statement that either server refuses is left out on both. The exit status is 1 if anything differs.
 """
 
@@ -34,6 +35,7 @@ from testbed.server import pg_tool
 from . import schemas
 
 READER = "definitions_reader"
+ELSEWHERE = "DROP SCHEMA public; CREATE SCHEMA home; CREATE SCHEMA ext; SET search_path = home, ext"
 OWN = "::regnamespace::text NOT IN ('pg_catalog', 'information_schema')"
 NOT_OF_EXTENSION = "NOT EXISTS (SELECT FROM pg_depend WHERE objid = p.oid AND deptype = 'e')"
 # Each query gives the name of an object and its text. `{pretty}` is true or false.
@@ -166,7 +168,8 @@ class Run:
     def check(self, ref, dut):
         self.compare("pg_dump", ref.objects(), dut.objects())
         with ref.connect() as first, dut.connect() as second:
-            for settings, pretty, queries in SESSIONS:
+            at_home = [("SET search_path = home, ext", "true", TEXTS)] * self.arguments.elsewhere
+            for settings, pretty, queries in at_home + SESSIONS:
                 for connection in (first, second):
                     connection.execute(f"{settings}; SET IntervalStyle = postgres")
                     connection.execute("SET TimeZone = UTC" if "TimeZone" not in settings else "SELECT")
@@ -199,6 +202,13 @@ class Run:
             own.drop()
 
 
+def elsewhere(statements):
+    """Moves the objects of a script out of `public`."""
+    yield ELSEWHERE
+    for statement in statements:
+        yield statement.replace("app, public", "app, home") + " SCHEMA ext" * statement.startswith("CREATE EXTENSION")
+
+
 def run_application(name, database):
     address = conninfo_to_dict(database.dsn)
     script = pathlib.Path(__file__).parent.parent / "applications" / f"{name}.sh"
@@ -221,6 +231,7 @@ def main():
     parser.add_argument("--show", type=int, default=30)
     parser.add_argument("--refused", action="store_true", help="print the statements that only NodeDB refuses")
     parser.add_argument("--quick", action="store_true", help="do not load the dumps")
+    parser.add_argument("--elsewhere", action="store_true", help="use other schemas than public")
     parser.add_argument("--keep", action="store_true", help="keep the last databases")
     arguments = parser.parse_args()
     run = Run(arguments)
@@ -236,7 +247,8 @@ def main():
     is_random = not arguments.file and not arguments.application
     for seed in range(arguments.seed, arguments.seed + arguments.rounds * is_random):
         with run.databases() as both:
-            run.create(*both, schemas.schema(random.Random(seed), seed, arguments.size))
+            statements = schemas.schema(random.Random(seed), seed, arguments.size)
+            run.create(*both, elsewhere(statements) if arguments.elsewhere else statements)
     print(", ".join(f"{count} {what}" for what, count in run.count.items()))
     sys.exit(run.count["different"] > 0)
 

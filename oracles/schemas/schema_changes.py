@@ -25,6 +25,7 @@ ap.add_argument("--transactions", type=int, default=300)
 ap.add_argument("--seconds", type=float, default=float("inf"), help="start no transaction after this time")
 ap.add_argument("--show", type=int, default=10, help="differences that are printed")
 ap.add_argument("--log", action="store_true", help="print every statement")
+ap.add_argument("--schema", default="public", help="the schema of the tables, and the whole search path")
 a = ap.parse_args()
 
 VALUES = {
@@ -172,7 +173,7 @@ def columns(connection):
     rows = ask(
         connection,
         """SELECT table_name, column_name, data_type, is_nullable, column_default IS NOT NULL
-        FROM information_schema.columns WHERE table_schema = 'public' ORDER BY table_name, ordinal_position""",
+        FROM information_schema.columns WHERE table_schema = current_schema ORDER BY table_name, ordinal_position""",
     )
     found = collections.defaultdict(list)
     for table, *column in rows:
@@ -200,7 +201,7 @@ def compare(ref, dut):
 def clear(connection):
     connection.execute("ROLLBACK")
     # One whose last column was dropped has none.
-    tables = "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace"
+    tables = "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = current_schema::regnamespace"
     for (table,) in ask(connection, tables):
         connection.execute(f"DROP TABLE IF EXISTS {table} CASCADE")
 
@@ -210,6 +211,7 @@ def main():
     ref.execute("SET client_min_messages = error")
     gen, differences, refused, done = Gen(a.seed), 0, collections.Counter(), collections.Counter()
     for connection in (ref, dut):
+        connection.execute(f"CREATE SCHEMA IF NOT EXISTS {a.schema}; SET search_path = {a.schema}")
         clear(connection)
     history = []
     deadline, transactions = time.monotonic() + a.seconds, 0

@@ -332,7 +332,7 @@ pub fn create_collection<'a>(
         super::table::sync::fit(&mut collection, || ddl.worker().node.clock.next().0)?;
         key_value::check_constraints(&collection, indexes.iter())?;
         collection.check_sharding()?;
-        collated::check_keys(&ddl.catalog(), &collection)?;
+        collated::check_key(&ddl.catalog(), &collection)?;
         for index in &mut indexes {
             collated::fit(&ddl.catalog(), &mut collection, index)?;
         }
@@ -807,7 +807,7 @@ pub(super) fn references_by<'a>(
     let of = now.collection_by_id(index.collection);
     let references = now.references_to(index.collection);
     references.filter(move |(_, reference)| {
-        let is_to_key = of.is_some_and(|of| reference.is_to(&of.key));
-        nodedb_expr::catalog::is_referable(index) && !is_to_key && reference.is_to(&index.columns)
+        nodedb_expr::catalog::is_referable(index)
+            && of.is_some_and(|of| !reference.is_to(&of.key) && reference.is_to_index(of, index))
     })
 }

@@ -200,7 +200,8 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
             skip,
         );
     }
-    let (table, later) = budget::scope(|| self_reference::split(table, &catalog))?;
+    let (mut table, later) = budget::scope(|| self_reference::split(table, &catalog))?;
+    budget::scope(|| super::table::merged::in_table(&mut table))?;
     let (table, of_type) = (&table, table.of_type.as_ref());
     let mut expanded = match &table.partition_of {
         Some(of) => Box::pin(partition::definition(ddl, table, of, stop)).await?,
@@ -225,6 +226,9 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
     }
     super::literals::fix_table(ddl, &mut collection)?;
     ddl.check_definitions(&collection)?;
+    let key = (table.period.is_none())
+        .then(|| super::index::collated::take_key(&catalog, &mut collection));
+    let key = key.flatten();
     if collection.has_primary_key() && collection.key_name.is_none() {
         collection.key_name = free_key_name(&collection.name, &catalog);
     }
@@ -234,7 +238,8 @@ async fn create_table(ddl: &DdlContext, table: &CreateTable, stop: &mut Stop) ->
     if !(skip && catalog.has_relation(&name)) {
         let all = table.columns.iter().flat_map(|column| column.constraints());
         (indexes, collection.references) = budget::scope(|| {
-            constraint::constraints(all.chain(&table.constraints), &collection, &catalog)
+            let all = key.iter().chain(all).chain(&table.constraints);
+            constraint::constraints(all, &collection, &catalog)
         })?;
     }
     expanded.describe(&mut collection, &mut indexes);

@@ -201,11 +201,21 @@ fn find<'a>(
     }
 }
 
+/// Returns the order of a column's collation, unless that is the default. `created` gives the [`UserCollation::order`] of a
+/// name that a user has created.
+pub fn order_of_column(
+    column: &nodedb_types::Column,
+    created: impl Fn(&str) -> Option<String>,
+) -> Option<String> {
+    let name = column.collation.as_ref()?;
+    Some(created(name).unwrap_or_else(|| name.clone()))
+}
+
 /// Validates the stored name of a collation for a column or expression of the type `of`. Returns its name, or `None` for the default
 /// collation. `order_of` gives the [`UserCollation::order`] of a name that a user has created.
 ///
-/// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on an array
-/// or a `citext`.
+/// Fails with 42704 for an unknown name, with 42804 for a type without collations, and with 0A000 for a locale on a
+/// `citext`.
 pub fn checked_collation(
     name: String,
     of: DataType,
@@ -219,7 +229,7 @@ pub fn checked_collation(
         let message = format!("collations are not supported by type {}", of.plain_name());
         return Err(Failure::new(SqlState::DatatypeMismatch, message));
     }
-    if !is_by_code_point(&order) && !of.is_string() {
+    if !is_by_code_point(&order) && !of.element_or_self().is_string() {
         return Err(Failure::unsupported(format!(
             "collation \"{name}\" for type {}",
             of.plain_name()

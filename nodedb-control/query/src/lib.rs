@@ -24,7 +24,7 @@ pub use bind::partial_index::add_condition_columns;
 pub use bind::plpgsql;
 pub use bind::{
     Bound, NewRow, Reads, RowFilter, RowMaker, Trial, bind, check_definitions, check_mask,
-    check_masked_update, check_policy, check_transform, has_before_insert,
+    check_masked_update, check_policy, check_transform, collation_over, has_before_insert,
     has_trusted_before_trigger, is_default_volatile, literal_types, may_grant_access,
     policy_condition, read_by_rules, reads_of, rows_seen, stream_filter, type_over, view_of,
     view_types,

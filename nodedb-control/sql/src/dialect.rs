@@ -224,7 +224,7 @@ impl Dialect for NodeDialect {
         {
             return Some(row);
         }
-        if is_qualified_keyword_call(parser) {
+        if is_qualified_call(parser) {
             let name = parser.parse_object_name(false);
             return Some(name.and_then(|name| parser.parse_function(name)));
         }
@@ -609,13 +609,19 @@ fn similar_substring(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     Some(parse())
 }
 
-/// Whether a call such as `pg_catalog.floor(…)` follows. sqlparser would read the name as a keyword with its own syntax.
-fn is_qualified_keyword_call(parser: &Parser) -> bool {
-    let names = ["ceil", "floor", "substr", "substring"];
-    matches!(parser.ahead(0), Token::Word(_))
-        && is(parser.ahead(1), ".")
-        && names.iter().any(|name| is(parser.ahead(2), name))
-        && is(parser.ahead(3), "(")
+/// Whether a call such as `app.f(…)` follows. sqlparser would read a name such as `floor` as a keyword with its own syntax,
+/// and would fail at a `COLLATE` behind the call. The words that it must read as keywords are left to it.
+fn is_qualified_call(parser: &Parser) -> bool {
+    let keywords = [
+        "trim", "position", "extract", "overlay", "convert", "interval",
+    ];
+    let is_word = |at: usize| matches!(parser.ahead(at), Token::Word(_));
+    let continues = |at: usize| is(parser.ahead(at), ".") && is_word(at + 1);
+    if !is_word(0) || !continues(1) {
+        return false;
+    }
+    let last = if continues(3) { 4 } else { 2 };
+    is(parser.ahead(last + 1), "(") && !keywords.iter().any(|word| is(parser.ahead(last), word))
 }
 
 /// `type 'text'` for a type that is no keyword of sqlparser.

@@ -1,5 +1,7 @@
 //! Ordered indexes on text with a nondeterministic collation. Such an index has a hidden column of equality keys in place of
 //! the text. See [`nodedb_expr::collation`].
+//!
+//! A primary key with such a collation is a unique index of this kind, and its table stores the rows under hidden keys.
 
 use std::sync::Arc;
 
@@ -7,11 +9,12 @@ use nodedb_expr::collation::{is_nondeterministic, key_column_name, keyed_column}
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::ident;
 use nodedb_sql::sql;
+use nodedb_sql::statement::table::{Constraint, ConstraintKind};
 use nodedb_sql::stored::stored_expression;
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_types::schema::Reference;
-use nodedb_types::{Collection, Column, DataType, Failure, Index, Result};
-use sqlparser::ast::Expr;
+use nodedb_types::{Collection, Column, DataType, Engine, Failure, Index, Result};
+use sqlparser::ast::{Expr, Ident};
 
 use super::{VACANT, computed};
 use crate::change::DdlContext;
@@ -42,17 +45,14 @@ pub(super) fn key_of(e: &Expr) -> Result<Expr> {
 /// Makes the columns of an index fit their collations in `table`. It adds hidden columns to `table` where they are missing.
 /// The caller must then rewrite all rows.
 pub(crate) fn fit(catalog: &Snapshot, table: &mut Collection, index: &mut Index) -> Result<()> {
-    let is_exclusion = index.properties.exclusion.is_some();
     for place in index.properties.condition_columns..index.columns.len() {
         let at = keyed_column(table, index.columns[place]).unwrap_or(index.columns[place]);
         index.columns[place] = at;
         if matches!(&*index.method, "btree" | "hash") && is_keyed(catalog, &table.columns[at]) {
             let name = table.columns[at].name.clone();
-            if is_exclusion {
-                return Err(refused("an exclusion or deferrable constraint", &name));
-            }
+            let of = table.columns[at].data_type.map_element(|_| DataType::Bytea);
             let text = stored_expression(&key_of(&Expr::Identifier(ident(&name)))?)?;
-            index.columns[place] = computed(table, key_column_name(&name), text, DataType::Bytea);
+            index.columns[place] = computed(table, key_column_name(&name), text, of);
         }
     }
     Ok(())
@@ -106,29 +106,29 @@ pub(crate) fn for_rewrite(
     Ok(all)
 }
 
-/// Fails with 0A000 if a column with a nondeterministic collation is in a key that compares the text itself.
-pub(crate) fn check_keys(catalog: &Snapshot, table: &Collection) -> Result<()> {
-    if table
-        .columns
-        .iter()
-        .all(|column| column.collation.is_none())
-    {
-        return Ok(());
+/// If the key of `table` has a nondeterministic collation, removes it. Returns the constraint that must take its place.
+///
+/// The key stays if the table cannot do without one, so that [`check_key`] refuses it.
+pub(crate) fn take_key(catalog: &Snapshot, table: &mut Collection) -> Option<Constraint> {
+    let needs_key = matches!(table.engine, Engine::Kv | Engine::Timeseries)
+        || nodedb_expr::array::is_array(table);
+    let mut columns = table.key.iter().map(|at| &table.columns[*at]);
+    if needs_key || !columns.any(|column| is_keyed(catalog, column)) {
+        return None;
     }
-    let referring = table.references.iter().flat_map(|own| &own.columns);
-    let referenced = catalog
-        .references_to(table.id)
-        .flat_map(|(_, own)| &own.to_columns);
-    let keys = table.key.iter().chain(table.partition_key());
-    let mut all = keys
-        .chain(referring)
-        .chain(referenced)
-        .map(|at| &table.columns[*at]);
-    match all.find(|column| is_keyed(catalog, column)) {
-        Some(column) => Err(refused(
-            "a primary key, a foreign key or a partition key",
-            &column.name,
-        )),
+    let key = std::mem::take(&mut table.key).into_iter();
+    let names: Vec<Ident> = key.map(|at| ident(&table.columns[at].name)).collect();
+    let name = table.key_name.take().map(|name| ident(&name));
+    let mut constraint = Constraint::new(name, ConstraintKind::Unique(names));
+    constraint.attributes.is_primary = true;
+    Some(constraint)
+}
+
+/// Fails with 0A000 if rows would be stored under a key with a nondeterministic collation.
+pub(crate) fn check_key(catalog: &Snapshot, table: &Collection) -> Result<()> {
+    let mut columns = table.key.iter().map(|at| &table.columns[*at]);
+    match columns.find(|column| is_keyed(catalog, column)) {
+        Some(column) => Err(refused("the primary key of such a table", &column.name)),
         None => Ok(()),
     }
 }

@@ -449,7 +449,7 @@ impl DdlContext {
             super::sync::refuse_new_columns(old, changed)?;
         }
         super::sync::invalidate_references(changed, &catalog);
-        collated::check_keys(&catalog, changed)?;
+        collated::check_key(&catalog, changed)?;
         nodedb_transaction::catalog::type_use::qualify_table(&catalog, changed);
         if let Some(old) = catalog.collection_by_id(changed.id) {
             super::derived::check(self, old, changed)?;

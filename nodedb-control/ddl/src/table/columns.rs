@@ -114,6 +114,7 @@ pub async fn add(
         let message = format!("a column of documents has a name of at most {NAME_BYTES_MAX} bytes");
         return Err(Failure::new(SqlState::ProgramLimitExceeded, message));
     }
+    let definition = &super::merged::of_column(definition)?;
     let Some(added) = definition::with_column(collection, definition, &ddl.catalog())? else {
         let (name, table) = (name::fold(&definition.name)?, &collection.name);
         let message = format!("column \"{name}\" of relation \"{table}\" already exists");
@@ -462,7 +463,7 @@ pub async fn alter(
         }
         ColumnChange::DropNotNull
             if collection.is_key(at)
-                || super::exclusion::deferrable_key(&ddl.catalog(), collection)
+                || super::exclusion::indexed_key(&ddl.catalog(), collection)
                     .is_some_and(|key| key.contains(&at)) =>
         {
             return Err(Failure::new(
@@ -689,6 +690,17 @@ async fn set_type(
     for (of, _) in &both {
         ddl.lock_exclusive(*of, stop).await?;
     }
+    // The partitions of a table would lose their keys with its own.
+    let is_in_tree = collection.is_partitioned() || collection.bound().is_some();
+    let key = (!is_in_tree).then(|| crate::index::collated::take_key(&catalog, &mut changed));
+    let key = key.flatten().map(|mut key| {
+        key.name = Some(name::ident(&collection.key_name()));
+        key
+    });
+    if key.is_some() {
+        ddl.unname(vec![collection.name.beside(collection.key_name())])
+            .await?;
+    }
     if using.is_none()
         && definition::is_wider(from, to)
         && !is_computed
@@ -724,6 +736,11 @@ async fn set_type(
             .with_hint("You might need to add an explicit cast."),
             _ => failure,
         })?;
+    }
+    if let Some(key) = key {
+        let now = ddl.catalog().require(&collection.name)?.clone();
+        let (indexes, _) = constraint::constraints([&key].into_iter(), &now, &ddl.catalog())?;
+        Box::pin(super::alter::enforce(ddl, now, indexes, Vec::new(), stop)).await?;
     }
     let catalog = ddl.catalog();
     let now = catalog.require(&collection.name)?;

@@ -3,6 +3,7 @@
 
 use nodedb_bridge::op;
 use nodedb_expr::catalog::is_referable;
+use nodedb_expr::collation::declared_columns;
 use nodedb_sql::name::{fold, relation};
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_transaction::catalog::Snapshot;
@@ -12,8 +13,6 @@ use nodedb_types::schema::{
 };
 use nodedb_types::{Collection, CollectionId, Failure, Index, IndexId, Result, SqlState, budget};
 use sqlparser::ast::Ident;
-
-use crate::index::collated;
 
 /// Builds the unique indexes and foreign keys for these constraints. The indexes have no ids yet. A self-referencing
 /// foreign key uses `collection.id`, which is only a placeholder if the collection is new.
@@ -54,6 +53,7 @@ pub fn constraints<'a>(
                 return Err(duplicate(collection, &fold(name)?));
             }
             Some(name) => fold(name)?,
+            None if attributes.is_primary => free_name(&collection.name, "", "pkey", is_taken),
             None => constraint_name(
                 collection,
                 &[&columns[..], &included].concat(),
@@ -69,6 +69,12 @@ pub fn constraints<'a>(
             .unique
             .iter_mut()
             .for_each(|unique| unique.nulls_are_equal = attributes.nulls_are_equal);
+        index.properties.is_collated_key = attributes.is_primary;
+        if attributes.is_primary
+            && (collection.has_primary_key() || indexes.iter().any(Index::is_primary))
+        {
+            return Err(super::exclusion::second_key(&collection.name));
+        }
         for (name, value) in &attributes.options {
             super::property::set(&mut index.properties.storage, name, Some(value))?;
         }
@@ -240,6 +246,8 @@ fn reference(
         catalog.require(&table)?
     };
     check_referenced(collection, to)?;
+    let mut all = Vec::from_iter(catalog.indexes_of(to.id).map(|index| &**index));
+    all.extend(indexes.iter().filter(|_| is_own));
     let to_columns = if !constraint.to_columns.is_empty() {
         positions(to, &constraint.to_columns, "foreign key constraint").map_err(|failure| {
             match failure.code() {
@@ -251,7 +259,9 @@ fn reference(
         })?
     } else if to.has_primary_key() {
         to.key.clone()
-    } else if super::exclusion::deferrable_key(catalog, to).is_some() {
+    } else if let Some(key) = all.iter().find(|own| own.properties.is_collated_key) {
+        declared_columns(to, &key.columns)
+    } else if all.iter().any(|own| own.is_primary()) {
         let message =
             format!("cannot use a deferrable primary key for referenced table \"{table}\"");
         return Err(Failure::new(
@@ -298,13 +308,7 @@ fn reference(
         return Err(Failure::new(SqlState::InvalidColumnReference, message));
     }
     check_generated(collection, &reference)?;
-    let mut referenced = reference.to_columns.iter().map(|at| &to.columns[*at]);
-    if let Some(column) = referenced.find(|own| collated::is_keyed(catalog, own)) {
-        return Err(collated::refused("a foreign key", &column.name));
-    }
-    let is_unique = |index: &Index| is_referable(index) && reference.is_to(&index.columns);
-    let has_index = is_own && indexes.iter().any(is_unique)
-        || catalog.indexes_of(to.id).any(|index| is_unique(index));
+    let has_index = (all.iter()).any(|own| is_referable(own) && reference.is_to_index(to, own));
     if !reference.is_to(&to.key) && !has_index {
         return Err(Failure::new(
             SqlState::InvalidForeignKey,

@@ -198,7 +198,7 @@ pub fn collection_as(
         column.collation = match shown
             .collation
             .clone()
-            .filter(|_| column.data_type.is_string())
+            .filter(|_| column.data_type.element_or_self().is_string())
         {
             None => domain::collation_of(catalog, column.declared())?,
             own => own,

@@ -13,6 +13,7 @@ use sqlparser::ast::Ident;
 
 use super::create::{self, check_key_types, check_of, key_columns, set_key};
 use super::{constraint, options, serial, timeseries};
+use crate::index::collated;
 
 /// Returns a copy of the collection's definition with a column added, or `None` if the name is taken. The result
 /// includes the column's unique indexes and sequence, which have no ids yet.
@@ -45,14 +46,18 @@ pub fn with_column(
         let given = defined.key_name;
         changed.key_name = given.or_else(|| free_key_name(&collection.name, catalog));
     }
+    if defined.is_key && super::exclusion::indexed_key(catalog, collection).is_some() {
+        return Err(super::exclusion::second_key(&collection.name));
+    }
+    let key = collated::take_key(catalog, &mut changed);
     for (name, condition) in defined.checks {
         changed
             .checks
             .push(check_of(&changed, name.as_ref(), &condition, catalog)?);
     }
     let sequences = serial::sequences(&mut changed, &serial, catalog)?;
-    let (indexes, references) =
-        constraint::constraints(definition.constraints(), &changed, catalog)?;
+    let all = key.iter().chain(definition.constraints());
+    let (indexes, references) = constraint::constraints(all, &changed, catalog)?;
     Ok(Some(Added {
         collection: changed,
         indexes,
@@ -87,7 +92,7 @@ pub fn with_key(
 ) -> Result<Collection> {
     let mut changed = collection.clone();
     refuse_key_of_points(collection)?;
-    if super::exclusion::deferrable_key(catalog, collection).is_some() {
+    if super::exclusion::indexed_key(catalog, collection).is_some() {
         return Err(super::exclusion::second_key(&collection.name));
     }
     let positions = key_columns(columns, &collection.columns)?;

@@ -1,6 +1,7 @@
 //! Creates `EXCLUDE` constraints and deferrable `UNIQUE` and `PRIMARY KEY` constraints. All are an ordered index with
 //! operators, and [`nodedb_transaction::write::exclusion`] checks them.
 
+use nodedb_expr::collation::declared_columns;
 use nodedb_sql::name::{fold, ident, written};
 use nodedb_sql::statement::alter_table::ColumnChange;
 use nodedb_sql::statement::index::{CreateIndex, Element};
@@ -19,14 +20,10 @@ use crate::stop::Stop;
 /// Operators for which the order of the two rows does not matter.
 const COMMUTATIVE: [&str; 6] = ["=", "<>", "!=", "&&", "-|-", "~="];
 
-/// Returns the columns of the deferrable primary key of `table`, if it has one.
-pub fn deferrable_key<'a>(catalog: &'a Snapshot, table: &Collection) -> Option<&'a [usize]> {
-    let mut indexes = catalog.indexes_of(table.id);
-    let key = indexes.find(|index| {
-        let exclusion = index.properties.exclusion.as_ref();
-        exclusion.is_some_and(|own| own.is_primary)
-    });
-    key.map(|index| &index.columns[..])
+/// Returns the columns of the primary key of `table`, if an index enforces it ([`nodedb_types::Index::is_primary`]).
+pub fn indexed_key(catalog: &Snapshot, table: &Collection) -> Option<Vec<usize>> {
+    let key = catalog.indexes_of(table.id).find(|own| own.is_primary())?;
+    Some(declared_columns(table, &key.columns))
 }
 
 /// Creates the 42P16 error for a second primary key.
@@ -35,8 +32,8 @@ pub fn second_key(table: &str) -> Failure {
     Failure::new(SqlState::InvalidTableDefinition, message)
 }
 
-/// Checks that a table can get a deferrable primary key, and makes the key's columns `NOT NULL`.
-async fn prepare_primary(
+/// Checks that a table can get a primary key that an index enforces, and makes the key's columns `NOT NULL`.
+pub(super) async fn prepare_primary(
     ddl: &DdlContext,
     name: &RelationName,
     key: &[Ident],
@@ -45,7 +42,7 @@ async fn prepare_primary(
     for column in key {
         let catalog = ddl.catalog();
         let table = catalog.require(name)?;
-        if table.has_primary_key() || deferrable_key(&catalog, table).is_some() {
+        if table.has_primary_key() || indexed_key(&catalog, table).is_some() {
             return Err(second_key(name));
         }
         let at = columns::require(table, &fold(column)?)?;

@@ -218,7 +218,7 @@ impl Copied<'_> {
         };
         let attributes = Attributes {
             is_without_overlaps: false,
-            is_primary: exclusion.is_some_and(|own| own.is_primary),
+            is_primary: index.is_primary(),
             is_not_valid: false,
             timing: exclusion
                 .map(|exclusion| exclusion.timing)

@@ -17,6 +17,7 @@ pub mod incremental;
 pub mod like;
 pub mod mask;
 pub mod materialized;
+pub(crate) mod merged;
 pub mod options;
 pub mod partition;
 pub mod period;

@@ -35,7 +35,7 @@ use super::grouping::{Keys, group};
 use super::join::{JoinKey, JoinMode, JoinSpec, join};
 use super::key_filter::{KeyFilter, ScanFilters, below};
 use super::operator::{Input, operator};
-use super::recursion::{Working, recursive};
+use super::recursion::{Compared, Working, recursive};
 use super::scan::{self, schema_of};
 use super::series::Series;
 use super::shared::SharedRows;
@@ -342,15 +342,16 @@ impl Physical {
                 start,
                 step,
                 all,
+                keys,
             } => {
                 let start = self.exact(start)?;
                 let working = Arc::new(Working::default());
                 self.working.push((name.clone(), working.clone()));
                 let step = self.exact(step);
                 self.working.pop();
-                let types: Vec<DataType> = columns.iter().map(|(_, t)| *t).collect();
+                let distinct = (!all).then(|| Compared::new(columns, keys));
                 Ok(Built {
-                    rows: recursive(start.rows, step?.rows, working, (!all).then_some(types)),
+                    rows: recursive(start.rows, step?.rows, working, distinct),
                     columns: columns.clone(),
                 })
             }

@@ -16,6 +16,7 @@ use datafusion_execution::memory_pool::{MemoryConsumer, MemoryReservation};
 use datafusion_execution::{SendableRecordBatchStream, TaskContext};
 use datafusion_physical_plan::execution_plan::reset_plan_states;
 use futures::{StreamExt, TryStreamExt, stream};
+use nodedb_expr::expr::{ColumnId, Expr, eval};
 use nodedb_types::DataType;
 
 use super::error::wrap;
@@ -62,18 +63,38 @@ impl Working {
     }
 }
 
+/// What `UNION` compares.
+#[derive(Clone)]
+pub(super) struct Compared {
+    types: Vec<DataType>,
+    /// The equality keys that stand for some of the columns, by position.
+    keys: Vec<(usize, Expr)>,
+}
+
+impl Compared {
+    pub(super) fn new(columns: &[(ColumnId, DataType)], keys: &[(usize, Expr)]) -> Compared {
+        let mut types = Vec::from_iter(columns.iter().map(|(_, of)| *of));
+        for (at, key) in keys {
+            types[*at] = key.data_type();
+        }
+        let keys = keys.to_vec();
+        Compared { types, keys }
+    }
+}
+
 /// Rows that were given before.
 struct Seen {
-    types: Vec<DataType>,
+    compared: Compared,
     converter: RowConverter,
     keys: HashSet<Box<[u8]>>,
 }
 
 impl Seen {
-    fn new(types: &[DataType]) -> Result<Seen> {
+    fn new(compared: &Compared) -> Result<Seen> {
+        let types = &compared.types;
         let fields = types.iter().map(|t| SortField::new(key::type_of_key(t)));
         Ok(Seen {
-            types: types.to_vec(),
+            compared: compared.clone(),
             converter: RowConverter::new(fields.collect())?,
             keys: HashSet::new(),
         })
@@ -81,7 +102,11 @@ impl Seen {
 
     /// The rows of a batch that are new, and how many bytes more are held.
     fn unseen(&mut self, batch: &RecordBatch) -> Result<(RecordBatch, usize)> {
-        let arrays = batch.columns().iter().zip(&self.types);
+        let mut columns = batch.columns().to_vec();
+        for (at, key) in &self.compared.keys {
+            columns[*at] = eval::evaluate(key, batch).map_err(wrap)?;
+        }
+        let arrays = columns.iter().zip(&self.compared.types);
         let arrays: Vec<_> = arrays.map(|(array, t)| key::of(array, t)).collect();
         let mut bytes = 0;
         let mut fresh = |row: &[u8]| {
@@ -146,12 +171,12 @@ impl Rounds {
 }
 
 /// Creates the operator of `WITH RECURSIVE`, which returns the rows of `start` and of each round of `step`. If duplicates
-/// are to be removed, `distinct` has the column types.
+/// are to be removed, `distinct` says how rows are compared.
 pub(super) fn recursive(
     start: Input,
     step: Input,
     working: Arc<Working>,
-    distinct: Option<Vec<DataType>>,
+    distinct: Option<Compared>,
 ) -> Input {
     let schema = start.schema();
     let given = schema.clone();
@@ -166,7 +191,7 @@ pub(super) fn recursive(
                 step: inputs[1].clone(),
                 working: working.clone(),
                 next: Vec::new(),
-                seen: distinct.as_deref().map(Seen::new).transpose()?,
+                seen: distinct.as_ref().map(Seen::new).transpose()?,
                 held: consumer(),
                 round_memory: [consumer(), consumer()],
                 context: context.clone(),

@@ -4,6 +4,7 @@
 //! [`Partitions`], which `nodedb_planner::access::partitions` puts in its place once the parameters are known. Columns correspond by
 //! name. So do checks and triggers; indexes and foreign keys correspond by their definitions.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -19,7 +20,9 @@ use sqlparser::ast;
 
 use super::rel::Scan;
 use crate::batch::arrow_failure;
+use crate::collation::{is_by_code_point, is_nondeterministic, order_of_column};
 use crate::expr::{ColumnId, Expr, eval};
+use crate::function::collation::key_under;
 use crate::function::overloads;
 use crate::name::name_parts;
 
@@ -225,6 +228,9 @@ impl Level {
                 formatted(value)
             }
         };
+        // The text of a collation key is not known here.
+        let is_readable = (values.iter().zip(key_types(table)))
+            .all(|(value, of)| !of.is_string() || !matches!(value, Value::Bytea(_)));
         let (names, values) = (
             table.names_of(table.partition_key()),
             values.iter().map(shown).collect::<Vec<_>>(),
@@ -234,15 +240,15 @@ impl Level {
             column: None,
             constraint: None,
         };
-        Failure::new(
-            SqlState::CheckViolation,
-            format!("no partition of relation \"{}\" found for row", table.name),
-        )
-        .with_detail(format!(
+        let message = format!("no partition of relation \"{}\" found for row", table.name);
+        let failure = Failure::new(SqlState::CheckViolation, message).with_object(object);
+        if !is_readable {
+            return failure;
+        }
+        failure.with_detail(format!(
             "Partition key of the failing row contains ({names}) = ({}).",
             values.join(", ")
         ))
-        .with_object(object)
     }
 }
 
@@ -265,6 +271,59 @@ pub fn key_types(table: &Collection) -> Vec<DataType> {
         .iter()
         .map(|at| table.columns[*at].data_type)
         .collect()
+}
+
+/// The parts of a partition key that are not compared by their bytes. The catalog stores their bounds as text. Rows and
+/// bounds are compared by their collation keys.
+pub struct CollatedParts(Vec<(usize, DataType, String)>);
+
+impl CollatedParts {
+    /// `created` gives the order of a collation that a user has created.
+    pub fn of(table: &Collection, created: impl Fn(&str) -> Option<String>) -> CollatedParts {
+        let partitioning = table.properties.partitioning.as_ref();
+        let is_ordered = partitioning.is_some_and(|own| own.strategy == Strategy::Range);
+        let part = |(place, at): (usize, &usize)| {
+            let column = &table.columns[*at];
+            let order = order_of_column(column, &created)?;
+            let matters = is_nondeterministic(&order) || is_ordered && !is_by_code_point(&order);
+            matters.then_some((place, column.data_type, order))
+        };
+        let all = table.partition_key().iter().enumerate();
+        CollatedParts(all.filter_map(part).collect())
+    }
+
+    /// The position of each part in the key, with the order of its collation.
+    pub fn orders(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.0.iter().map(|(place, _, order)| (*place, &**order))
+    }
+
+    /// Replaces the texts among the values of a key with their collation keys.
+    pub fn values(&self, mut values: Vec<Value>) -> Result<Vec<Value>> {
+        for (place, order) in self.orders() {
+            values[place] = key_under(values[place].clone(), order)?;
+        }
+        Ok(values)
+    }
+
+    /// Returns a stored bound with collation keys in place of its texts.
+    pub fn bound<'b>(&self, stored: &'b Bound<Vec<u8>>) -> Result<Cow<'b, Bound<Vec<u8>>>> {
+        if self.0.is_empty() {
+            return Ok(Cow::Borrowed(stored));
+        }
+        let convert = |place: usize, bytes: &Vec<u8>| {
+            let Some((_, of, order)) = self.0.iter().find(|own| own.0 == place) else {
+                return Ok(bytes.clone());
+            };
+            let (text, _) = nodedb_types::key::decode(bytes, of)?;
+            nodedb_types::key::of(&key_under(text, order)?)
+        };
+        let mut bound = stored.try_map(convert)?;
+        if let Bound::List(all) = &mut bound {
+            all.sort();
+            all.dedup();
+        }
+        Ok(Cow::Owned(bound))
+    }
 }
 
 /// Returns, for each column of `parent`, its position in `partition`, or `None` for a hidden column. Fails with 42804
@@ -403,6 +462,7 @@ pub fn same_indexes(
             )
             && names(parent, &wanted.included) == names(partition, &index.included)
             && (index.is_constraint() || !wanted.is_constraint())
+            && (index.is_primary() || !wanted.properties.is_collated_key)
     };
     own.sort_by_key(|index| index.id.0);
     let mut order: Vec<usize> = (0..indexes.len()).collect();

@@ -133,6 +133,9 @@ pub enum Rel {
         start: Box<Rel>,
         step: Box<Rel>,
         all: bool,
+        /// The columns that `UNION` compares by their equality keys: the position of each, and its key. The columns of a key
+        /// are positions too.
+        keys: Vec<(usize, Expr)>,
     },
     /// The self-reference inside a `WITH RECURSIVE` query. It reads the working table, which holds the rows of the previous
     /// iteration.

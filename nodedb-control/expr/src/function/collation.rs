@@ -33,6 +33,31 @@ pub static EQUALITY_KEY: Function = internal(
     |values, _| arguments!(values, text, Value::Text(order) => keyed(text.clone(), &|text| equality_key(text, order))),
 );
 
+/// The function that gives each element of an array that equals a text the spelling of that text. Its arguments are the
+/// array, the text, and the order of a nondeterministic collation.
+pub static RESPELLED: Function = internal("respelled", &[Argument::Any; 3], |values, _| {
+    let [Value::Array(all), text, Value::Text(order)] = values else {
+        return Ok(values[0].clone());
+    };
+    let wanted = key_under(text.clone(), order)?;
+    let respelled = |item: Value| {
+        let is_equal = key_under(item.clone(), order)? == wanted;
+        Ok(if is_equal { text.clone() } else { item })
+    };
+    all.map(all.element(), respelled).map(Value::Array)
+})
+.sees_null();
+
+/// Returns what stands for a text, or an array of texts, in comparisons under a collation: its [`EQUALITY_KEY`] if the
+/// collation is nondeterministic, and otherwise its [`KEY`].
+pub fn key_under(value: Value, order: &str) -> Result<Value> {
+    if is_nondeterministic(order) {
+        keyed(value, &|text| equality_key(text, order))
+    } else {
+        keyed(value, &|text| key(text, order))
+    }
+}
+
 /// The function that computes the key of a row, or the keys of an array of rows. Its further arguments are pairs of a
 /// collation's name and order. In the result, each field with one of these collations is replaced with its key.
 pub static ROW_KEY: Function = internal("row_key", &[Argument::Any], |values, _| {
@@ -150,11 +175,7 @@ fn row_key(value: Value, orders: &[Value]) -> Result<Value> {
         });
         let of = field.data_type;
         let (element, value) = match order {
-            Some(order) if is_nondeterministic(order) => (
-                DataType::Bytea,
-                keyed(value, &|text| equality_key(text, order))?,
-            ),
-            Some(order) => (DataType::Bytea, keyed(value, &|text| key(text, order))?),
+            Some(order) => (DataType::Bytea, key_under(value, order)?),
             None if of.has_collated_field() => (RECORD, row_key(value, orders)?),
             None => (of.element_or_self(), value),
         };
@@ -162,10 +183,18 @@ fn row_key(value: Value, orders: &[Value]) -> Result<Value> {
     })
 }
 
-/// The function that recovers the original text from a collation key.
+/// The function that recovers the original text from a collation key, or the texts from an array of keys.
 pub static TEXT_OF_KEY: Function = internal("collated_text", &[Argument::Any], |values, _| {
-    arguments!(values, Value::Bytea(key) => {
-        let text = key.rsplit(|byte| *byte == 0).next().unwrap_or_default();
-        Ok(Value::Text(String::from_utf8_lossy(text).into_owned()))
-    })
+    text_of_key(values[0].clone())
 });
+
+fn text_of_key(key: Value) -> Result<Value> {
+    match key {
+        Value::Bytea(key) => {
+            let text = key.rsplit(|byte| *byte == 0).next().unwrap_or_default();
+            Ok(Value::Text(String::from_utf8_lossy(text).into_owned()))
+        }
+        Value::Array(all) => all.map(Element::Text(None), text_of_key).map(Value::Array),
+        null => Ok(null),
+    }
+}

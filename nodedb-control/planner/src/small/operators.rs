@@ -240,7 +240,8 @@ impl Planner<'_> {
                 start,
                 step,
                 all,
-            } => {
+                keys,
+            } if keys.is_empty() => {
                 let demand = Demand::of(ids(rel));
                 let start = self.project(start, &renaming(start, columns), &demand)?;
                 let around = self.recursion.replace(name.clone());

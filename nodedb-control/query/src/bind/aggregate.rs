@@ -26,7 +26,7 @@ use super::name::Scope;
 use super::routine::callers;
 use super::select::sort_key;
 use super::state::{Clause, Nesting};
-use super::{Binder, collation, document, registry, type_of, zone};
+use super::{Binder, collation, document, equality_key, registry, type_of, zone};
 
 /// The aggregate calls that the binder has found in a query so far. Each has its own column.
 #[derive(Default, Clone)]
@@ -461,16 +461,8 @@ impl Binder<'_> {
         }
         if distinct {
             require_equality(arguments.iter().map(Expr::data_type))?;
-            match kind {
-                AggregateKind::Count => {
-                    collation::equate(&self.statement, &mut arguments).map(drop)?
-                }
-                AggregateKind::Min | AggregateKind::Max => {}
-                _ => collation::refuse_nondeterministic(
-                    &self.statement,
-                    "this aggregate with DISTINCT",
-                    &arguments,
-                )?,
+            if kind == AggregateKind::Count {
+                collation::equate(&self.statement, &mut arguments)?;
             }
         }
         let is_argument = |e: &Expr| arguments.iter().any(|bound| is_written_as(bound, e, kind));
@@ -498,7 +490,7 @@ impl Binder<'_> {
         if matches!(kind, AggregateKind::Min | AggregateKind::Max)
             && collation::apply(&self.statement, &mut arguments)?
         {
-            returns = DataType::Bytea;
+            returns = arguments[0].data_type();
         }
         let filter = match &call.filter {
             Some(e) => Some(self.aggregate_filter(e)?),
@@ -586,14 +578,19 @@ impl Binder<'_> {
             };
             named.push((id, key));
         }
-        let grouped =
-            key::with_equality_keys(self, &mut named, keys.sets.is_some(), &mut grouping)?;
+        let has_sets = keys.sets.is_some();
+        let key::Grouped { grouped, shown } =
+            key::with_equality_keys(self, &mut named, has_sets, &mut grouping)?;
+        let calls = &mut grouping.calls;
+        let input = equality_key::with_distinct_values(self, input, (&named, has_sets), calls)?;
         let is_in_all = |at: &usize| keys.sets.iter().flatten().all(|set| set.contains(at));
-        let in_all_sets = (0..named.len()).filter(is_in_all).map(|at| named[at].0);
+        // A column that is grouped by its equality key counts too.
+        let column = |at: usize| grouped[at].1.as_column().unwrap_or(named[at].0);
+        let in_all_sets = (0..named.len()).filter(is_in_all).map(column);
         let in_all_sets: Vec<ColumnId> = in_all_sets.collect();
         let mut known: Vec<ColumnId> = named.iter().map(|(id, _)| *id).collect();
         known.extend(grouping.calls.iter().map(|(id, _)| *id));
-        known.extend(windows);
+        known.extend(windows.iter().chain(shown.iter().map(|(id, _)| id)));
         for e in above {
             let taken = std::mem::replace(e, Expr::bool(true));
             *e = taken.replace(&|part| {
@@ -644,11 +641,20 @@ impl Binder<'_> {
                 return Err(self.not_grouped(id, at >= direct));
             }
         }
-        Ok(Rel::Aggregate {
+        let rel = Rel::Aggregate {
             input: Box::new(input),
             keys: named,
             sets: keys.sets,
             aggregates: grouping.calls,
+        };
+        if shown.is_empty() {
+            return Ok(rel);
+        }
+        let columns = rel.columns().into_iter();
+        let columns = columns.map(|(id, of)| (id, Expr::column(id, of)));
+        Ok(Rel::Project {
+            input: Box::new(rel),
+            expressions: columns.chain(shown).collect(),
         })
     }
 
@@ -722,9 +728,25 @@ impl Binder<'_> {
             let mut key = scan.collection.key.iter();
             scan.collection.has_key() && key.all(|k| grouped.contains(&scan.columns[*k]))
         });
-        keyed
-            .inspect(|scan| callers::need_index(self, &scan.collection, None))
-            .is_some()
+        if let Some(scan) = keyed {
+            callers::need_index(self, &scan.collection, None);
+            return true;
+        }
+        scan.is_some_and(|scan| {
+            let (table, indexes) = (
+                &scan.collection,
+                self.context.catalog.indexes(scan.collection.id),
+            );
+            let key = indexes.iter().find(|index| {
+                let columns = nodedb_expr::collation::declared_columns(table, &index.columns);
+                index.properties.is_collated_key
+                    && columns
+                        .iter()
+                        .all(|at| grouped.contains(&scan.columns[*at]))
+            });
+            key.inspect(|index| callers::need_index(self, table, Some(index.id)))
+                .is_some()
+        })
     }
 
     /// Columns of this query that subqueries in an expression refer to, except known ones.

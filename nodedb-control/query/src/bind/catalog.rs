@@ -10,11 +10,11 @@ use nodedb_expr::coercion::casts_implicitly;
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::{Function, Kernel, array, introspection};
-use nodedb_expr::name::{PG_CATALOG, check_database, no_relation, qualified, relation_name};
+use nodedb_expr::name::{PG_CATALOG, check_database, no_relation, relation_name};
 use nodedb_expr::routine::Callee;
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::table::string::NAME;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, SearchPath, temporary_schema};
+use nodedb_types::name::{OWN_TEMPORARY, SearchPath, temporary_schema};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
@@ -229,13 +229,6 @@ pub(super) fn named_relation(
         let mut wanted = tables::find_relation(&names, schema.as_deref(), &name, exists);
         if schema.is_none() && !exists(&wanted) {
             wanted = RelationName::new(PG_CATALOG, name);
-        }
-        let own = [PUBLIC, PG_CATALOG].contains(&wanted.schema());
-        if binder.definition.is_view() && schema.is_none() && !own {
-            return Err(
-                Failure::unsupported("an unqualified name in a string literal of a view")
-                    .with_hint(format!("Write '{}'.", qualified(&wanted))),
-            );
         }
         // Nothing would keep the type from being dropped (C1).
         let is_type = binder.context.catalog.user_type(&wanted).is_some();

@@ -21,7 +21,6 @@ use nodedb_expr::function::collation::{
 use nodedb_expr::rel::{Rel, SortKey};
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::datatype::table::string::{CHAR, NAME};
-use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 use sqlparser::tokenizer::Span;
@@ -104,9 +103,10 @@ pub(super) fn keyed_type(e: &Expr) -> Option<DataType> {
 
 /// Builds an expression that converts the collation key `key` back to the original string, of the type `of`.
 pub(super) fn text_of_key(key: Expr, of: DataType) -> Expr {
-    let text = call(&TEXT_OF_KEY, vec![key], DataType::Text(None));
+    let plain = of.map_element(|_| DataType::Text(None));
+    let text = call(&TEXT_OF_KEY, vec![key], plain);
     match of {
-        DataType::Text(None) => text,
+        same if same == plain => text,
         to => Expr::Cast {
             operand: Box::new(text),
             to,
@@ -116,7 +116,7 @@ pub(super) fn text_of_key(key: Expr, of: DataType) -> Expr {
 }
 
 /// The built-in collation that stands behind `name`, if a user has created that name.
-fn order_of(binder: &Binder<'_>, name: &str) -> Option<String> {
+pub(super) fn order_of(binder: &Binder<'_>, name: &str) -> Option<String> {
     let mut all = binder.context.catalog.collations().into_iter();
     all.find(|own| own.is_stored_as(name))
         .map(|own| own.order.clone())
@@ -381,17 +381,18 @@ pub(super) fn apply(statement: &Statement, operands: &mut [Expr]) -> Result<bool
         return Ok(false);
     };
     for e in operands {
-        if !e.data_type().is_string() {
+        if !e.data_type().element_or_self().is_string() {
             let of = e.data_type().plain_name();
             return Err(Failure::unsupported(format!(
                 "ordering type {of} by collation \"{order}\""
             )));
         }
+        let returns = e.data_type().map_element(|_| DataType::Bytea);
         *e = with_name(
             &KEY,
             std::mem::replace(e, Expr::bool(true)),
             &order,
-            DataType::Bytea,
+            returns,
         );
     }
     Ok(true)
@@ -487,7 +488,10 @@ fn key_rows(
 }
 
 /// The order of the expressions' common collation, if that is nondeterministic.
-fn nondeterministic_order(statement: &Statement, all: &[Expr]) -> Result<Option<String>> {
+pub(super) fn nondeterministic_order(
+    statement: &Statement,
+    all: &[Expr],
+) -> Result<Option<String>> {
     let has_one = |e: &Expr| {
         e.any(|part| matches!(collation_of(statement, part), Some(Collation::Implicit(own) | Collation::Explicit(own)) if is_nondeterministic(parts(&own).0)))
     };
@@ -510,26 +514,13 @@ pub(super) fn equate(statement: &Statement, operands: &mut [Expr]) -> Result<boo
         return key_rows(statement, operands, is_nondeterministic);
     };
     for e in operands {
-        let returns = match e.data_type() {
-            of if !of.element_or_self().is_string() => {
-                return Err(Failure::unsupported(format!(
-                    "a nondeterministic collation for type {}",
-                    of.plain_name()
-                )));
-            }
-            DataType::Array(_) => DataType::Array(Element::Bytea),
-            _ => DataType::Bytea,
-        };
-        // An index has the key of the text without the clause.
-        let text = match std::mem::replace(e, Expr::bool(true)) {
-            Expr::Call {
-                function,
-                mut arguments,
-                ..
-            } if function.name == COLLATE.name => arguments.swap_remove(0),
-            other => other,
-        };
-        *e = with_name(&EQUALITY_KEY, text, &order, returns);
+        if !e.data_type().element_or_self().is_string() {
+            return Err(Failure::unsupported(format!(
+                "a nondeterministic collation for type {}",
+                e.data_type().plain_name()
+            )));
+        }
+        *e = key_under(std::mem::replace(e, Expr::bool(true)), &order);
     }
     Ok(true)
 }
@@ -550,6 +541,26 @@ pub(super) fn equality_key(statement: &Statement, e: &Expr) -> Result<Option<Exp
     let mut key = e.clone();
     equate(statement, std::slice::from_mut(&mut key))?;
     Ok(Some(key))
+}
+
+/// Builds the key by which a text compares under the collation `order`.
+pub(super) fn key_under(e: Expr, order: &str) -> Expr {
+    let function = if is_nondeterministic(order) {
+        &EQUALITY_KEY
+    } else {
+        &KEY
+    };
+    // An index has the key of the text without the clause.
+    let text = match e {
+        Expr::Call {
+            function,
+            mut arguments,
+            ..
+        } if function.name == COLLATE.name => arguments.swap_remove(0),
+        other => other,
+    };
+    let returns = text.data_type().map_element(|_| DataType::Bytea);
+    with_name(function, text, order, returns)
 }
 
 /// Returns the operand of an equality key, or else the expression itself.
@@ -588,7 +599,7 @@ pub(super) fn refuse_nondeterministic(
     Ok(())
 }
 
-/// Fails with 0A000 if a function that searches in a text or in an array is called under a nondeterministic collation.
+/// Fails with 0A000 if a function that searches in a text is called under a nondeterministic collation.
 pub(super) fn check_call(statement: &Statement, name: &str, arguments: &[Expr]) -> Result<()> {
     if !statement.rows.collations.are_used {
         return Ok(());
@@ -601,8 +612,6 @@ pub(super) fn check_call(statement: &Statement, name: &str, arguments: &[Expr]) 
         "strpos" | "replace" | "split_part" | "starts_with" | "^@" | "string_to_array" => {
             "substring searches"
         }
-        "@>" | "<@" | "&&" | "array_position" | "array_positions" | "array_remove"
-        | "array_replace" => "searches in arrays",
         _ => return Ok(()),
     };
     match nondeterministic_order(statement, arguments)? {

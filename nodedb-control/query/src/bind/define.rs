@@ -214,6 +214,18 @@ pub fn type_over(
     Ok(binder.resolve_unknown(bound)?.data_type())
 }
 
+/// Returns the collation of the SQL text `expression` over the columns of `collection`, unless that is the default.
+pub fn collation_over(
+    collection: &Arc<Collection>,
+    expression: &str,
+    context: &BindContext<'_>,
+) -> Result<Option<String>> {
+    let mut binder = Binder::new(context, &[]);
+    let (_, relation) = scan_of(&mut binder, collection)?;
+    let bound = over(&mut binder, collection, &relation, expression)?;
+    Ok(super::collation::common_name(&binder.statement, [&bound]))
+}
+
 /// Refuses generated columns that depend on anything but the row's own values. Columns that are unchanged from `before` are
 /// not checked again.
 pub(super) fn check_generated(
@@ -550,8 +562,7 @@ pub(super) fn checks_of(
     let mut conditions = Vec::with_capacity(collection.checks.len());
     for check in &collection.checks {
         let written = parse::expression(&check.condition)?;
-        let condition =
-            |b: &mut Binder<'_>| b.clause_condition(&written, "CHECK", "check constraints");
+        let condition = |b: &mut Binder<'_>| b.check_condition(&written);
         let bound = in_own_scope(binder, collection, relation, |b| {
             b.defining(relation, |b| as_rule(b, collection, condition))
         })?;

@@ -104,11 +104,8 @@ pub(super) fn condition(
     let path = std::mem::take(&mut binder.source.path);
     let bound = binder.seeing(0, |binder| {
         binder.levels.scopes.push(scope);
-        let bound = binder.without_sets(|binder| {
-            binder.of_row(false, |binder| {
-                binder.clause_condition(&written, "CHECK", "check constraints")
-            })
-        });
+        let bound = binder
+            .without_sets(|binder| binder.of_row(false, |binder| binder.check_condition(&written)));
         binder.levels.scopes.pop();
         bound
     });

@@ -610,10 +610,11 @@ impl Binder<'_> {
                 },
             )
             .collect();
-        if !all {
-            let values = Vec::from_iter(columns.iter().map(|(id, of)| Expr::column(*id, *of)));
-            collation::refuse_nondeterministic(&self.statement, "a recursive UNION", &values)?;
-        }
+        let keys = if all {
+            Vec::new()
+        } else {
+            super::equality_key::of_recursion(&self.statement, &columns)?
+        };
         Ok(Query {
             rel: Rel::Recursive {
                 name: working,
@@ -621,6 +622,7 @@ impl Binder<'_> {
                 start: Box::new(start.rel),
                 step: Box::new(step.rel),
                 all,
+                keys,
             },
             columns: shown,
         })

@@ -44,6 +44,7 @@ mod document;
 mod domain;
 mod duration;
 mod end_user;
+mod equality_key;
 pub(crate) mod exclusion_index;
 mod expression;
 mod extension;
@@ -141,8 +142,8 @@ use state::{Calls, Levels, OptionalDefinition, Source, Statement};
 
 pub use cursor::cursor_tables;
 pub use define::{
-    Reads, check_definitions, check_policy, check_transform, is_default_volatile, literal_types,
-    policy_condition, reads_in, reads_of, type_over,
+    Reads, check_definitions, check_policy, check_transform, collation_over, is_default_volatile,
+    literal_types, policy_condition, reads_in, reads_of, type_over,
 };
 pub use derived::{Derived, RowRule, RowRules, calling_rules, check_predicate, seeks_in_document};
 pub use domain::check_domain;

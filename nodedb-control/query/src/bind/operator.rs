@@ -272,6 +272,9 @@ impl Binder<'_> {
             .map(|(e, to)| self.coerce(e, *to))
             .collect::<Result<Vec<_>>>()?;
         collation::check_call(&self.statement, name, &arguments)?;
+        if super::equality_key::search_in_array(self, name, &mut arguments)? {
+            return self.call(name, arguments, span);
+        }
         if let Some(order) = letters.filter(|_| resolved.arguments[0].is_string())
             && let Some(call) = collation::with_letters(self, name, &mut arguments, &order)?
         {

@@ -187,7 +187,8 @@ fn extreme(
 ) -> Result<Expr> {
     let (mut operands, returns) = binder.unified(function.name, operands)?;
     Ok(if collation::apply(&binder.statement, &mut operands)? {
-        collation::text_of_key(record::call(function, operands, DataType::Bytea), returns)
+        let keys = operands[0].data_type();
+        collation::text_of_key(record::call(function, operands, keys), returns)
     } else {
         record::call(function, operands, returns)
     })

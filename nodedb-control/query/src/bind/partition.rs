@@ -8,7 +8,9 @@ use nodedb_expr::expr::compiled::positioned;
 use nodedb_expr::expr::{ColumnId, Expr, call};
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::function::registry::PARTITION_KEY;
-use nodedb_expr::partition::{Child, Leaf, Level, Partitions, positions, same_indexes};
+use nodedb_expr::partition::{
+    Child, CollatedParts, Leaf, Level, Partitions, positions, same_indexes,
+};
 use nodedb_expr::rel::Scan;
 use nodedb_types::partition::{Bound, remainder_key};
 use nodedb_types::{Collection, DataType, Failure, Result, Value};
@@ -144,6 +146,7 @@ fn bind_level(
     let relation = relation_over(&root.collection, &root.columns)?;
     let key = binder.of_row(true, |binder| partition_key(binder, &table, &relation))?;
     let partitions = binder.context.catalog.partitions(&table);
+    let parts = collated_parts(binder, &table);
     let mut level = Level::new(table, key);
     for partition in partitions {
         // Columns differ only within an ALTER TABLE that has not reached this partition yet. It validates each by itself.
@@ -179,7 +182,7 @@ fn bind_level(
             });
             Child::Leaf(leaves.len() - 1)
         };
-        level.add(bound, child);
+        level.add(&*parts.bound(bound)?, child);
     }
     Ok(level.sorted())
 }
@@ -241,9 +244,17 @@ fn partition_key(
             own.ok_or_else(|| Failure::internal("a partition without the columns of the key"))?;
         Ok(Expr::column(own.id, own.data_type))
     };
-    let key = table.partition_key().iter().map(part).collect();
+    let key: Result<Vec<Expr>> = table.partition_key().iter().map(part).collect();
     binder.definition.restore_resolutions(resolutions);
-    key
+    let mut key = key?;
+    for (place, order) in collated_parts(binder, table).orders() {
+        key[place] = collation::key_under(key[place].clone(), order);
+    }
+    Ok(key)
+}
+
+fn collated_parts(binder: &Binder<'_>, table: &Collection) -> CollatedParts {
+    CollatedParts::of(table, |name| collation::order_of(binder, name))
 }
 
 /// Builds the partition constraint of a table over `columns`. It is the constant `true` for a table that is not a
@@ -260,6 +271,7 @@ pub(super) fn constraint(
     let (mut terms, mut table) = (Vec::new(), table.clone());
     while let (Some(parent), Some(bound)) = (catalog.parent(&table), table.bound()) {
         let key = partition_key(binder, &parent, &relation)?;
+        let parts = collated_parts(binder, &parent);
         match bound {
             Bound::Default => {
                 let others = catalog.partitions(&parent);
@@ -267,9 +279,11 @@ pub(super) fn constraint(
                     .iter()
                     .filter_map(|other| other.bound())
                     .filter(|other| *other != bound);
-                terms.extend(bounds.map(|other| is_within(&key, other).negate()));
+                for other in bounds {
+                    terms.push(is_within(&key, &*parts.bound(other)?).negate());
+                }
             }
-            bound => terms.push(is_within(&key, bound)),
+            bound => terms.push(is_within(&key, &*parts.bound(bound)?)),
         }
         table = parent;
     }

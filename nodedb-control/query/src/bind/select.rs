@@ -228,22 +228,8 @@ impl Binder<'_> {
             self.statement.columns.note_result(*id, &column);
             shown.push((*id, column));
         }
-        let values = Vec::from_iter(columns.iter().map(|(id, of)| Expr::column(*id, *of)));
-        if kind != SetKind::Union {
-            collation::refuse_nondeterministic(&self.statement, what, &values)?;
-        }
-        let has_key = |e: &Expr| !matches!(collation::equality_key(&self.statement, e), Ok(None));
-        let is_keyed = !all && values.iter().any(has_key);
-        let mut rel = Rel::SetOperation {
-            kind,
-            all: all || is_keyed,
-            left: Box::new(left.rel),
-            right: Box::new(right.rel),
-            columns,
-        };
-        if is_keyed {
-            rel = collation::distinct(self, rel, &values, &[])?.unwrap_or_else(|same| same);
-        }
+        let sides = [left.rel, right.rel];
+        let rel = super::equality_key::set_operation(self, (kind, all), sides, columns)?;
         Ok(Query {
             rel,
             columns: shown,

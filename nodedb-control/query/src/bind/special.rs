@@ -376,11 +376,12 @@ impl Binder<'_> {
             &LEAST
         };
         Ok(if collation::apply(&self.statement, &mut arguments)? {
+            let keys = arguments[0].data_type();
             super::collation::text_of_key(
                 Expr::Call {
                     function,
                     arguments,
-                    returns: DataType::Bytea,
+                    returns: keys,
                 },
                 returns,
             )

@@ -98,10 +98,9 @@ fn key_index(table: &Collection) -> Index {
 }
 
 impl Listed {
-    /// Whether it is the index of a `PRIMARY KEY`. A deferrable one is an index like any other, and not `is_primary`.
+    /// Whether it is the index of a `PRIMARY KEY`. A deferrable or collated one is an index like any other, and not `is_primary`.
     pub fn is_declared_primary(&self) -> bool {
-        let exclusion = self.index.properties.exclusion.as_ref();
-        self.is_primary || exclusion.is_some_and(|own| own.is_primary)
+        self.is_primary || self.index.is_primary()
     }
 
     pub fn is_unique(&self) -> bool {

@@ -13,7 +13,7 @@ use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG, check_database, denied, 
 use nodedb_expr::oid::{collection_oid, rule_oid};
 use nodedb_expr::routine::{Declared, Routine};
 use nodedb_types::datatype::STANDARD_DOMAINS;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, Sought};
+use nodedb_types::name::{OWN_TEMPORARY, Sought};
 use nodedb_types::quote::quoted;
 use nodedb_types::schema::View;
 use nodedb_types::trigger::Trigger;
@@ -174,9 +174,19 @@ impl Names {
                 .get(&signature_key(&quoted(&own.name), &types_of(own)))
                 .copied()
         };
+        let type_names = std::cell::LazyCell::new(|| Names::of(snapshot, Registry::Type).shown);
+        let type_text = |(own, oid): (&nodedb_expr::routine::Parameter, &i64)| match &own.declared {
+            nodedb_expr::routine::Declared::Named { .. }
+                if let Some(name) = type_names.get(oid) =>
+            {
+                name.clone()
+            }
+            other => snapshot.with_extension_schema(*oid, other.to_string()),
+        };
         for name in RoutineName::all(snapshot, |own| namesake(own).is_some()) {
             let (oid, types) = (routine_oid(&name.routine), types_of(&name.routine));
-            self.shown.insert(oid, name.shown(has_types));
+            let texts = || name.routine.inputs().zip(&types).map(type_text).collect();
+            self.shown.insert(oid, name.shown(has_types.then(texts)));
             let spellings = name.accepted(snapshot, has_types).into_iter();
             self.accepted
                 .extend(spellings.map(|own| (key(own, &types), oid)));
@@ -330,16 +340,6 @@ impl Lookup {
         Ok(types.map_or_else(|| name.clone(), |types| signature_key(&name, &types)))
     }
 
-    /// Whether an extension that is installed has this type or its elements.
-    fn is_installed(&self, oid: i64) -> bool {
-        let of = DataType::from_oid(oid as u32).map(|of| of.element_or_self().oid());
-        self.snapshot
-            .catalog
-            .extensions()
-            .iter()
-            .any(|own| of.is_some_and(|of| own.package.types.contains(&of)))
-    }
-
     pub(super) fn table(&self, oid: i64) -> Option<&Arc<Collection>> {
         let all = || {
             self.snapshot
@@ -460,9 +460,7 @@ impl NameLookup for Lookup {
             oid >= EXTENSION_TYPES && oid < collection_oid(nodedb_types::CollectionId(0));
         match self.names(Registry::Type).shown.get(&oid) {
             Some(name) => name.clone(),
-            None if is_of_extension && !self.snapshot.sees_public() && self.is_installed(oid) => {
-                format!("{PUBLIC}.{built_in}")
-            }
+            None if is_of_extension => self.snapshot.with_extension_schema(oid, built_in),
             None => built_in,
         }
     }

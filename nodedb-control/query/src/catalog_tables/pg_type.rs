@@ -268,7 +268,7 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             .iter()
             .any(|known| i64::from(known.oid) == own.oid && known.is_preferred)
     };
-    let in_public = LazyCell::new(|| extension_types_in_use(snapshot));
+    let in_use = LazyCell::new(|| extension_types_in_use(snapshot));
     let row = |own: &Type| {
         let mut row = [own.row(), row! { typispreferred: is_preferred(own) }].concat();
         let base = if own.category == "A" {
@@ -276,8 +276,15 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
         } else {
             own.oid
         };
-        if own.namespace == PUBLIC_OID && !in_public.contains(&base) {
-            row.extend(row! { typnamespace: PG_CATALOG_OID });
+        if own.namespace == PUBLIC_OID {
+            let schema = in_use
+                .contains(&base)
+                .then(|| snapshot.home_of_extension_type(base));
+            let name = schema.map(|schema| RelationName::new(&schema, &*own.name));
+            let home = name.map_or(PG_CATALOG_OID, |name| {
+                namespace_of(&snapshot.catalog, &name)
+            });
+            row.extend(row! { typnamespace: home });
         }
         row
     };

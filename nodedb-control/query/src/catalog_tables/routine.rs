@@ -11,7 +11,7 @@ use nodedb_expr::routine::{
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::access::ObjectKind;
 use nodedb_types::datatype::RowType;
-use nodedb_types::name::{OWN_TEMPORARY, PUBLIC, Sought};
+use nodedb_types::name::{OWN_TEMPORARY, Sought};
 use nodedb_types::quote::quoted;
 use nodedb_types::value::{Array, Element};
 use nodedb_types::{DataType, RelationName, Value};
@@ -87,23 +87,21 @@ impl RoutineName {
         catalog.routines().into_iter().map(named).collect()
     }
 
-    fn spelled(&self, has_schema: bool, has_types: bool) -> String {
-        let name = if has_schema {
+    fn spelled(&self, has_schema: bool) -> String {
+        if has_schema {
             qualified(&self.routine.name)
         } else {
             quoted(&self.routine.name)
-        };
-        let types = self.routine.inputs().map(|p| p.declared.to_string());
-        if has_types {
-            format!("{name}({})", types.collect::<Vec<_>>().join(","))
-        } else {
-            name
         }
     }
 
-    pub(crate) fn shown(&self, has_types: bool) -> String {
-        let is_clear = self.is_visible && (has_types || self.is_unique);
-        self.spelled(!is_clear, has_types)
+    /// Returns the name as the session needs it. `types` are the names of the argument types, if they are wanted.
+    pub(crate) fn shown(&self, types: Option<Vec<String>>) -> String {
+        let name = self.spelled(!(self.is_visible && (types.is_some() || self.is_unique)));
+        match types {
+            Some(types) => format!("{name}({})", types.join(",")),
+            None => name,
+        }
     }
 
     /// Returns each way of writing this routine's name that resolves to the routine. If `has_types` is true, they
@@ -115,7 +113,7 @@ impl RoutineName {
         let alias = path
             .is_own_temporary(name.schema())
             .then(|| format!("{OWN_TEMPORARY}.{}", quoted(name)));
-        let all = schemas.map(|has| self.spelled(has, false)).chain(alias);
+        let all = schemas.map(|has| self.spelled(has)).chain(alias);
         all.filter(|_| has_types || self.is_unique).collect()
     }
 }
@@ -386,7 +384,8 @@ fn described(snapshot: &Snapshot, declared: &Declared) -> [Value; 3] {
         other => other.plain_name(),
     };
     let is_extension = schema == PG_CATALOG && data_type.oid() >= 16_384;
-    let schema = if is_extension { PUBLIC } else { schema };
+    let home = is_extension.then(|| snapshot.home_of_extension_type(data_type.oid().into()));
+    let schema = home.as_deref().unwrap_or(schema);
     [
         text(&*shown),
         text(schema),

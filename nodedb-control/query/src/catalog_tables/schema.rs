@@ -9,7 +9,6 @@ use nodedb_types::access::{Access, ObjectKind};
 use nodedb_types::datatype::table::bit::is_bit_string;
 use nodedb_types::datatype::table::numbers;
 use nodedb_types::datatype::table::string::VARCHAR;
-use nodedb_types::name::PUBLIC;
 use nodedb_types::schema::{Identity, View};
 use nodedb_types::sequence::Sequence;
 use nodedb_types::trigger::Event;
@@ -62,21 +61,19 @@ impl Snapshot {
 
     /// Returns the `udt_*` fields of `information_schema` for a column. They name its type, or the base type of its domain.
     pub(super) fn type_identity(&self, column: &Column) -> Row {
-        let (schema, name) = type_name(column);
+        let (schema, name) = type_name(self, column);
         row! { udt_catalog: self.database(), udt_schema: schema, udt_name: name }
     }
 }
 
-fn type_name(column: &Column) -> (String, String) {
+fn type_name(snapshot: &Snapshot, column: &Column) -> (String, String) {
     let of = column.data_type;
     let schema = match of.user_name() {
         Some(name) => name.schema().to_owned(),
-        None => if i64::from(of.oid()) >= EXTENSION_TYPES {
-            PUBLIC
-        } else {
-            PG_CATALOG
+        None if i64::from(of.oid()) >= EXTENSION_TYPES => {
+            snapshot.home_of_extension_type(of.oid().into())
         }
-        .to_owned(),
+        None => PG_CATALOG.to_owned(),
     };
     (schema, of.catalog_name().into_owned())
 }

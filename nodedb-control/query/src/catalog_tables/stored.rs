@@ -176,6 +176,36 @@ impl Snapshot {
         }
     }
 
+    /// Returns the schema of the installed extension that has the built-in type with this OID, or its elements.
+    pub(super) fn schema_of_extension_type(&self, oid: i64) -> Option<String> {
+        let of = nodedb_types::DataType::from_oid(u32::try_from(oid).ok()?)?;
+        let mut installed = self.catalog.extensions().into_iter();
+        let found = installed.find(|own| own.package.has_type(of))?;
+        Some(found.name.schema().to_owned())
+    }
+
+    /// Returns the schema in which the catalogs list a type of an extension that is in use. The extension need not be
+    /// installed.
+    pub(super) fn home_of_extension_type(&self, oid: i64) -> String {
+        self.schema_of_extension_type(oid).unwrap_or_else(|| {
+            let has_public = self.catalog.schema_access(PUBLIC).is_some();
+            let schema = if has_public {
+                PUBLIC
+            } else {
+                nodedb_expr::name::PG_CATALOG
+            };
+            schema.to_owned()
+        })
+    }
+
+    /// Adds the schema of its extension to the `name` of a built-in type, if the search path lacks that schema.
+    pub(super) fn with_extension_schema(&self, oid: i64, name: String) -> String {
+        match self.schema_of_extension_type(oid) {
+            Some(schema) if !self.searches(&schema) => format!("{}.{name}", quoted(&schema)),
+            _ => name,
+        }
+    }
+
     pub(super) fn sees_public(&self) -> bool {
         self.searches(PUBLIC)
     }

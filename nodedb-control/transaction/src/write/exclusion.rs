@@ -14,6 +14,7 @@ use std::rc::Rc;
 
 use futures::future::{LocalBoxFuture, try_join};
 use futures::{StreamExt, TryStreamExt, stream};
+use nodedb_expr::collation::keyed_column;
 use nodedb_planner::plan::Watched;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -254,6 +255,9 @@ fn locked_keys(index: &Index, exclusion: &Exclusion, rows: &[Vec<Value>]) -> Res
 
 fn elements_and_condition(table: &Collection, index: &Index) -> Result<(Vec<Sql>, Sql)> {
     let elements = index.columns.iter().map(|at| match &table.columns[*at] {
+        column if let (Some(_), Some(key)) = (keyed_column(table, *at), &column.default) => {
+            Sql::stored(key)
+        }
         column if column.is_hidden => Sql::stored(&column.name),
         column => Ok(Sql::name(&column.name)),
     });

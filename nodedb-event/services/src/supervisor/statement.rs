@@ -144,8 +144,18 @@ fn consumer(session: &Session, target: &Target) -> Result<Definition> {
         }
     };
     let name = name.collect::<Result<Vec<_>>>()?.join(".");
+    // The name of a consumer on a relation begins with that relation's schema, unless it is `public`.
+    let in_schema = |schema: &str| {
+        let shown = consumer::shown(&nodedb_types::RelationName::new(schema, &*name));
+        all.iter().any(|known| known.name == shown).then_some(shown)
+    };
+    let names = session.info().inputs.path.resolver(|_| true);
+    let found = names
+        .search(nodedb_types::name::Sought::RelationOrType, in_schema)
+        .next();
+    let wanted = found.map_or_else(|| name.clone(), |(_, shown)| shown);
     let is_meant = |known: &&Definition| {
-        known.name == name || name.strip_prefix("public.") == Some(&known.name)
+        known.name == wanted || name.strip_prefix("public.") == Some(&known.name)
     };
     // Another role's choice of a name must not get in the way.
     let (role, mut meant) = (

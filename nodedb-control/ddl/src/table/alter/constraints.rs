@@ -12,13 +12,13 @@ use nodedb_transaction::execute::nested::{RunAs, as_stored};
 use nodedb_transaction::transaction::StatementContext;
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::failure::Object;
-use nodedb_types::schema::{Check, Reference};
+use nodedb_types::schema::{Check, Reference, ReferenceTiming};
 use nodedb_types::{Collection, Failure, Index, RelationName, Result, SqlState, Value};
 
-use super::super::{constraint, create, definition, history, rename, rewrite};
+use super::super::{constraint, create, definition, exclusion, history, rename, rewrite};
 use crate::cascade;
 use crate::change::{self, DdlContext, Outcome};
-use crate::index::{collated, computed};
+use crate::index::collated;
 use crate::stop::Stop;
 
 pub(super) async fn add(
@@ -52,20 +52,46 @@ pub(super) async fn add(
                 .map_or(Ok(index.to_string()), name::fold)?;
             using_index(ddl, &collection, (&index, name), *is_primary, stop).await?;
         }
+        ConstraintKind::Unique(columns)
+            if added.attributes.is_primary
+                && added.attributes.timing == ReferenceTiming::Always =>
+        {
+            add_collated_key(ddl, &collection.name, &added, columns, stop).await?;
+        }
         ConstraintKind::Unique(_) | ConstraintKind::ForeignKey(_) | ConstraintKind::Exclude(_) => {
             let (indexes, references) =
                 constraint::constraints([&added].into_iter(), &collection, catalog)?;
             let name = collection.name.clone();
             enforce(ddl, collection, indexes, references, stop).await?;
-            super::super::exclusion::add(ddl, &name, &added, stop).await?;
+            exclusion::add(ddl, &name, &added, stop).await?;
         }
         ConstraintKind::PrimaryKey(columns) => {
-            let changed = definition::with_key(&collection, added.name.as_ref(), columns, catalog)?;
+            let mut changed =
+                definition::with_key(&collection, added.name.as_ref(), columns, catalog)?;
+            if let Some(mut key) = collated::take_key(catalog, &mut changed) {
+                key.attributes.options.clone_from(&added.attributes.options);
+                add_collated_key(ddl, &collection.name, &key, columns, stop).await?;
+                return Ok(Outcome::Done);
+            }
             change_key(ddl, &collection, changed, stop).await?;
             history::add_with_key(ddl, &collection.name, &added.attributes.options, stop).await?;
         }
     }
     Ok(Outcome::Done)
+}
+
+/// Adds a primary key with a nondeterministic collation, in the form that [`collated::take_key`] gives it.
+async fn add_collated_key(
+    ddl: &DdlContext,
+    table: &RelationName,
+    key: &Constraint,
+    columns: &[sqlparser::ast::Ident],
+    stop: &mut Stop,
+) -> Result<()> {
+    Box::pin(exclusion::prepare_primary(ddl, table, columns, stop)).await?;
+    let now = ddl.catalog().require(table)?.clone();
+    let (indexes, _) = constraint::constraints([key].into_iter(), &now, &ddl.catalog())?;
+    Box::pin(enforce(ddl, now, indexes, Vec::new(), stop)).await
 }
 
 /// Makes a unique index the primary key, or a constraint of this name.
@@ -83,6 +109,7 @@ async fn using_index(
             format!("index \"{name}\" does not exist"),
         )
     })?;
+    let declared = || nodedb_expr::collation::declared_columns(table, &index.columns);
     let problem = if index.collection != table.id {
         Some((
             SqlState::ObjectNotInPrerequisiteState,
@@ -96,7 +123,7 @@ async fn using_index(
     } else if index.unique.is_none() {
         Some((SqlState::WrongObjectType, "is not a unique index"))
     } else if index.condition.is_some()
-        || computed::uses(&catalog, index)
+        || declared().iter().any(|at| table.columns[*at].is_hidden)
         || !index.orders.is_empty()
     {
         Some((
@@ -111,10 +138,13 @@ async fn using_index(
     }
     constraint::check_name_is_free(table, &catalog, &label)?;
     let name_of = |at: &usize| name::ident(&table.columns[*at].name);
-    let columns = Vec::from_iter(index.columns.iter().map(name_of));
+    let columns = Vec::from_iter(declared().iter().map(name_of));
     // Unlike an index, a constraint cannot repeat a column.
     constraint::positions(table, &columns, "key")?;
-    if is_primary {
+    let is_collated_key = is_primary && declared() != index.columns;
+    if is_collated_key {
+        Box::pin(exclusion::prepare_primary(ddl, &table.name, &columns, stop)).await?;
+    } else if is_primary {
         let changed = definition::with_key(table, Some(&name::ident(&label)), &columns, &catalog)?;
         // Foreign keys to these columns refer to the key from now on.
         change::delete_index(ddl, index).await?;
@@ -122,6 +152,7 @@ async fn using_index(
         return change_key(ddl, table, changed, stop).await;
     }
     let mut changed = Index::clone(index);
+    changed.properties.is_collated_key = is_collated_key;
     changed
         .unique
         .iter_mut()
@@ -407,8 +438,9 @@ pub(super) async fn drop(
             index.collection == collection.id && is_constraint
         });
     if let Some(index) = index {
-        let is_to_index =
-            |_: &Collection, r: &Reference| !r.is_to(&collection.key) && r.is_to(&index.columns);
+        let is_to_index = |_: &Collection, r: &Reference| {
+            !r.is_to(&collection.key) && r.is_to_index(collection, index)
+        };
         let keys = || foreign_keys_to(ddl, collection, is_to_index);
         let notices = cascade::drop_dependents(ddl, &what, keys, cascade, stop).await?;
         change::remove_index(ddl, &ddl.catalog(), index).await?;

@@ -1,6 +1,6 @@
 //! Evaluates the bound of a new partition, and checks it against those that its table has.
 
-use nodedb_expr::partition::key_types;
+use nodedb_expr::partition::{CollatedParts, key_types};
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
@@ -55,13 +55,17 @@ pub(super) async fn evaluate(
         }
     }
     let bound = encoded(&positions, &values)?;
-    if bound.ranges().iter().any(|(from, to)| from >= to) {
+    let catalog = ddl.catalog();
+    let parts = CollatedParts::of(parent, |name| catalog.order_of(name));
+    let compared = parts.bound(&bound)?.into_owned();
+    if compared.ranges().iter().any(|(from, to)| from >= to) {
         return Err(invalid(format!(
             "empty range bound specified for partition \"{name}\""
         )));
     }
-    for other in ddl.catalog().partitions(parent) {
-        check_beside(&bound, name, other)?;
+    for other in catalog.partitions(parent) {
+        let theirs = other.bound().map(|own| parts.bound(own)).transpose()?;
+        check_beside((&compared, name), (theirs.as_deref(), &other.name))?;
     }
     Ok(bound)
 }
@@ -130,9 +134,11 @@ fn check_form(parent: &Collection, written: &Bound<Expr>) -> Result<()> {
     }
 }
 
-fn check_beside(bound: &Bound<Vec<u8>>, name: &RelationName, other: &Collection) -> Result<()> {
-    let other_name = &other.name;
-    match (bound, other.bound()) {
+fn check_beside(
+    (bound, name): (&Bound<Vec<u8>>, &RelationName),
+    (other, other_name): (Option<&Bound<Vec<u8>>>, &RelationName),
+) -> Result<()> {
+    match (bound, other) {
         (Bound::Default, Some(Bound::Default)) => Err(invalid(format!(
             "partition \"{name}\" conflicts with existing default partition \"{other_name}\""
         ))),

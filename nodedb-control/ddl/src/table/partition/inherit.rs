@@ -197,11 +197,11 @@ pub fn check_unique(catalog: &Snapshot, name: &RelationName) -> Result<()> {
         table.refuse_partitioned("an exclusion constraint")?;
     }
     let mut keys = enforcing()
-        .map(|index| &index.columns)
-        .chain(table.has_key().then_some(&table.key));
+        .map(|index| nodedb_expr::collation::declared_columns(table, &index.columns))
+        .chain(table.has_key().then(|| table.key.clone()));
     let is_in =
         |at: &usize, columns: &[usize]| columns.contains(at) && !table.columns[*at].is_hidden;
-    if keys.all(|columns| table.partition_key().iter().all(|at| is_in(at, columns))) {
+    if keys.all(|columns| table.partition_key().iter().all(|at| is_in(at, &columns))) {
         Ok(())
     } else {
         Err(Failure::new(

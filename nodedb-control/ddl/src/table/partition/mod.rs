@@ -10,6 +10,7 @@ pub(crate) mod referenced;
 use std::sync::Arc;
 
 use nodedb_bridge::plan::OutputColumn;
+use nodedb_expr::collation::{is_by_code_point, order_of_column};
 use nodedb_query::PartitionCheck;
 use nodedb_sql::name::{fold, ident};
 use nodedb_sql::statement::alter_table::{ColumnChange, Operation};
@@ -74,19 +75,17 @@ pub fn set_key(ddl: &DdlContext, table: &mut Collection, by: &PartitionBy) -> Re
         if column.is_generated && !column.is_hidden {
             return Err(invalid("cannot use generated column in partition key"));
         }
-        let is_binary = column
-            .collation
-            .as_deref()
-            .is_none_or(|name| matches!(name, "C" | "POSIX" | "default"));
-        let is_supported = match by.strategy {
-            Strategy::Hash => is_hashable(column.data_type),
-            Strategy::List => key::is_key_type(&column.data_type),
-            Strategy::Range => {
-                key::is_key_type(&column.data_type)
-                    && key::is_in_order(&column.data_type)
-                    && is_binary
-            }
-        };
+        let order = order_of_column(column, |name| ddl.catalog().order_of(name));
+        let is_comparable =
+            column.data_type.is_string() || order.is_none_or(|own| is_by_code_point(&own));
+        let is_supported = is_comparable
+            && match by.strategy {
+                Strategy::Hash => is_hashable(column.data_type),
+                Strategy::List => key::is_key_type(&column.data_type),
+                Strategy::Range => {
+                    key::is_key_type(&column.data_type) && key::is_in_order(&column.data_type)
+                }
+            };
         if !is_supported {
             let (strategy, name) = (by.strategy.name().to_lowercase(), &column.name);
             return Err(Failure::unsupported(format!(
@@ -123,12 +122,10 @@ fn key_column(ddl: &DdlContext, table: &mut Collection, part: &Expr) -> Result<u
         return Err(invalid("cannot use generated column in partition key"));
     }
     let data_type = ddl.bind(|context| nodedb_query::type_over(&of, &text, context))?;
-    Ok(index::computed(
-        table,
-        index::shown_in_index(&part)?,
-        text,
-        data_type,
-    ))
+    let collation = ddl.bind(|context| nodedb_query::collation_over(&of, &text, context))?;
+    let at = index::computed(table, index::shown_in_index(&part)?, text, data_type);
+    table.columns[at].collation = collation;
+    Ok(at)
 }
 
 /// Locks a table that the role owns, which must be partitioned.

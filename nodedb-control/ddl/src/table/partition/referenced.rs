@@ -29,7 +29,7 @@ pub(crate) async fn lock_leaves(
         let key = catalog.narrowed(key, table);
         let mut indexes = catalog.indexes_of(table.id);
         if !key.is_to(&table.key)
-            && !indexes.any(|own| is_referable(own) && key.is_to(&own.columns))
+            && !indexes.any(|own| is_referable(own) && key.is_to_index(table, own))
         {
             let message = format!(
                 "there is no unique constraint matching given keys for referenced table \"{name}\""

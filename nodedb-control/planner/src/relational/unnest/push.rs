@@ -302,6 +302,7 @@ impl Push<'_> {
                 start,
                 step,
                 all,
+                keys,
             } => {
                 let start = self.exact(*start, false)?;
                 self.working.push(name.clone());
@@ -315,6 +316,7 @@ impl Push<'_> {
                     start: Box::new(start),
                     step: Box::new(step?),
                     all,
+                    keys,
                 };
                 Ok((rel, domain))
             }

@@ -156,24 +156,25 @@ impl Binder<'_> {
     }
 }
 
+/// The keys of a `GROUP BY` as the rest of the query sees them.
+pub(super) struct Grouped {
+    /// Each key as it was written, with the column that has its value.
+    pub grouped: Vec<(ColumnId, Expr)>,
+    /// Those of these columns that must be computed from the result of the aggregation.
+    pub shown: Vec<(ColumnId, Expr)>,
+}
+
 /// Makes a `GROUP BY` follow nondeterministic collations: the rows are grouped by equality keys, and each group shows the
-/// least of its spellings. Returns, for each of `keys` as it was written, the column that has its value.
+/// least of its spellings.
 pub(super) fn with_equality_keys(
     binder: &mut Binder<'_>,
     keys: &mut [(ColumnId, Expr)],
     has_sets: bool,
     grouping: &mut super::Grouping,
-) -> Result<Vec<(ColumnId, Expr)>> {
-    let mut written = keys.to_vec();
+) -> Result<Grouped> {
+    let (mut written, mut shown) = (keys.to_vec(), Vec::new());
     for (key, (id, text)) in keys.iter_mut().zip(&mut written) {
         if let Some(equality_key) = collation::equality_key(&binder.statement, text)? {
-            if has_sets {
-                collation::refuse_nondeterministic(
-                    &binder.statement,
-                    "grouping sets",
-                    std::slice::from_ref(text),
-                )?;
-            }
             *key = (binder.column_id(), equality_key);
             if text.as_column() == Some(*id) {
                 *id = binder.column_id();
@@ -187,11 +188,26 @@ pub(super) fn with_equality_keys(
                 returns: text.data_type(),
                 on_error: OnError::Fail,
             };
-            grouping.calls.push((*id, least));
+            let spelling = if has_sets { binder.column_id() } else { *id };
+            grouping.calls.push((spelling, least));
+            if has_sets {
+                let data_type = text.data_type();
+                let is_left_out = Expr::IsNull(Box::new(Expr::column(key.0, key.1.data_type())));
+                let null = Expr::Constant(nodedb_types::Value::Null, data_type);
+                let value = Expr::Case {
+                    branches: vec![(is_left_out, null)],
+                    otherwise: Box::new(Expr::column(spelling, data_type)),
+                    data_type,
+                };
+                shown.push((*id, value));
+            }
         }
         if text.as_column() != Some(*id) {
             collation::inherit(&mut binder.statement, *id, [&*text]);
         }
     }
-    Ok(written)
+    Ok(Grouped {
+        grouped: written,
+        shown,
+    })
 }

@@ -2,6 +2,9 @@
 //!
 //! The cores can then evaluate it and indexes can answer it. A function is not inlined if that could change a result:
 //! it has other rights or settings than its caller, or an argument could not be evaluated once for each use.
+//!
+//! A function may be declared `IMMUTABLE` although its body depends on the session. It stays a call wherever its results are
+//! stored, and in the queries that could read them (decision 0104).
 
 use std::sync::Arc;
 
@@ -12,13 +15,17 @@ use nodedb_expr::routine::{Callee, Form, Language, Routine};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::query::is_bare_select;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
+use nodedb_types::datatype::table::timetz::TIMETZ;
+use nodedb_types::datetime::TimeZone;
 use nodedb_types::name::{PUBLIC, SearchPath};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, SelectItem, SetExpr};
 
+use crate::bind::derived::is_fixed;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
 use crate::bind::{Binder, collation, document, read_scope, set_config};
+use crate::context::BindContext;
 
 /// Levels of functions that are inlined into each other. Deeper ones are called.
 const DEPTH_MAX: usize = 8;
@@ -52,11 +59,22 @@ pub(super) fn inlined(
     {
         return Ok(None);
     }
+    let state = &binder.statement.routines;
+    let claims = routine.is_immutable() && !state.is_probing;
+    let is_stored = state.is_of_row && !state.is_of_check;
+    if claims && is_stored && depends_on_session(binder, callee) {
+        return Ok(None);
+    }
     let mut failure = None;
-    let Some(body) = body_expression(binder, callee, &mut failure) else {
-        let state = &binder.statement.routines;
+    let Some(body) = body_expression(binder, callee, None, &mut failure) else {
         // A schema change finds out by this error that it would break the rules of a table (C1).
-        return match failure.filter(|own| state.is_of_row && is_broken(routine, own)) {
+        let failure = failure.filter(|own| {
+            binder.statement.routines.is_of_row
+                && is_broken(routine, own)
+                && !needs_session_path(binder, callee)
+        });
+        let state = &binder.statement.routines;
+        return match failure {
             Some(failure) if state.inlining.is_empty() => {
                 let what = format!(
                     "a rule of a table that calls the invalid function {}",
@@ -68,6 +86,16 @@ pub(super) fn inlined(
             None => Ok(None),
         };
     };
+    let may_depend =
+        |e: &Expr| !is_fixed(e) || e.data_type().has_time_zone() || e.data_type() == TIMETZ;
+    if claims
+        && !is_stored
+        && body.any(may_depend)
+        && has_stored_results(binder, routine)
+        && depends_on_session(binder, callee)
+    {
+        return Ok(None);
+    }
     let mut body = body.transform(&mut |part| match part {
         Expr::Parameter(at, _) => binder.copy(&arguments[at]),
         Expr::Column { id, .. } => binder.copy(&arguments[id.0 as usize]),
@@ -91,6 +119,63 @@ pub(super) fn inlined(
         };
     }
     Ok(Some(collation::as_call(&binder.statement, body, arguments)))
+}
+
+/// Whether a table may have an index or a generated column that calls a routine.
+fn has_stored_results(binder: &Binder<'_>, routine: &Routine) -> bool {
+    binder.context.catalog.collections().iter().any(|table| {
+        table.properties.uses.ids().any(|id| id == routine.id)
+            && table.columns.iter().any(|column| column.is_generated)
+    })
+}
+
+/// Binds a body as part of a table's rule, without any effect on `binder`. Also returns whether it has a constant that
+/// only holds for now.
+fn probe(
+    binder: &Binder<'_>,
+    callee: &Callee,
+    zone_offset_s: i32,
+    path: Option<SearchPath>,
+) -> Option<(Expr, bool)> {
+    let mut session = binder.context.session.clone();
+    session.inputs.style.zone = TimeZone::of_offset(zone_offset_s);
+    session.inputs.is_restricted = false;
+    let context = BindContext {
+        catalog: binder.context.catalog.clone(),
+        session: &session,
+        text: binder.context.text,
+    };
+    let mut own = Binder::new(&context, &[]);
+    (own.statement.expressions, own.depth) = (binder.statement.expressions, binder.depth);
+    own.source.has_default_formats = true;
+    let state = &mut own.statement.routines;
+    (state.is_of_row, state.is_unchecked, state.is_probing) = (true, true, true);
+    state
+        .inlining
+        .clone_from(&binder.statement.routines.inlining);
+    let body = body_expression(&mut own, callee, path, &mut None)?;
+    Some((body, own.statement.has_passing_constants))
+}
+
+/// Whether the body of a function could give another result in another session, or after a schema change. The answer is the
+/// same in every session.
+fn depends_on_session(binder: &Binder<'_>, callee: &Callee) -> bool {
+    probe(binder, callee, 3600, None).is_some_and(|(body, is_passing)| {
+        is_passing
+            || body.any(|part| !is_fixed(part))
+            || probe(binder, callee, 7200, None).is_none_or(|(elsewhere, _)| elsewhere != body)
+    })
+}
+
+/// Whether a quoted body names objects that exist, but neither in its own schema nor in `public`. Only a call finds them,
+/// along the search path of its session.
+fn needs_session_path(binder: &Binder<'_>, callee: &Callee) -> bool {
+    if callee.routine.form != Form::Quoted || binder.statement.routines.is_probing {
+        return false;
+    }
+    let schemas = binder.context.catalog.namespaces().into_iter();
+    let all = schemas.map(|own| own.name.clone()).chain([PUBLIC.into()]);
+    probe(binder, callee, 0, Some(SearchPath::of(all.collect()))).is_some()
 }
 
 /// Whether the roles that wrote the current expression have a privilege. Always true outside of a schema change.
@@ -140,10 +225,11 @@ fn is_broken(routine: &Routine, failure: &Failure) -> bool {
 
 /// The only expression of a body. Parameters and columns in it stand for the arguments at their positions.
 ///
-/// A body that does not bind gives `None` too, and sets `failure`.
+/// A body that does not bind gives `None` too, and sets `failure`. `path` replaces the path along which it finds names.
 fn body_expression(
     binder: &mut Binder<'_>,
     callee: &Callee,
+    path: Option<SearchPath>,
     failure: &mut Option<Failure>,
 ) -> Option<Expr> {
     let routine = &callee.routine;
@@ -167,6 +253,8 @@ fn body_expression(
     .concat();
     inner.statement.routines.is_resolved = routine.form != Form::Quoted;
     inner.statement.routines.is_of_row = binder.statement.routines.is_of_row;
+    inner.statement.routines.is_of_check = binder.statement.routines.is_of_check;
+    inner.statement.routines.is_probing = binder.statement.routines.is_probing;
     inner.statement.effects.names_set_config = Some(set_config::may_change_settings(binder));
     inner.source.is_in_definition = crate::bind::end_user::is_in_definition(binder);
     inner.source.has_default_formats = binder.source.has_default_formats;
@@ -176,7 +264,7 @@ fn body_expression(
     if binder.statement.routines.is_of_row || binder.statement.routines.ignores_session_path {
         // Every session must compute the same for a row.
         let schemas = vec![routine.name.schema().into(), PUBLIC.into()];
-        inner.source.path = Arc::new(SearchPath::of(schemas));
+        inner.source.path = Arc::new(path.unwrap_or_else(|| SearchPath::of(schemas)));
     }
     let columns = callee
         .inputs()

@@ -66,6 +66,10 @@ pub(super) struct RoutineState {
     is_of_row: bool,
     /// That expression is only compared with others, so it needs no privileges.
     is_unchecked: bool,
+    /// That expression is a check, so its value is not stored.
+    is_of_check: bool,
+    /// A body is bound only to find out whether it is as immutable as its function claims.
+    is_probing: bool,
     /// An unquoted body is inlined, see [`super::Variables::is_resolved`].
     is_resolved: bool,
     /// If true, inlined function bodies look up names in the function's own schema and in `public`, not in the session's
@@ -131,6 +135,14 @@ impl Binder<'_> {
             self.statement.routines.is_of_row,
             self.statement.routines.is_unchecked,
         ) = around;
+        bound
+    }
+
+    /// Binds the condition of a check constraint.
+    pub(super) fn check_condition(&mut self, written: &ast::Expr) -> Result<Expr> {
+        let around = std::mem::replace(&mut self.statement.routines.is_of_check, true);
+        let bound = self.clause_condition(written, "CHECK", "check constraints");
+        self.statement.routines.is_of_check = around;
         bound
     }
 

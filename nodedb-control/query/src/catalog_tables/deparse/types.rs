@@ -238,10 +238,7 @@ impl Snapshot {
 
     /// Returns the schema of the installed extension that has a type or its elements.
     pub(super) fn extension_schema_of(&self, of: &Type) -> Option<String> {
-        let oid = u32::try_from(of.element_oid()?).ok()?;
-        let mut installed = self.catalog.extensions().into_iter();
-        let found = installed.find(|own| own.package.types.contains(&oid))?;
-        Some(found.name.schema().to_owned())
+        self.schema_of_extension_type(of.element_oid()?)
     }
 
     /// Returns a type's name as a cast has it. It is qualified if the session's search path would not find the type.
@@ -251,13 +248,8 @@ impl Snapshot {
             Base::BuiltIn("bpchar") if !of.has_modifier() => "bpchar".to_owned(),
             Base::BuiltIn(name @ ("unknown" | "record")) => (*name).to_owned(),
             Base::BuiltIn(_) => {
-                let name = format_type(of.element_oid()?, of.modifier);
-                // The types of extensions are always in `public`.
-                if !self.sees_public() && self.extension_schema_of(of).is_some() {
-                    format!("{PUBLIC}.{name}")
-                } else {
-                    name
-                }
+                let oid = of.element_oid()?;
+                self.with_extension_schema(oid, format_type(oid, of.modifier))
             }
             Base::Enum(name) | Base::Row(name) | Base::Domain(name, _) => self.type_name(name),
         };

@@ -5,12 +5,17 @@
 
 use std::collections::BTreeMap;
 
+use nodedb_expr::collation::{is_nondeterministic, keyed_column, order_of_column};
+use nodedb_expr::function::collation::key_under;
 use nodedb_types::datatype::table::citext::CITEXT;
 use nodedb_types::schema::Reference;
-use nodedb_types::{Collection, DataType, Index, Result, Value, key};
+use nodedb_types::{
+    Collection, CollectionId, Column, DataType, Failure, Index, Result, Value, key,
+};
 
 use super::mixes_nulls;
 use super::types::as_referenced;
+use crate::catalog::Snapshot;
 use crate::transaction::StatementContext;
 
 /// A set of distinct foreign key values, indexed by their encoded key bytes.
@@ -65,6 +70,55 @@ impl Keys {
     }
 }
 
+/// The collection whose keys a foreign key refers to, and the order of its columns in these keys: the
+/// collection itself, or the entries of a unique index.
+pub(super) fn referred(
+    catalog: &Snapshot,
+    to: &Collection,
+    reference: &Reference,
+) -> Result<(CollectionId, Vec<usize>)> {
+    let order = |key: &[usize]| -> Vec<usize> {
+        let columns = &reference.to_columns;
+        let declared = |at: &usize| keyed_column(to, *at).unwrap_or(*at);
+        let place = |column: &usize| columns.iter().position(|c| *c == declared(column));
+        key.iter().filter_map(place).collect()
+    };
+    if reference.is_to(&to.key) {
+        return Ok((to.id, order(&to.key)));
+    }
+    let unique = catalog.indexes_of(to.id).find_map(|index| {
+        let is_meant =
+            nodedb_expr::catalog::is_referable(index) && reference.is_to_index(to, index);
+        let unique = index.unique.filter(|_| is_meant)?;
+        Some((unique.entries, order(&index.columns)))
+    });
+    unique.ok_or_else(|| Failure::internal("a foreign key to columns that are not unique"))
+}
+
+/// Returns a value of the referenced `column` as its unique index has it: under a nondeterministic collation, that is its
+/// equality key.
+pub(super) fn as_indexed(catalog: &Snapshot, value: Value, column: &Column) -> Result<Value> {
+    match order_of_column(column, |name| catalog.order_of(name)) {
+        Some(order) if is_nondeterministic(&order) => key_under(value, &order),
+        _ => Ok(value),
+    }
+}
+
+/// Encodes values of the referenced columns so that equal keys have equal bytes.
+pub(super) fn identity(
+    catalog: &Snapshot,
+    (to, reference): (&Collection, &Reference),
+    values: &[Value],
+) -> Result<Vec<u8>> {
+    let columns = || reference.to_columns.iter().map(|at| &to.columns[*at]);
+    if columns().all(|column| column.collation.is_none()) {
+        return key::of_all(values);
+    }
+    let each = values.iter().zip(columns());
+    let each = each.map(|(value, column)| as_indexed(catalog, value.clone(), column));
+    key::of_all(&each.collect::<Result<Vec<_>>>()?)
+}
+
 /// Encodes the foreign key `values` as a lookup key for the referenced table. Returns `None` if the values cannot match any
 /// key of that table.
 ///
@@ -72,6 +126,7 @@ impl Keys {
 /// unique index, or `None` for the primary key.
 pub(super) fn referenced_key(
     context: &StatementContext,
+    catalog: &Snapshot,
     to: &Collection,
     index: Option<&Index>,
     reference: &Reference,
@@ -84,7 +139,7 @@ pub(super) fn referenced_key(
         let Some(value) = as_referenced(context, &values[*at], column)? else {
             return Ok(None);
         };
-        referenced.push(value);
+        referenced.push(as_indexed(catalog, value, column)?);
     }
     // With `NULLS NOT DISTINCT`, entries have keys of their own form.
     if let Some(index) = index.filter(|index| index.unique.is_some_and(|own| own.nulls_are_equal)) {

@@ -266,9 +266,9 @@ async fn referring(
             let reference = catalog.narrowed(reference, &written.collection);
             let removed = if is_inherited && written.moved_to.is_some() {
                 let updates = partitions::as_updates(written, changes, &reference)?;
-                removed(written, &updates, &reference)?
+                removed(&catalog, written, &updates, &reference)?
             } else {
-                removed(written, changes, &reference)?
+                removed(&catalog, written, changes, &reference)?
             };
             if !removed.is_empty() {
                 for table in std::iter::once(of).chain(catalog.descendants(of)) {
@@ -282,29 +282,6 @@ async fn referring(
             return Ok(all);
         }
     }
-}
-
-/// The collection whose keys a foreign key refers to, and the order of its columns in these keys: the
-/// collection itself, or the entries of a unique index.
-fn referred(
-    catalog: &Snapshot,
-    to: &Collection,
-    reference: &Reference,
-) -> Result<(CollectionId, Vec<usize>)> {
-    let order = |key: &[usize]| -> Vec<usize> {
-        let columns = &reference.to_columns;
-        let place = |column: &usize| columns.iter().position(|c| c == column);
-        key.iter().filter_map(place).collect()
-    };
-    if reference.is_to(&to.key) {
-        return Ok((to.id, order(&to.key)));
-    }
-    let unique = catalog.indexes_of(to.id).find_map(|index| {
-        let is_meant = nodedb_expr::catalog::is_referable(index) && reference.is_to(&index.columns);
-        let unique = index.unique.filter(|_| is_meant)?;
-        Some((unique.entries, order(&index.columns)))
-    });
-    unique.ok_or_else(|| Failure::internal("a foreign key to columns that are not unique"))
 }
 
 /// The keys that the rows of a write refer to, and did not before.
@@ -344,6 +321,7 @@ struct RemovedKey {
 
 /// Keys that foreign keys refer to and that their rows have no more.
 fn removed(
+    catalog: &Snapshot,
     written: &Written,
     changes: &[Change],
     reference: &Reference,
@@ -354,7 +332,8 @@ fn removed(
             .known(&written.watched, &reference.to_columns)?;
         Some(values.into_iter().cloned().collect::<Vec<_>>())
     };
-    let key = |values: &Vec<Value>| key::of_all(values);
+    let key =
+        |values: &Vec<Value>| keys::identity(catalog, (&written.collection, reference), values);
     let mut removed: BTreeMap<Vec<u8>, RemovedKey> = BTreeMap::new();
     let mut there = BTreeSet::new();
     for change in changes {
@@ -414,7 +393,8 @@ fn removed(
 fn is_in_unique_key(catalog: &Snapshot, of: &Collection, reference: &Reference) -> bool {
     let unique = catalog.indexes_of(of.id).filter(|own| own.unique.is_some());
     let mut columns = unique.flat_map(|own| &own.columns).chain(&of.key);
-    columns.any(|at| reference.columns.contains(at))
+    let declared = |at: &usize| nodedb_expr::collation::keyed_column(of, *at).unwrap_or(*at);
+    columns.any(|at| reference.columns.contains(&declared(at)))
 }
 
 /// Cuts keys into the parts that one action each takes. If the referencing columns are unique, a cycle of keys that is cut
@@ -575,12 +555,15 @@ impl<'a> Referring<'a> {
     }
 
     fn columns(&self) -> Sql {
-        let columns = self
+        let pairs = self
             .reference
             .columns
             .iter()
-            .map(|at| &self.of.columns[*at]);
-        Sql::list(columns.map(|column| as_stored(Sql::name(&column.name), column)))
+            .zip(&self.reference.to_columns);
+        Sql::list(pairs.map(|(own, other)| {
+            let (own, other) = (&self.of.columns[*own], &self.to.columns[*other]);
+            types::with_collation_of(as_stored(Sql::name(&own.name), own), own, other)
+        }))
     }
 
     fn is(&mut self, key: &[Value]) -> Sql {
@@ -725,7 +708,7 @@ fn referenced(
     keys: &[Vec<Value>],
 ) -> Result<Referenced> {
     let to = target(catalog, reference)?;
-    let (collection, order) = referred(catalog, &to, reference)?;
+    let (collection, order) = keys::referred(catalog, &to, reference)?;
     let index = catalog
         .indexes_of(to.id)
         .find(|index| index.unique.is_some_and(|own| own.entries == collection));
@@ -734,6 +717,7 @@ fn referenced(
     for values in keys {
         let key = keys::referenced_key(
             context,
+            catalog,
             &to,
             index.map(Arc::as_ref),
             reference,

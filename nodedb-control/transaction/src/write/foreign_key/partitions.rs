@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use nodedb_expr::partition::CollatedParts;
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::partition::{self, Bound};
 use nodedb_types::schema::{Reference, ReferenceAction};
@@ -26,7 +27,7 @@ struct Bounds {
 }
 
 impl Bounds {
-    fn of(partitions: &[&Arc<Collection>]) -> Bounds {
+    fn of(partitions: &[&Arc<Collection>], parts: &CollatedParts) -> Result<Bounds> {
         let mut all = Bounds {
             ranges: BTreeMap::new(),
             hashed: BTreeMap::new(),
@@ -42,13 +43,13 @@ impl Bounds {
                 }
                 Some(Bound::Default) | None => all.default = Some(at),
                 Some(bound) => {
-                    let ranges = bound.ranges().into_iter();
+                    let ranges = parts.bound(bound)?.ranges().into_iter();
                     all.ranges
                         .extend(ranges.map(|(start, end)| (start, (end, at))));
                 }
             }
         }
-        all
+        Ok(all)
     }
 
     /// The position of the partition that accepts these values of the partition key.
@@ -84,7 +85,9 @@ pub(super) async fn lock_keys(
             }
         }
         let partitions = Vec::from_iter(catalog.partitions(&to));
-        let (bounds, mut routed) = (Bounds::of(&partitions), BTreeMap::<usize, Vec<_>>::new());
+        let parts = CollatedParts::of(&to, |name| catalog.order_of(name));
+        let bounds = Bounds::of(&partitions, &parts)?;
+        let mut routed = BTreeMap::<usize, Vec<_>>::new();
         for key in keys {
             let value = |column: &usize| {
                 let at = reference.to_columns.iter().position(|own| own == column)?;
@@ -92,7 +95,7 @@ pub(super) async fn lock_keys(
             };
             let values: Option<Result<Vec<Value>>> = to.partition_key().iter().map(value).collect();
             match values
-                .map(|values| bounds.find(&values?))
+                .map(|values| bounds.find(&parts.values(values?)?))
                 .transpose()?
                 .flatten()
             {

@@ -5,6 +5,7 @@
 //! 16777216. [`as_referenced`] applies these rules to a value, and [`compared`] in a query (C1).
 
 use nodedb_expr::coercion::{casts_implicitly, is_integer, plain};
+use nodedb_expr::collation;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::datatype::table::bit::is_bit_string;
@@ -105,6 +106,7 @@ fn converted(context: &StatementContext, value: &Value, to: DataType) -> Result<
 /// Builds the SQL expression that a query uses to compare a value of the foreign key column `own` with the column that it
 /// references. Trailing blanks are ignored if the referenced column is `char(n)`.
 pub fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
+    let value = with_collation_of(value, own, referenced);
     let (from, to) = (plain(own.data_type), plain(referenced.data_type));
     let cast = match own.data_type {
         DataType::Text(_) if referenced.data_type.is_blank_padded() => DataType::BPCHAR,
@@ -116,4 +118,26 @@ pub fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
         _ => to,
     };
     sql!("CAST({} AS {})", value, Sql::data_type(&cast))
+}
+
+/// Gives a foreign key column the collation of the column that it references, if that can change which texts are equal.
+/// Only a collation that a user has created can be nondeterministic.
+pub(super) fn with_collation_of(value: Sql, own: &Column, referenced: &Column) -> Sql {
+    let mut names = own.collation.iter().chain(&referenced.collation);
+    let is_collatable =
+        collation::is_collatable(own.data_type.element_or_self()) && own.data_type != CITEXT;
+    if !is_collatable
+        || own.collation == referenced.collation
+        || names.all(|name| collation::is_built_in(name))
+    {
+        return value;
+    }
+    let name = referenced.collation.as_deref();
+    let name = collation::full_name(name.unwrap_or(collation::DEFAULT));
+    sql!(
+        "({} COLLATE {}.{})",
+        value,
+        Sql::name(name.schema()),
+        Sql::name(&name)
+    )
 }
