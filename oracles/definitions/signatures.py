@@ -11,11 +11,11 @@ import sys
 
 import psycopg
 
-EXTENSIONS = ["citext", "fuzzystrmatch", "pg_trgm", "pgcrypto", "postgis", "unaccent", "uuid-ossp"]
+EXTENSIONS = ["citext", "fuzzystrmatch", "hstore", "ltree", "pg_trgm", "pgcrypto", "postgis", "unaccent", "uuid-ossp"]
 # No expression has one of these types here.
 ABSENT = re.compile(
-    r"internal|cstring|.*_handler|.*trigger|money|xml|point|line|lseg|box|path|polygon|circle|pg_.*|txid_.*|gtsvector"
-    r"|cid|aclitem|gtrgm|gidx|box2df|spheroid|geometry_dump|valid_detail"
+    r"internal|cstring|.*_handler|.*trigger|money|xml|pg_.*|txid_.*|gtsvector"
+    r"|cid|aclitem|gtrgm|ghstore|ltree_gist|gidx|box2df|spheroid|geometry_dump|valid_detail"
 )
 # Support functions of types, operators, indexes and aggregates, and those that administer a server.
 SUPPORTING = re.compile(

@@ -33,10 +33,14 @@ SELECT proname, ARRAY(SELECT (SELECT typname FROM pg_type WHERE oid = given) FRO
             AND other.proname = ANY (%(documented)s) AND other.proname <> p.proname AND other.pronargs > 0),
     '')
 FROM pg_proc p
-WHERE pronamespace = 'pg_catalog'::regnamespace AND prokind = 'f' AND NOT proretset
+WHERE (pronamespace = 'pg_catalog'::regnamespace OR probin IN ('$libdir/hstore', '$libdir/ltree')) AND prokind = 'f' AND NOT proretset
     AND 'internal'::regtype <> ALL (proargtypes) AND proname NOT LIKE 'pg\\_stat\\_%%'
     AND (proname <> ALL (%(documented)s) OR p.oid IN (SELECT castfunc FROM pg_cast) AND pronargs > 1)
 """
+# The ordinary functions of hstore and ltree.
+OF_EXTENSIONS = """akeys avals defined delete exist hstore hstore_cmp hstore_to_array hstore_to_json hstore_to_json_loose
+hstore_to_jsonb hstore_to_jsonb_loose hstore_to_matrix index isdefined isexists lca ltree2text ltree_cmp nlevel
+populate_record slice subltree subpath tconvert text2ltree""".split()
 # Operators that the server has only as functions, and functions whose operation the catalog does not show.
 OPERATIONS = {"call @": "call abs", "call |/": "call sqrt", "call ||/": "call cbrt"}
 BY_NAME = {
@@ -57,10 +61,13 @@ BY_NAME = {
 def main():
     documented, _, _ = read_manual(MANUAL)
     with psycopg.connect(sys.argv[1]) as connection:
-        rows = connection.execute(FUNCTIONS, {"documented": documented}).fetchall()
+        connection.execute("CREATE EXTENSION IF NOT EXISTS hstore; CREATE EXTENSION IF NOT EXISTS ltree")
+        rows = connection.execute(FUNCTIONS, {"documented": documented + OF_EXTENSIONS}).fetchall()
+        connection.rollback()
     print(HEADER)
     for name, parameters, result, operation in sorted(rows):
-        print(name, *parameters, ">", result, *BY_NAME.get(name, OPERATIONS.get(operation, operation)).split())
+        operation = OPERATIONS.get(operation, operation) if len(parameters) == 1 else operation
+        print(name, *parameters, ">", result, *BY_NAME.get(name, operation).split())
 
 
 if __name__ == "__main__":

@@ -14,6 +14,8 @@ use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 
+use crate::function::cast::cast_function;
+
 /// Returns the type that decides which casts and overloads apply. It has no modifier, and it is `text` for all string types.
 pub fn plain(data_type: DataType) -> DataType {
     match data_type {
@@ -278,7 +280,11 @@ fn common_kind(first: DataType, second: DataType) -> DataType {
 pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
     let text = DataType::Text(None);
-    if from == to || from == text || casts_on_assignment(from, to) {
+    if from == to
+        || from == text
+        || casts_on_assignment(from, to)
+        || cast_function(from, to).is_some()
+    {
         return true;
     }
     if let (DataType::Array(from), DataType::Array(to)) = (as_array(from), to) {

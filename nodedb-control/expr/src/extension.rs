@@ -64,7 +64,7 @@ pub static POSTGIS: Package = Package {
 };
 
 /// All extensions that can be installed, ordered by name.
-pub static PACKAGES: [&Package; 12] = [
+pub static PACKAGES: [&Package; 14] = [
     &Package {
         summary: "support for indexing common datatypes in GIN",
         ..package(11, "btree_gin", "1.3")
@@ -88,6 +88,49 @@ pub static PACKAGES: [&Package; 12] = [
             "text_soundex",
         ],
         ..package(13, "fuzzystrmatch", "1.1")
+    },
+    &Package {
+        summary: "data type for storing sets of (key, value) pairs",
+        functions: &[
+            "akeys",
+            "avals",
+            "defined",
+            "delete",
+            "each",
+            "exist",
+            "hstore",
+            "hstore_cmp",
+            "hstore_to_array",
+            "hstore_to_json",
+            "hstore_to_json_loose",
+            "hstore_to_jsonb",
+            "hstore_to_jsonb_loose",
+            "hstore_to_matrix",
+            "isdefined",
+            "isexists",
+            "populate_record",
+            "skeys",
+            "slice",
+            "svals",
+            "tconvert",
+        ],
+        types: &[oid::HSTORE],
+        ..package(17, "hstore", "1.8")
+    },
+    &Package {
+        summary: "data type for hierarchical tree-like structures",
+        functions: &[
+            "index",
+            "lca",
+            "ltree2text",
+            "ltree_cmp",
+            "nlevel",
+            "subltree",
+            "subpath",
+            "text2ltree",
+        ],
+        types: &[oid::LTREE, oid::LQUERY, oid::LTXTQUERY],
+        ..package(18, "ltree", "1.2")
     },
     &STAT_STATEMENTS,
     &Package {

@@ -118,6 +118,12 @@ pub fn data_type(declared: &ast::DataType) -> Result<DataType> {
         T::JSONB => DataType::Jsonb,
         T::TsVector => tsvector::TSVECTOR,
         T::TsQuery => tsquery::TSQUERY,
+        T::GeometricType(_)
+            if let Some(of) =
+                DataType::from_spelling(&declared.to_string().to_ascii_lowercase()) =>
+        {
+            of
+        }
         T::Regclass => REGCLASS,
         T::Trigger => nodedb_types::datatype::table::pseudo::TRIGGER,
         T::Array(ast::ArrayElemTypeDef::SquareBracket(element, _)) => {

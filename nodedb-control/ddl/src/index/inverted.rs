@@ -4,12 +4,15 @@ use nodedb_bridge::op::inverted::{Class, GIST, is_its};
 use nodedb_bridge::op::{Contract, spatial, vector};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_types::datatype::table::geometric::is_geometric;
 use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState};
 
 /// Chooses the index method for the given columns, and returns its contract. This is the method `named` in the statement,
-/// except that `gist` on a geometry or geography column becomes an R-tree.
+/// except that `gist` on a geometry or geography column becomes an R-tree. The geometric types have no order, so `gist` also
+/// serves their `spgist` and `brin` indexes and their exclusion constraints. `declared` is the method of such an index.
 pub(super) fn contract_for(
     named: &'static Contract,
+    declared: Option<&str>,
     table: &Collection,
     columns: &[usize],
 ) -> &'static Contract {
@@ -21,6 +24,12 @@ pub(super) fn contract_for(
     };
     if named.method == GIST.method && columns.iter().any(is_shape) {
         &spatial::CONTRACT
+    } else if matches!(declared, Some("gist" | "spgist" | "brin"))
+        && columns
+            .iter()
+            .any(|at| is_geometric(table.columns[*at].data_type))
+    {
+        &GIST
     } else {
         named
     }

@@ -110,7 +110,7 @@ pub fn index(
     {
         &op::ordered::HASH
     } else {
-        inverted::contract_for(contract, &changed, &columns)
+        inverted::contract_for(contract, properties.method.as_deref(), &changed, &columns)
     };
     let mut guard = None;
     if let Some(condition) = predicate.filter(|_| create.is_unique || exclusion.is_some()) {

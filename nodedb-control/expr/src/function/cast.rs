@@ -5,6 +5,8 @@ use std::str::FromStr;
 use arrow::array::ArrayRef;
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::datatype::table::bpchar;
+use nodedb_types::datatype::table::geometric::is_geometric;
+use nodedb_types::datatype::table::hstore::HSTORE;
 use nodedb_types::datatype::table::identifier::is_identifier;
 use nodedb_types::datatype::table::json::{JSON, from_written};
 use nodedb_types::datatype::table::string::{CHAR, byte_of, text_of_byte};
@@ -90,6 +92,13 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
         (Value::Logical(bits), DataType::Int4 | DataType::Int8) if bits.data_type() == BIT => {
             bit::cast_to_integer(Bits(bits.datum().bytes()), *to)
         }
+        (value, to)
+            if let Some(convert) = value
+                .data_type_hint()
+                .and_then(|from| cast_function(from, *to)) =>
+        {
+            convert(&[value])
+        }
         (Value::Array(array), DataType::Array(element)) if array.element() != *element => {
             let to = DataType::from(*element);
             array
@@ -138,6 +147,27 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
             json_scalar(&text, to)
         }
         (value, to) => value.coerce(to),
+    }
+}
+
+type Convert = fn(&[Value]) -> Result<Value>;
+
+/// Returns the function behind a cast of `hstore` or of a geometric type.
+pub(crate) fn cast_function(from: DataType, to: DataType) -> Option<Convert> {
+    let name = match (from, to) {
+        (HSTORE, JSON) => "hstore_to_json",
+        (HSTORE, DataType::Jsonb) => "hstore_to_jsonb",
+        (DataType::Array(_), HSTORE) => "hstore",
+        _ if is_geometric(from) && is_geometric(to) => to.definition().name,
+        _ => return None,
+    };
+    let mut all = super::overloads(name).iter();
+    match all
+        .find(|own| own.arguments == [Argument::Is(plain(from))])?
+        .kernel
+    {
+        super::Kernel::Row(convert) => Some(convert),
+        _ => None,
     }
 }
 

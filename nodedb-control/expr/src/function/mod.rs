@@ -30,9 +30,11 @@ pub(crate) mod decimal;
 pub mod document;
 pub mod extreme;
 mod fuzzy;
+pub mod geometric;
 pub mod hash;
 pub mod highlight;
 pub mod history;
+pub mod hstore;
 pub mod interval;
 pub mod introspection;
 mod json;
@@ -41,6 +43,7 @@ mod json_lookup;
 pub mod json_part;
 pub mod json_text;
 mod jsonpath;
+mod ltree;
 pub mod mask;
 pub mod math;
 mod monitoring;
@@ -435,6 +438,11 @@ static TABLES: &[&[Function]] = &[
     bit::FUNCTIONS,
     network::FUNCTIONS,
     citext::FUNCTIONS,
+    hstore::FUNCTIONS,
+    ltree::TESTS,
+    ltree::FUNCTIONS,
+    geometric::OVERLOADS,
+    geometric::FUNCTIONS,
     range::FUNCTIONS,
     range::CONSTRUCTORS,
     range::RELATIONS,

@@ -157,6 +157,14 @@ fn best(
     mut fits: Vec<&'static Function>,
     types: &[Option<DataType>],
 ) -> Result<&'static Function> {
+    // The operators of `ltree[]` come before those of all arrays.
+    let paths = super::ltree::PATHS;
+    keep_most(&mut fits, |f| {
+        let is_exact = |(i, t): (usize, &Option<DataType>)| {
+            *t == Some(paths) && declared(f, i) == Some(Argument::Is(paths))
+        };
+        usize::from(types.iter().enumerate().any(is_exact))
+    });
     // Arrays beside what takes any value are arrays.
     keep_most(&mut fits, |f| {
         let arrays = types.iter().enumerate().filter(|(i, t)| {
@@ -252,7 +260,12 @@ fn best(
 fn avoid_logical_types(candidates: &mut Vec<&'static Function>, types: &[Option<DataType>]) {
     for i in (0..types.len()).filter(|i| types[*i].is_none()) {
         keep_most(candidates, |f| {
-            let is_logical = matches!(declared(f, i), Some(Argument::Is(DataType::Logical(_))));
+            let is_logical = matches!(
+                declared(f, i),
+                Some(Argument::Is(
+                    DataType::Logical(_) | DataType::Array(Element::Logical(_))
+                ))
+            );
             usize::from(!is_logical)
         });
     }

@@ -175,6 +175,7 @@ pub fn record(name: &str) -> Option<Columns> {
         }
         EXPAND_ARRAY => Some(&[("x", "unnest"), ("n", EXPAND_POSITION)]),
         "pgp_armor_headers" => Some(&[("key", HEADER_KEY), ("value", HEADER_VALUE)]),
+        "each" => Some(super::hstore::EACH),
         "jsonb_fields" => Some(&[("path", FIELD_PATH), ("type", FIELD_TYPE)]),
         _ if name.starts_with("st_") => spatial::sets::record(name),
         _ => super::text_search::rows::record(name),
@@ -184,6 +185,7 @@ pub fn record(name: &str) -> Option<Columns> {
 fn all() -> impl Iterator<Item = &'static SetFunction> {
     let others = [
         super::chunk::SET_FUNCTIONS,
+        super::hstore::SET_FUNCTIONS,
         super::jsonpath::SET_FUNCTIONS,
         super::transaction::SET_FUNCTIONS,
         spatial::sets::FUNCTIONS,

@@ -6,8 +6,10 @@ use nodedb_expr::catalog::Registry;
 use nodedb_expr::coercion::{casts_on_assignment, in_array, plain};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::array::{MADE, STACKED};
+use nodedb_expr::function::geometric;
 use nodedb_expr::function::{Argument, overloads};
 use nodedb_expr::type_name::{array_type, data_type};
+use nodedb_types::datatype::table::hstore::HSTORE;
 use nodedb_types::datatype::table::numbers;
 use nodedb_types::datatype::table::string::{ANYARRAY, CHAR, NAME};
 use nodedb_types::value::{Array, Dimension, Element};
@@ -278,6 +280,27 @@ impl Binder<'_> {
                     let step = self.expr(index)?;
                     let step = self.json_step(step).map_err(|f| self.at(f, span))?;
                     self.call("jsonb_extract_path", vec![value, step], span)?
+                }
+                ast::Subscript::Index { index } if type_of(&value) == Some(HSTORE) => {
+                    let key = self.expr(index)?;
+                    let key = self.coerce(key, DataType::Text(None))?;
+                    self.call("->", vec![value, key], span)?
+                }
+                ast::Subscript::Index { index }
+                    if let Some(of) = geometric::part_type(value.data_type()) =>
+                {
+                    let at = self.expr(index)?;
+                    let at = self.position_in_array(at)?;
+                    super::record::call(&geometric::PART, vec![value, at], of)
+                }
+                _ if type_of(&value) == Some(HSTORE)
+                    || geometric::part_type(value.data_type()).is_some() =>
+                {
+                    let name = value.data_type().plain_name();
+                    return Err(self.at(
+                        Failure::unsupported(format!("a slice of type {name}")),
+                        span,
+                    ));
                 }
                 _ => {
                     let name = value.data_type().plain_name();

@@ -370,6 +370,11 @@ impl Binder<'_> {
                 self.call("sqrt", vec![float], e.start())
             }
             UnaryOperator::PGCubeRoot => self.function_of("cbrt", &[e], e.start()),
+            UnaryOperator::Hash
+            | UnaryOperator::DoubleAt
+            | UnaryOperator::AtDashAt
+            | UnaryOperator::QuestionDash
+            | UnaryOperator::QuestionPipe => self.function_of(&op.to_string(), &[e], e.start()),
             other => Err(Failure::unsupported(format!("the operator {other}"))),
         }
     }

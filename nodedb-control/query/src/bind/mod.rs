@@ -55,6 +55,7 @@ mod gaps;
 mod graph_table;
 mod highlight;
 mod history;
+mod hstore;
 mod incremental;
 pub(crate) mod literals;
 mod lock;

@@ -11,6 +11,7 @@ use nodedb_expr::function::{Argument, Function, Returns};
 use nodedb_expr::rel::SubqueryKind;
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::datatype::Registry;
+use nodedb_types::datatype::table::geometric::is_geometric;
 use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::regconfig::{REGCONFIG, REGDICTIONARY};
 use nodedb_types::datatype::table::string::{CHAR, NAME, VARCHAR};
@@ -127,6 +128,9 @@ impl Binder<'_> {
     pub(super) fn compare(&mut self, op: CompareOp, l: Expr, r: Expr) -> Result<Expr> {
         if document::is_field(&self.statement, &l) != document::is_field(&self.statement, &r) {
             return document::compare_field(self, op, l, r);
+        }
+        if [&l, &r].into_iter().filter_map(type_of).any(is_geometric) {
+            return self.call(op.symbol(), vec![l, r], Span::empty());
         }
         let mut both: [Expr; 2] = self.unify_operands(op, l, r)?.into();
         match op {
@@ -264,6 +268,9 @@ impl Binder<'_> {
         let arguments = document::field_arguments(self, name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         extension::require(self, name, &types).map_err(|f| self.at(f, span))?;
+        if let Some(call) = super::hstore::row_call(self, name, &arguments)? {
+            return Ok(call);
+        }
         let resolved = resolve(name, &types).map_err(|f| self.at(f, span))?;
         let letters = collation::letters_of(&mut self.statement, name, &arguments)?;
         let mut arguments = arguments

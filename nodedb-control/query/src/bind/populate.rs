@@ -1,9 +1,11 @@
-//! Binds `json_populate_record`, `json_to_record`, their `recordset` forms, and the same for `jsonb`.
+//! Binds `json_populate_record`, `json_to_record`, their `recordset` forms, the same for `jsonb`, and `populate_record`
+//! of `hstore`.
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::function::populate::POPULATE;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::{Rel, SetCall};
+use nodedb_types::datatype::table::hstore::HSTORE;
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::{Declared, Field, RowType};
 use nodedb_types::value::Element;
@@ -28,10 +30,18 @@ pub(super) struct Populate<'a> {
 }
 
 impl Populate<'_> {
+    pub(super) const OF_HSTORE: Populate<'static> = Populate {
+        name: "populate_record",
+        takes: HSTORE,
+        has_base: true,
+        is_set: false,
+    };
+
     pub(super) fn named(name: &str) -> Option<Populate<'_>> {
         let (takes, rest) = match name.split_once('_')? {
             ("json", rest) => (JSON, rest),
             ("jsonb", rest) => (DataType::Jsonb, rest),
+            ("populate", "record") => return Some(Populate::OF_HSTORE),
             _ => return None,
         };
         let (has_base, is_set) = match rest {
@@ -123,6 +133,15 @@ fn unchecked_call(
         row,
     )?;
     let given = binder.coerce(given, function.takes)?;
+    let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
+    if function.takes == HSTORE {
+        let arguments = vec![base, given, text(&style::current(binder).name())];
+        return Ok(call(
+            &nodedb_expr::function::hstore::POPULATE,
+            arguments,
+            row,
+        ));
+    }
     let document = match given.data_type() {
         JSON => given,
         _ => Expr::Cast {
@@ -131,7 +150,6 @@ fn unchecked_call(
             explicit: true,
         },
     };
-    let text = |text: &str| Expr::Constant(text.into(), DataType::Text(None));
     let arguments = vec![
         base,
         document,

@@ -54,7 +54,6 @@ fn built_in(written: &ast::DataType, is_taken: bool) -> Result<Option<i64>> {
             return Ok(built_in(element, is_taken)?.and_then(array_of));
         }
         T::Interval { .. } => Some(DataType::Interval.oid()),
-        T::GeometricType(_) => absent::named(&written.to_string().to_ascii_lowercase()),
         T::Custom(name, _) => {
             let (schema, name, _) = schema_and_name(name)?;
             let known = data_type(written).ok().map(|own| own.oid());

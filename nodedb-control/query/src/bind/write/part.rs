@@ -4,10 +4,13 @@
 
 use nodedb_expr::coercion::{casts_implicitly, casts_on_assignment};
 use nodedb_expr::expr::{Expr, Unknown};
+use nodedb_expr::function::geometric;
+use nodedb_expr::function::hstore::WITH_KEY;
 use nodedb_expr::function::json_part::WITH_JSON_PART;
 use nodedb_expr::function::record::{OPEN_BOUND, WITH_PART};
 use nodedb_expr::rel::{Query, Rel, Scan};
 use nodedb_sql::extension::{slice_of, subscript_of};
+use nodedb_types::datatype::table::hstore::HSTORE;
 use nodedb_types::value::{Dimension, Element};
 use nodedb_types::{Collection, DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
@@ -196,6 +199,22 @@ fn with_part(
         ));
     }
     let (returns, mut of) = (whole.data_type(), whole.data_type());
+    let keyed = match geometric::part_type(of) {
+        Some(part) => Some((&geometric::WITH_PART, part, DataType::Int4)),
+        None => (of == HSTORE).then_some((&WITH_KEY, DataType::Text(None), DataType::Text(None))),
+    };
+    if let (Some((function, part, key)), [step]) = (keyed, steps)
+        && is_subscript(step)
+        && slice_of(step).is_none()
+    {
+        let subscript = match subscript_of(step) {
+            Some(written) => binder.expr(written)?,
+            None => number(step.as_ident().map_or("", |name| &name.value))?,
+        };
+        let value = assigned(binder, value, part, column)?;
+        let arguments = vec![whole, value, binder.coerce(subscript, key)?];
+        return Ok(call(function, arguments, returns));
+    }
     let mut arguments = vec![whole, Expr::bool(true)];
     while let [step, ..] = steps {
         let subscripts = steps.iter().take_while(|step| is_subscript(step)).count();
@@ -209,6 +228,17 @@ fn with_part(
         arguments.push(position);
         steps = &steps[used..];
     }
+    arguments[1] = assigned(binder, value, of, column)?;
+    Ok(call(&WITH_PART, arguments, returns))
+}
+
+/// Binds the new value of a part that has the type `of`.
+fn assigned(
+    binder: &mut Binder<'_>,
+    value: &ast::Expr,
+    of: DataType,
+    column: &str,
+) -> Result<Expr> {
     let value = binder.expr(value)?;
     if let Some(from) = type_of(&value).filter(|from| {
         !casts_on_assignment(*from, of) && !document::is_field(&binder.statement, &value)
@@ -220,8 +250,7 @@ fn with_part(
         return Err(Failure::new(SqlState::DatatypeMismatch, message)
             .with_hint("You will need to rewrite or cast the expression."));
     }
-    arguments[1] = binder.coerce(value, of)?;
-    Ok(call(&WITH_PART, arguments, returns))
+    binder.coerce(value, of)
 }
 
 fn with_json_part(

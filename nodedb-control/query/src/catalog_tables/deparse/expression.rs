@@ -298,7 +298,9 @@ impl Analyzer<'_> {
                     continue;
                 };
                 let node = self.expr(bound)?;
-                let is_key = !whole.is_array && !node.of.name().starts_with("int");
+                let is_key = !whole.is_array
+                    && (whole.name() == "hstore"
+                        || whole.name() == "jsonb" && !node.of.name().starts_with("int"));
                 let node = self.coerce(node, &if is_key { TEXT } else { INT4 })?;
                 printed.push(vec![node.plain()]);
             }
@@ -307,7 +309,12 @@ impl Analyzer<'_> {
         let of = if whole.name() == "jsonb" || has_slice {
             whole
         } else {
-            whole.element()?
+            match (whole.is_array, whole.name()) {
+                (false, "hstore") => TEXT,
+                (false, "point" | "line") => Type::named("float8"),
+                (false, "lseg" | "box") => Type::named("point"),
+                _ => whole.element()?,
+            }
         };
         Some(Node::form(Class::Subscript, of, pieces))
     }
