@@ -25,6 +25,17 @@ has_data() { # has_data FOLDER SOURCE: whether the test data has this folder; re
     return 1
 }
 
+has_regress_files() { # whether PostgreSQL's src/test/regress is in $regress; downloads it once, or records a skip
+    regress=$cache/nodedb-ci-postgres-regress
+    [ -f "$regress/parallel_schedule" ] && return
+    mkdir -p "$regress" && (cd "$scratch" && apt-get -qq source --download-only postgresql-15) &&
+        tar -xf "$scratch"/postgresql-15_*.orig.tar.bz2 -C "$regress" --strip-components=4 --wildcards '*/src/test/regress' &&
+        return
+    rm -rf "$regress"
+    skip postgres_regress "add a deb-src line to apt's sources, so that apt-get source postgresql-15 works"
+    return 1
+}
+
 download_model() { # download_model NAME FILE…: the files that every model has and these, under their paths on the Hub
     local file
     for file in config.json tokenizer.json model.safetensors "${@:2}"; do

@@ -8,7 +8,7 @@ use sqlparser::tokenizer::Token;
 use crate::grammar::Grammar;
 
 /// Other spellings of `character`, with whether they are `varying`. Plain `nchar` is a name like any other.
-const NATIONAL: [(&str, bool); 5] = [
+pub(crate) const NATIONAL: [(&str, bool); 5] = [
     ("national character varying", true),
     ("national char varying", true),
     ("nchar varying", true),
@@ -61,9 +61,10 @@ fn cast(kind: CastKind, operand: Expr, data_type: DataType) -> Expr {
     }
 }
 
-/// Parses `CAST(operand AS type)`.
+/// Parses `CAST(operand AS type)`, or `TREAT`, which means the same.
 pub(crate) fn cast_call(parser: &mut Parser) -> Result<Expr, ParserError> {
-    parser.eat("cast (");
+    parser.skip();
+    parser.expect_token(&Token::LParen)?;
     let operand = parser.parse_expr()?;
     parser.expect_keyword_is(Keyword::AS)?;
     let to = data_type(parser)?;

@@ -34,10 +34,10 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::backtracking::Backtracking;
 use crate::data_type::{cast_call, uncommon_cast};
-use crate::grammar::{Grammar, ParseResult, for_hook, is};
+use crate::grammar::{Grammar, ParseResult, for_hook, is, is_any};
 use crate::object::object;
 use crate::query::call;
-use crate::{extension, limits, select, subquery};
+use crate::{extension, limits, select, special_call, subquery, word};
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
@@ -193,6 +193,7 @@ impl Dialect for NodeDialect {
                 other()
             }
             Token::Word(word) if LABELS.contains(&word.keyword) => Some(Ok(self.prec_unknown())),
+            Token::Word(_) if word::is_operator_as_label(parser) => Some(Ok(self.prec_unknown())),
             // It follows the name of an argument.
             Token::Assignment => Some(Ok(self.prec_unknown())),
             // It is a constraint of a column, and no operator.
@@ -224,9 +225,8 @@ impl Dialect for NodeDialect {
         {
             return Some(row);
         }
-        if is_qualified_call(parser) {
-            let name = parser.parse_object_name(false);
-            return Some(name.and_then(|name| parser.parse_function(name)));
+        if let Some(part) = word::part(parser) {
+            return Some(part);
         }
         if let Some(operand) = subquery::operand(parser) {
             return Some(for_hook(operand));
@@ -236,29 +236,26 @@ impl Dialect for NodeDialect {
             Token::Plus => (UnaryOperator::Plus, SIGN_PRECEDENCE),
             Token::Minus => (UnaryOperator::Minus, SIGN_PRECEDENCE),
             token if let Some(op) = prefix_operator(token) => (op, other),
-            token if is(token, "operator") => (named_prefix_operator(parser)?, other),
-            // These words are keywords only before a parenthesis.
-            Token::Word(word)
-                if matches!(
-                    word.keyword,
-                    Keyword::EXISTS | Keyword::TRIM | Keyword::STRUCT
-                ) && !is(parser.ahead(1), "(") =>
-            {
-                return Some(parser.parse_identifier().map(Expr::Identifier));
+            token if is(token, "operator") && is_named_operator(parser) => {
+                (named_prefix_operator(parser)?, other)
             }
             Token::LBrace => return Some(object(parser)),
             token if is(token, "interval") && !may_continue_interval(parser.ahead(1)) => {
                 return Some(parser.parse_identifier().map(Expr::Identifier));
             }
-            token if is(token, "interval") => return rounded_interval(parser),
-            Token::Word(word) if word.keyword == Keyword::CAST && parser.sees("cast (") => {
+            token if is(token, "interval") => {
+                return rounded_interval(parser).or_else(|| plain_interval(parser));
+            }
+            Token::Word(_) if parser.sees("cast (") || parser.sees("treat (") => {
                 return Some(cast_call(parser));
             }
             token if is(token, "variadic") => {
                 parser.advance_token();
                 return Some(parser.parse_expr().map(extension::as_variadic));
             }
-            token if is(token, "substring") => return similar_substring(parser),
+            Token::Word(_) if parser.sees("substring (") => {
+                return special_call::substring(parser).map(for_hook);
+            }
             token if is(token, "grouping") && parser.sees("grouping sets (") => {
                 parser.eat("grouping sets (");
                 return Some(for_hook(select::grouping_sets(parser)).map(Expr::GroupingSets));
@@ -267,11 +264,10 @@ impl Dialect for NodeDialect {
                 parser.eat("collation for");
                 return Some(parser.parse_function(crate::name::ident("pg_collation_for").into()));
             }
-            token if is(token, "trim") => return trim_blanks(parser),
-            Token::Word(word) if matches!(word.keyword, Keyword::NoKeyword | Keyword::NAME) => {
-                return typed_literal(parser);
+            Token::Word(_) if parser.sees("trim (") => {
+                return special_call::trim(parser).map(for_hook);
             }
-            _ => return None,
+            _ => return word::operand(parser),
         };
         parser.advance_token();
         let mut operand = parser.parse_subexpr(precedence);
@@ -553,100 +549,31 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     Some(parse())
 }
 
-/// `TRIM([side] FROM text [, characters])`.
-fn trim_blanks(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-    let trim_where = parser.choose(&[
-        ("trim ( from", None),
-        ("trim ( both from", Some(ast::TrimWhereField::Both)),
-        ("trim ( leading from", Some(ast::TrimWhereField::Leading)),
-        ("trim ( trailing from", Some(ast::TrimWhereField::Trailing)),
-    ])?;
-    Some(parser.parse_expr().and_then(|text| {
-        let trim_what = parser
-            .eat(",")
-            .then(|| parser.parse_expr().map(Box::new))
-            .transpose()?;
-        parser.expect_token(&Token::RParen)?;
-        Ok(Expr::Trim {
-            trim_where,
-            trim_what,
-            expr: Box::new(text),
-            trim_characters: None,
-        })
-    }))
-}
-
-/// `SUBSTRING(text SIMILAR pattern ESCAPE escape)`, which means the same with `FROM` and `FOR`.
-fn similar_substring(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-    let tokens = (parser.index() + 1..).map(|at| &parser.token_at(at).token);
-    let (mut tokens, mut depth) = (
-        tokens.filter(|token| !matches!(token, Token::Whitespace(_))),
-        0isize,
-    );
-    let end = tokens.find(|token| {
-        nodedb_types::budget::tick();
-        depth += isize::from(**token == Token::LParen) - isize::from(**token == Token::RParen);
-        depth <= 0 || **token == Token::EOF || depth == 1 && is(token, "similar")
-    });
-    if !is(end?, "similar") || is(tokens.next()?, "to") || !parser.eat("substring (") {
-        return None;
-    }
-    let mut parse = || {
-        let expr = Box::new(parser.parse_subexpr(POSTGRES.prec_value(Precedence::Between))?);
-        parser.expect_keyword_is(Keyword::SIMILAR)?;
-        let substring_from = Some(Box::new(parser.parse_expr()?));
-        parser.expect_keyword_is(Keyword::ESCAPE)?;
-        let substring_for = Some(Box::new(parser.parse_expr()?));
-        parser.expect_token(&Token::RParen)?;
-        Ok(Expr::Substring {
-            expr,
-            substring_from,
-            substring_for,
-            special: false,
-            shorthand: false,
-        })
-    };
-    Some(parse())
-}
-
-/// Whether a call such as `app.f(…)` follows. sqlparser would read a name such as `floor` as a keyword with its own syntax,
-/// and would fail at a `COLLATE` behind the call. The words that it must read as keywords are left to it.
-fn is_qualified_call(parser: &Parser) -> bool {
-    let keywords = [
-        "trim", "position", "extract", "overlay", "convert", "interval",
-    ];
-    let is_word = |at: usize| matches!(parser.ahead(at), Token::Word(_));
-    let continues = |at: usize| is(parser.ahead(at), ".") && is_word(at + 1);
-    if !is_word(0) || !continues(1) {
-        return false;
-    }
-    let last = if continues(3) { 4 } else { 2 };
-    is(parser.ahead(last + 1), "(") && !keywords.iter().any(|word| is(parser.ahead(last), word))
-}
-
-/// `type 'text'` for a type that is no keyword of sqlparser.
-fn typed_literal(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-    let length = if is(parser.ahead(1), ".") { 3 } else { 1 };
-    if !matches!(parser.ahead(length), Token::SingleQuotedString(_))
-        || is(parser.ahead(length - 1), "*")
-    {
-        return None;
-    }
-    Some(parser.parse_object_name(false).and_then(|name| {
-        Ok(Expr::TypedString(ast::TypedString {
-            data_type: ast::DataType::Custom(name, Vec::new()),
-            value: parser.parse_value()?,
-            uses_odbc_syntax: false,
-        }))
-    }))
-}
-
 /// Whether `INTERVAL` before this token begins a literal. Otherwise it is a name, such as that of a column.
 fn may_continue_interval(next: &Token) -> bool {
     matches!(
         next,
         Token::SingleQuotedString(_) | Token::LParen | Token::Number(..) | Token::Placeholder(_)
     )
+}
+
+/// `INTERVAL 'text'` without a field. sqlparser would take a label such as `days` as its field.
+fn plain_interval(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    if !matches!(parser.ahead(1), Token::SingleQuotedString(_))
+        || is_any(parser.ahead(2), "year month day hour minute second")
+    {
+        return None;
+    }
+    parser.skip();
+    Some(parser.parse_value().map(|value| {
+        Expr::Interval(ast::Interval {
+            value: Box::new(Expr::Value(value)),
+            leading_field: None,
+            leading_precision: None,
+            last_field: None,
+            fractional_seconds_precision: None,
+        })
+    }))
 }
 
 /// `INTERVAL (digits) 'text'` as a cast: sqlparser drops the digits.

@@ -103,6 +103,16 @@ pub(crate) trait Grammar: Sized {
         }
     }
 
+    /// Consumes `word`, also if it is in quotes. PostgreSQL's grammar takes some of its fixed words as names.
+    fn eat_name(&mut self, word: &str) -> bool {
+        let is_next =
+            matches!(self.ahead(0), Token::Word(own) if own.value.eq_ignore_ascii_case(word));
+        if is_next {
+            self.skip();
+        }
+        is_next
+    }
+
     /// Consumes the first phrase in `choices` that matches the next tokens, and returns the value paired with it.
     fn choose<T: Copy>(&mut self, choices: &[(&str, T)]) -> Option<T> {
         let found = choices.iter().find(|(phrase, _)| self.eat(phrase));

@@ -24,12 +24,14 @@ pub mod print;
 pub mod query;
 mod rewrite;
 mod select;
+mod special_call;
 pub mod statement;
 pub mod stored;
 mod subquery;
 mod tokens;
 mod unicode;
 mod unsupported;
+mod word;
 
 pub use statement::{build, parse};
 

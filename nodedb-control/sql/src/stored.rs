@@ -4,7 +4,7 @@ use nodedb_types::{Failure, Result};
 use sqlparser::ast::{self, Expr};
 
 use crate::parse;
-use crate::print::{Print, text};
+use crate::print::{Print, exact_text, text};
 
 /// Prints an expression as the text to store in the catalog. Fails with 0A000 unless that text parses back to the same
 /// tree.
@@ -33,6 +33,8 @@ fn verified<T: Print + PartialEq>(tree: &T, parse: fn(&str) -> Result<T>) -> Res
     let text = text(tree);
     match parse(&text) {
         Ok(again) if again == *tree => Ok(text),
+        // The trees differ only in the quotes that the printer has added.
+        Ok(_) if parse(&exact_text(tree)).is_ok_and(|again| again == *tree) => Ok(text),
         _ => Err(Failure::unsupported(format!("\"{text}\" in a definition"))),
     }
 }

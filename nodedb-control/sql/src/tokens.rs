@@ -12,7 +12,6 @@
 //! The parsers get the tokens in a normal form: without white space, with one kind of string literal, and with
 //! operators cut as PostgreSQL cuts them.
 
-use sqlparser::keywords::Keyword;
 use sqlparser::tokenizer::{
     Location, Span, Token, TokenWithSpan, Tokenizer, TokenizerError, Whitespace,
 };
@@ -23,22 +22,6 @@ use crate::dialect::DIALECT;
 
 /// Bytes of the first piece that is read behind a cut operator.
 const PIECE_BYTES: usize = 64;
-
-/// The keywords that are values by themselves.
-const VALUE_KEYWORDS: [Keyword; 12] = [
-    Keyword::CURRENT_CATALOG,
-    Keyword::CURRENT_DATE,
-    Keyword::CURRENT_TIME,
-    Keyword::CURRENT_TIMESTAMP,
-    Keyword::CURRENT_USER,
-    Keyword::FALSE,
-    Keyword::LOCALTIME,
-    Keyword::LOCALTIMESTAMP,
-    Keyword::NULL,
-    Keyword::SESSION_USER,
-    Keyword::TRUE,
-    Keyword::USER,
-];
 
 /// Work of reading one token, in the units of [`budget`].
 const TOKEN_UNITS: usize = 8;
@@ -126,13 +109,6 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 minus.token = Token::Number(format!("-{digits}"), false);
                 continue;
             }
-            // Behind a dot every word is a name, as in `t.user`.
-            (Token::Word(mut word), [.., last])
-                if last.token == Token::Period && VALUE_KEYWORDS.contains(&word.keyword) =>
-            {
-                word.keyword = Keyword::NoKeyword;
-                Token::Word(word)
-            }
             // The older form of `f(a => 1)`.
             (Token::Assignment, _) => Token::RArrow,
             (Token::CustomBinaryOperator(symbol), _) if signs_begin(&symbol) < symbol.len() => {
@@ -148,6 +124,7 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
         is_new_line = false;
         tokens.push(TokenWithSpan::new(token, span));
     }
+    crate::word::clear_keywords(&mut tokens);
     Ok(tokens)
 }
 

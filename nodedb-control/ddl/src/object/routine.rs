@@ -567,7 +567,16 @@ pub fn find(ddl: &DdlContext, signature: &Signature) -> Result<Arc<Routine>> {
     };
     let types_shown: Vec<String> = types.iter().map(Declared::to_string).collect();
     let shown = format!("{name}({})", types_shown.join(", "));
-    match by_inputs.or_else(|| found.iter().find(by_all)) {
+    let by_all = found.iter().find(by_all);
+    if let (Some(one), Some(other)) = (by_inputs, by_all)
+        && one.id != other.id
+        && one.kind == other.kind
+        && one.name.schema() == other.name.schema()
+    {
+        let message = format!("{what} name \"{name}\" is not unique");
+        return Err(Failure::new(SqlState::AmbiguousFunction, message));
+    }
+    match by_inputs.or(by_all) {
         None => Err(Failure::new(
             SqlState::UndefinedFunction,
             format!("{what} {shown} does not exist"),

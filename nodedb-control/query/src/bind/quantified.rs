@@ -7,6 +7,8 @@ use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::quantified::QUANTIFIED;
 use nodedb_expr::type_name::array_type;
 use nodedb_expr::volatility::Volatility;
+use nodedb_types::datatype::table::tsquery::TSQUERY;
+use nodedb_types::datatype::table::tsvector::TSVECTOR;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator};
 use sqlparser::tokenizer::Span;
@@ -69,6 +71,9 @@ pub(super) fn over_elements(
     let (left, (right, _)) = (binder.expr(left)?, binder.array_operand(right)?);
     let element = match (type_of(&right), type_of(&left)) {
         (Some(DataType::Array(element)), _) => plain(element.into()),
+        // These operators take another type on their right side.
+        (None, Some(own)) if own == TSVECTOR && symbol(op)? == "@@" => TSQUERY,
+        (None, Some(DataType::Jsonb)) if symbol(op)? == "?" => DataType::Text(None),
         (None, own) => own.map_or(DataType::Text(None), plain),
         (Some(_), _) => {
             let message = "op ANY/ALL (array) requires array on right side";

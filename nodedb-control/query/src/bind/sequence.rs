@@ -14,7 +14,10 @@ use sqlparser::tokenizer::Span;
 
 use super::{Binder, catalog, define, resolve};
 
-pub(super) fn is_default(e: &ast::Expr) -> bool {
+pub(super) fn is_default(mut e: &ast::Expr) -> bool {
+    while let ast::Expr::Nested(inner) = e {
+        e = inner;
+    }
     matches!(e, ast::Expr::Identifier(ident)
         if ident.quote_style.is_none() && ident.value.eq_ignore_ascii_case("default"))
 }

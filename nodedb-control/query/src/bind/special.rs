@@ -81,7 +81,7 @@ impl Binder<'_> {
 
     pub(super) fn extract(&mut self, field: &ast::DateTimeField, e: &ast::Expr) -> Result<Expr> {
         let span = e.start();
-        let field = field.to_string().trim_matches('\'').to_lowercase();
+        let field = field.to_string().trim_matches(['\'', '"']).to_lowercase();
         let field = Expr::Constant(Value::Text(field), DataType::Text(None));
         let operand = self.expr(e)?;
         self.call("extract", vec![field, operand], span)

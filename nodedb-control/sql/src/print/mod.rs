@@ -24,6 +24,19 @@ pub fn text(tree: &(impl Print + ?Sized)) -> String {
     Edits::default().text(tree)
 }
 
+/// Works like [`text`], but adds no quotes to the names `begin`, `case` and `end`.
+pub(crate) fn exact_text(tree: &impl Print) -> String {
+    let mut printer = Printer {
+        text: String::new(),
+        edits: &Edits::default(),
+        replace: &mut |_| None,
+        type_name: &mut |_| None,
+        quotes_block_words: false,
+    };
+    tree.print(&mut printer);
+    printer.text
+}
+
 /// Prints a syntax tree as SQL text. `replace` is called for each type name that is not a keyword, and may return a
 /// replacement.
 pub fn with_type_names(
@@ -35,6 +48,7 @@ pub fn with_type_names(
         edits: &Edits::default(),
         replace: &mut |_| None,
         type_name: replace,
+        quotes_block_words: true,
     };
     tree.print(&mut printer);
     printer.text
@@ -78,6 +92,7 @@ impl Edits {
             edits: self,
             replace,
             type_name: &mut |_| None,
+            quotes_block_words: true,
         };
         tree.print(&mut printer);
         printer.text
@@ -90,6 +105,7 @@ pub struct Printer<'a> {
     edits: &'a Edits,
     replace: &'a mut dyn FnMut(&Expr) -> Option<Expr>,
     type_name: &'a mut dyn FnMut(&ObjectName) -> Option<ObjectName>,
+    quotes_block_words: bool,
 }
 
 impl Printer<'_> {
@@ -112,9 +128,10 @@ impl Printer<'_> {
     fn unedited(&mut self, name: &Ident) {
         match name.quote_style {
             // psql counts these words to find the end of `BEGIN ATOMIC`, also where they are names.
-            None if let Some(word) = ["begin", "case", "end"]
-                .into_iter()
-                .find(|word| name.value.eq_ignore_ascii_case(word)) =>
+            None if self.quotes_block_words
+                && let Some(word) = ["begin", "case", "end"]
+                    .into_iter()
+                    .find(|word| name.value.eq_ignore_ascii_case(word)) =>
             {
                 self.quoted('"', word)
             }

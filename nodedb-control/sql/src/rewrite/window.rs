@@ -5,6 +5,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 use super::{Tokens, phrase};
 use crate::extension::Exclusion;
 use crate::grammar::is_any;
+use crate::word::begins_window_clause;
 
 /// Rewrites `LATEST ON time PARTITION BY a, b` to a `QUALIFY` clause that keeps the last row of each partition.
 pub(super) fn latest(tokens: &mut Tokens) {
@@ -45,9 +46,7 @@ pub(super) fn exclusion(tokens: &mut Tokens) {
     tokens.take(0, length(&exclusion));
     let first = &tokens.done[open + 1];
     let base = match &first.token {
-        Token::Word(word) if !is_any(&first.token, "partition order rows range groups") => {
-            Some(word.to_ident(first.span))
-        }
+        Token::Word(word) if !begins_window_clause(&first.token) => Some(word.to_ident(first.span)),
         _ => None,
     };
     let name = TokenWithSpan::new(exclusion.with_base(base.as_ref()), first.span);

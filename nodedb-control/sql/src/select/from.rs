@@ -10,7 +10,7 @@ use sqlparser::tokenizer::Token;
 use crate::data_type::data_type;
 use crate::extension::clauses::{self, Sample};
 use crate::extension::{self, temporal};
-use crate::grammar::{Grammar, ParseResult, is, is_any};
+use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use crate::name::lowered;
 
 /// Words that name a table or an alias only in quotes or after `AS`: those that PostgreSQL reserves.
@@ -19,8 +19,7 @@ const RESERVED: &str = "where on join left inner order group limit for union and
     is isnull lateral like natural not notnull null offset only or outer returning right select similar some \
     table tablesample then to using when window with";
 /// Calls with a syntax or a typing of their own, which can also stand in `FROM`.
-const SPECIAL_CALLS: &str =
-    "cast coalesce nullif greatest least extract overlay position substring trim";
+const SPECIAL_CALLS: &str = "cast coalesce nullif greatest least extract overlay position substring trim treat normalize collation";
 const SPECIAL_VALUES: &str = "current_date current_time current_timestamp localtime localtimestamp current_user \
     current_role session_user user current_catalog current_schema";
 /// Most joins that may wait for their conditions at once, as two do in `a JOIN b JOIN c ON x ON y`. Each takes a level of
@@ -189,7 +188,9 @@ fn is_call(parser: &Parser) -> bool {
         end += 2;
     }
     let is_named = matches!(parser.ahead(0), Token::Word(_)) && !parser.sees("only");
-    is_named && is(parser.ahead(end), "(") || end == 1 && is_any(parser.ahead(0), SPECIAL_VALUES)
+    is_named && is(parser.ahead(end), "(")
+        || parser.sees("collation for (")
+        || end == 1 && is_any(parser.ahead(0), SPECIAL_VALUES)
 }
 
 /// Parses `[ONLY] name [*]` or `ONLY (name)`. The name may be that of a file, in single quotes.
@@ -242,9 +243,13 @@ fn function(parser: &mut Parser, lateral: bool, is_in_rows_from: bool) -> ParseR
     } else {
         let name = parser.qualified_name()?;
         parser.need("(")?;
+        parser.eat("all");
         (name, parser.parse_optional_args()?)
     };
     let with_ordinality = !is_in_rows_from && parser.eat("with ordinality");
+    if is_special && parser.sees("as (") {
+        return unsupported("a column definition list for this expression");
+    }
     // A list without an alias gives the relation the name of its function.
     let own = name.0.last().and_then(ast::ObjectNamePart::as_ident);
     let alias = match own.filter(|_| !is_special && parser.sees("as (")) {
@@ -294,7 +299,7 @@ fn alias(parser: &mut Parser) -> ParseResult<Option<TableAlias>> {
     let is_clause = |parser: &Parser| {
         is_any(parser.ahead(0), RESERVED)
             || parser.sees("asof") && is_any(parser.ahead(1), "join left")
-            || parser.sees("match_condition (")
+            || parser.sees("match_condition (") && !is_any(parser.ahead(3), ", )")
             || begins_qualify(parser)
     };
     if !explicit && (!matches!(parser.ahead(0), Token::Word(_)) || is_clause(parser)) {

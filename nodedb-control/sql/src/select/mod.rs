@@ -250,13 +250,27 @@ fn select(parser: &mut Parser) -> ParseResult<Box<ast::Select>> {
     // `QUALIFY` may stand on either side of `WINDOW`.
     select.qualify = parser.after("qualify", Grammar::expr)?;
     if parser.eat("window") {
-        select.named_window = parser.list(|parser| Ok(parser.parse_named_window()?))?;
+        select.named_window = parser.list(named_window)?;
         if select.qualify.is_none() {
             select.qualify = parser.after("qualify", Grammar::expr)?;
             select.window_before_qualify = true;
         }
     }
     Ok(select)
+}
+
+fn named_window(parser: &mut Parser) -> ParseResult<ast::NamedWindowDefinition> {
+    let name = parser.name()?;
+    parser.need("as (")?;
+    let first = parser.ahead(0);
+    let has_base = matches!(first, Token::Word(_)) && !crate::word::begins_window_clause(first);
+    let base = has_base.then(|| parser.name()).transpose()?;
+    let mut window = parser.parse_window_spec()?;
+    if let Some(second) = std::mem::replace(&mut window.window_name, base) {
+        return crate::grammar::invalid(format!("syntax error at or near \"{second}\""));
+    }
+    let window = ast::NamedWindowExpr::WindowSpec(window);
+    Ok(ast::NamedWindowDefinition(name, window))
 }
 
 /// Parses `SELECT`, its `DISTINCT` and its select list.

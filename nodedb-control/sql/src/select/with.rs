@@ -13,7 +13,8 @@ pub(crate) fn with(
     body: fn(&mut Parser) -> ParseResult<Box<ast::Query>>,
 ) -> ParseResult<ast::With> {
     let with_token = parser.keyword("with")?;
-    let recursive = !parser.sees("recursive as") && parser.eat("recursive");
+    let recursive =
+        !parser.sees("recursive as") && !parser.sees("recursive (") && parser.eat("recursive");
     let cte_tables = parser.list(|parser| {
         let name = parser.name()?;
         let columns = parser.optional_names()?.into_iter();

@@ -132,7 +132,14 @@ fn read_clause(
 fn function(parser: &mut Parser) -> ParseResult<ObjectName> {
     match parser.ahead(0) {
         Token::SingleQuotedString(_) => Ok(crate::name::ident(&parser.string()?).into()),
-        _ => parser.qualified_name(),
+        _ => {
+            let name = parser.qualified_name()?;
+            // PostgreSQL ignores a list of types after the name.
+            if parser.sees("(") {
+                skip_value(parser);
+            }
+            Ok(name)
+        }
     }
 }
 

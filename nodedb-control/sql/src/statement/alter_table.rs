@@ -300,7 +300,13 @@ fn operation(parser: &mut Parser) -> ParseResult<Operation> {
     } else if parser.eat("set") {
         Operation::SetOptions(table::options(parser)?)
     } else if parser.eat("reset") {
-        Operation::ResetOptions(parser.in_parentheses(|parser| parser.list(table::option_name))?)
+        Operation::ResetOptions(parser.in_parentheses(|parser| {
+            let names = parser.list(table::option_name)?;
+            if parser.sees("=") {
+                return invalid("RESET must not include values for parameters");
+            }
+            Ok(names)
+        })?)
     } else {
         return parser.unexpected("an operation");
     })
@@ -444,7 +450,7 @@ fn tuning(parser: &mut Parser) -> ParseResult<bool> {
     } else if parser.eat("set storage") {
         if !["plain", "external", "extended", "main"]
             .iter()
-            .any(|word| parser.eat(word))
+            .any(|word| parser.eat_name(word))
         {
             return parser.unexpected("PLAIN, EXTERNAL, EXTENDED or MAIN");
         }

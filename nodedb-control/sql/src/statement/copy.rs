@@ -75,9 +75,9 @@ pub(super) fn copy(parser: &mut Parser) -> ParseResult<Statement> {
         );
     }
     parser.need("from")?;
-    let file = if parser.eat("stdin") {
+    let file = if eat_client(parser) {
         None
-    } else if parser.eat("program") || parser.eat("stdout") {
+    } else if parser.eat("program") {
         return unsupported("COPY from anything but STDIN or a file");
     } else {
         Some(parser.string()?)
@@ -99,7 +99,7 @@ fn copy_to(
     query: ast::Statement,
     binary: Option<(String, CopyValue)>,
 ) -> ParseResult<Statement> {
-    let file = if parser.eat("stdout") {
+    let file = if eat_client(parser) {
         None
     } else if parser.eat("program") {
         return unsupported("COPY to a program");
@@ -115,17 +115,31 @@ fn copy_to(
     })))
 }
 
+/// Both words mean the client, in either direction.
+fn eat_client(parser: &mut Parser) -> bool {
+    parser.eat("stdin") || parser.eat("stdout")
+}
+
 fn options(parser: &mut Parser) -> ParseResult<Vec<(String, CopyValue)>> {
-    let with = parser.eat("with");
-    if !parser.eat("(") {
-        return old_options(parser, with);
+    let mut options = Vec::new();
+    if parser.eat("using delimiters") || parser.eat("delimiters") {
+        options.push(("delimiter".to_owned(), CopyValue::Text(parser.string()?)));
     }
-    let mut options = vec![option(parser)?];
-    while parser.eat(",") {
-        options.push(option(parser)?);
-    }
-    parser.need(")")?;
+    parser.eat("with");
+    options.extend(if parser.sees("(") {
+        parser.in_parentheses(|parser| parser.list(option))?
+    } else {
+        old_options(parser)?
+    });
     Ok(options)
+}
+
+/// A name in the list of an option, which may be written as a string.
+fn listed_name(parser: &mut Parser) -> ParseResult<ast::Ident> {
+    match parser.ahead(0) {
+        Token::SingleQuotedString(_) => Ok(ast::Ident::with_quote('"', parser.string()?)),
+        _ => parser.name(),
+    }
 }
 
 fn is_end(token: &Token) -> bool {
@@ -137,7 +151,9 @@ fn option(parser: &mut Parser) -> ParseResult<(String, CopyValue)> {
     let name = parser.name()?.value.to_ascii_lowercase();
     let value = match parser.peek_token_ref().token {
         ref token if is_end(token) => CopyValue::None,
-        Token::LParen => CopyValue::Columns(parser.names()?),
+        Token::LParen => {
+            CopyValue::Columns(parser.in_parentheses(|parser| parser.list(listed_name))?)
+        }
         Token::Mul => CopyValue::Text(parser.next_token().to_string()),
         _ => CopyValue::Text(text(parser)?),
     };
@@ -146,10 +162,13 @@ fn option(parser: &mut Parser) -> ParseResult<(String, CopyValue)> {
 
 /// A literal or a word.
 fn text(parser: &mut Parser) -> ParseResult<String> {
+    if let Some(number) = parser.number() {
+        return Ok(number);
+    }
     let next = parser.next_token();
     match next.token {
         Token::SingleQuotedString(text) => Ok(text),
-        Token::Number(number, _) => Ok(number),
+
         Token::Word(word) => Ok(match word.quote_style {
             Some(_) => word.value,
             None => word.value.to_ascii_lowercase(),
@@ -159,7 +178,7 @@ fn text(parser: &mut Parser) -> ParseResult<String> {
 }
 
 /// Words without parentheses, as they were before release 9.0: `CSV HEADER DELIMITER ';'`.
-fn old_options(parser: &mut Parser, with: bool) -> ParseResult<Vec<(String, CopyValue)>> {
+fn old_options(parser: &mut Parser) -> ParseResult<Vec<(String, CopyValue)>> {
     let mut options = Vec::new();
     let mut add = |name: &str, value| options.push((name.to_owned(), value));
     let word = |word: &str| CopyValue::Text(word.to_owned());
@@ -198,9 +217,7 @@ fn old_options(parser: &mut Parser, with: bool) -> ParseResult<Vec<(String, Copy
             add(name, CopyValue::Text(text(parser)?));
         }
     }
-    if options.is_empty() && with {
-        return parser.unexpected("an option");
-    }
+
     Ok(options)
 }
 

@@ -191,7 +191,7 @@ fn insert(parser: &mut Parser) -> ParseResult<ast::Statement> {
     } else if extension::insert_columns(&columns).0.is_empty() && parser.eat("default values") {
         None
     } else {
-        Some(source::query(parser)?)
+        Some(without_parentheses(source::query(parser)?))
     };
     Ok(ast::Statement::Insert(ast::Insert {
         insert_token,
@@ -224,6 +224,21 @@ fn insert(parser: &mut Parser) -> ParseResult<ast::Statement> {
         multi_table_when_clauses: Vec::new(),
         multi_table_else_clause: None,
     }))
+}
+
+/// Removes the parentheses of `(VALUES …)`, whose rows may have `DEFAULT` too.
+fn without_parentheses(query: Box<ast::Query>) -> Box<ast::Query> {
+    let has_clauses = query.with.is_some()
+        || query.order_by.is_some()
+        || query.limit_clause.is_some()
+        || query.fetch.is_some()
+        || !query.locks.is_empty();
+    match &*query.body {
+        SetExpr::Query(inner) if !has_clauses && matches!(*inner.body, SetExpr::Values(_)) => {
+            inner.clone()
+        }
+        _ => query,
+    }
 }
 
 fn conflict(parser: &mut Parser) -> ParseResult<ast::OnInsert> {

@@ -148,6 +148,7 @@ fn granting(parser: &mut Parser, is_grant: bool) -> ParseResult<GrantStatement> 
             change: passing(parser, is_grant, only_option)?,
         });
     }
+
     let what = parser.list(wanted)?;
     parser.need("on")?;
     let on = objects(parser)?;
@@ -159,7 +160,7 @@ fn granting(parser: &mut Parser, is_grant: bool) -> ParseResult<GrantStatement> 
 }
 
 fn wanted(parser: &mut Parser) -> ParseResult<Wanted> {
-    parser.refuse(&["alter system", "set"], " as a privilege")?;
+    parser.refuse(&["alter system", "set", "rule"], " as a privilege")?;
     let privilege = if parser.eat("all privileges") || parser.eat("all") {
         None
     } else if parser.eat("delete history") {
@@ -218,16 +219,16 @@ pub(super) fn objects(parser: &mut Parser) -> ParseResult<Objects> {
     if is_named && parser.eat("model") {
         return Ok(Objects::Models(idents(parser)?));
     }
-    if parser.eat("sequence") {
+    if is_named && parser.eat("sequence") {
         return Ok(Objects::Sequences(names(parser)?));
     }
-    if parser.eat("schema") {
+    if is_named && parser.eat("schema") {
         return Ok(Objects::Schemas(idents(parser)?));
     }
-    if parser.eat("database") {
+    if is_named && parser.eat("database") {
         return Ok(Objects::Databases(idents(parser)?));
     }
-    if parser.eat("change stream") || parser.eat("stream") {
+    if is_named && (parser.eat("change stream") || parser.eat("stream")) {
         return Ok(Objects::Streams(idents(parser)?));
     }
     if is_named && (parser.eat("type") || parser.eat("domain")) {
@@ -239,7 +240,7 @@ pub(super) fn objects(parser: &mut Parser) -> ParseResult<Objects> {
             return unsupported(what);
         }
     }
-    let _ = parser.eat("table") || parser.eat("collection");
+    let _ = parser.eat("table") || is_named && parser.eat("collection");
     Ok(Objects::Tables(names(parser)?))
 }
 

@@ -164,7 +164,10 @@ fn skip_command_options(parser: &mut Parser) -> ParseResult<()> {
         if !parser.eat("verbose") && !parser.eat("concurrently") {
             return parser.unexpected("VERBOSE or CONCURRENTLY");
         }
-        if parser.number().is_none() && is_any(parser.ahead(0), "true false on off") {
+        if parser.number().is_none()
+            && (is_any(parser.ahead(0), "true false on off")
+                || matches!(parser.ahead(0), Token::SingleQuotedString(_)))
+        {
             parser.skip();
         }
         Ok(())

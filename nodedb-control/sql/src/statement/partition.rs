@@ -1,6 +1,7 @@
 //! `PARTITION BY`, `PARTITION OF` and the bounds of partitions.
 
 use nodedb_types::partition::{Bound, Limit, Strategy};
+use nodedb_types::{Failure, SqlState};
 use sqlparser::ast::{Expr, Ident, ObjectName, Value};
 use sqlparser::parser::Parser;
 
@@ -24,8 +25,13 @@ pub struct PartitionOf {
 
 /// Reads what follows `PARTITION BY`.
 pub(super) fn by(parser: &mut Parser) -> ParseResult<PartitionBy> {
-    let Some(strategy) = parser.choose(&Strategy::ALL) else {
-        return parser.unexpected("RANGE, LIST or HASH");
+    let Some((_, strategy)) = Strategy::ALL
+        .into_iter()
+        .find(|(word, _)| parser.eat_name(word))
+    else {
+        let name = crate::name::lowered(&parser.name()?);
+        let message = format!("unrecognized partitioning strategy \"{name}\"");
+        return Err(Failure::new(SqlState::InvalidParameterValue, message).into());
     };
     let element = |parser: &mut Parser| {
         let element = super::index::element(parser)?;

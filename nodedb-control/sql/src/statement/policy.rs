@@ -45,6 +45,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
 
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter policy")?;
+    parser.refuse(&["if exists"], " in ALTER POLICY")?;
     about(parser, |parser| {
         match parser.after("rename to", Grammar::name)? {
             Some(to) => Ok(Action::Rename(to)),
@@ -80,8 +81,8 @@ fn about(
 fn definition(parser: &mut Parser) -> ParseResult<Action> {
     let mut is_permissive = true;
     if parser.eat("as") {
-        is_permissive = parser.eat("permissive");
-        if !is_permissive && !parser.eat("restrictive") {
+        is_permissive = parser.eat_name("permissive");
+        if !is_permissive && !parser.eat_name("restrictive") {
             return parser.unexpected("PERMISSIVE or RESTRICTIVE");
         }
     }

@@ -161,7 +161,7 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
     parser.eat("with");
     loop {
         let next = match &parser.peek_token_ref().token {
-            Token::Word(word) if word.quote_style.is_none() => word.value.to_ascii_lowercase(),
+            Token::Word(word) => word.value.to_ascii_lowercase(),
             _ => return Ok(options),
         };
         let bare = next.strip_prefix("no").unwrap_or(&next);
@@ -172,7 +172,8 @@ fn options(parser: &mut Parser) -> ParseResult<Options> {
             options.rights.push((*right, next == right.word()));
         } else if parser.eat("connection limit") {
             once(options.connections_max.is_none())?;
-            let is_unlimited = parser.consume_token(&Token::Minus);
+            let is_unlimited =
+                !parser.consume_token(&Token::Plus) && parser.consume_token(&Token::Minus);
             let most = u32::try_from(parser.parse_literal_uint()?);
             let most =
                 most.map_err(|_| Failure::new(SqlState::NumericOutOfRange, "value out of range"))?;

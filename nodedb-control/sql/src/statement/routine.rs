@@ -392,10 +392,10 @@ fn options(parser: &mut Parser, is_new: bool) -> ParseResult<Vec<RoutineOption>>
             RoutineOption::Cost(number(parser)?)
         } else if parser.eat("rows") {
             RoutineOption::Rows(number(parser)?)
-        } else if parser.eat("reset all") {
-            RoutineOption::ResetAll
         } else if parser.eat("reset") {
-            RoutineOption::Set(option_name(parser)?, None)
+            setting::named(parser)?.map_or(RoutineOption::ResetAll, |name| {
+                RoutineOption::Set(name, None)
+            })
         } else if parser.sees("set") {
             set(parser)?
         } else {

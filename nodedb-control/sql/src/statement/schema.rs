@@ -2,6 +2,7 @@
 
 use sqlparser::ast::{Ident, ObjectName};
 use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
 
 use super::Statement;
 use super::alter_table::AlterTable;
@@ -139,6 +140,8 @@ pub(super) fn create_schema(parser: &mut Parser) -> ParseResult<Statement> {
         if ![
             "create table",
             "create view",
+            "create recursive view",
+            "create constraint trigger",
             "create index",
             "create sequence",
             "create trigger",
@@ -196,6 +199,11 @@ pub(super) fn drop_names(parser: &mut Parser, kind: DropKind) -> ParseResult<Sta
         parser.eat("if exists"),
         parser.list(Grammar::qualified_name)?,
     );
+    if matches!(kind, DropKind::Type | DropKind::Domain)
+        && (is_any(parser.ahead(0), "( array") || *parser.ahead(0) == Token::LBracket)
+    {
+        return unsupported("an array or a modifier in the name of a type to drop");
+    }
     Ok(SchemaStatement::Drop(DropStatement {
         kind,
         names,

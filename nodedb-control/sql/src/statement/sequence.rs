@@ -99,10 +99,14 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
 /// Parses sequence options until the next word is not an option.
 pub(super) fn options(parser: &mut Parser) -> ParseResult<Options> {
     let mut options = Vec::new();
-    while let Some(option) = option(parser)? {
-        options.push(option);
+    loop {
+        match option(parser)? {
+            Some(option) => options.push(option),
+            // `pg_dump` writes these for identity columns. Every sequence is logged here.
+            None if parser.eat("logged") || parser.eat("unlogged") => {}
+            None => return Ok(Options(options)),
+        }
     }
-    Ok(Options(options))
 }
 
 pub(super) fn option(parser: &mut Parser) -> ParseResult<Option<SequenceOption>> {

@@ -4,7 +4,7 @@ use sqlparser::ast::{self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments
 
 use super::Statement;
 use super::table::{option_name, phrase_of};
-use crate::grammar::{Grammar, ParseResult, is_any};
+use crate::grammar::{Grammar, ParseResult, is, is_any};
 use crate::name::{fold, lowered};
 use crate::print::{Literal, Name, Print, Printer, when};
 use nodedb_types::quote::quoted;
@@ -193,6 +193,10 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
         .flatten()
     {
         Some(("timezone", _)) if parser.eat("interval") => {
+            if parser.sees("(") {
+                // An offset has no fractions of a second.
+                parser.parse_optional_precision()?;
+            }
             let interval = parser.string()?;
             let _ = parser.eat("hour to minute") || parser.eat("hour");
             return Ok(SettingStatement::SetZoneOffset { interval, is_local }.into());
@@ -209,7 +213,8 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
             (name, "default")
         }
     };
-    let value = if parser.eat("default") || parser.eat(default) {
+    let is_omitted = parser.is_at_end() && is(&parser.get_current_token().token, "names");
+    let value = if is_omitted || parser.eat("default") || parser.eat(default) {
         None
     } else {
         Some(
@@ -260,7 +265,7 @@ fn value(parser: &mut Parser, is_name: bool) -> ParseResult<String> {
 }
 
 /// The setting of `SHOW` or `RESET`; `None` for `ALL`.
-fn named(parser: &mut Parser) -> ParseResult<Option<String>> {
+pub(super) fn named(parser: &mut Parser) -> ParseResult<Option<String>> {
     let special = parser.choose(&[
         ("all", None),
         ("time zone", Some("timezone")),

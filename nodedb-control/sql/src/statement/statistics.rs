@@ -5,7 +5,7 @@ use sqlparser::parser::Parser;
 
 use super::Statement;
 use super::object::ObjectStatement;
-use crate::grammar::{Grammar, ParseResult};
+use crate::grammar::{Grammar, ParseResult, unsupported};
 use crate::print::{Print, Printer, Words, items, when};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -47,7 +47,15 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("on")?;
     let parts = parser.list(Grammar::expr)?;
     parser.need("from")?;
-    let table = parser.qualified_name()?;
+    let is_named = !parser.sees("(");
+    let table = match is_named.then(|| parser.table_name()).transpose()? {
+        Some((table, _)) if parser.is_at_end() => table,
+        _ => {
+            return unsupported(
+                "anything but the name of one table after FROM in CREATE STATISTICS",
+            );
+        }
+    };
     let new = CreateStatistics {
         name,
         if_not_exists,

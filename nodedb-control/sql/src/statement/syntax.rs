@@ -283,12 +283,21 @@ static NOTHING_TO_DROP: &[Syntax] = &[
 /// Words that may stand between `CREATE` and the kind of object.
 const MODIFIERS: &str = "or replace global local temp temporary unlogged unique trusted";
 
+/// The starts of statements whose second word is a scope, which does not affect the match either.
+const SCOPED: [&str; 3] = [
+    "set session transaction",
+    "set session session characteristics",
+    "set local session characteristics",
+];
+
 /// Looks up the statement at the parser's position in the table of supported statements.
 pub(crate) fn find(parser: &Parser) -> ParseResult<&'static Syntax> {
     let modifiers = if parser.sees("create") {
         (1..5)
             .take_while(|at| is_any(parser.ahead(*at), MODIFIERS))
             .count()
+    } else if parser.sees("set") {
+        usize::from(SCOPED.iter().any(|words| parser.sees(words)))
     } else {
         0
     };
@@ -296,7 +305,9 @@ pub(crate) fn find(parser: &Parser) -> ParseResult<&'static Syntax> {
     let sees =
         |from: usize, words: &str| words.split(' ').zip(from..).all(|(w, at)| is(word(at), w));
     let mut all = STATEMENTS.iter().chain(NOTHING_TO_DROP);
-    if let Some(syntax) = all.find(|syntax| sees(0, syntax.words)) {
+    // The name of a setting may begin with the last word of a statement, as in `SHOW jobs.limit`.
+    let is_setting = |words: &str| words.contains(' ') && is(word(words.split(' ').count()), ".");
+    if let Some(syntax) = all.find(|syntax| sees(0, syntax.words) && !is_setting(syntax.words)) {
         return Ok(syntax);
     }
     parser.refuse(UNSUPPORTED, "")?;

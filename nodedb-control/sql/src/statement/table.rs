@@ -618,6 +618,8 @@ fn constraint_body(
 fn excluded_element(parser: &mut Parser) -> ParseResult<(Element, String)> {
     let (element, mut operator) = (index::element(parser)?, String::new());
     parser.need("with")?;
+    let is_enclosed = parser.eat("operator (");
+    parser.eat("pg_catalog .");
     while !is_any(parser.ahead(0), ", )") {
         let part = parser.ahead(0).to_string();
         if !part.bytes().all(|byte| b"+-*/<>=~!@#%^&|?".contains(&byte)) {
@@ -626,7 +628,9 @@ fn excluded_element(parser: &mut Parser) -> ParseResult<(Element, String)> {
         operator.push_str(&part);
         parser.skip();
     }
-    if operator.is_empty() {
+    if is_any(parser.ahead(1), ".") {
+        unsupported("an operator of another schema in an exclusion constraint")
+    } else if operator.is_empty() || is_enclosed && !parser.eat(")") {
         parser.unexpected("an operator")
     } else {
         Ok((element, operator))
@@ -675,7 +679,11 @@ pub(super) fn timing(parser: &mut Parser) -> ParseResult<ReferenceTiming> {
     let mut is_deferrable = parser.choose(&deferrable);
     let is_deferred =
         parser.choose(&[("initially deferred", true), ("initially immediate", false)]);
-    is_deferrable = is_deferrable.or_else(|| parser.choose(&deferrable));
+    while let Some(again) = parser.choose(&deferrable) {
+        if *is_deferrable.get_or_insert(again) != again {
+            return invalid("conflicting constraint properties");
+        }
+    }
     parser.refuse(&["not enforced"], "")?;
     Ok(match (is_deferrable, is_deferred) {
         (Some(false), Some(true)) => {

@@ -1,6 +1,7 @@
 //! The statements that begin, end and shape transactions, with all that PostgreSQL's grammar has.
 
 use sqlparser::parser::Parser;
+use sqlparser::tokenizer::Token;
 
 use super::Statement;
 use super::table::phrase_of;
@@ -186,8 +187,11 @@ pub(super) fn savepoint(parser: &mut Parser) -> ParseResult<Statement> {
 }
 
 pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
+    parser.refuse(&["set local session characteristics"], "")?;
     parser.need("set")?;
-    parser.eat("local");
+    if !parser.sees("session characteristics") {
+        let _ = parser.eat("local") || parser.eat("session");
+    }
     if parser.eat("transaction snapshot") {
         return Ok(Statement::Transaction(Control::SetSnapshot(
             parser.string()?,
@@ -228,7 +232,9 @@ fn work(parser: &mut Parser) {
 
 /// `[SAVEPOINT] name`.
 fn name(parser: &mut Parser) -> ParseResult<String> {
-    parser.eat("savepoint");
+    if matches!(parser.ahead(1), Token::Word(_)) {
+        parser.eat("savepoint");
+    }
     Ok(crate::name::fold(&parser.name()?)?)
 }
 

@@ -264,7 +264,12 @@ fn domain_change(parser: &mut Parser) -> ParseResult<DomainChange> {
         if !is_set && !is_any(parser.ahead(0), "constraint check unique primary") {
             return parser.unexpected("a constraint");
         }
-        match domain_clause(parser)? {
+        let clause = domain_clause(parser)?;
+        if !is_set && super::table::timing(parser)? != nodedb_types::schema::ReferenceTiming::Always
+        {
+            return unsupported("a deferrable check constraint");
+        }
+        match clause {
             check @ DomainClause::Check(..) if parser.eat("not valid") => {
                 DomainChange::AddNotValid(check)
             }
