@@ -226,8 +226,10 @@ async fn write_statements(
         out.empty_line()?;
     }
     let readable = || tables.iter().filter(|own| !lost.contains(&own.name));
+    let mut of_extensions = Vec::new();
     if !dump.schema_only {
         ask(client, "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+        of_extensions = extension::write_rows(client, out).await?;
     }
     // A view may need the history of a table, so the rows of such a table cannot wait for the views.
     let versioned = history::tables(client).await?;
@@ -250,7 +252,7 @@ async fn write_statements(
         ask(client, "COMMIT").await?;
     }
     // Whatever value is in a row was taken from its sequence before.
-    for name in sequences {
+    for name in sequences.iter().chain(&of_extensions) {
         let position = ask(client, &format!("SELECT last_value, is_called FROM {name}")).await?;
         let [position] = &position[..] else {
             bail!("the sequence {name} was dropped during the dump");

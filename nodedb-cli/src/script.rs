@@ -81,6 +81,10 @@ impl<R: Read> Script<R> {
         while let Some(line) = self.next_line()? {
             if split::is_blank(&text) {
                 (text, begin) = (String::new(), self.line);
+                // No other command is ever run here, so these have nothing to restrict.
+                if std::str::from_utf8(&line).is_ok_and(split::is_restriction) {
+                    continue;
+                }
                 if line.starts_with(b"\\") {
                     bail!("line {}: backslash commands need psql", self.line);
                 }

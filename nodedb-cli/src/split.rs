@@ -112,6 +112,12 @@ pub fn first_boundary(text: &str, stops_at_backslash: bool) -> Option<Token<'_>>
     None
 }
 
+/// Whether a line is one of the commands `\restrict KEY` and `\unrestrict KEY`, between which pg_dump puts its output.
+pub fn is_restriction(line: &str) -> bool {
+    let words = Vec::from_iter(line.split_whitespace());
+    matches!(words[..], ["\\restrict" | "\\unrestrict", key] if key.chars().all(char::is_alphanumeric))
+}
+
 /// Follows the words of a statement to tell whether they are in the unquoted body of a routine. Like psql, it takes
 /// every unquoted `end` for the keyword, so both split a dump at the same places.
 #[derive(Default)]

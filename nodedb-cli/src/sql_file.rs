@@ -125,6 +125,11 @@ pub fn statements(mut text: &str) -> Result<(Vec<Statement<'_>>, &str)> {
             return Ok((all, lead));
         }
         line += lead.matches('\n').count();
+        let (first, after) = start.split_at(start.find('\n').unwrap_or(start.len()));
+        if split::is_restriction(first) {
+            text = after;
+            continue;
+        }
         let (sql, mut rest) = match split::first_boundary(start, true) {
             Some(end) if end.is(";") => (&start[..end.start], &start[end.end()..]),
             Some(_) => bail!("line {line}: backslash commands need psql"),
@@ -181,6 +186,8 @@ mod tests {
             ("-- migrate:up\nA;\nB\n-- migrate:down\nC;\nD;", Some(2)),
             ("-- migrate:down\nB;\n-- migrate:up\nA;", None),
             ("-- a comment\rA;\rB;", Some(2)),
+            ("\\restrict k1\nA;\n\\unrestrict k1\n", Some(1)),
+            ("\\restrict k1 \\! id\nA;", None),
         ] {
             assert_eq!(
                 statements(text).ok().map(|(all, _)| all.len()),

@@ -85,6 +85,8 @@ pub struct Config {
     pub cluster: ClusterSettings,
     /// The web origins from which a browser page may call the HTTP API (CORS).
     pub http_allow_origin: nodedb_protocol::http::Origins,
+    /// The folder with the control files and scripts of extensions.
+    pub extension_dir: Option<PathBuf>,
     /// A file with the superuser's password.
     pub superuser_password: Option<PathBuf>,
     /// The maximum number of WAL bytes to retain after a backup, for use by the next backup. 0 retains none, and `None`
@@ -423,6 +425,15 @@ pub static SETTINGS: &[Setting] = &[
         },
     },
     Setting {
+        name: "extension_dir",
+        help: "folder with the control files and SQL scripts of extensions",
+        default: "none",
+        set: |c, v| {
+            c.extension_dir = (!matches!(v, "" | "none")).then(|| v.into());
+            Ok(())
+        },
+    },
+    Setting {
         name: "outbound_allow",
         help: "private hosts that webhooks and models may reach, such as localhost,10.1.0.0/16",
         default: "only public addresses",
@@ -649,6 +660,7 @@ impl Default for Config {
             disk_reserve: None,
             reply_retention: Duration::from_secs(24 * 3600),
             http_allow_origin: Default::default(),
+            extension_dir: None,
             superuser_password: None,
             consumers: ConsumerConfig {
                 runners: 1,

@@ -22,7 +22,7 @@ use crate::time::MachineTime;
 const PIPE_BYTES: usize = 256 << 10;
 
 /// The settings that have an effect on an embedded node.
-pub const EMBEDDED_SETTINGS: [&str; 9] = [
+pub const EMBEDDED_SETTINGS: [&str; 10] = [
     "shards",
     "cores",
     "io",
@@ -30,6 +30,7 @@ pub const EMBEDDED_SETTINGS: [&str; 9] = [
     "temp_file_limit",
     "checkpoint_log",
     "backup_log",
+    "extension_dir",
     "outbound_allow",
     "consumer_runners",
 ];

@@ -15,6 +15,7 @@ pub mod memory;
 pub mod node;
 mod planes;
 mod planted;
+mod postgres_settings;
 mod process;
 pub mod processors;
 pub mod reload;

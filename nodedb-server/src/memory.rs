@@ -5,6 +5,8 @@
 
 use std::path::Path;
 
+use nodedb_types::limits::{BUFFER_POOL_BYTES_MIN, CORE_BUFFER_BYTES, PROCESS_BYTES};
+
 use crate::config::Config;
 
 /// Where it cannot be found out, bytes.
@@ -13,6 +15,18 @@ const UNKNOWN: u64 = 2 << 30;
 /// Returns the node's total memory limit in bytes, for statements, rows, keys and indexes together.
 pub fn of_node(config: &Config) -> u64 {
     config.memory.unwrap_or_else(|| of_host() / 2)
+}
+
+/// Returns the bytes that each core has for data. Statements have a quarter of the memory, and the process needs some for itself.
+pub(crate) fn of_data(config: &Config, cores: u16) -> usize {
+    let memory = usize::try_from(of_node(config)).unwrap_or(usize::MAX);
+    let of_core = (memory / 4 * 3).saturating_sub(PROCESS_BYTES) / usize::from(cores);
+    of_core.saturating_sub(CORE_BUFFER_BYTES)
+}
+
+/// Returns the largest size of each core's buffer pool, in bytes.
+pub(crate) fn of_buffer_pool(config: &Config, cores: u16) -> usize {
+    (of_data(config, cores) / 3 * 2).max(BUFFER_POOL_BYTES_MIN)
 }
 
 /// Returns the memory of the machine, or the limit of the process's cgroup, in bytes.

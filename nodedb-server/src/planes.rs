@@ -541,13 +541,8 @@ fn core_template(data_dir: &DataDir, layout: &Layout, settings: &Config) -> Resu
     if let Some(bytes) = settings.backup_log {
         config.backup_log_bytes = bytes;
     }
-    // Statements have a quarter, and the process needs some for itself. The rest is for data.
-    let memory = usize::try_from(memory::of_node(settings)).unwrap_or(usize::MAX);
-    let of_core =
-        (memory / 4 * 3).saturating_sub(limits::PROCESS_BYTES) / usize::from(layout.cores);
-    config.data_bytes_max = of_core.saturating_sub(limits::CORE_BUFFER_BYTES);
-    config.buffer_pool_bytes_max =
-        (config.data_bytes_max / 3 * 2).max(limits::BUFFER_POOL_BYTES_MIN);
+    config.data_bytes_max = memory::of_data(settings, layout.cores);
+    config.buffer_pool_bytes_max = memory::of_buffer_pool(settings, layout.cores);
     config.fixed_bytes_max = config
         .data_bytes_max
         .saturating_sub(limits::BUFFER_POOL_BYTES_MIN)

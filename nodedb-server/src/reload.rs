@@ -4,7 +4,6 @@
 //! file before it applies anything, so a bad file changes nothing. A setting that is not in [`RELOADED`] keeps its value,
 //! and is reported as pending until a restart.
 
-use std::path::Path;
 use std::time::Duration;
 
 use nodedb_query::settings::parse_duration;
@@ -12,7 +11,7 @@ use nodedb_query::settings::server::{Class, SLOW_STATEMENTS, ServerSetting};
 use nodedb_types::Result;
 
 use crate::config::{self, Config, Given, SETTINGS, SWITCHES, Setting};
-use crate::{log, memory};
+use crate::{log, memory, postgres_settings};
 
 /// Copies one setting from a new configuration to the current one.
 type Apply = fn(&mut Config, &Config);
@@ -22,6 +21,7 @@ type Apply = fn(&mut Config, &Config);
 const RELOADED: &[(&str, Class, Apply)] = &[
     ("archive_every", Class::Reload, |c, new| c.backups.archive_every.set(new.backups.archive_every.get())),
     ("archive_keep", Class::Reload, |c, new| c.backups.archive_keep.set(new.backups.archive_keep.get())),
+    ("extension_dir", Class::Reload, |c, new| c.extension_dir.clone_from(&new.extension_dir)),
     ("host_names", Class::Reload, |c, new| c.proxies.set(new.proxies.get())),
     ("http_allow_origin", Class::Reload, |c, new| c.http_allow_origin.replace(&new.http_allow_origin)),
     ("log_file", Class::Reload, |c, new| c.log.file.clone_from(&new.log.file)),
@@ -114,38 +114,14 @@ pub(crate) fn describe(config: &Config, pending: &[&str]) -> Vec<ServerSetting> 
             },
             description: setting.help,
             is_pending: pending.contains(&setting.name),
+            is_public: setting.class() == Class::Session,
         }
     };
     SETTINGS
         .iter()
         .map(describe)
-        .chain(postgres_names(config))
+        .chain(postgres_settings::describe(config))
         .collect()
-}
-
-/// Describes the server's address and paths under the names by which PostgreSQL's tools ask for them.
-fn postgres_names(config: &Config) -> [ServerSetting; 4] {
-    let absolute = |path: Option<&Path>| {
-        let path = path.and_then(|path| std::path::absolute(path).ok());
-        path.unwrap_or_default().display().to_string()
-    };
-    #[rustfmt::skip]
-    let all = [
-        ("config_file", absolute(config.file.as_deref()), "absolute path of the configuration file"),
-        ("data_directory", absolute(Some(config.data_dir.as_path())), "absolute path of data_dir"),
-        ("listen_addresses", config.listen.to_string(), "the value of listen"),
-        ("unix_socket_directories", absolute(config.unix_socket_dir.as_deref()), "absolute path of unix_socket_dir"),
-    ];
-    all.map(|(name, value, description)| ServerSetting {
-        name,
-        value,
-        unit: None,
-        kind: "string",
-        class: Class::Start,
-        source: "override",
-        description,
-        is_pending: false,
-    })
 }
 
 /// Returns the value of a setting, its type and its unit. The type of most settings follows from their default. A default
@@ -167,6 +143,11 @@ fn typed(config: &Config, setting: &Setting) -> (String, &'static str, Option<&'
         "shards" => integer(config.shards.map(u64::from), None),
         "memory" => integer(Some(memory::of_node(config)), Some("B")),
         "data_dir" => (config.data_dir.display().to_string(), "string", None),
+        "extension_dir" => (
+            postgres_settings::absolute(config.extension_dir.as_deref()),
+            "string",
+            None,
+        ),
         "trace_ratio" => (text.to_owned(), "real", None),
         name if SWITCHES.contains(&name) => {
             let is_on = config::on_or_off(text) == Ok(true);

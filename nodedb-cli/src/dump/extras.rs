@@ -9,11 +9,13 @@ use super::{Dump, Gap, Object, Script, access, ask, literal, table};
 /// The name, the locale of ICU if there is one, the owner, the comment and whether it is deterministic.
 const COLLATIONS: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.collname), c.colliculocale, \
      quote_ident(pg_get_userbyid(c.collowner)), obj_description(c.oid, 'pg_collation'), c.collisdeterministic \
-     FROM pg_collation c JOIN pg_namespace n ON n.oid = c.collnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 1";
+     FROM pg_collation c JOIN pg_namespace n ON n.oid = c.collnamespace WHERE n.nspname <> 'pg_catalog' \
+     AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 3456) ORDER BY 1";
 /// The OID, the name, the owner and the comment.
 const CONFIGURATIONS: &str = "SELECT c.oid, quote_ident(n.nspname) || '.' || quote_ident(c.cfgname), \
      quote_ident(pg_get_userbyid(c.cfgowner)), obj_description(c.oid, 'pg_ts_config') \
-     FROM pg_ts_config c JOIN pg_namespace n ON n.oid = c.cfgnamespace WHERE n.nspname <> 'pg_catalog' ORDER BY 2";
+     FROM pg_ts_config c JOIN pg_namespace n ON n.oid = c.cfgnamespace WHERE n.nspname <> 'pg_catalog' \
+     AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 3602) ORDER BY 2";
 /// The configuration, a kind of token and its dictionaries.
 const MAPPINGS: &str = "SELECT m.mapcfg, quote_ident(t.alias), string_agg(m.mapdict::regdictionary::text, ', ' ORDER BY m.mapseqno) \
      FROM pg_ts_config_map m JOIN ts_token_type('default') t ON t.tokid = m.maptokentype \

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use anyhow::Result;
 use tokio_postgres::Client;
 
+use super::extension::Members;
 use super::item::{Item, Kind};
 use super::{Dump, Gap, Object, Row, Script, access, ask, quoted};
 
@@ -15,7 +16,8 @@ const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.p
      CASE p.prokind WHEN 'p' THEN 'PROCEDURE' WHEN 'a' THEN 'AGGREGATE' ELSE 'FUNCTION' END, \
      quote_ident(n.nspname) || '.' || quote_ident(p.proname), pg_get_function_identity_arguments(p.oid) \
      FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang \
-     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' ORDER BY p.oid";
+     JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' \
+     AND p.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 1255) ORDER BY p.oid";
 /// A routine, an object that it requires, and whether that is an index.
 const DEPENDENCIES: &str = "SELECT proid, refid, refid IN (SELECT indexrelid FROM pg_index) \
      FROM pg_catalog.ndb_routine_dependencies";
@@ -58,13 +60,13 @@ fn item(routine: &Row) -> Item {
 }
 
 impl Routines {
-    pub async fn read(client: &Client, dump: &Dump) -> Result<Routines> {
+    pub async fn read(client: &Client, dump: &Dump, members: &Members) -> Result<Routines> {
         let all = ask(client, ROUTINES).await?;
         Ok(Routines {
             waiting: all.clone(),
             all,
             dependencies: ask(client, DEPENDENCIES).await?,
-            written: BTreeSet::new(),
+            written: members.oids(),
             has_owners: !dump.no_owner,
             has_privileges: !dump.no_privileges,
             has_indexes: false,

@@ -6,6 +6,7 @@ use anyhow::{Result, bail};
 use nodedb_types::schema::POINT_ID;
 use tokio_postgres::Client;
 
+use super::extension::Members;
 use super::item::{Item, Kind};
 use super::routines::Routines;
 use super::table::{self, Column};
@@ -80,7 +81,8 @@ struct Definitions {
 }
 
 const SCHEMAS: &str = "SELECT quote_ident(nspname), quote_ident(pg_get_userbyid(nspowner)) FROM pg_namespace \
-     WHERE nspname NOT LIKE 'pg\\_%' AND nspname NOT IN ('public', 'information_schema') ORDER BY oid";
+     WHERE nspname NOT LIKE 'pg\\_%' AND nspname NOT IN ('public', 'information_schema') \
+     AND oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 2615) ORDER BY oid";
 const SEQUENCES: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), s.seqtypid::regtype, s.seqstart, \
      s.seqincrement, s.seqmin, s.seqmax, s.seqcache, s.seqcycle, d.refobjid, d.refobjsubid, d.deptype \
      FROM pg_sequence s JOIN pg_class c ON c.oid = s.seqrelid \
@@ -158,8 +160,10 @@ const COMMENTS: &str = "SELECT coalesce(i.indrelid, c.oid), quote_ident(n.nspnam
 impl Schema {
     pub async fn read(client: &Client, dump: &Dump) -> Result<Schema> {
         let mut all = Definitions::read(client, dump).await?;
+        let members = Members::read(client).await?;
+        all.leave_out(&members);
         let dependencies = ask(client, VIEW_DEPENDENCIES).await?;
-        let mut routines = Routines::read(client, dump).await?;
+        let mut routines = Routines::read(client, dump, &members).await?;
         let views = all.views.chunk_by(|a, b| a.text(0) == b.text(0));
         let mut edges = routines.edges(views.map(|view| (view[0].text(4), view[0].text(2))));
         edges.extend(dependencies.iter().cloned());
@@ -237,7 +241,8 @@ impl Schema {
             super::triggers::write(client, dump, |name| all.has(name), &mut after).await?;
         let is_foreign = |sql: &str| mentions(sql, &left_out);
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
-        access::write(client, dump, |name| all.has(name), &routines, &mut after).await?;
+        let has_access = |name: &str| all.has(name) || members.has_relation(name);
+        access::write(client, dump, has_access, &routines, &mut after).await?;
         after.append(&opening)?;
         // Last, because a refresh needs the privileges of the view's owner.
         let refreshes = all.refreshes(&dependencies);
@@ -348,6 +353,22 @@ impl Definitions {
             );
         }
         Ok(())
+    }
+
+    /// Removes the relations that `CREATE EXTENSION` creates, with their parts.
+    fn leave_out(&mut self, members: &Members) {
+        let oids = members.oids();
+        self.sequences
+            .retain(|own| !members.has_relation(own.text(0)));
+        self.views.retain(|own| !members.has_relation(own.text(0)));
+        for rows in [
+            &mut self.tables,
+            &mut self.constraints,
+            &mut self.indexes,
+            &mut self.comments,
+        ] {
+            rows.retain(|own| !oids.contains(own.text(0)));
+        }
     }
 
     /// Keeps what PostgreSQL knows without extensions. Returns the names that a definition must not have.

@@ -16,7 +16,8 @@ const TYPES: &str = "SELECT t.oid, quote_ident(n.nspname) || '.' || quote_ident(
      FROM pg_type t JOIN pg_namespace n ON n.oid = t.typnamespace LEFT JOIN pg_type b ON b.oid = t.typbasetype \
      LEFT JOIN pg_collation l ON l.oid = t.typcollation AND l.oid <> b.typcollation \
      LEFT JOIN pg_class c ON c.oid = t.typrelid LEFT JOIN pg_description d ON d.objoid = t.oid AND d.classoid = 1247 \
-     WHERE (t.typtype IN ('e', 'd') OR c.relkind = 'c') AND n.nspname <> 'information_schema' ORDER BY t.oid";
+     WHERE (t.typtype IN ('e', 'd') OR c.relkind = 'c') AND n.nspname <> 'information_schema' \
+     AND t.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 1247) ORDER BY t.oid";
 const LABELS: &str = "SELECT enumtypid, enumlabel FROM pg_enum ORDER BY enumtypid, enumsortorder";
 /// The type, the attribute as SQL, the OID of its type or of that type's elements, and its type's name.
 const ATTRIBUTES: &str = "SELECT c.reltype, quote_ident(a.attname) || ' ' || format_type(a.atttypid, a.atttypmod), \

@@ -61,6 +61,8 @@ enum Action {
     Output,
     Echo,
     System,
+    Restrict,
+    Unrestrict,
     /// Sets the option of this name, or else that which the first argument names.
     Set(Option<&'static str>),
 }
@@ -121,6 +123,8 @@ pub static COMMANDS: &[Command] = &[
     row(&["\\o", "\\out", ".output"], "[FILE]", Action::Output, Argument::File, "write results to a file, or stop that"),
     row(&["\\echo"], "[TEXT]", Action::Echo, Argument::Nothing, "write a line"),
     row(&["\\!"], "[COMMAND]", Action::System, Argument::File, "run a program, or a shell"),
+    row(&["\\restrict"], "KEY", Action::Restrict, Argument::Nothing, "refuse other commands, as pg_dump's files ask"),
+    row(&["\\unrestrict"], "KEY", Action::Unrestrict, Argument::Nothing, "allow them again, if the key is the same"),
     row(&["\\x"], "[on|off|auto]", Action::Set(Some("expanded")), Argument::Words(EXPANDED), "one line per column; auto: if a table is wide"),
     row(&["\\format", ".mode"], "FORMAT", Action::Set(Some("format")), Argument::Format, "table, vertical, csv, tsv, markdown, (nd)json"),
     row(&["\\pset"], "[OPTION [VALUE]]", Action::Set(None), Argument::Words(OPTIONS), "expanded, format, null, pager, rows, truncate"),
@@ -199,6 +203,9 @@ impl Shell {
     pub(super) async fn command(&mut self, line: &str, input: &mut Input<'_>) -> Outcome {
         let (name, rest) = line.split_once(char::is_whitespace).unwrap_or((line, ""));
         let name = name.trim_end_matches(';');
+        if self.restriction.is_some() && name != "\\unrestrict" {
+            return refuse("backslash commands are restricted; only \\unrestrict is allowed");
+        }
         let Some((command, modifiers)) = find(name) else {
             if ["\\set", "\\unset", "\\gset"].contains(&name) {
                 return refuse(format!(
@@ -227,6 +234,12 @@ impl Shell {
         let required = first.unwrap_or_default();
         match command.action {
             Action::Quit => return Err(Stop::Quit),
+            Action::Restrict => self.restriction = Some(required.to_owned()),
+            Action::Unrestrict => {
+                if self.restriction.take_if(|key| key == required).is_none() {
+                    return refuse("\\unrestrict has no \\restrict with this key");
+                }
+            }
             Action::Help => self.output.show(&help())?,
             Action::StatementHelp => self.output.show(&statement_help(&all.join(" "))?)?,
             Action::Connect => self.connect(first).await?,

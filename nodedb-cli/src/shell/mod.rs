@@ -76,6 +76,8 @@ pub struct Shell {
     last: String,
     /// The files that are being run, the innermost last.
     files: Vec<PathBuf>,
+    /// The key of `\restrict`, while it forbids other commands.
+    restriction: Option<String>,
     /// At a prompt: the text that the next one begins with.
     draft: Option<String>,
     /// From the first statement on, so that no Ctrl-C between two statements of a script is lost.
@@ -93,6 +95,7 @@ impl Shell {
             has_settings: false,
             last: String::new(),
             files: Vec::new(),
+            restriction: None,
             draft: None,
             interrupts: None,
         }

@@ -203,10 +203,7 @@ impl DdlContext {
         extension: &Arc<Extension>,
         stop: &mut Stop,
     ) -> Result<()> {
-        let (id, name) = (
-            locks::relation(extension.package.id),
-            extension.name.clone(),
-        );
+        let (id, name) = (locks::relation(extension.id()), extension.name.clone());
         let is_installed =
             move |now: &Snapshot| now.extensions().iter().any(|own| own.name == name);
         let is_own =

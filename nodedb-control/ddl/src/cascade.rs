@@ -12,8 +12,8 @@ use futures::future::LocalBoxFuture;
 use nodedb_sql::name::ident;
 use nodedb_sql::statement::alter_table::Operation;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_transaction::catalog::dependency::{Address, Edge, Part, closure, edges_to};
-use nodedb_transaction::catalog::object::Kind;
+use nodedb_transaction::catalog::dependency::{Address, Edge, Part, closure, edges_on_drop};
+use nodedb_transaction::catalog::object::{Kind, membership};
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 
 use super::change::{self, DdlContext, Outcome};
@@ -37,13 +37,26 @@ pub fn drop_all<'a>(
 ) -> LocalBoxFuture<'a, Result<Vec<Failure>>> {
     Box::pin(async move {
         let all = lock_all(ddl, || with_partitions(&ddl.catalog(), targets), stop).await?;
+        let members = || {
+            let catalog = ddl.catalog();
+            Vec::from_iter(
+                targets
+                    .iter()
+                    .flat_map(|own| membership::members(&catalog, own)),
+            )
+        };
+        let with_members = [all.clone(), lock_all(ddl, members, stop).await?].concat();
         let catalog = ddl.catalog();
-        let edges = all.iter().flat_map(|target| edges_to(&catalog, target));
-        let edges = closure(&catalog, edges.collect(), &all);
+        object::extension::member::check_droppable(&catalog, targets)?;
+        let edges = with_members
+            .iter()
+            .flat_map(|target| edges_on_drop(&catalog, target));
+        let edges = closure(&catalog, edges.collect(), &with_members);
         let mut notices = report(&catalog, targets, &edges, cascade)?;
         // The policies are bound again afterwards, in case one needs something to which it has no edge.
         let broken = ddl.broken_policies();
-        let doomed = Doomed::new(&all, &edges);
+        let mut doomed = Doomed::new(&all, &edges);
+        doomed.all.extend(&with_members);
         for target in targets {
             notices.extend(remove(ddl, target, &doomed, stop).await?);
         }
@@ -221,8 +234,12 @@ impl<'a> Doomed<'a> {
         begun: &BTreeSet<Address>,
     ) -> Vec<Address> {
         let mut all = Vec::new();
-        for Edge { dependent, .. } in edges_to(catalog, of) {
+        let is_extension = |own: &Address| matches!(own, Address::Object(Kind::Extension, _));
+        for Edge { dependent, .. } in edges_on_drop(catalog, of) {
             match self.whole_of(&dependent) {
+                // An extension and its members depend on each other.
+                _ if (is_extension(of) || is_extension(&dependent))
+                    && begun.contains(&dependent) => {}
                 _ if matches!(dependent, Address::Part(..))
                     && dependent.is_within(self.targets) => {}
                 Some(whole) if begun.contains(&whole) => {}

@@ -251,6 +251,10 @@ pub enum StateView {
     Archiver,
     Checkpoints,
     Cursors,
+    /// The rows of `pg_available_extensions` for the folder of extensions.
+    Extensions,
+    /// The rows of `pg_available_extension_versions` for the folder of extensions.
+    ExtensionVersions,
     Locks,
     LogGaps,
     PreparedStatements,

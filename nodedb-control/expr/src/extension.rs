@@ -1,11 +1,14 @@
-//! The extensions that `CREATE EXTENSION` accepts. Their code is part of the server.
+//! Extensions: those whose code is part of the server, and the catalog entries of all.
 //!
 //! The functions that a package lists can be called only while its extension is installed, so that their names
 //! are otherwise free for routines. Vectors, spatial types and PL/pgSQL work without their extensions.
 
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use nodedb_types::access::Access;
 use nodedb_types::value::oid;
-use nodedb_types::{CollectionId, DataType, RelationName, RoleId};
+use nodedb_types::{CollectionId, DataType, NamespaceId, RelationName, RoleId, SequenceId};
 
 /// The description of a PostgreSQL extension that is built into NodeDB and can be installed with `CREATE EXTENSION`.
 #[derive(PartialEq, Debug)]
@@ -22,6 +25,9 @@ pub struct Package {
     pub types: &'static [u32],
     /// The names that the extension's read-only relations take in its schema.
     pub relations: &'static [&'static str],
+    /// The names of its other functions, operator classes, access methods and operators on text. A `*` ends the beginning
+    /// of several names. An object with one of its `types` in its signature need not be listed.
+    pub objects: &'static [&'static str],
 }
 
 const fn package(number: u32, name: &'static str, version: &'static str) -> Package {
@@ -33,6 +39,7 @@ const fn package(number: u32, name: &'static str, version: &'static str) -> Pack
         functions: &[],
         types: &[],
         relations: &[],
+        objects: &[],
     }
 }
 
@@ -42,12 +49,18 @@ pub static PLPGSQL: Package = Package {
     ..package(1, "plpgsql", "1.0")
 };
 
+/// The package of every extension that consists of scripts. It provides nothing, and cannot be installed.
+static OF_SCRIPTS: Package = package(0, "", "");
+
 /// The extension `pg_stat_statements`. Statements are measured in the databases in which it is installed.
 pub static STAT_STATEMENTS: Package = Package {
     summary: "track planning and execution statistics of all SQL statements executed",
     functions: &["pg_stat_statements_reset"],
     ..package(20, "pg_stat_statements", "1.10")
 };
+
+const BOX2D_OID: u32 = 16_450;
+const BOX3D_OID: u32 = 16_453;
 
 /// The extension `postgis`. Its types and most of its functions also work without it, but tools ask for its version to
 /// learn whether its relations exist.
@@ -58,7 +71,8 @@ pub static POSTGIS: Package = Package {
         "postgis_lib_version",
         "postgis_version",
     ],
-    types: &[oid::GEOMETRY, oid::GEOGRAPHY],
+    types: &[oid::GEOMETRY, oid::GEOGRAPHY, BOX2D_OID, BOX3D_OID],
+    objects: &["st_*", "_st_*", "postgis_*", "get_proj4_from_srid"],
     relations: &["geography_columns", "geometry_columns", "spatial_ref_sys"],
     ..package(3, "postgis", "3.3.2")
 };
@@ -143,6 +157,16 @@ pub static PACKAGES: [&Package; 14] = [
             "strict_word_similarity",
             "word_similarity",
         ],
+        objects: &[
+            "gin_trgm_ops",
+            "gist_trgm_ops",
+            "%*",
+            "<%",
+            "<<%",
+            "<->*",
+            "<<->",
+            "<<<->",
+        ],
         ..package(14, "pg_trgm", "1.6")
     },
     &Package {
@@ -193,6 +217,7 @@ pub static PACKAGES: [&Package; 14] = [
     &Package {
         summary: "the vector types and their index",
         types: &[oid::VECTOR, oid::HALFVEC, oid::SPARSEVEC],
+        objects: &["hnsw", "ivfflat", "hamming_distance", "jaccard_distance"],
         ..package(5, "vector", "0.8.1")
     },
 ];
@@ -206,6 +231,30 @@ impl Package {
     pub fn of_function(name: &str) -> Option<&'static Package> {
         let mut all = PACKAGES.into_iter();
         all.find(|package| package.functions.contains(&name))
+    }
+
+    /// Returns the extension that provides the type with this OID.
+    pub fn of_type(oid: i64) -> Option<&'static Package> {
+        let oid = u32::try_from(oid).ok()?;
+        let element = DataType::from_oid(oid).map_or(oid, |of| of.element_or_self().oid());
+        let mut all = PACKAGES.into_iter();
+        all.find(|package| package.types.contains(&element))
+    }
+
+    /// Returns the extension that lists this name among its `functions` or `objects`.
+    pub fn of_object(name: &str) -> Option<&'static Package> {
+        let is_meant = |known: &&str| match known.strip_suffix('*') {
+            Some(beginning) => name.starts_with(beginning),
+            None => *known == name,
+        };
+        let mut all = PACKAGES.into_iter();
+        all.find(|package| {
+            package
+                .functions
+                .iter()
+                .chain(package.objects)
+                .any(is_meant)
+        })
     }
 
     /// Whether the extension provides this type or, for an array, its element type.
@@ -225,6 +274,32 @@ pub struct Extension {
     /// Whether this entry records that the extension was dropped. Only [`PLPGSQL`] needs such a record, because that
     /// extension counts as installed when the catalog has no entry for it.
     pub is_dropped: bool,
+    /// `None` for an extension that is built in.
+    pub scripted: Option<Scripted>,
+}
+
+/// What the catalog keeps of an extension that consists of SQL scripts. The scripts are needed only to install or update it.
+#[derive(Clone, PartialEq, Debug)]
+pub struct Scripted {
+    pub id: CollectionId,
+    pub version: String,
+    pub is_relocatable: bool,
+    /// The names of the extensions that it requires.
+    pub requires: Vec<String>,
+    pub members: BTreeSet<Member>,
+    /// The tables and sequences whose contents a dump has, each with its `WHERE` clause or an empty text.
+    pub dumped: Vec<(Member, String)>,
+    /// While one of its scripts runs: the objects that existed before. It is not stored.
+    pub before_script: Option<Arc<BTreeSet<Member>>>,
+}
+
+/// An object that can belong to an extension, by the id that it keeps when it is renamed or rewritten.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Member {
+    Schema(NamespaceId),
+    Sequence(SequenceId),
+    /// A table, or an object such as a view, a type or a routine.
+    Object(CollectionId),
 }
 
 impl Extension {
@@ -235,6 +310,27 @@ impl Extension {
             comment: Some(package.summary.to_owned()),
             access: Access::of(owner),
             is_dropped: false,
+            scripted: None,
         }
+    }
+
+    pub fn of_scripts(name: RelationName, access: Access, scripted: Scripted) -> Extension {
+        Extension {
+            package: &OF_SCRIPTS,
+            name,
+            comment: None,
+            access,
+            is_dropped: false,
+            scripted: Some(scripted),
+        }
+    }
+
+    pub fn id(&self) -> CollectionId {
+        self.scripted.as_ref().map_or(self.package.id, |own| own.id)
+    }
+
+    pub fn version(&self) -> &str {
+        let scripted = self.scripted.as_ref();
+        scripted.map_or(self.package.version, |own| &own.version)
     }
 }

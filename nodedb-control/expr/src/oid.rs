@@ -12,7 +12,11 @@ use nodedb_types::{Collection, CollectionId, Index, IndexId, NamespaceId, Sequen
 const SEQUENCE_OIDS: i64 = 1 << 30;
 
 pub fn sequence_oid(sequence: &Sequence) -> i64 {
-    SEQUENCE_OIDS + i64::from(sequence.id.0)
+    sequence_id_oid(sequence.id)
+}
+
+pub fn sequence_id_oid(id: SequenceId) -> i64 {
+    SEQUENCE_OIDS + i64::from(id.0)
 }
 
 /// Converts an OID of `pg_class` to a sequence id. It does not check that the sequence exists.

@@ -32,7 +32,6 @@ use nodedb_types::text::encoding::Encoding;
 use nodedb_types::{Failure, Result, SqlState};
 
 use accuracy::Accuracy;
-pub use fixed::refuse_unsupported;
 use lock_timeouts::LockTimeouts;
 pub use restrictions::check_may_set;
 use restrictions::{
@@ -385,7 +384,7 @@ impl Settings {
             }
             return Ok(());
         }
-        let definition = definition(name)?;
+        let definition = definition(name).map_err(|unknown| self.unchangeable(name, unknown))?;
         if definition.check.is_none() {
             return Err(Failure::new(
                 SqlState::CantChangeRuntimeParam,
@@ -697,7 +696,6 @@ fn definition(name: &str) -> Result<&'static Definition> {
     {
         return Ok(definition);
     }
-    refuse_unsupported(name)?;
     let failure = Failure::new(
         SqlState::UndefinedObject,
         format!("unrecognized configuration parameter \"{name}\""),

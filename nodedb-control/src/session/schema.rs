@@ -7,12 +7,15 @@ use std::sync::Arc;
 use futures::future::LocalBoxFuture;
 use nodedb_bridge::{offload, runtime};
 use nodedb_ddl::change::{self, DdlContext, Outcome};
+use nodedb_ddl::object::extension::member;
+use nodedb_ddl::object::extension::script::{self, Script, Step};
 use nodedb_ddl::stop::{self, Stop};
 use nodedb_ddl::table::{create, materialized, rewrite};
 use nodedb_ddl::{attempt, consumer, quota, statement};
-use nodedb_query::plans::Prepared;
+use nodedb_query::plans::{Declared, Prepared};
 use nodedb_sql::build::cache_key;
 use nodedb_sql::parse::{Parsed, Statement};
+use nodedb_sql::statement::create_extension::dumped_table;
 use nodedb_sql::statement::database;
 use nodedb_sql::statement::grant::GrantStatement;
 use nodedb_sql::statement::object::ObjectStatement;
@@ -27,7 +30,8 @@ use nodedb_transaction::transaction::locks::table;
 use nodedb_transaction::transaction::{StatementContext, Transaction};
 use nodedb_transaction::write::audit::By;
 use nodedb_types::access::ObjectKind;
-use nodedb_types::{Failure, Result, SqlState, Value};
+use nodedb_types::arrow_map::value_at;
+use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast;
 
 use super::execution::{Execution, Tag};
@@ -209,7 +213,11 @@ impl Session {
         };
         let starts_later = self.is_in_transaction()
             && matches!(&statement, SchemaStatement::Trigger(TriggerStatement { action: Action::Create(new), .. }) if new.is_async);
+        let of_script = member::target(&statement, &self.catalog())?;
         let mut done = match statement {
+            _ if script::is_needed(&statement, &self.catalog())? => {
+                Box::pin(self.run_scripts(&statement, tag, deadline)).await?
+            }
             SchemaStatement::Database(of)
                 if matches!(
                     of.action,
@@ -261,6 +269,9 @@ impl Session {
                 self.change_schema(tag, deadline, boxed(task)).await?
             }
         };
+        if let Some(target) = of_script {
+            member::check_own(&self.catalog(), &self.worker.catalog.load(), target)?;
+        }
         if starts_later {
             let message = "a new async trigger does not fire for the transaction that creates it";
             done.notices
@@ -270,6 +281,95 @@ impl Session {
             temporary::begin_at_commit(self).await?;
         }
         Ok(done)
+    }
+
+    /// Installs or updates an extension that consists of scripts.
+    async fn run_scripts(
+        &mut self,
+        statement: &SchemaStatement,
+        tag: &'static str,
+        deadline: &Deadline,
+    ) -> Result<Execution> {
+        let run = async |session: &mut Session, _| {
+            let (catalog, who, mut notices) = (session.catalog(), session.who(), Vec::new());
+            let node = &session.worker.node;
+            for step in script::plan(statement, (node, &catalog), (&session.info.user, &who))? {
+                match step {
+                    Step::Notice(notice) => notices.push(notice),
+                    Step::BuiltIn(new) => {
+                        let new = SchemaStatement::CreateExtension(new);
+                        let task = move |ddl, mut stop| async move {
+                            statement::run(&ddl, new, &mut stop).await
+                        };
+                        session.change_schema(tag, deadline, boxed(task)).await?;
+                    }
+                    Step::Script(own) => Box::pin(session.run_script(own, tag, deadline)).await?,
+                }
+            }
+            Ok(Execution::done(Tag::Plain(tag)).with_notices(notices))
+        };
+        self.in_transaction(deadline, run).await
+    }
+
+    async fn run_script(
+        &mut self,
+        own: Script,
+        tag: &'static str,
+        deadline: &Deadline,
+    ) -> Result<()> {
+        let (text, path) = (own.text.clone(), own.search_path.clone());
+        let task = move |ddl, mut stop| async move { script::begin(&ddl, &own, &mut stop).await };
+        self.change_schema(tag, deadline, boxed(task)).await?;
+        // After a failure, the rollback restores these.
+        let mut saved = Vec::new();
+        for (name, value) in [
+            ("search_path", &*path),
+            ("check_function_bodies", "off"),
+            ("client_min_messages", "warning"),
+        ] {
+            saved.push((name, self.settings.get(name)?, self.is_local(name)));
+            self.set(name, Some(value), true)?;
+        }
+        let dumped = Box::pin(self.run_statements_of_script(&text, deadline)).await?;
+        for (name, value, was_local) in saved {
+            self.set(name, Some(&value), was_local)?;
+        }
+        let task = move |ddl, _| async move { script::end(&ddl, &dumped).await };
+        self.change_schema(tag, deadline, boxed(task))
+            .await
+            .map(drop)
+    }
+
+    /// Returns the arguments of the script's calls of `pg_extension_config_dump`.
+    async fn run_statements_of_script(
+        &mut self,
+        text: &str,
+        deadline: &Deadline,
+    ) -> Result<Vec<(i64, String)>> {
+        let _nested = self.enter_routine(deadline, None)?;
+        let (mut dumped, none) = (Vec::new(), Arc::<[Value]>::from([]));
+        for parsed in self.parse_inner(text).await? {
+            let arguments = dumped_table(&parsed.statement)?;
+            let is_dumped = arguments.is_some();
+            let declared = Declared {
+                hints: &[],
+                variables: None,
+            };
+            let parsed = Arc::new(arguments.unwrap_or(parsed));
+            let prepared = self.prepare_declared(&parsed, declared).await;
+            let prepared = prepared.map_err(Failure::without_position)?;
+            let mut execution = self.run_inner(&prepared, &none).await?;
+            while let Some(batch) = execution.next().await? {
+                for row in (0..batch.num_rows()).filter(|_| is_dumped) {
+                    let oid = value_at(batch.column(0), row, &DataType::Int8)?;
+                    let condition = value_at(batch.column(1), row, &DataType::Text(None))?;
+                    if let (Value::Int8(oid), Value::Text(condition)) = (oid, condition) {
+                        dumped.push((oid, condition));
+                    }
+                }
+            }
+        }
+        Ok(dumped)
     }
 
     /// `CREATE TABLE … AS`.

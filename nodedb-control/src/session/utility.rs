@@ -277,10 +277,16 @@ impl Session {
                     self.check_alone("VACUUM")?;
                 }
                 let catalog = self.catalog();
-                let found = tables
-                    .iter()
-                    .map(|name| catalog.require(&catalog.relation(name)?).cloned());
-                let tables = found.collect::<Result<Vec<_>>>()?;
+                let tag = if *is_vacuum { "VACUUM" } else { "ANALYZE" };
+                let (named, mut tables) = (tables, Vec::new());
+                for name in named {
+                    if !catalog.is_provided(name)? {
+                        tables.push(catalog.require(&catalog.relation(name)?)?.clone());
+                    }
+                }
+                if tables.is_empty() && !named.is_empty() {
+                    return Ok(Execution::done(Tag::Plain(tag)));
+                }
                 let mut notices = Vec::new();
                 if *is_vacuum {
                     notices = Box::pin(vacuum::vacuum(self, &tables, *is_full, deadline)).await?;
@@ -290,7 +296,6 @@ impl Session {
                     self.count_maintenance(&tables, true);
                     Box::pin(self.analyze(tables, deadline)).await?;
                 }
-                let tag = if *is_vacuum { "VACUUM" } else { "ANALYZE" };
                 Ok(Execution::done(Tag::Plain(tag)).with_notices(notices))
             }
             Maintenance::Backup(directory) => {
@@ -452,7 +457,7 @@ impl Session {
         let columns = show_columns(&self.settings, name)?;
         let values = match name {
             None => {
-                let all = self.settings.all().into_iter();
+                let all = self.settings.all_and_of_server(&self.who()).into_iter();
                 all.map(|s| vec![text(s.name), text(s.value), text(s.description)])
                     .collect()
             }

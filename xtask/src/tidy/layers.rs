@@ -89,7 +89,7 @@ const ORDERS: &[(&str, &str)] = &[
     (
         "nodedb-server",
         "data_dir verify local_models planted time bucket backup log_report log processors config certificate jobs memory \
-         unix_socket reserve sockets temporary traces reload process planes cluster salvage embedded node",
+         unix_socket reserve sockets temporary traces postgres_settings reload process planes cluster salvage embedded node",
     ),
     (
         "nodedb-event/services",

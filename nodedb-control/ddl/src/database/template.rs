@@ -122,6 +122,7 @@ pub(super) async fn copy(
             .map(|sequence| sequence.definition.name.clone()),
     );
     sequence::copy(ddl, sequences.collect(), id_of, stop).await?;
+    object::extension::member::follow_copy(ddl, template).await?;
     Box::pin(events.copy(id_of, owner, stop)).await?;
     put_names(ddl, &names).await?;
     copy_default_privileges(ddl, template, stop).await

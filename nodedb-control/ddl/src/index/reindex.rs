@@ -19,6 +19,11 @@ pub async fn run(ddl: &DdlContext, what: &Reindex, stop: &mut Stop) -> Result<Ou
             .collect()
     };
     let (tables, only) = match what {
+        // The system's relations have no indexes.
+        Reindex::Table(name) if catalog.is_provided(name)? => (Vec::new(), None),
+        Reindex::Schema(name) if matches!(&*fold(name)?, "pg_catalog" | "information_schema") => {
+            (Vec::new(), None)
+        }
         Reindex::Index(name) => {
             let name = catalog.relation(name)?;
             let table = catalog.table_of_index(&name).ok_or_else(|| {

@@ -1,4 +1,7 @@
-//! `CREATE`, `ALTER`, `DROP` and `COMMENT ON` of extensions.
+//! `CREATE`, `ALTER`, `DROP` and `COMMENT ON` of extensions. [`script`] has the steps for those that consist of scripts.
+
+pub mod member;
+pub mod script;
 
 use std::sync::Arc;
 
@@ -6,7 +9,7 @@ use nodedb_expr::extension::{Extension, PACKAGES, PLPGSQL, Package};
 use nodedb_expr::function::resolve::has_function_like;
 use nodedb_expr::routine::Routine;
 use nodedb_sql::name::fold;
-use nodedb_sql::statement::create_extension::{AlterExtension, CreateExtension};
+use nodedb_sql::statement::create_extension::{Action, AlterExtension, CreateExtension};
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
 use nodedb_transaction::catalog::routines::broken_callers;
@@ -21,17 +24,50 @@ use crate::stop::Stop;
 const PG_CATALOG: &str = "pg_catalog";
 
 fn installed(ddl: &DdlContext, name: &str) -> Option<Arc<Extension>> {
-    let mut all = ddl.catalog().extensions().into_iter();
-    all.find(|extension| extension.package.name == name)
+    ddl.catalog().extension(name)
 }
 
 fn package(name: &str) -> Result<&'static Package> {
-    Package::named(name).ok_or_else(|| {
-        let message = format!("extension \"{name}\" is not available");
-        let names = PACKAGES.map(|package| package.name).join(", ");
-        Failure::new(SqlState::FeatureNotSupported, message)
-            .with_hint(format!("The available extensions are {names}."))
-    })
+    Package::named(name).ok_or_else(|| unavailable(name))
+}
+
+fn unavailable(name: &str) -> Failure {
+    let message = format!("extension \"{name}\" is not available");
+    let names = PACKAGES.map(|package| package.name).join(", ");
+    Failure::new(SqlState::FeatureNotSupported, message).with_hint(format!(
+        "The built-in extensions are {names}. Others are read from the folder that the setting extension_dir names."
+    ))
+}
+
+fn no_script(name: &str, version: &str) -> Failure {
+    let message = format!(
+        "extension \"{name}\" has no installation script nor update path for version \"{version}\""
+    );
+    Failure::new(SqlState::InvalidParameterValue, message)
+}
+
+/// Returns the notice for an update to the installed `version`, and fails with 22023 for an update to another one.
+fn stays(name: &str, version: &str, wanted: &str) -> Result<Failure> {
+    if wanted != version {
+        let message = format!(
+            "extension \"{name}\" has no update path from version \"{version}\" to version \"{wanted}\""
+        );
+        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+    }
+    let message = format!("version \"{version}\" of extension \"{name}\" is already installed");
+    Ok(Failure::new(SqlState::SuccessfulCompletion, message))
+}
+
+/// Fails with 42501 unless the role has the `CREATE` privilege on the database.
+fn check_may_create(ddl: &DdlContext, name: &str) -> Result<()> {
+    let database = ddl.catalog().database();
+    let may = database.access.allows(ObjectKind::Database, &ddl.who());
+    if may.has(Privilege::Create) {
+        return Ok(());
+    }
+    let message = format!("permission denied to create extension \"{name}\"");
+    let hint = "It needs the privilege CREATE on the database.";
+    Err(Failure::new(SqlState::InsufficientPrivilege, message).with_hint(hint))
 }
 
 /// The schema that a new extension goes into.
@@ -62,7 +98,7 @@ fn check_schema(ddl: &DdlContext, package: &Package, schema: &str) -> Result<()>
     }
 }
 
-/// Runs `CREATE EXTENSION`. It requires the `CREATE` privilege on the database. No extension requires a superuser.
+/// Runs `CREATE EXTENSION` of a built-in extension. It requires the `CREATE` privilege on the database, and no superuser.
 pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) -> Result<Outcome> {
     let name = fold(&new.name)?;
     let taken = || {
@@ -76,19 +112,10 @@ pub async fn create(ddl: &DdlContext, new: &CreateExtension, stop: &mut Stop) ->
     }
     let package = package(&name)?;
     if let Some(version) = new.version.as_ref().filter(|v| *v != package.version) {
-        let message = format!(
-            "extension \"{name}\" has no installation script nor update path for version \"{version}\""
-        );
-        return Err(Failure::new(SqlState::InvalidParameterValue, message));
+        return Err(no_script(&name, version));
     }
     let schema = schema_of(ddl, new, package)?;
-    let database = ddl.catalog().database();
-    let may = database.access.allows(ObjectKind::Database, &ddl.who());
-    if !may.has(Privilege::Create) {
-        let message = format!("permission denied to create extension \"{name}\"");
-        let hint = "It needs the privilege CREATE on the database.";
-        return Err(Failure::new(SqlState::InsufficientPrivilege, message).with_hint(hint));
-    }
+    check_may_create(ddl, &name)?;
     let owner = ddl.context.info.role;
     ddl.keep_role(owner, stop).await?;
     namespace::share(ddl, &schema, stop).await?;
@@ -218,15 +245,18 @@ pub(super) async fn alter(
     statement: &AlterExtension,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let Some(schema) = &statement.schema else {
-        return update(ddl, statement);
+    let name = fold(&statement.name)?;
+    let schema = match &statement.action {
+        Action::SetSchema(schema) => fold(schema)?,
+        Action::Update(version) => return update(ddl, &name, version.as_deref()),
+        Action::Add(object) => return member::change(ddl, &name, (object, true), stop).await,
+        Action::Drop(object) => return member::change(ddl, &name, (object, false), stop).await,
     };
-    let (name, schema) = (fold(&statement.name)?, fold(schema)?);
     let Some(old) = lock_own(ddl, &name, stop).await? else {
         return missing(SqlState::UndefinedObject, "extension", &name, false);
     };
     let (package, before) = (old.package, ddl.catalog());
-    if *package == PLPGSQL || !package.relations.is_empty() {
+    if *package == PLPGSQL || !package.relations.is_empty() || old.scripted.is_some() {
         let message = format!("extension \"{name}\" does not support SET SCHEMA");
         return Err(Failure::new(SqlState::FeatureNotSupported, message));
     }
@@ -257,34 +287,11 @@ pub(super) async fn alter(
     }
 }
 
-/// `ALTER EXTENSION … UPDATE`. An extension always has the only version that the server contains.
-fn update(ddl: &DdlContext, statement: &AlterExtension) -> Result<Outcome> {
-    let (name, catalog) = (fold(&statement.name)?, ddl.catalog());
-    let Some(own) = catalog
-        .extensions()
-        .into_iter()
-        .find(|own| own.package.name == name)
-    else {
-        return Err(Failure::new(
-            SqlState::UndefinedObject,
-            format!("extension \"{name}\" does not exist"),
-        ));
+/// `ALTER EXTENSION … UPDATE` of a built-in extension. It always has the only version that the server contains.
+fn update(ddl: &DdlContext, name: &str, wanted: Option<&str>) -> Result<Outcome> {
+    let Some(own) = installed(ddl, name) else {
+        return missing(SqlState::UndefinedObject, "extension", name, false);
     };
-    ddl.owns(&own.access, "extension", &name)?;
-    let version = own.package.version;
-    if let Some(other) = statement
-        .version
-        .as_ref()
-        .filter(|wanted| *wanted != version)
-    {
-        let message = format!(
-            "extension \"{name}\" has no update path from version \"{version}\" to version \"{other}\""
-        );
-        return Err(Failure::new(SqlState::InvalidParameterValue, message));
-    }
-    let message = format!("version \"{version}\" of extension \"{name}\" is already installed");
-    Ok(Outcome::Skipped(Failure::new(
-        SqlState::SuccessfulCompletion,
-        message,
-    )))
+    ddl.owns(&own.access, "extension", name)?;
+    stays(name, own.version(), wanted.unwrap_or(own.version())).map(Outcome::Skipped)
 }

@@ -80,6 +80,11 @@ async fn create(
         Some(old) => {
             ddl.owns(&old.access, old.kind.name(), &name)?;
             check_replacement(&old, &new)?;
+            let (address, committed) = (
+                Address::Object(Kind::Routine, key),
+                ddl.worker().catalog.load(),
+            );
+            super::extension::member::check_own(&ddl.catalog(), &committed, address)?;
             (new.id, new.access, new.comments) = (old.id, old.access.clone(), old.comments.clone());
             check_no_cycle(ddl, &new)?;
             check_no_materialized_cycle(ddl, &new)?;

@@ -53,7 +53,6 @@ static ABSENT: &[&str] = &[
     "pg_promote",
     "pg_read_binary_file",
     "pg_read_file",
-    "pg_relation_filenode",
     "pg_relation_filepath",
     "pg_rotate_logfile",
     "pg_sequence_parameters",

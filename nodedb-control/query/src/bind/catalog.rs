@@ -126,14 +126,13 @@ fn current_setting(binder: &mut Binder<'_>, arguments: &[&ast::Expr]) -> Result<
     binder.statement.reads_catalog = true;
     let mut settings = binder.context.catalog.settings();
     let is_wanted = |own: &nodedb_expr::catalog::Setting| matches!(&name, Expr::Unknown(Unknown::Text(wanted, _)) if own.name.eq_ignore_ascii_case(wanted));
-    if !settings.iter().any(is_wanted) {
+    let is_custom =
+        matches!(&name, Expr::Unknown(Unknown::Text(wanted, _)) if wanted.contains('.'));
+    if !is_custom && !settings.iter().any(is_wanted) {
         settings.extend(crate::settings::server::visible(&*binder.context.catalog));
     }
     if let Expr::Unknown(Unknown::Text(wanted, _)) = &name {
         settings.retain(|setting| setting.name.eq_ignore_ascii_case(wanted));
-        if settings.is_empty() && arguments.len() == 1 {
-            crate::settings::refuse_unsupported(wanted)?;
-        }
     }
     let pairs = settings
         .into_iter()

@@ -54,6 +54,7 @@ pub(super) struct Computed {
     pub relations: OnceLock<Relations>,
     pub maps: Maps,
     pub grouped: Grouped,
+    pub used: OnceLock<super::visibility::Used>,
     /// Where this is kept, if anywhere.
     home: Weak<Cached>,
 }

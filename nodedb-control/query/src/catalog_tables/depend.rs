@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::collation;
-use nodedb_expr::extension::PLPGSQL;
+use nodedb_expr::extension::{Extension, Member, PLPGSQL, Package};
 use nodedb_expr::name::qualified;
 use nodedb_expr::oid::{
     collection_oid, default_oid, policy_oid, rule_oid, sequence_oid, table_oid,
@@ -20,12 +20,13 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, CollectionId, Column, DataType, RelationName};
 
 use super::constraint::{self, Kind as ConstraintKind};
-use super::extension::extension_oid;
+use super::extension::{PLPGSQL_OID, extension_oid, member_oid};
 use super::layout::Layout;
 use super::lookup::namespace_of;
 use super::pg_class::{all_views, has_default};
 use super::pg_type::{EXTENSION_TYPES, built_in_types};
 use super::stored::{Kind, columns_in};
+use super::visibility::Visibility;
 use super::{Row, Snapshot, Table, index, named, routine_oid};
 
 pub(super) static TABLES: &[Table] = &[named("pg_depend", dependencies)];
@@ -61,6 +62,10 @@ fn column(table: &Collection, at: usize) -> Object {
 
 fn a_type(oid: u32) -> Object {
     Object("pg_type", oid.into(), 0)
+}
+
+fn an_extension(extension: &Extension) -> Object {
+    Object("pg_extension", extension_oid(extension), 0)
 }
 
 fn a_collation(stored: &str) -> Object {
@@ -569,11 +574,7 @@ impl Graph<'_> {
         let installed = self.snapshot.catalog.extensions();
         if let Some(own) = installed.iter().find(|own| own.package.name == "unaccent") {
             let dictionary = Object("pg_ts_dict", Dictionary::Unaccent.oid(), 0);
-            self.add(
-                dictionary,
-                Object("pg_extension", extension_oid(own.package), 0),
-                MEMBER,
-            );
+            self.add(dictionary, an_extension(own), MEMBER);
         }
     }
 
@@ -582,28 +583,52 @@ impl Graph<'_> {
     fn extensions(&mut self) {
         let installed = self.snapshot.catalog.extensions();
         for extension in installed.iter().filter(|own| *own.package != PLPGSQL) {
-            self.in_schema(
-                Object("pg_extension", extension_oid(extension.package), 0),
-                &extension.name,
-            );
+            self.in_schema(an_extension(extension), &extension.name);
+            self.members(extension, &installed);
         }
         for own in built_in_types()
             .into_iter()
             .filter(|own| own.oid >= EXTENSION_TYPES && own.category != "A")
         {
-            let package = installed
-                .iter()
-                .map(|own| own.package)
-                .find(|package| package.types.contains(&(own.oid as u32)));
+            let package = Package::of_type(own.oid);
+            let extension = installed.iter().find(|own| Some(own.package) == package);
+            let oid = extension.map_or(PLPGSQL_OID, |own| extension_oid(own));
             self.add(
                 Object("pg_type", own.oid, 0),
-                Object(
-                    "pg_extension",
-                    extension_oid(package.unwrap_or(&PLPGSQL)),
-                    0,
-                ),
+                Object("pg_extension", oid, 0),
                 MEMBER,
             );
+        }
+        for (class, oid, extension) in Visibility::of(self.snapshot).members() {
+            self.add(Object(class, oid, 0), an_extension(extension), MEMBER);
+        }
+    }
+
+    /// The members of an extension that consists of scripts, and the extensions that it requires.
+    fn members(&mut self, extension: &Extension, installed: &[Arc<Extension>]) {
+        let (own, Some(scripted)) = (an_extension(extension), &extension.scripted) else {
+            return;
+        };
+        for other in installed
+            .iter()
+            .filter(|other| scripted.requires.iter().any(|name| *name == *other.name))
+        {
+            self.add(own, an_extension(other), NORMAL);
+        }
+        let configurations = self.snapshot.catalog.configurations();
+        for member in &scripted.members {
+            let oid = member_oid(*member);
+            let object = match member {
+                Member::Schema(_) => Object("pg_namespace", oid, 0),
+                Member::Object(id) if let Some(used) = self.used.get(id) => *used,
+                Member::Object(id)
+                    if let Some(found) = configurations.iter().find(|own| own.id == *id) =>
+                {
+                    Object("pg_ts_config", found.oid(), 0)
+                }
+                Member::Object(_) | Member::Sequence(_) => relation(oid),
+            };
+            self.add(object, own, MEMBER);
         }
     }
 }

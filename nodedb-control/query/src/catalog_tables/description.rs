@@ -209,7 +209,7 @@ fn outside_of_schemas(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
     }
     all.extend(catalog.extensions().iter().filter_map(|extension| {
         Some(Description {
-            object: super::extension::extension_oid(extension.package),
+            object: super::extension::extension_oid(extension),
             class: EXTENSION,
             column: 0,
             text: extension.comment.clone()?,

@@ -1,92 +1,96 @@
 //! `pg_extension`, and the views of the extensions that can be installed.
 
-use nodedb_expr::extension::{Extension, PACKAGES, PLPGSQL, Package};
+use nodedb_expr::catalog::StateView;
+use nodedb_expr::extension::{Extension, Member, PACKAGES, PLPGSQL, Package};
 use nodedb_expr::name::PG_CATALOG;
-use nodedb_expr::oid::collection_oid;
+use nodedb_expr::oid::{collection_oid, namespace_id_oid, sequence_id_oid};
+use nodedb_types::Value;
+use nodedb_types::value::{Array, Element};
 
 use super::access::owner_oid;
-use super::lookup::namespace_names;
-use super::{NO, NULL, Snapshot, Table, Values, YES, oid, table_of, text};
+use super::lookup::namespace_of;
+use super::monitoring::state;
+use super::{NULL, Row, Snapshot, Table, list_or_null, named, oid};
+use crate::settings::server::text_of;
 
 pub(super) static TABLES: &[Table] = &[
-    table_of(
-        "pg_extension",
-        "oid, extname, extowner, extnamespace, extrelocatable, extversion, extconfig, extcondition",
-        installed,
-    ),
-    table_of(
-        "pg_available_extensions",
-        "name, default_version, installed_version, comment",
-        available,
-    ),
-    table_of(
-        "pg_available_extension_versions",
-        "name, version, installed, superuser, trusted, relocatable, schema, requires, comment",
-        versions,
-    ),
+    named("pg_extension", installed),
+    named("pg_available_extensions", available),
+    named("pg_available_extension_versions", versions),
 ];
 
-fn installed(snapshot: &Snapshot) -> Vec<Values> {
-    let schemas = namespace_names(&snapshot.catalog);
+/// It is low, so that `pg_dump` treats `plpgsql` as built in and omits it.
+pub(super) const PLPGSQL_OID: i64 = 13_564;
+
+fn installed(snapshot: &Snapshot) -> Vec<Row> {
     let row = |extension: &Extension| {
-        let schema = schemas
-            .iter()
-            .find(|(_, name)| name == extension.name.schema());
-        vec![
-            oid(extension_oid(extension.package)),
-            text(extension.package.name),
-            owner_oid(&extension.access),
-            schema.map_or(NULL, |(id, _)| oid(*id)),
-            NO,
-            text(extension.package.version),
-            NULL,
-            NULL,
-        ]
+        let scripted = extension.scripted.as_ref();
+        let dumped = scripted.map_or(&[][..], |own| &own.dumped[..]);
+        let oids = Vec::from_iter(dumped.iter().map(|(member, _)| oid(member_oid(*member))));
+        let oids = Array::new(Element::Int8, &oids)
+            .ok()
+            .filter(|_| !dumped.is_empty());
+        row! {
+            oid: extension_oid(extension), extname: &*extension.name, extowner: owner_oid(&extension.access),
+            extnamespace: namespace_of(&snapshot.catalog, &extension.name),
+            extrelocatable: scripted.is_some_and(|own| own.is_relocatable), extversion: extension.version(),
+            extconfig: oids.map_or(NULL, Value::Array),
+            extcondition: list_or_null(dumped.iter().map(|(_, condition)| condition.clone())),
+        }
     };
     let all = snapshot.catalog.extensions();
     all.iter().map(|extension| row(extension)).collect()
 }
 
-fn is_installed(snapshot: &Snapshot, package: &Package) -> bool {
-    let all = snapshot.catalog.extensions();
-    all.iter().any(|extension| extension.package == package)
+/// Returns the installed version of the extension that a row names.
+fn installed_version(snapshot: &Snapshot, row: &Row) -> Option<String> {
+    let mut all = snapshot.catalog.extensions().into_iter();
+    let found = all.find(|own| text_of(row, "name") == Some(&*own.name))?;
+    Some(found.version().to_owned())
 }
 
-fn available(snapshot: &Snapshot) -> Vec<Values> {
+fn available(snapshot: &Snapshot) -> Vec<Row> {
     let row = |package: &Package| {
-        let installed = is_installed(snapshot, package).then_some(package.version);
-        vec![
-            text(package.name),
-            text(package.version),
-            installed.into(),
-            text(package.summary),
-        ]
+        row! { name: package.name, default_version: package.version, comment: package.summary }
     };
-    PACKAGES.into_iter().map(row).collect()
+    let mut rows = Vec::from_iter(PACKAGES.into_iter().map(row));
+    rows.extend(state(snapshot, StateView::Extensions));
+    for row in &mut rows {
+        let version = installed_version(snapshot, row);
+        row.extend(row! { installed_version: version });
+    }
+    rows
 }
 
-fn versions(snapshot: &Snapshot) -> Vec<Values> {
+fn versions(snapshot: &Snapshot) -> Vec<Row> {
     let row = |package: &Package| {
-        vec![
-            text(package.name),
-            text(package.version),
-            is_installed(snapshot, package).into(),
-            YES,
-            YES,
-            NO,
-            (*package == PLPGSQL).then_some(PG_CATALOG).into(),
-            NULL,
-            text(package.summary),
-        ]
+        row! {
+            name: package.name, version: package.version, superuser: true, trusted: true, relocatable: false,
+            schema: (*package == PLPGSQL).then_some(PG_CATALOG), comment: package.summary,
+        }
     };
-    PACKAGES.into_iter().map(row).collect()
+    let mut rows = Vec::from_iter(PACKAGES.into_iter().map(row));
+    rows.extend(state(snapshot, StateView::ExtensionVersions));
+    for row in &mut rows {
+        let is_installed = installed_version(snapshot, row).as_deref() == text_of(row, "version");
+        row.extend(row! { installed: is_installed });
+    }
+    rows
 }
 
-/// Returns the OID of an extension. `plpgsql` gets a low OID, so that `pg_dump` treats it as built in and omits it.
-pub(super) fn extension_oid(package: &Package) -> i64 {
-    if *package == PLPGSQL {
-        13_564
+pub(super) fn extension_oid(extension: &Extension) -> i64 {
+    if *extension.package == PLPGSQL {
+        PLPGSQL_OID
     } else {
-        collection_oid(package.id)
+        collection_oid(extension.id())
+    }
+}
+
+/// Returns the OID of a member that is a schema or a relation.
+pub(super) fn member_oid(member: Member) -> i64 {
+    match member {
+        Member::Schema(id) => namespace_id_oid(id),
+        Member::Sequence(id) => sequence_id_oid(id),
+        Member::Object(id) => collection_oid(id),
     }
 }

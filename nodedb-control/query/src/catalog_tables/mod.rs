@@ -50,6 +50,7 @@ mod trigger;
 mod type_input;
 mod usage;
 mod user_type;
+mod visibility;
 
 use std::sync::Arc;
 
@@ -210,6 +211,11 @@ impl Rows {
 
 /// Computes all rows of a table.
 fn rows_of(name: &str, snapshot: &Snapshot) -> Vec<Row> {
+    visibility::filter(name, snapshot, unfiltered_rows(name, snapshot))
+}
+
+/// Computes the rows of a table, with those of the extensions that are not installed.
+fn unfiltered_rows(name: &str, snapshot: &Snapshot) -> Vec<Row> {
     let mut all = TABLES.iter().copied().flatten();
     let found = all.find(|table| table.name == name);
     found.map_or_else(Vec::new, |table| table.rows.of(snapshot, &Keys::All))
@@ -271,10 +277,10 @@ impl Bound {
         let mut builder = BatchBuilder::new(&fields);
         let defaults = self.layout.defaults();
         let mut given: Vec<Option<Value>> = vec![None; columns.len()];
-        for row in self
+        let rows = self
             .rows
-            .map_or_else(Vec::new, |rows| rows.of(&self.snapshot, keys))
-        {
+            .map_or_else(Vec::new, |rows| rows.of(&self.snapshot, keys));
+        for row in visibility::filter(&self.layout.name, &self.snapshot, rows) {
             let mut next = 0;
             for (name, value) in row {
                 // Rows list their columns mostly in order.

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use nodedb_expr::catalog::Registry;
 use nodedb_expr::catalog::lookup::{Definition, NameLookup};
 use nodedb_expr::collation;
+use nodedb_expr::extension::Package;
 use nodedb_expr::function::registry::{canonical, missing, written_schema};
 use nodedb_expr::name::{INFORMATION_SCHEMA, PG_CATALOG, check_database, denied, qualified};
 use nodedb_expr::oid::{collection_oid, rule_oid};
@@ -28,6 +29,7 @@ use super::pg_type::EXTENSION_TYPES;
 use super::privilege::{Lookup, relations};
 use super::type_input::{signature, signature_key, type_oid};
 use super::user_type::named_types;
+use super::visibility::{Place, Visibility};
 use super::{RoutineName, Snapshot, built_in, namespace_names, routine_oid};
 
 /// The objects of one kind.
@@ -106,8 +108,8 @@ impl Names {
             Registry::Type => names.add_types(snapshot),
             Registry::Routine => names.add_routines(snapshot, false),
             Registry::Signature => names.add_routines(snapshot, true),
-            Registry::Operator => names.add_operators(false),
-            Registry::OperatorSignature => names.add_operators(true),
+            Registry::Operator => names.add_operators(snapshot, false),
+            Registry::OperatorSignature => names.add_operators(snapshot, true),
             Registry::Configuration | Registry::Dictionary => {
                 let all = super::text_search::names(catalog, registry);
                 let built_in = |name: &RelationName| registry.built_in_oid(&quoted(name));
@@ -165,8 +167,10 @@ impl Names {
             let inputs = routine.inputs();
             Vec::from_iter(inputs.map(|own| super::routine::type_oid(snapshot, &own.declared)))
         };
+        let visibility = Visibility::of(snapshot);
         let built_in = HashMap::<_, _>::from_iter(
             built_in::routines()
+                .filter(|(oid, _)| matches!(visibility.place("pg_proc", *oid), Place::Usual))
                 .map(|(oid, own)| (signature_key(&quoted(&own.name), &own.arguments), oid)),
         );
         let namesake = |own: &Routine| {
@@ -198,7 +202,18 @@ impl Names {
         }
         for (oid, own) in built_in::routines() {
             let name = quoted(&own.name);
-            let long = format!("{PG_CATALOG}.{name}");
+            let schema = match visibility.place("pg_proc", oid) {
+                Place::Usual => PG_CATALOG,
+                Place::In(extension) => extension.name.schema(),
+                Place::Hidden => {
+                    // The row of a type names its functions.
+                    self.shown.insert(oid, name);
+                    continue;
+                }
+            };
+            let is_searched = schema == PG_CATALOG || snapshot.searches(schema);
+            self.hidden.extend((!is_searched).then_some(oid));
+            let long = format!("{}.{name}", quoted(schema));
             let shown = if self.hidden.contains(&oid) {
                 &long
             } else {
@@ -209,16 +224,17 @@ impl Names {
             } else {
                 shown.clone()
             };
-            self.add(
-                oid,
-                shown,
-                [long, name].map(|name| key(name, &own.arguments)),
-            );
+            let spellings = [long].into_iter().chain(is_searched.then_some(name));
+            self.add(oid, shown, spellings.map(|name| key(name, &own.arguments)));
         }
     }
 
-    fn add_operators(&mut self, has_types: bool) {
-        for (oid, own) in built_in::all_operators() {
+    fn add_operators(&mut self, snapshot: &Snapshot, has_types: bool) {
+        let visibility = Visibility::of(snapshot);
+        let all = built_in::all_operators();
+        for (oid, own) in
+            all.filter(|(oid, _)| !matches!(visibility.place("pg_operator", *oid), Place::Hidden))
+        {
             let (name, types) = (&own.name, &own.arguments);
             let none = if types.len() == 1 { "NONE," } else { "" };
             if has_types {
@@ -298,7 +314,7 @@ impl Lookup {
             check_database(name, self.snapshot.database())?;
         }
         let found = match registry {
-            Registry::Type => self.type_named(text)?,
+            Registry::Type => self.type_named(text)?.filter(|oid| !self.hides_type(*oid)),
             _ => match self.spelling(registry, text) {
                 Err(failure) if !must_exist && failure.code() == SqlState::UndefinedObject => None,
                 spelling => self.names(registry).accepted.get(&spelling?).copied(),
@@ -308,6 +324,16 @@ impl Lookup {
             None if must_exist => Err(missing(registry, text)),
             found => Ok(found),
         }
+    }
+
+    /// Whether the catalog has a type only under another name. A stored definition keeps its types.
+    fn hides_type(&self, oid: i64) -> bool {
+        Package::of_type(oid).is_some()
+            && !self.snapshot.session.inputs.path.is_of_definitions()
+            && matches!(
+                Visibility::of(&self.snapshot).place_of_type(oid),
+                Place::Hidden
+            )
     }
 
     /// Looks up a type by any of its names.

@@ -1,8 +1,8 @@
 //! `pg_type` and `pg_range`.
 
 use std::cell::LazyCell;
-use std::collections::HashSet;
 
+use nodedb_expr::extension::Package;
 use nodedb_expr::oid::{
     INFORMATION_SCHEMA_OID, OWNER_OID, PG_CATALOG_OID, PUBLIC_OID, collection_oid, table_oid,
 };
@@ -10,8 +10,6 @@ use nodedb_expr::type_name::absent;
 use nodedb_expr::user_type::{Body, Declared};
 use nodedb_types::access::Access;
 use nodedb_types::datatype::oid::of_type;
-use nodedb_types::datatype::table::box2d::BOX2D;
-use nodedb_types::datatype::table::box3d::BOX3D;
 use nodedb_types::datatype::table::geometric::{BOX, LINE, LSEG, POINT};
 use nodedb_types::datatype::table::numbers;
 use nodedb_types::datatype::table::string::{CHAR, NAME, NODE_TREE, VARCHAR};
@@ -22,6 +20,7 @@ use super::access::owner_oid;
 use super::deparse::Layout;
 use super::lookup::namespace_of;
 use super::node_tree::Place;
+use super::visibility::{Place as Shown, Visibility};
 use super::{Keys, Row, Snapshot, Table, built_in, keyed, named};
 
 pub(super) static TABLES: &[Table] = &[
@@ -29,7 +28,7 @@ pub(super) static TABLES: &[Table] = &[
     named("pg_range", ranges),
 ];
 
-/// The lowest OID for types that are extension types in PostgreSQL. Such types are listed in the schema `public` while they are in use.
+/// The lowest OID for types that are extension types in PostgreSQL.
 pub(super) const EXTENSION_TYPES: i64 = 16_384;
 
 /// The names of the support functions of arrays. Tools recognize an array type by them.
@@ -243,23 +242,22 @@ fn system_types(snapshot: &Snapshot) -> Vec<(Type, Row)> {
     domains.chain(rows).flat_map(with_array).collect()
 }
 
-/// Returns the OIDs of the types of installed extensions and of columns. The other extension types are listed in
-/// `pg_catalog`, so that tools do not take them for a part of the user's schema.
-fn extension_types_in_use(snapshot: &Snapshot) -> HashSet<i64> {
-    let mut used = HashSet::new();
-    for extension in snapshot.catalog.extensions().iter() {
-        used.extend(extension.package.types.iter().map(|oid| i64::from(*oid)));
+/// Gives the type of an extension the schema and the name that the catalog shows. See [`super::visibility`].
+fn place(own: &mut Type, snapshot: &Snapshot, visibility: &Visibility<'_>) {
+    let element = if own.category == "A" {
+        own.element
+    } else {
+        own.oid
+    };
+    match visibility.place_of_type(element) {
+        Shown::In(extension) => own.namespace = namespace_of(&snapshot.catalog, &extension.name),
+        Shown::Usual if Package::of_type(element).is_some() || visibility.uses_type(element) => {}
+        Shown::Usual => own.namespace = PG_CATALOG_OID,
+        Shown::Hidden => {
+            own.namespace = PG_CATALOG_OID;
+            own.name.insert_str(usize::from(element != own.oid), "ndb_");
+        }
     }
-    for table in snapshot.catalog.collections() {
-        let types = table
-            .shown()
-            .map(|(_, column)| i64::from(column.data_type.element_or_self().oid()));
-        used.extend(types.filter(|oid| *oid >= EXTENSION_TYPES));
-    }
-    if used.contains(&i64::from(DataType::Geometry(None).oid())) {
-        used.extend([BOX2D, BOX3D].map(|of| i64::from(of.oid())));
-    }
-    used
 }
 
 fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
@@ -268,28 +266,16 @@ fn types(snapshot: &Snapshot, keys: &Keys<'_>) -> Vec<Row> {
             .iter()
             .any(|known| i64::from(known.oid) == own.oid && known.is_preferred)
     };
-    let in_use = LazyCell::new(|| extension_types_in_use(snapshot));
-    let row = |own: &Type| {
-        let mut row = [own.row(), row! { typispreferred: is_preferred(own) }].concat();
-        let base = if own.category == "A" {
-            own.element
-        } else {
-            own.oid
-        };
-        if own.namespace == PUBLIC_OID {
-            let schema = in_use
-                .contains(&base)
-                .then(|| snapshot.home_of_extension_type(base));
-            let name = schema.map(|schema| RelationName::new(&schema, &*own.name));
-            let home = name.map_or(PG_CATALOG_OID, |name| {
-                namespace_of(&snapshot.catalog, &name)
-            });
-            row.extend(row! { typnamespace: home });
+    let row = |own: &Type| [own.row(), row! { typispreferred: is_preferred(own) }].concat();
+    let visibility = LazyCell::new(|| Visibility::of(snapshot));
+    let mut built_in = built_in_types();
+    for own in &mut built_in {
+        if own.namespace == PUBLIC_OID && keys.has_oid(own.oid) {
+            place(own, snapshot, &visibility);
         }
-        row
-    };
+    }
     let is_asked = |own: &&Type| keys.has(own.oid, &own.name);
-    let mut rows: Vec<Row> = built_in_types().iter().filter(is_asked).map(row).collect();
+    let mut rows: Vec<Row> = built_in.iter().filter(is_asked).map(row).collect();
     let of_system = system_types(snapshot)
         .into_iter()
         .filter(|(own, _)| is_asked(&own));

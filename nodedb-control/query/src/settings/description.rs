@@ -32,17 +32,20 @@ struct Unit {
 }
 
 #[rustfmt::skip]
-static UNITS: [Unit; 5] = [
+static UNITS: [Unit; 7] = [
     Unit { name: "B", size: 1.0, family: MEMORY, settings: "log_parameter_max_length log_parameter_max_length_on_error \
         track_activity_query_size wal_segment_size" },
     Unit { name: "kB", size: 1024.0, family: MEMORY, settings: "gin_pending_list_limit log_temp_files logical_decoding_work_mem \
-        maintenance_work_mem temp_file_limit wal_skip_threshold work_mem" },
+        maintenance_work_mem max_stack_depth temp_file_limit wal_skip_threshold work_mem" },
     Unit { name: "8kB", size: 8192.0, family: MEMORY, settings: "backend_flush_after effective_cache_size \
         min_parallel_index_scan_size min_parallel_table_scan_size segment_size temp_buffers" },
     Unit { name: "ms", size: 1e3, family: TIME, settings: "client_connection_check_interval deadlock_timeout \
         idle_in_transaction_session_timeout idle_session_timeout lock_timeout log_min_duration_sample \
         log_min_duration_statement statement_timeout tcp_user_timeout vacuum_cost_delay wal_sender_timeout" },
     Unit { name: "s", size: 1e6, family: TIME, settings: "tcp_keepalives_idle tcp_keepalives_interval" },
+    // Only settings of the server have these.
+    Unit { name: "MB", size: 1_048_576.0, family: MEMORY, settings: "" },
+    Unit { name: "min", size: 6e7, family: TIME, settings: "" },
 ];
 
 const ISOLATION_LEVELS: &str = "serializable,repeatable read,read committed,read uncommitted";

@@ -1,7 +1,5 @@
 //! Settings of PostgreSQL that tools read, and that have only one value here.
 
-use nodedb_types::{Failure, Result};
-
 use super::{Check, Checked, Definition, Refusal, boolean, on, only, setting};
 
 /// A fact about the server. It cannot be set.
@@ -25,19 +23,27 @@ const REPLICATION: &str = "PostgreSQL's replication is not supported.";
 
 #[rustfmt::skip]
 pub(super) static TABLE: &[Definition] = &[
+    single("allow_in_place_tablespaces", "off", off),
+    single("allow_system_table_mods", "off", off),
     fact("archive_mode", "off", "Whether the server writes a continuous archive."),
     single("array_nulls", "on", on),
     fact("autovacuum", "on", "Dead row versions are reclaimed, and tables are sampled, in the background."),
     single("backslash_quote", "safe_encoding", |v| only(v, &["safe_encoding", "on"], &["off"])),
+    single("backtrace_functions", "", empty),
     fact("block_size", "8192", SIZE),
     fact("data_checksums", "on", "All files have checksums."),
     fact("debug_assertions", "off", "PostgreSQL's assertions do not exist."),
+    single("debug_discard_caches", "0", |v| exactly(v, "0")),
     single("default_with_oids", "off", off),
+    single("dynamic_library_path", "$libdir", |v| exactly(v, "$libdir")),
     single("exit_on_error", "off", off),
     fact("fsync", "on", "Commits are written to the disk."),
     fact("full_page_writes", "on", "A torn write loses no data."),
     fact("hot_standby", "on", "A follower can serve reads."),
     single("idle_session_timeout", "0", |v| exactly(v, "0")),
+    single("ignore_checksum_failure", "off", off),
+    single("lo_compat_privileges", "off", off),
+    single("local_preload_libraries", "", empty),
     fact("log_destination", "stderr", "Where the server's log goes."),
     fact("log_timezone", "UTC", "Time zone of the server's log."),
     fact("logging_collector", "off", "The server does not write log files itself."),
@@ -50,6 +56,7 @@ pub(super) static TABLE: &[Definition] = &[
     fact("port", "0", "Port to which the client has connected."),
     single("quote_all_identifiers", "off", off),
     fact("segment_size", "1GB", SIZE),
+    single("session_preload_libraries", "", empty),
     fact("shared_preload_libraries", "pg_stat_statements", "Extensions that need no further setup."),
     fact("ssl", "off", "Whether the client's connection is encrypted."),
     fact("superuser_reserved_connections", "0", "A superuser can always log in."),
@@ -60,9 +67,15 @@ pub(super) static TABLE: &[Definition] = &[
     fact("track_commit_timestamp", "off", "Commit times are not kept by transaction id."),
     single("transform_null_equals", "off", off),
     fact("wal_block_size", "8192", SIZE),
+    single("wal_consistency_checking", "", empty),
     fact("wal_level", "minimal", REPLICATION),
     fact("wal_segment_size", "16MB", SIZE),
+    single("zero_damaged_pages", "off", off),
 ];
+
+fn empty(value: &str) -> Checked {
+    exactly(value, "")
+}
 
 fn off(value: &str) -> Checked {
     match boolean(value) {
@@ -77,29 +90,4 @@ fn exactly(value: &str, wanted: &str) -> Checked {
         .eq_ignore_ascii_case(wanted)
         .then(|| wanted.to_owned())
         .ok_or(Refusal::Unsupported)
-}
-
-/// PostgreSQL's other settings. They concern its processes, files and replication. A `*` ends the beginning of several names.
-const UNSUPPORTED: &str = "allow_in_place_tablespaces allow_system_table_mods archive_* authentication_timeout autovacuum_* \
-    backtrace_functions bgwriter_* bonjour* checkpoint_* cluster_name config_file data_directory* data_sync_retry \
-    db_user_namespace debug_discard_caches dynamic_* event_source external_pid_file hba_file hot_standby_feedback huge_page* \
-    ident_file ignore_* jit_* krb_* listen_addresses lo_compat_privileges local_preload_libraries log_* \
-    max_files_per_process max_pred_locks_* max_slot_wal_keep_size max_stack_depth max_standby_* max_sync_* max_wal_size \
-    min_dynamic_shared_memory min_wal_size old_snapshot_threshold post_auth_delay pre_auth_delay primary_* \
-    promote_trigger_file recovery_* remove_temp_files_after_crash restart_after_crash restore_command \
-    session_preload_libraries shared_* ssl_* syslog_* trace_recovery_messages unix_socket_* vacuum_defer_cleanup_age wal_* \
-    zero_damaged_pages";
-
-/// Fails with 0A000 if PostgreSQL has a setting of this name. Call it for a name that NodeDB does not know.
-pub fn refuse_unsupported(name: &str) -> Result<()> {
-    let lower = name.to_ascii_lowercase();
-    let is_meant = |known: &str| match known.strip_suffix('*') {
-        Some(beginning) => lower.starts_with(beginning) && !lower.contains('.'),
-        None => lower == known,
-    };
-    if UNSUPPORTED.split(' ').any(is_meant) {
-        Err(Failure::unsupported(format!("the setting \"{name}\"")))
-    } else {
-        Ok(())
-    }
 }

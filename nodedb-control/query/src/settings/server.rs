@@ -1,6 +1,6 @@
 //! The settings of the server, as sessions see them.
 //!
-//! The server publishes them at its start and after each reload. `pg_settings`, `SHOW` and `current_setting` show them to
+//! The server publishes them at its start and after each reload. `pg_settings`, `SHOW` and `current_setting` show most of them only to
 //! members of `pg_read_all_settings`. One of them, [`SLOW_STATEMENTS`], is also a setting of sessions: a session without a
 //! value of its own inherits that of the server, and so follows a reload.
 
@@ -17,6 +17,9 @@ use super::{Checked, Refusal, Settings, definition, parse_duration};
 
 /// The name of the setting with the duration from which on a statement is logged.
 pub const SLOW_STATEMENTS: &str = "log_min_duration_statement";
+
+/// The `source` of a setting that is constant or follows from others, so that no configuration file can have it.
+pub const DERIVED: &str = "override";
 
 /// When a change of a server setting takes effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -54,7 +57,7 @@ pub struct ServerSetting {
     /// The value as text. If the setting has a unit, it is a number of that unit.
     pub value: String,
     pub unit: Option<&'static str>,
-    /// `bool`, `integer`, `real` or `string`.
+    /// `bool`, `integer`, `real` or `string`; or `enum`, whose only label is the value.
     pub kind: &'static str,
     pub class: Class,
     /// Where the value comes from, in the words of `pg_settings.source`.
@@ -62,11 +65,13 @@ pub struct ServerSetting {
     pub description: &'static str,
     /// Whether the configuration file now has another value, which needs a restart.
     pub is_pending: bool,
+    /// Whether every role may see it.
+    pub is_public: bool,
 }
 
 impl ServerSetting {
     fn is_visible_to(&self, who: &Authority) -> bool {
-        who.is_superuser || who.has_role(RoleId::READ_ALL_SETTINGS) || self.class == Class::Session
+        who.is_superuser || who.has_role(RoleId::READ_ALL_SETTINGS) || self.is_public
     }
 
     /// Whether sessions have a setting with this name and another meaning. SQL then shows only that of the session.
@@ -75,6 +80,7 @@ impl ServerSetting {
     }
 
     fn row(&self) -> Fields {
+        let labels = (self.kind == "enum").then(|| vec![self.value.clone()]);
         vec![
             ("name", self.name.into()),
             ("setting", self.value.as_str().into()),
@@ -84,6 +90,7 @@ impl ServerSetting {
             ("context", self.class.context().into()),
             ("vartype", self.kind.into()),
             ("source", self.source.into()),
+            ("enumvals", labels.map_or(Value::Null, Value::from)),
             ("reset_val", self.value.as_str().into()),
             ("pending_restart", self.is_pending.into()),
         ]
@@ -146,6 +153,13 @@ impl ServerSettings {
         self.all.get().iter().filter(|own| own.is_pending).count()
     }
 
+    /// Returns the value of a setting, unless it is empty.
+    pub fn value(&self, name: &str) -> Option<String> {
+        let all = self.all.get();
+        let found = all.iter().find(|own| own.name == name)?;
+        Some(found.value.clone()).filter(|value| !value.is_empty())
+    }
+
     /// Returns the rows of `pg_settings` for the settings that `who` may see.
     pub fn rows(&self, who: &Authority) -> Vec<Fields> {
         let all = self.all.get();
@@ -193,6 +207,21 @@ impl Settings {
             .cloned()
     }
 
+    /// Returns the settings of the session, and those of the server that `who` may see.
+    pub fn all_and_of_server(&self, who: &Authority) -> Vec<Setting> {
+        let of_server = self.server.as_ref().map(|server| server.all.get());
+        let of_server = of_server.iter().flat_map(|all| all.iter());
+        let visible =
+            of_server.filter(|own| own.is_visible_to(who) && definition(own.name).is_err());
+        let mut all = self.all();
+        all.extend(visible.map(|own| Setting {
+            name: own.name.into(),
+            value: in_largest_unit(&own.value, own.unit).into(),
+            description: own.description,
+        }));
+        all
+    }
+
     /// Whether the server writes a continuous archive.
     pub(super) fn has_archive(&self) -> bool {
         self.of_server("archive")
@@ -232,14 +261,23 @@ impl Settings {
 
     /// Returns the error for a `SET` of a setting that sessions do not have: 55P02 if the server has it, or else `unknown`.
     pub(super) fn unchangeable(&self, name: &str, unknown: Failure) -> Failure {
-        let (when, then) = match self.of_server(name).map(|own| own.class) {
-            Some(Class::Start) => ("without restarting the server", "restart the server"),
-            Some(_) => ("now", "call pg_reload_conf()"),
-            None => return unknown,
+        let Some(own) = self.of_server(name) else {
+            return unknown;
         };
-        let message = format!("parameter \"{name}\" cannot be changed {when}");
-        Failure::new(SqlState::CantChangeRuntimeParam, message)
-            .with_hint(format!("Change it in the configuration file, and {then}."))
+        let (when, then) = match own.class {
+            Class::Start => ("without restarting the server", "restart the server"),
+            _ => ("now", "call pg_reload_conf()"),
+        };
+        let code = SqlState::CantChangeRuntimeParam;
+        if own.source == DERIVED {
+            let message = format!("parameter \"{name}\" cannot be changed");
+            return Failure::new(code, message).with_detail(own.description);
+        }
+        Failure::new(
+            code,
+            format!("parameter \"{name}\" cannot be changed {when}"),
+        )
+        .with_hint(format!("Change it in the configuration file, and {then}."))
     }
 
     /// The session's own value of [`SLOW_STATEMENTS`] in nanoseconds, where `u64::MAX` logs nothing. `None` if the session

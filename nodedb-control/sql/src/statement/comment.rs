@@ -58,11 +58,24 @@ pub struct Comment {
 
 pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("comment on")?;
+    let subject = subject(parser, "COMMENT ON")?;
+    parser.need("is")?;
+    let text = if parser.eat("null") {
+        None
+    } else {
+        Some(parser.string()?)
+    };
+    let text = text.filter(|text| !text.is_empty());
+    Ok(SchemaStatement::Comment(Comment { subject, text }).into())
+}
+
+/// Reads the kind and the name of an object. `statement` has the words before them, for the error about another kind.
+pub(super) fn subject(parser: &mut Parser, statement: &str) -> ParseResult<Subject> {
     let kind = parser.next_token();
     let Token::Word(word) = &kind.token else {
         return Ok(parser.expected("a kind of object", kind)?);
     };
-    let subject = match word.value.to_ascii_lowercase().as_str() {
+    Ok(match word.value.to_ascii_lowercase().as_str() {
         "table" | "collection" => Subject::Table(parser.qualified_name()?),
         "view" => Subject::View(parser.qualified_name()?),
         "materialized" => {
@@ -106,24 +119,22 @@ pub(super) fn comment(parser: &mut Parser) -> ParseResult<Statement> {
             }
         }
         other => {
-            let what = format!("COMMENT ON {}", other.to_uppercase());
+            let what = format!("{statement} {}", other.to_uppercase());
             return unsupported(what);
         }
-    };
-    parser.need("is")?;
-    let text = if parser.eat("null") {
-        None
-    } else {
-        Some(parser.string()?)
-    };
-    let text = text.filter(|text| !text.is_empty());
-    Ok(SchemaStatement::Comment(Comment { subject, text }).into())
+    })
 }
 
 impl Print for Comment {
     fn print(&self, out: &mut Printer<'_>) {
-        out.put("COMMENT ON ");
-        match &self.subject {
+        let text = Literal(self.text.as_deref().unwrap_or_default());
+        out.put(("COMMENT ON ", &self.subject, " IS ", text));
+    }
+}
+
+impl Print for Subject {
+    fn print(&self, out: &mut Printer<'_>) {
+        match self {
             Subject::Table(name) => out.put(("TABLE ", name)),
             Subject::View(name) => out.put(("VIEW ", name)),
             Subject::MaterializedView(name) => out.put(("MATERIALIZED VIEW ", name)),
@@ -147,6 +158,5 @@ impl Print for Comment {
             Subject::Column(name) => out.put(("COLUMN ", name)),
             Subject::Constraint { name, table } => out.put(("CONSTRAINT ", name, " ON ", table)),
         }
-        out.put((" IS ", Literal(self.text.as_deref().unwrap_or_default())));
     }
 }

@@ -1,13 +1,16 @@
-//! `CREATE EXTENSION`.
+//! `CREATE EXTENSION` and `ALTER EXTENSION`.
 
-use sqlparser::ast::Ident;
+use sqlparser::ast::{self, Ident};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::Statement;
+use super::build::Sql;
+use super::comment::{Subject, subject};
+use super::parse::Parsed;
 use super::schema::SchemaStatement;
 use crate::grammar::{Grammar, ParseResult, invalid};
-use crate::name::lowered;
+use crate::name::{lowered, qualified};
 use crate::print::{Literal, Print, Printer, clause, when};
 
 #[derive(Debug, Clone, PartialEq)]
@@ -16,6 +19,8 @@ pub struct CreateExtension {
     pub if_not_exists: bool,
     pub schema: Option<Ident>,
     pub version: Option<String>,
+    /// Whether the extensions that it requires are installed too.
+    pub cascades: bool,
 }
 
 pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
@@ -29,7 +34,6 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         } else if parser.eat("version") {
             version.replace(self::version(parser)?).is_some()
         } else if parser.eat("cascade") {
-            // No extension here requires another one.
             std::mem::replace(&mut cascades, true)
         } else {
             break;
@@ -43,6 +47,7 @@ pub(super) fn create(parser: &mut Parser) -> ParseResult<Statement> {
         if_not_exists,
         schema,
         version,
+        cascades,
     };
     Ok(SchemaStatement::CreateExtension(extension).into())
 }
@@ -59,32 +64,39 @@ impl Print for CreateExtension {
         if let Some(version) = &self.version {
             out.put((" VERSION ", Literal(version)));
         }
+        out.put(when(self.cascades, " CASCADE"));
     }
 }
 
-/// `ALTER EXTENSION name UPDATE [TO version]`, or `SET SCHEMA` if it has a schema.
 #[derive(Debug, Clone, PartialEq)]
 pub struct AlterExtension {
     pub name: Ident,
-    pub schema: Option<Ident>,
-    pub version: Option<String>,
+    pub action: Action,
+}
+
+#[derive(Debug, Clone, PartialEq)]
+pub enum Action {
+    /// `UPDATE [TO version]`.
+    Update(Option<String>),
+    SetSchema(Ident),
+    Add(Subject),
+    Drop(Subject),
 }
 
 pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter extension")?;
     let name = parser.name()?;
-    parser.refuse(&["add", "drop"], " in ALTER EXTENSION")?;
-    let (schema, mut wanted) = (parser.after("set schema", Grammar::name)?, None);
-    if schema.is_none() {
+    let action = if parser.eat("add") {
+        Action::Add(subject(parser, "ALTER EXTENSION … ADD")?)
+    } else if parser.eat("drop") {
+        Action::Drop(subject(parser, "ALTER EXTENSION … DROP")?)
+    } else if parser.eat("set schema") {
+        Action::SetSchema(parser.name()?)
+    } else {
         parser.need("update")?;
-        wanted = parser.after("to", version)?;
-    }
-    let statement = AlterExtension {
-        name,
-        schema,
-        version: wanted,
+        Action::Update(parser.after("to", version)?)
     };
-    Ok(super::object::ObjectStatement::AlterExtension(statement).into())
+    Ok(super::object::ObjectStatement::AlterExtension(AlterExtension { name, action }).into())
 }
 
 fn version(parser: &mut Parser) -> ParseResult<String> {
@@ -96,12 +108,43 @@ fn version(parser: &mut Parser) -> ParseResult<String> {
 
 impl Print for AlterExtension {
     fn print(&self, out: &mut Printer<'_>) {
-        let version = self.version.as_ref().map(|own| (" TO ", Literal(own)));
-        out.put((
-            "ALTER EXTENSION ",
-            &self.name,
-            clause(" SET SCHEMA ", &self.schema),
-        ));
-        out.put((when(self.schema.is_none(), " UPDATE"), version));
+        out.put(("ALTER EXTENSION ", &self.name));
+        match &self.action {
+            Action::Update(None) => out.put(" UPDATE"),
+            Action::Update(Some(version)) => out.put((" UPDATE TO ", Literal(version))),
+            Action::SetSchema(schema) => out.put((" SET SCHEMA ", schema)),
+            Action::Add(object) => out.put((" ADD ", object)),
+            Action::Drop(object) => out.put((" DROP ", object)),
+        }
     }
+}
+
+/// If a statement is `SELECT pg_extension_config_dump(table, condition)`, returns a query of the table's OID and the condition.
+pub fn dumped_table(statement: &Statement) -> nodedb_types::Result<Option<Parsed>> {
+    use ast::{FunctionArg::Unnamed, FunctionArgExpr as Argument};
+    let Statement::Sql(tree) = statement else {
+        return Ok(None);
+    };
+    if let ast::Statement::Query(query) = &**tree
+        && let ast::SetExpr::Select(select) = &*query.body
+        && select.from.is_empty()
+        && select.selection.is_none()
+        && let [ast::SelectItem::UnnamedExpr(ast::Expr::Function(call))] = &select.projection[..]
+        && let Ok((schema, name)) = qualified(&call.name)
+        && name == "pg_extension_config_dump"
+        && schema.is_none_or(|own| own == "pg_catalog")
+        && let ast::FunctionArguments::List(list) = &call.args
+        && let [
+            Unnamed(Argument::Expr(table)),
+            Unnamed(Argument::Expr(condition)),
+        ] = &list.args[..]
+    {
+        let query = crate::sql!(
+            "SELECT CAST(CAST(CAST({} AS regclass) AS oid) AS int8), CAST({} AS text)",
+            Sql::expression(table),
+            Sql::expression(condition)
+        );
+        return query.statement().map(Some);
+    }
+    Ok(None)
 }

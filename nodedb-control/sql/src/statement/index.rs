@@ -157,9 +157,12 @@ pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
     .into())
 }
 
-/// Reads `(VERBOSE, CONCURRENTLY off)`. Neither has an effect.
+/// Reads `(VERBOSE, CONCURRENTLY off, TABLESPACE pg_default)`. None has an effect.
 fn skip_command_options(parser: &mut Parser) -> ParseResult<()> {
     let option = |parser: &mut Parser| {
+        if parser.eat("tablespace pg_default") {
+            return Ok(());
+        }
         parser.refuse(&["tablespace"], " in REINDEX")?;
         if !parser.eat("verbose") && !parser.eat("concurrently") {
             return parser.unexpected("VERBOSE or CONCURRENTLY");

@@ -9,7 +9,7 @@ use nodedb_types::access::Policy;
 use nodedb_types::{Collection, RelationName};
 
 use super::group::Source;
-use super::object::{Kind, Object};
+use super::object::{Kind, Object, membership};
 use super::{Snapshot, serial};
 
 /// A node of the dependency graph: a catalog object or a part of one. It is displayed as in PostgreSQL's messages.
@@ -173,6 +173,17 @@ pub fn edges_to(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
     direct.chain(indirect).collect()
 }
 
+/// Returns the edges of [`edges_to`], and those between extensions and their members. These form cycles.
+pub fn edges_on_drop(catalog: &Snapshot, required: &Address) -> Vec<Edge> {
+    let mut all = edges_to(catalog, required);
+    let others = membership::dependents(catalog, required).into_iter();
+    all.extend(others.map(|dependent| Edge {
+        dependent,
+        required: required.clone(),
+    }));
+    all
+}
+
 /// Finds everything that depends, directly or indirectly, on `targets`, the objects being dropped. The search starts
 /// from `edges` and is depth first.
 ///
@@ -185,7 +196,7 @@ pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec
         let is_stream = matches!(edge.dependent, Address::Part(_, Part::Stream, _));
         if (is_stream || !edge.dependent.is_within(targets)) && seen.insert(edge.dependent.clone())
         {
-            next.extend(edges_to(catalog, &edge.dependent).into_iter().rev());
+            next.extend(edges_on_drop(catalog, &edge.dependent).into_iter().rev());
             all.push(edge);
         }
     }

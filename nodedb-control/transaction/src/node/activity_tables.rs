@@ -195,6 +195,8 @@ impl SessionTables for Registry {
             }
             StateView::Archiver => vec![monitor::archiver(&node)],
             StateView::Checkpoints => vec![monitor::checkpoints(&node)],
+            StateView::Extensions => super::extension_folder::available(&node),
+            StateView::ExtensionVersions => super::extension_folder::versions(&node),
             StateView::LogGaps => monitor::log_gaps(&node),
             StateView::Wal => vec![monitor::wal(&node)],
             StateView::Replication => monitor::replication(&node, &reader.who),

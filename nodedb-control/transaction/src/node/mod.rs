@@ -10,6 +10,7 @@ pub mod batches;
 pub mod cancel;
 pub mod cluster;
 pub mod consumers;
+pub mod extension_folder;
 pub mod ids;
 pub mod job;
 pub mod lineage;

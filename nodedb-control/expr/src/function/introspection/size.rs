@@ -19,6 +19,7 @@ const OF_TABLESPACE: &str = "the bytes of all databases, for `pg_default`";
 pub(in crate::function) static FUNCTIONS: &[Function] = &[
     look("pg_relation_size", RELATION, BYTES, |v, l| of_relation(&["relation"], v, l), "the bytes of a table's rows, or of an index"),
     look("pg_relation_size", FORK, BYTES, of_fork, "the bytes of a relation for the fork `main`, and 0 for other forks"),
+    look("pg_relation_filenode", RELATION, OID, file_number, "`pg_class.relfilenode`, which is the OID of a relation with stored rows; no file has this name"),
     look("pg_table_size", RELATION, BYTES, |v, l| of_relation(&["table"], v, l), "the bytes of a table with its history, without indexes"),
     look("pg_indexes_size", RELATION, BYTES, |v, l| of_relation(&["indexes"], v, l), "the bytes of a table's indexes"),
     look("pg_total_relation_size", RELATION, BYTES, |v, l| of_relation(&["table", "indexes"], v, l), "the bytes of a table with its history and its indexes"),
@@ -31,7 +32,14 @@ pub(in crate::function) static FUNCTIONS: &[Function] = &[
 
 /// Whether this is a size function. The sizes must be measured before a statement calls one that reads the catalog.
 pub fn shows_size(name: &str) -> bool {
-    FUNCTIONS.iter().any(|function| function.name == name)
+    name.ends_with("_size") && FUNCTIONS.iter().any(|function| function.name == name)
+}
+
+fn file_number(values: &[Value], lookup: &dyn CatalogLookup) -> Result<Value> {
+    arguments!(values, Value::Int8(oid) => {
+        let number = lookup.row("pg_class", *oid).map(|row| row.number("relfilenode"));
+        Ok(number.filter(|number| *number != 0).map_or(Value::Null, Value::Int8))
+    })
 }
 
 /// Returns the sum of these `parts` of a relation's size. A relation without storage, such as a view, has the size 0.

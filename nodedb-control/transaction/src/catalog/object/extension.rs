@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use nodedb_bridge::op::inverted::{self, Class};
-use nodedb_expr::extension::{Extension, PLPGSQL, POSTGIS, Package};
+use nodedb_expr::extension::{Extension, Member, PLPGSQL, POSTGIS, Package, Scripted};
 use nodedb_expr::routine::{Declared, Language};
-use nodedb_types::{Collection, Index, RelationName, RoleId};
+use nodedb_types::{
+    Collection, CollectionId, Index, NamespaceId, RelationName, RoleId, SequenceId,
+};
 use serde_json::{Map, Value as Json, json};
 
 use super::entry::{Entry, Namespace, OnDrop, Ownership, Rules};
@@ -33,7 +35,7 @@ pub(super) static ENTRY: Entry<Extension> = Entry {
 fn header(extension: &Extension) -> Header<'_> {
     Header {
         kind: Kind::Extension,
-        id: extension.package.id,
+        id: extension.id(),
         name: &extension.name,
         access: &extension.access,
     }
@@ -43,21 +45,73 @@ fn header(extension: &Extension) -> Header<'_> {
 fn encode<'a>(extension: &'a Extension, definition: &mut Map<String, Json>) -> &'a str {
     definition.insert("comment".to_owned(), json!(extension.comment));
     definition.insert("dropped".to_owned(), json!(extension.is_dropped));
+    if let Some(own) = &extension.scripted {
+        let dumped = own.dumped.iter();
+        let dumped = dumped.map(|(member, condition)| json!([member_json(member), condition]));
+        let scripted = json!({
+            "version": own.version,
+            "relocatable": own.is_relocatable,
+            "requires": own.requires,
+            "members": Vec::from_iter(own.members.iter().map(member_json)),
+            "dumped": Vec::from_iter(dumped),
+        });
+        definition.insert("scripted".to_owned(), scripted);
+    }
     ""
 }
 
+fn member_json(member: &Member) -> Json {
+    match member {
+        Member::Schema(id) => json!(["schema", id.0]),
+        Member::Sequence(id) => json!(["sequence", id.0]),
+        Member::Object(id) => json!(["object", id.0]),
+    }
+}
+
+fn decode_member(stored: &Json) -> Option<Member> {
+    let id = u32::try_from(stored[1].as_u64()?).ok()?;
+    match stored[0].as_str()? {
+        "schema" => Some(Member::Schema(NamespaceId(id))),
+        "sequence" => Some(Member::Sequence(SequenceId(id))),
+        "object" => Some(Member::Object(CollectionId(id))),
+        _ => None,
+    }
+}
+
+fn decode_scripted(id: CollectionId, stored: &Json) -> Option<Scripted> {
+    let text = |own: &Json| own.as_str().map(str::to_owned);
+    let list = |name: &str| stored[name].as_array().map(|all| all.iter());
+    let dumped = |own: &Json| decode_member(&own[0]).zip(text(&own[1]));
+    Some(Scripted {
+        id,
+        version: text(&stored["version"])?,
+        is_relocatable: stored["relocatable"].as_bool()?,
+        requires: list("requires")?.map(text).collect::<Option<_>>()?,
+        members: list("members")?.map(decode_member).collect::<Option<_>>()?,
+        dumped: list("dumped")?.map(dumped).collect::<Option<_>>()?,
+        before_script: None,
+    })
+}
+
 fn decode(stored: Stored<'_>) -> Option<Object> {
-    Some(Object::Extension(Arc::new(Extension {
-        package: Package::named(&stored.name)?,
-        name: stored.name,
-        comment: stored
-            .definition
-            .get("comment")?
-            .as_str()
-            .map(str::to_owned),
-        access: stored.access,
-        is_dropped: stored.definition.get("dropped")?.as_bool()?,
-    })))
+    let definition = stored.definition;
+    let mut own = match definition.get("scripted") {
+        Some(scripted) => {
+            let scripted = decode_scripted(stored.id, scripted)?;
+            Extension::of_scripts(stored.name, stored.access, scripted)
+        }
+        None => Extension {
+            access: stored.access,
+            ..Extension::new(
+                Package::named(&stored.name)?,
+                stored.name.schema(),
+                RoleId::OWNER,
+            )
+        },
+    };
+    own.comment = definition.get("comment")?.as_str().map(str::to_owned);
+    own.is_dropped = definition.get("dropped")?.as_bool()?;
+    Some(Object::Extension(Arc::new(own)))
 }
 
 /// `plpgsql` is installed unless a row says that it is dropped.
@@ -72,6 +126,10 @@ fn tombstone(catalog: &Snapshot, name: &RelationName) -> Option<Object> {
 impl Snapshot {
     pub fn extensions(&self) -> Vec<Arc<Extension>> {
         installed(self.objects_of(Kind::Extension))
+    }
+
+    pub fn extension(&self, name: &str) -> Option<Arc<Extension>> {
+        self.extensions().into_iter().find(|own| *own.name == *name)
     }
 
     /// Whether an installed extension has a relation of this name, such as `spatial_ref_sys`.
@@ -147,6 +205,9 @@ fn installed<'a>(stored: impl Iterator<Item = &'a Object>) -> Vec<Arc<Extension>
         )));
     }
     all.retain(|extension| !extension.is_dropped);
-    all.sort_by_key(|extension| std::cmp::Reverse(extension.package.id));
+    all.sort_by_key(|extension| match &extension.scripted {
+        Some(own) => (own.id, std::cmp::Reverse(own.id)),
+        None => (CollectionId(0), std::cmp::Reverse(extension.id())),
+    });
     all
 }

@@ -6,7 +6,7 @@
 //!
 //! | column | holds |
 //! |---|---|
-//! | `id` | drawn from the ids of collections, so that the OIDs of relations are distinct; fixed for an extension; with the database ([`super::database::key`]) |
+//! | `id` | drawn from the ids of collections, so that the OIDs of relations are distinct; fixed for a built-in extension; with the database ([`super::database::key`]) |
 //! | `name` | the name with its schema |
 //! | `source` | the SQL text of the definition, such as a view's query |
 //! | `definition` | `kind`, `database`, the owner and privileges, and what the kind adds |
@@ -17,6 +17,7 @@ mod configuration;
 mod entry;
 mod extension;
 mod group;
+pub mod membership;
 mod model;
 mod property_graph;
 mod routine;

@@ -45,6 +45,14 @@ impl Snapshot {
         Ok(self.find(schema.as_deref(), &name))
     }
 
+    /// Whether a name means a relation without stored rows that the system or a built-in extension provides.
+    pub fn is_provided(&self, written: &ast::ObjectName) -> Result<bool> {
+        let (schema, name) = name::qualified(written)?;
+        let name = self.find(schema.as_deref(), &name);
+        Ok(nodedb_query::is_system_relation(name.schema(), &name)
+            || self.is_extension_relation(&name) && !self.has_relation(&name))
+    }
+
     /// Parses and resolves a relation name that is given as text, as in a function argument. The relation need not exist.
     pub fn relation_in(&self, text: &str) -> Result<RelationName> {
         let (schema, name) = nodedb_expr::name::relation_name(text)?;
