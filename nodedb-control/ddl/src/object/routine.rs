@@ -81,7 +81,7 @@ async fn create(
             ddl.owns(&old.access, old.kind.name(), &name)?;
             check_replacement(&old, &new)?;
             let (address, committed) = (
-                Address::Object(Kind::Routine, key),
+                Address::Object(Kind::Routine, key.clone()),
                 ddl.worker().catalog.load(),
             );
             super::extension::member::check_own(&ddl.catalog(), &committed, address)?;
