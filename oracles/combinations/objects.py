@@ -10,6 +10,7 @@ from .writes import row, targets
 EXTENSIONS = {
     "pgcrypto": "encode(digest({}, 'sha1'), 'hex')",
     "uuid-ossp": "uuid_generate_v5(uuid_ns_dns(), {})::text",
+    "scripted": "mirrored({})",
 }
 COLLATIONS = [
     'FROM "C"',
@@ -54,6 +55,9 @@ def use_function(draw):
     called = f"LANGUAGE plpgsql {'IMMUTABLE' if is_immutable else 'STABLE'}{draw.maybe(' SECURITY DEFINER')}"
     column = draw.column(table, fields=False, ordered=True, written=True)
     name, value = new_routine(draw, "value"), (TYPES[column.type].function or "{}").format("$1")
+    if is_inlined and draw.chance(0.3):
+        # The body is less immutable than declared, so it is called where its results are stored.
+        value = f"CASE WHEN now() IS NOT NULL THEN {value} END"
     body = f"IMMUTABLE RETURN {value}" if is_inlined else f"{called} AS $body$ BEGIN RETURN {value}; END $body$"
     return f"CREATE FUNCTION {name}({column.type}) RETURNS {column.type} {body}; " + dependent(
         draw, table, column, name + "({})", is_immutable

@@ -91,6 +91,14 @@ DEFINITIONS = {
 }
 SHARED = """CREATE FUNCTION skip() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NULL; END';
 GRANT USAGE ON SCHEMA home, ext TO PUBLIC; GRANT ALL ON t, counter, parted TO PUBLIC"""
+# The differences that are known: the kinds of definitions, a pattern of the expression, and NodeDB's SQLSTATE.
+KNOWN = [
+    # No stored value is computed from the OID of an object.
+    (("index", "predicate", "generated"), r"reg(class|type|proc)", "42P17"),
+    # These are refused with 0A000 if their object is in `public`.
+    (("default", "domain", "trigger"), r"NULL::t\b", "42704"),
+    (("domain", "trigger"), r"pg_sequence_last_value", "42P01"),
+]
 
 
 def items(text):
@@ -124,6 +132,8 @@ class Run:
         """Notes the first difference of a case. Returns whether it still agrees."""
         if expected[0] != found[0]:
             verdict = "refused" if found[0] == "0A000" else "differ"
+            if any(case[0] in kinds and re.search(e, case[1]) and found[0] == code for kinds, e, code in KNOWN):
+                verdict = "known"
             self.verdicts[case] = verdict
             self.reasons[f"{verdict} {stage}: {found[1] or 'another answer'}"].append(f"{case}: {expected} {found[0]}")
         return expected[0] == found[0]
@@ -176,7 +186,9 @@ def main():
     for reason, all_cases in sorted(run.reasons.items()):
         print(f"{len(all_cases)} {reason}", *all_cases[:3], sep="\n    ")
     counts = collections.Counter(run.verdicts.values())
-    print("elsewhere: " + ", ".join(f"{counts[verdict]} {verdict}" for verdict in ("agree", "refused", "differ")))
+    print(
+        "elsewhere: " + ", ".join(f"{counts[verdict]} {verdict}" for verdict in ("agree", "refused", "known", "differ"))
+    )
     return counts["differ"] > 0
 
 

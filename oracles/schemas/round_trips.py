@@ -57,6 +57,17 @@ SAMPLES = {
     "cidr": ["10/8"],
     "macaddr": ["08:00:2b:01:02:03"],
     "macaddr8": ["08:00:2b:01:02:03:04:05"],
+    "hstore": ["", '""=>NULL, "a\\"b"=>"\\\\"'],
+    "ltree": ["", "a.é_1"],
+    "lquery": ["*{1,}.!a|b*@%{,2}"],
+    "ltxtquery": ["a | !(b & c*) | d"],
+    "point": ["(0.30000000000000004,NaN)"],
+    "line": ["{1,-1,-0}"],
+    "lseg": ["[(0,0),(Infinity,1e-300)]"],
+    "box": ["(1,2),(3,0)"],
+    "path": ["[(1,2)]", "((1,2),(3,4))"],
+    "polygon": ["((0,0),(1,1),(2,0))"],
+    "circle": ["<(1,2),0>"],
     "tid": ["(1,2)"],
     "refcursor": ["a"],
     "int4range": ["empty", "(,3]"],
@@ -106,7 +117,7 @@ SAMPLES = {
     "h3index": ["8928308280fffff"],
 }
 # These are in pg_type, but they are left out or only the catalog has their values.
-WITHOUT_COLUMNS = {"box", "circle", "line", "lseg", "path", "point", "polygon", "money", "xml", "gtsvector"}
+WITHOUT_COLUMNS = {"money", "xml", "gtsvector"}
 WITHOUT_COLUMNS |= {"pg_brin_bloom_summary", "pg_brin_minmax_multi_summary"}
 WITHOUT_COLUMNS |= {"pg_dependencies", "pg_mcv_list", "pg_ndistinct", "pg_node_tree"}
 DECLARED = {
@@ -172,6 +183,10 @@ CREATE TABLE of_fields (a interval hour to minute DEFAULT '90', b interval secon
 CREATE COLLATION no_case (provider = icu, locale = 'und-u-ks-level2', deterministic = false)
 CREATE TABLE of_no_case (a text COLLATE no_case UNIQUE, b text)
 CREATE UNIQUE INDEX ON of_no_case (b COLLATE no_case)
+CREATE TABLE by_no_case (k text COLLATE no_case PRIMARY KEY, l text[] COLLATE no_case) PARTITION BY LIST (k)
+CREATE TABLE by_no_case_a PARTITION OF by_no_case FOR VALUES IN ('Ann')
+CREATE TABLE to_no_case (k text REFERENCES by_no_case)
+INSERT INTO by_no_case VALUES ('ANN', '{x}'); INSERT INTO to_no_case VALUES ('ann')
 INSERT INTO of_no_case VALUES ('Ann', 'Bob')
 CREATE TEXT SEARCH CONFIGURATION "Odd one".plain (COPY = french)
 ALTER TEXT SEARCH CONFIGURATION "Odd one".plain ALTER MAPPING FOR word WITH unaccent, french_stem
@@ -340,7 +355,8 @@ def literal(text):
 def columns(connection):
     """The statements for a table of each type, and the types that have no sample."""
     known = connection.execute(
-        "SELECT typname, typarray <> 0 FROM pg_type WHERE typtype IN ('b', 'r', 'm') AND typcategory <> 'A'"
+        "SELECT replace(typname, 'ndb_', ''), typarray <> 0 FROM pg_type "
+        "WHERE typtype IN ('b', 'r', 'm') AND typcategory <> 'A'"
     )
     known = {'"char"' if name == "char" else name: has_array for name, has_array in known if name not in PSEUDO}
     statements = []

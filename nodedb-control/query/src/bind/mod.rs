@@ -48,6 +48,7 @@ mod equality_key;
 pub(crate) mod exclusion_index;
 mod expression;
 mod extension;
+mod far_dates;
 mod fixed;
 mod frame;
 mod from;

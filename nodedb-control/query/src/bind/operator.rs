@@ -132,6 +132,9 @@ impl Binder<'_> {
         if [&l, &r].into_iter().filter_map(type_of).any(is_geometric) {
             return self.call(op.symbol(), vec![l, r], Span::empty());
         }
+        if let Some(compared) = super::far_dates::compare(self, op, &l, &r) {
+            return Ok(compared);
+        }
         let mut both: [Expr; 2] = self.unify_operands(op, l, r)?.into();
         match op {
             CompareOp::Eq | CompareOp::NotEq => collation::equate(&self.statement, &mut both)?,

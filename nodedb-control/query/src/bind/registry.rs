@@ -181,7 +181,17 @@ fn registered(binder: &mut Binder<'_>, e: Expr, registry: Registry) -> Result<Ex
         return looked_up_as(binder, e, registry, true);
     };
     let (name, position) = (name.clone(), *position);
-    let oid = looked_up_as(binder, e, registry, true)?;
+    let oid = match looked_up_as(binder, e.clone(), registry, true) {
+        // Such a text is bound without its author's search path. The literal is refused below, wherever its object is.
+        Err(failure) if is_defining(&binder.definition) && !binder.definition.is_resolving() => {
+            let own = binder.context.session.inputs.path.clone();
+            let stored = std::mem::replace(&mut binder.source.path, own);
+            let found = looked_up_as(binder, e, registry, true);
+            binder.source.path = stored;
+            found.map_err(|_| failure)?
+        }
+        found => found?,
+    };
     let is_name = name != "-"
         && name.trim().parse::<u32>().is_err()
         && registry.built_in_oid(&name).is_none();

@@ -388,7 +388,7 @@ fn attributes(snapshot: &Snapshot) -> Vec<Row> {
         };
         for field in composite.fields().iter() {
             let column = Column::of_declared("", field.declared());
-            let (schema, name) = type_name(&column);
+            let (schema, name) = type_name(snapshot, &column);
             let place = row! {
                 udt_catalog: database, udt_schema: own.name.schema(), udt_name: &*own.name, attribute_name: &*field.name,
                 ordinal_position: field.slot as i32 + 1, is_nullable: "YES",

@@ -227,7 +227,8 @@ impl Snapshot {
                     data_type: ast::DataType::Regclass,
                     ..
                 } => literal_mention(expr),
-                Expr::Cast { data_type, .. } => {
+                Expr::Cast { data_type, .. }
+                | Expr::TypedString(ast::TypedString { data_type, .. }) => {
                     type_name(data_type).and_then(|name| self.mention(Kind::Type, name))
                 }
                 _ => None,
@@ -391,6 +392,8 @@ impl Snapshot {
     pub(super) fn schema_of_class(&self, class: &str) -> Option<String> {
         let package = match class.split_once('_')? {
             (_, "trgm_ops") => "pg_trgm",
+            (_, "hstore_ops") => "hstore",
+            (_, "ltree_ops" | "_ltree_ops") => "ltree",
             ("vector" | "halfvec" | "sparsevec", _) => "vector",
             _ => return None,
         };

@@ -95,7 +95,7 @@ fn sequence_call(part: &Expr) -> Option<&ast::Function> {
         return None;
     };
     let function = name::lowered(call.name.0.last()?.as_ident()?);
-    ["nextval", "currval", "setval"]
+    ["nextval", "currval", "setval", "pg_sequence_last_value"]
         .contains(&&*function)
         .then_some(call)
 }

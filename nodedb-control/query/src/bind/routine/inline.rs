@@ -4,7 +4,7 @@
 //! it has other rights or settings than its caller, or an argument could not be evaluated once for each use.
 //!
 //! A function may be declared `IMMUTABLE` although its body depends on the session. It stays a call wherever its results are
-//! stored, and in the queries that could read them (decision 0104).
+//! stored, and in the queries that could read them (decision 0105).
 
 use std::sync::Arc;
 
