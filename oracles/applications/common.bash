@@ -2,6 +2,7 @@
 # APPS_CACHE is where packages are installed; APPS_INSTALL_ONLY=1 stops after that.
 # With APPS_KEEP=1 a script does not undo its migrations at the end.
 # APPS_ADMIN is the superuser for the steps that need one in PostgreSQL too. The default is USER.
+# NDB is the binary, and APPS_NATIVE the address of the native protocol, for the scripts that run ndb itself.
 set -euo pipefail
 [ $# -eq 4 ] || { echo "usage: $0 HOST PORT USER DB" >&2; exit 2; }
 export PGHOST=$1 PGPORT=$2 PGUSER=$3 PGDATABASE=$4 PGSSLMODE=disable

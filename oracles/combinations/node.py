@@ -11,10 +11,11 @@ from . import versions
 from .attacks import VAULT
 from .connection import END_USER, GUEST, OWNER, Connection, Difference, quote
 from .escalations import VAULT_ROUTINES
+from .reference import EXTENSION_DIR
 from .schema import SECRET
 
 PASSWORD = "combinations"
-SETTINGS = ["--memory", "1GB", "--outbound-allow", "127.0.0.1"]
+SETTINGS = ["--memory", "1GB", "--outbound-allow", "127.0.0.1", "--extension-dir", EXTENSION_DIR]
 ROLES = f"CREATE ROLE {quote(OWNER)}; CREATE ROLE {quote(GUEST)} LOGIN; CREATE ROLE {quote(END_USER)}"
 
 

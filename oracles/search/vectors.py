@@ -106,7 +106,7 @@ def binary(vector):
 
 
 def send_vectors_as_binary(connection):
-    oid = connection.execute("SELECT 'vector'::regtype::oid").fetchone()[0]
+    oid = connection.execute("SELECT pg_typeof('[1]'::vector)::oid").fetchone()[0]
     members = {"oid": oid, "format": psycopg.pq.Format.BINARY, "dump": lambda _, vector: binary(vector)}
     connection.adapters.register_dumper(np.ndarray, type("VectorDumper", (psycopg.adapt.Dumper,), members))
 

@@ -427,7 +427,8 @@ impl Session {
             // Changing the session user also changes the role.
             self.set_local("role")?;
         }
-        let name = Settings::canonical_name(name)?;
+        let name = Settings::canonical_name(name)
+            .map_err(|unknown| self.settings.unchangeable(name, unknown))?;
         if !self.block.local.iter().any(|(known, _)| *known == name) {
             // One that nobody has set before is empty afterwards, as in PostgreSQL.
             let is_own = name.contains('.');

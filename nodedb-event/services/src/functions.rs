@@ -5,6 +5,7 @@ use futures::{SinkExt, StreamExt};
 use nodedb_control::session::Session;
 use nodedb_expr::routine::EventFunction;
 use nodedb_transaction::node::cancel::Deadline;
+use nodedb_transaction::node::monitor;
 use nodedb_transaction::transaction::Command;
 use nodedb_transaction::transaction::routine_calls::{Invocation, Returned};
 use nodedb_types::datatype::RowType;
@@ -103,6 +104,9 @@ pub(crate) async fn run_event_function(
                 F::ConsumeTopic => member.consume_topic(name(source)?, wait_ns).await?,
                 _ => member.consume_stream(name(source)?, wait_ns).await?,
             }
+        }
+        (F::TemporaryFiles, [tablespace]) => {
+            monitor::temporary_files(&session.worker().node, &session.who(), tablespace)?
         }
         _ => {
             deadline

@@ -302,6 +302,14 @@ fn settings_page(node: &Node) -> Page {
         ]
     });
     let shown = block_on(async { connect(node).await.simple_query("SHOW ALL").await });
+    let of_server =
+        "SELECT name, short_desc, source FROM pg_settings WHERE category = 'Server' ORDER BY 1";
+    let of_server = block_on(async { connect(node).await.query(of_server, &[]).await });
+    let of_server = of_server.expect("the settings of the server");
+    let derived = of_server
+        .iter()
+        .filter(|row| row.get::<_, &str>(2) == "override");
+    let derived = derived.map(|row| [code(row.get(0)), row.get::<_, String>(1)]);
     let session = shown
         .expect("the settings")
         .into_iter()
@@ -310,6 +318,9 @@ fn settings_page(node: &Node) -> Page {
                 return None;
             };
             let cell = |at: usize| row.get(at).unwrap_or_default();
+            if of_server.iter().any(|own| own.get::<_, &str>(0) == cell(0)) {
+                return None;
+            }
             let default = match cell(0) {
                 "is_superuser" | "port" | "session_authorization" => "set at login".to_owned(),
                 _ => code(cell(1)),
@@ -331,6 +342,9 @@ fn settings_page(node: &Node) -> Page {
              contain a dot, such as `app.tenant`.",
         )
         .table(["setting", "default", "description"], session)
+        .text("## PostgreSQL's server settings")
+        .text("Monitoring tools read these. They cannot be set. Only members of `pg_read_all_settings` see paths and addresses.")
+        .table(["setting", "description"], derived)
 }
 
 fn metrics_page(node: &Node) -> Page {

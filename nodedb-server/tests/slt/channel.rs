@@ -106,8 +106,10 @@ impl Channel {
             self.run(&format!("DROP TABLE IF EXISTS {} CASCADE", quoted(name)))
                 .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
         }
-        let routines =
-            self.run("SELECT oid::regprocedure::text FROM pg_proc WHERE pronamespace <> 11");
+        let routines = self.run(
+            "SELECT oid::regprocedure::text FROM pg_proc WHERE pronamespace <> 11 \
+             AND oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')",
+        );
         for row in routines.expect("a list of routines") {
             let name = row[0].as_deref().expect("a name");
             self.run(&format!("DROP ROUTINE IF EXISTS {name} CASCADE"))

@@ -97,7 +97,11 @@ impl Catalog {
             Names::Sequences => relations("'S'"),
             Names::Functions => {
                 let within = within("pronamespace");
-                format!("proname FROM pg_catalog.pg_proc WHERE proname !~ '^_' AND {within}")
+                // `pg_proc` lacks the functions that work without their extension.
+                format!(
+                    "proname FROM (SELECT proname, pronamespace FROM pg_catalog.pg_proc \
+                     UNION ALL SELECT name, 11 FROM pg_catalog.ndb_functions) p WHERE proname !~ '^_' AND {within}"
+                )
             }
             Names::Types => format!(
                 "format_type(oid, NULL) FROM pg_catalog.pg_type WHERE typtype IN ('b', 'd', 'e', 'r', 'm') \
@@ -112,7 +116,9 @@ impl Catalog {
             Names::Streams => "name FROM pg_catalog.ndb_streams".to_owned(),
             Names::Topics => "name FROM pg_catalog.ndb_topics".to_owned(),
             Names::Graphs => "name FROM pg_catalog.ndb_property_graphs".to_owned(),
-            Names::IndexMethods => "amname FROM pg_catalog.pg_am WHERE amtype = 'i'".to_owned(),
+            Names::IndexMethods => "amname FROM pg_catalog.pg_am WHERE amtype = 'i' \
+                 UNION VALUES ('hnsw'), ('ivfflat')"
+                .to_owned(),
         };
         self.rows(format!("SELECT DISTINCT {rest} ORDER BY 1"))
             .concat()

@@ -96,6 +96,18 @@ impl TemporaryFiles {
         self.0.used.total() as u64
     }
 
+    /// Returns the name and the metadata of each temporary file. One that is deleted meanwhile is left out.
+    pub fn list(&self) -> nodedb_types::Result<Vec<(String, std::fs::Metadata)>> {
+        let entries = std::fs::read_dir(&self.0.config.directory).map_err(|e| of_io(&e))?;
+        let described = |entry: std::fs::DirEntry| {
+            Some((
+                entry.file_name().into_string().ok()?,
+                entry.metadata().ok()?,
+            ))
+        };
+        Ok(entries.flatten().filter_map(described).collect())
+    }
+
     /// The maximum total size of all temporary files, in bytes.
     pub fn bytes_max(&self) -> u64 {
         self.0.config.bytes_max

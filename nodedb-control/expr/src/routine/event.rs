@@ -1,4 +1,4 @@
-//! The built-in functions of change streams, topics, schedules, models, sync and end users. The session runs them, like any routine.
+//! The built-in functions of change streams, topics, schedules, models, sync, end users and temporary files. The session runs them, like any routine.
 
 use std::sync::{Arc, LazyLock};
 
@@ -32,6 +32,7 @@ pub enum EventFunction {
     RestrictedAccess,
     Budgets,
     BudgetUse,
+    TemporaryFiles,
 }
 
 /// Above the ids of the other internal routines, and below those of users' objects.
@@ -41,7 +42,7 @@ const EVENT: &str = "commit_ts int8, op text, key jsonb, before jsonb, after jso
 
 /// The name, the inputs, how many of them are required, and the columns of the result. The others default to NULL.
 #[rustfmt::skip]
-const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 20] = [
+const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 21] = [
     ("ndb_stream", EventFunction::Stream, "stream text, since int8", 1, EVENT),
     ("ndb_stream_json", EventFunction::StreamJson, "stream text, since int8", 1, "commit_ts int8, key jsonb, event jsonb"),
     ("ndb_consume_stream", EventFunction::ConsumeStream, "stream text, group_name text, max_rows int8, wait interval", 2, EVENT),
@@ -81,6 +82,7 @@ const FUNCTIONS: [(&str, EventFunction, &str, usize, &str); 20] = [
     ("ndb_budget_use", EventFunction::BudgetUse, "", 0,
         "role_name text, subject text, is_total bool, sessions int8, concurrent_statements int8, live_queries int8, \
          memory int8, requests int8, refusals int8, measured_memory int8"),
+    ("pg_ls_tmpdir", EventFunction::TemporaryFiles, "tablespace oid", 0, "name text, size int8, modification timestamptz"),
 ];
 
 pub(super) fn parameters(list: &str, mode: Mode) -> impl Iterator<Item = Parameter> {

@@ -1,4 +1,6 @@
-//! `pg_extension`, and the views of the extensions that can be installed.
+//! `pg_extension`, the views of the extensions that can be installed, and `ndb_functions`.
+
+use std::collections::BTreeSet;
 
 use nodedb_expr::catalog::StateView;
 use nodedb_expr::extension::{Extension, Member, PACKAGES, PLPGSQL, Package};
@@ -14,6 +16,7 @@ use super::{NULL, Row, Snapshot, Table, list_or_null, named, oid};
 use crate::settings::server::text_of;
 
 pub(super) static TABLES: &[Table] = &[
+    named("ndb_functions", callable),
     named("pg_extension", installed),
     named("pg_available_extensions", available),
     named("pg_available_extension_versions", versions),
@@ -21,6 +24,13 @@ pub(super) static TABLES: &[Table] = &[
 
 /// It is low, so that `pg_dump` treats `plpgsql` as built in and omits it.
 pub(super) const PLPGSQL_OID: i64 = 13_564;
+
+/// The names of the built-in functions that need no extension. `pg_proc` hides some of them, such as the spatial ones.
+fn callable(_: &Snapshot) -> Vec<Row> {
+    let names = super::built_in::routines().map(|(_, own)| &*own.name);
+    let names = BTreeSet::from_iter(names.filter(|name| Package::of_function(name).is_none()));
+    names.into_iter().map(|name| row! { name: name }).collect()
+}
 
 fn installed(snapshot: &Snapshot) -> Vec<Row> {
     let row = |extension: &Extension| {

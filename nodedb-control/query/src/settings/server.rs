@@ -260,7 +260,7 @@ impl Settings {
     }
 
     /// Returns the error for a `SET` of a setting that sessions do not have: 55P02 if the server has it, or else `unknown`.
-    pub(super) fn unchangeable(&self, name: &str, unknown: Failure) -> Failure {
+    pub fn unchangeable(&self, name: &str, unknown: Failure) -> Failure {
         let Some(own) = self.of_server(name) else {
             return unknown;
         };

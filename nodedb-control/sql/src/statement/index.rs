@@ -160,10 +160,9 @@ pub(super) fn reindex(parser: &mut Parser) -> ParseResult<Statement> {
 /// Reads `(VERBOSE, CONCURRENTLY off, TABLESPACE pg_default)`. None has an effect.
 fn skip_command_options(parser: &mut Parser) -> ParseResult<()> {
     let option = |parser: &mut Parser| {
-        if parser.eat("tablespace pg_default") {
-            return Ok(());
+        if parser.eat("tablespace") {
+            return super::table::tablespace(parser);
         }
-        parser.refuse(&["tablespace"], " in REINDEX")?;
         if !parser.eat("verbose") && !parser.eat("concurrently") {
             return parser.unexpected("VERBOSE or CONCURRENTLY");
         }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::os::unix::fs::MetadataExt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -15,6 +16,7 @@ use nodedb_bridge::report::CoreReport;
 use nodedb_bridge::request::Op;
 use nodedb_expr::catalog::Fields;
 use nodedb_types::access::Authority;
+use nodedb_types::datatype::table::identifier::oid_in;
 use nodedb_types::datetime::Interval;
 use nodedb_types::{Result, SqlState, Value};
 
@@ -26,6 +28,8 @@ use super::{Node, Worker};
 
 /// PostgreSQL's views count what is written in blocks of this size.
 const BLOCK_BYTES: i64 = 8192;
+/// The OID of `pg_default`.
+const DEFAULT_TABLESPACE_OID: i64 = 1663;
 
 /// The process in which a node runs. The server provides it.
 pub trait Host: Send + Sync {
@@ -228,6 +232,30 @@ pub(super) fn shared_by_databases(node: &Node, reader: &Authority) -> Fields {
         row.push(("temp_bytes", Value::Int8(written)));
     }
     row
+}
+
+/// The rows of `pg_ls_tmpdir`. All files are in the default tablespace. Fails with 42501 unless `reader` reads all statistics.
+pub fn temporary_files(
+    node: &Node,
+    reader: &Authority,
+    tablespace: &Value,
+) -> Result<Vec<Vec<Value>>> {
+    if !reader.reads_all_stats() {
+        return Err(nodedb_expr::name::denied("function", "pg_ls_tmpdir"));
+    }
+    let files = node.executor.as_ref().and_then(|own| own.temporary_files());
+    let is_default = match tablespace {
+        Value::Int8(oid) => *oid == DEFAULT_TABLESPACE_OID,
+        other => oid_in(other).is_none_or(|oid| oid == DEFAULT_TABLESPACE_OID),
+    };
+    let Some(files) = files.filter(|_| is_default) else {
+        return Ok(Vec::new());
+    };
+    let row = |(name, file): (String, std::fs::Metadata)| {
+        let changed = Value::TimestampTz(file.mtime() * 1_000_000);
+        vec![Value::Text(name), Value::Int8(file.len() as i64), changed]
+    };
+    Ok(files.list()?.into_iter().map(row).collect())
 }
 
 /// The rows of `pg_stat_replication`: on a leader, one for each other node that answers.

@@ -1,0 +1,1 @@
+CREATE FUNCTION mirrored(text) RETURNS text LANGUAGE sql IMMUTABLE AS 'SELECT reverse($1)';
