@@ -49,6 +49,7 @@ CLEAN_UP = [
     f"CREATE SCHEMA {quote(SCHEMAS[1])} AUTHORIZATION {quote(OWNER)}",
     f"GRANT USAGE ON SCHEMA {quote(SCHEMAS[1])} TO {quote(GUEST)}",
     *(f"{create}; ALTER TYPE {name} OWNER TO {quote(OWNER)}" for name, create in USER_TYPES.items()),
+    "CREATE EXTENSION IF NOT EXISTS hstore; CREATE EXTENSION IF NOT EXISTS ltree",
     firings.CREATE_LOG,
 ]
 

@@ -82,6 +82,10 @@ TYPES = {
     "datemultirange": Type(["{}", "{[2024-01-01,2024-02-01)}", "{(,2024-01-01),[2025-01-01,)}"]),
     "inet": Type(["10.0.0.1", "10.0.0.1/8", "::1", "2001:db8::/32"], function="broadcast({})"),
     "macaddr": Type(["08:00:2b:01:02:03", "ff:00:00:00:00:01"], function="trunc({})"),
+    "point": Type(["(0,0)", "(1.5,-2)", "(NaN,1e+300)"], is_ordered=False, function="({} + point(1, 1))"),
+    "box[]": Type(["{}", "{(1,1),(0,0);NULL}"], is_ordered=False),
+    "hstore": Type(["", "k=>1", 'k=>NULL, "red green"=>""'], is_ordered=False, function="({} || 'k=>2')"),
+    "ltree": Type(["", "red", "red.green", "red_1"], function="({} || 'blue'::text)"),
     "double precision": Type(["0", "0.1", "-2.5", "1e+300", "NaN"]),
     "text": Type(TEXTS * 2 + LONG_TEXTS, 6, casts=("character varying(12)", "integer"), function="lower({})"),
     "character varying(12)": Type(TEXTS),
@@ -309,7 +313,8 @@ class Schema:
 
     @cached_property
     def extensions(self):
-        rows = self._reference.must("SELECT extname FROM pg_extension WHERE extname <> 'plpgsql' ORDER BY 1", ANY_ROLE)
+        others = "extname NOT IN ('plpgsql', 'hstore', 'ltree')"
+        rows = self._reference.must(f"SELECT extname FROM pg_extension WHERE {others} ORDER BY 1", ANY_ROLE)
         return [name for (name,) in rows]
 
     @cached_property

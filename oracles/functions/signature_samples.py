@@ -238,13 +238,13 @@ ARGUMENTS = [
 ]
 
 # What is left out on purpose, and must fail with 0A000.
-LEFT_OUT_TYPES = re.compile(r"(point|line|lseg|box|path|polygon|circle|money|xml)(\[\])?")
+LEFT_OUT_TYPES = re.compile(r"(money|xml)(\[\])?")
 LEFT_OUT = re.compile(
     r"(?!pg_wal_lsn_diff|pg_current_wal_)"
     r"(xml.*|.*_to_xml.*|xpath.*|lo_.*|pg_(ls|read|backup|wal|replication|logical|event_trigger)_.*|"
     r"pg_.*(wal|replication|replay|restore_point|logfile|filenode|filepath|standby).*|pg_walfile.*|pg_stat_file|pg_promote|"
     r"pg_control_.*|brin_desummarize_range|pg_import_system_collations|pg_log_backend_memory_contexts|pgp_pub_.*|pgp_key_id|"
-    r"pg_mcv_list_items|pg_tablespace_databases|pg_get_multixact_members|point)"
+    r"pg_mcv_list_items|pg_tablespace_databases|pg_get_multixact_members)"
 )
 # Functions that change the state of the server, or show its statistics.
 ADMINISTERING = re.compile(r"binary_upgrade_.*|pg_stat_.*|pg_stop_making.*|lo(read|write)|pg_rotate_.*|pg_nextoid")

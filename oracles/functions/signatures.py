@@ -69,7 +69,7 @@ def read_manual(folder):
             if "func_signature" in paragraph:
                 symbols |= {literal for literal in literals if re.fullmatch(r"[-+*/<>=~!@#%^&|?]+", literal)}
             elif re.match(r'<p>\s*<code class="literal">[^→]*</code>\s*→', paragraph):
-                examples.append((page.stem, literals[0]))
+                examples.append(literals[0])
     return sorted(names), sorted(symbols), examples
 
 
@@ -173,7 +173,9 @@ class Overload:
 
     def samples_at(self, types, at):
         if types[at] == "cstring" and self.result in samples.SAMPLES:
-            return [value.removeprefix("=B").strip("'") for value in samples.SAMPLES[self.result] if "::" not in value] + ["x"]
+            return [
+                value.removeprefix("=B").strip("'") for value in samples.SAMPLES[self.result] if "::" not in value
+            ] + ["x"]
         for names, type_name, position, values in samples.ARGUMENTS:
             is_type = type_name == types[at] or re.fullmatch(type_name.replace("[]", r"\[\]"), types[at])
             if re.fullmatch(names, self.name) and is_type and position in (None, at, at - len(types)):
@@ -199,6 +201,9 @@ class Overload:
         name = "information_schema." * self.is_helper + (f'pg_catalog."{self.name}"' if is_keyword else self.name)
         if self.aggregate_kind in "oh":
             return f"{name}({', '.join(arguments[:-1])}) WITHIN GROUP (ORDER BY {arguments[-1]})"
+        if re.fullmatch(r".*cmp(_\w+)?", self.name):
+            # Only the sign of the result is defined.
+            return f"sign({name}({', '.join(arguments)}))"
         return f"{name}({', '.join(arguments) or '*' * (self.kind == 'a')})"
 
     def select(self, arguments):
@@ -288,16 +293,15 @@ class Comparison:
             else:
                 self.compare_scalars(overload, types, tuples, is_unstable)
 
-    def check_example(self, page, text):
+    def check_example(self, text):
         statement = text if re.match("(?i)select ", text) else f"SELECT {text}"
-        is_left_out = page == "functions-geometry"
-        expected = Answer("0A000") if is_left_out else self.reference.ask(statement)
-        if expected.state and not is_left_out:
+        expected = self.reference.ask(statement)
+        if expected.state:
             self.counts["examples", "fail on PostgreSQL"] += 1
             return
         is_unstable = re.search(r"current_|local|now\(|_timestamp\(\)|timeofday|random|age\(timestamp '[^,]*$", text)
         self.compare(statement, is_unstable, expected)
-        self.conclude("examples", text, "left out" if is_left_out else "agree")
+        self.conclude("examples", text, "agree")
 
     def conclude(self, what, title, outcome):
         """Counts and prints the problems since the last call."""
@@ -331,9 +335,9 @@ def main():
     for row in comparison.reference.connection.execute(OVERLOADS, [names, symbols]).fetchall():
         if is_chosen(str(overload := Overload(*row))):
             comparison.check_overload(overload)
-    for page, text in examples:
+    for text in examples:
         if is_chosen(text):
-            comparison.check_example(page, text)
+            comparison.check_example(text)
     counts = comparison.counts
     print(
         f"signatures, seed {arguments.seed}: {counts.pop('calls', 0)} calls in {comparison.own.statements} statements"

@@ -3,7 +3,6 @@
 import re
 
 OBJECT = r"^(create( or replace| default| trusted| procedural)*|alter|drop|comment on) "
-GEOMETRIC = "(point|line|lseg|box|path|polygon|circle)"
 # Sizes are NULL instead, so that tools which ask for them work.
 SIZES = "sizes and reloading"
 FEATURES = {
@@ -21,9 +20,7 @@ FEATURES = {
     "event triggers": r"event.trigger",
     "casts": OBJECT + "cast",
     "base and range types": r"^create type \S+( as range| \(|$)|^alter type \S+ set \(",
-    "geometric types": rf"(::|\bas |returns |[(,] ?\w+ ){GEOMETRIC}\b|\b{GEOMETRIC} ?[('\[]|\({GEOMETRIC}[,)]",
     "money": r"\bmoney\b",
-    "hstore": r"\bhstore\b",
     "text search parsers, templates and dictionary files": OBJECT + "text search (parser|template|dictionary)",
     "tablespaces": r"\btablespace\b",
     "security labels": r"^security label",

@@ -702,6 +702,7 @@ pub fn is_ordering_class(name: &str) -> bool {
         .find_map(|variant| name.strip_suffix(variant))
         .unwrap_or(name);
     ["array", "enum", "record", "range", "multirange"].contains(&of)
+        || matches!(of, "btree_hstore" | "hash_hstore")
         || nodedb_types::datatype::TYPES
             .iter()
             .any(|known| known.catalog_name == of)

@@ -5,6 +5,8 @@
 //! print the digits that PostgreSQL prints.
 
 use nodedb_types::datatype::table::bit::{BIT, VARBIT, is_bit_string};
+use nodedb_types::datatype::table::geometric::{BOX, CIRCLE, LSEG, PATH, POINT, POLYGON};
+use nodedb_types::datatype::table::hstore::HSTORE;
 use nodedb_types::datatype::table::identifier::{OID, REGCLASS, is_identifier};
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::datatype::table::numbers;
@@ -13,8 +15,6 @@ use nodedb_types::datatype::table::string::{NAME, VARCHAR};
 use nodedb_types::datatype::{Cast, RowType};
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState};
-
-use crate::function::cast::cast_function;
 
 /// Returns the type that decides which casts and overloads apply. It has no modifier, and it is `text` for all string types.
 pub fn plain(data_type: DataType) -> DataType {
@@ -276,15 +276,26 @@ fn common_kind(first: DataType, second: DataType) -> DataType {
         })
 }
 
+/// Whether this is a cast of `hstore` or of a geometric type that is only explicit. A function computes it.
+pub(crate) fn casts_by_function(from: DataType, to: DataType) -> bool {
+    matches!(
+        (from, to),
+        (HSTORE, JSON | DataType::Jsonb)
+            | (DataType::Array(Element::Text(_) | Element::Char(_)), HSTORE)
+            | (LSEG, POINT)
+            | (BOX, POINT | LSEG | CIRCLE)
+            | (POLYGON, POINT | BOX | CIRCLE)
+            | (CIRCLE, POINT | BOX | POLYGON)
+            | (POINT | PATH | POLYGON, DataType::Geometry(_))
+            | (DataType::Geometry(_), POINT | PATH | POLYGON)
+    )
+}
+
 /// Whether an explicit `CAST` can convert a value of the type `from` to the type `to`.
 pub fn casts_explicitly(from: DataType, to: DataType) -> bool {
     let (from, to) = (plain(from), plain(to));
     let text = DataType::Text(None);
-    if from == to
-        || from == text
-        || casts_on_assignment(from, to)
-        || cast_function(from, to).is_some()
-    {
+    if from == to || from == text || casts_on_assignment(from, to) || casts_by_function(from, to) {
         return true;
     }
     if let (DataType::Array(from), DataType::Array(to)) = (as_array(from), to) {

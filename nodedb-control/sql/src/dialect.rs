@@ -225,6 +225,9 @@ impl Dialect for NodeDialect {
         {
             return Some(row);
         }
+        if let Some(array) = hstore_as_array(parser) {
+            return Some(array);
+        }
         if let Some(part) = word::part(parser) {
             return Some(part);
         }
@@ -591,6 +594,18 @@ fn rounded_interval(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
             array: false,
         })
     }))
+}
+
+/// The prefix operators `%%` and `%#`, as calls of their functions.
+fn hstore_as_array(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let function = match parser.ahead(0) {
+        Token::CustomBinaryOperator(symbol) if symbol == "%%" => "hstore_to_array",
+        Token::CustomBinaryOperator(symbol) if symbol == "%#" => "hstore_to_matrix",
+        _ => return None,
+    };
+    let span = parser.next_token().span;
+    let operand = parser.parse_subexpr(POSTGRES.prec_value(Precedence::PgOther));
+    Some(operand.map(|operand| call(function, span, std::iter::once(operand))))
 }
 
 #[cfg(test)]

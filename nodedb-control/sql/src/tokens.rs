@@ -125,7 +125,22 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
         tokens.push(TokenWithSpan::new(token, span));
     }
     crate::word::clear_keywords(&mut tokens);
+    tokens.dedup_by(join_ltree_operator);
     Ok(tokens)
+}
+
+/// Joins `next` to `last` if they are the two tokens that sqlparser makes of an operator of `ltree`.
+fn join_ltree_operator(next: &mut TokenWithSpan, last: &mut TokenWithSpan) -> bool {
+    let may_begin = matches!(last.token, Token::Question | Token::Caret | Token::CaretAt);
+    if !may_begin || last.span.end != next.span.start {
+        return false;
+    }
+    let symbol = format!("{}{}", last.token, next.token);
+    let is_joined = ["?@>", "?<@", "?~", "?@", "^@>", "^<@", "^~", "^?"].contains(&&*symbol);
+    if is_joined {
+        (last.token, last.span.end) = (Token::CustomBinaryOperator(symbol), next.span.end);
+    }
+    is_joined
 }
 
 /// Where the signs at the end of an operator begin that are not part of it: in `a>-1` and `j->-1` the sign belongs to

@@ -6,7 +6,8 @@
 use nodedb_server::functions::{self, Argument};
 use nodedb_types::DataType;
 use nodedb_types::datatype::table::{
-    bit, box2d, box3d, halfvec, jsonpath, regconfig, sparsevec, tsquery, tsvector,
+    bit, box2d, box3d, geometric, halfvec, hstore, jsonpath, ltree, regconfig, sparsevec, tsquery,
+    tsvector,
 };
 use nodedb_types::value::Element;
 
@@ -129,6 +130,8 @@ pub fn tables() -> String {
     SIZES.map(sized).concat()
         + "CREATE EXTENSION pgcrypto;
            CREATE EXTENSION pg_trgm;
+           CREATE EXTENSION hstore;
+           CREATE EXTENSION ltree;
            CREATE EXTENSION postgis;
            CREATE EXTENSION unaccent;
            CREATE EXTENSION fuzzystrmatch;
@@ -181,6 +184,15 @@ fn value(data_type: DataType, random: &mut Random) -> String {
             "('$' || repeat('[0,0]', least(#, 1000)))",
         ],
         regconfig::REGCONFIG | regconfig::REGDICTIONARY => &["left('simple', #)"],
+        hstore::HSTORE => &["hstore('a', repeat('1', #))", "repeat('a=>b,', # / 5)"],
+        ltree::LTREE => &["(repeat('a.', least(#, 65000)) || 'b')"],
+        ltree::LQUERY => &["(repeat('*.a.', least(#, 30000)) || 'c')"],
+        ltree::LTXTQUERY => &["(repeat('!', #) || 'a')", "(repeat('c|', # / 2) || 'c')"],
+        geometric::POINT => &["point(#, 1e300)", "point(1, #)"],
+        geometric::LINE => &["('{1,' || # || ',0}')"],
+        geometric::LSEG | geometric::BOX => &["('0,0,1,' || #)"],
+        geometric::CIRCLE => &["circle(point(0, 0), #)"],
+        geometric::PATH | geometric::POLYGON => &["polygon(# / 16 + 2, circle(point(0, 0), 9))"],
         box2d::BOX2D => &[
             "left('BOX(1 1,5 5)', #)",
             "left('BOX(0 0,1e-300 1e300)', #)",

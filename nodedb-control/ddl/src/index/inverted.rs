@@ -2,10 +2,13 @@
 
 use nodedb_bridge::op::inverted::{Class, GIST, is_its};
 use nodedb_bridge::op::{Contract, spatial, vector};
+use nodedb_sql::name::{fold, qualified};
 use nodedb_sql::statement::index::CreateIndex;
 use nodedb_transaction::catalog::Snapshot;
-use nodedb_types::datatype::table::geometric::is_geometric;
+use nodedb_types::datatype::table::geometric::{POINT, is_geometric};
 use nodedb_types::{Collection, DataType, Failure, Index, Result, SqlState};
+
+const POINT_CLASSES: [&str; 2] = ["quad_point_ops", "kd_point_ops"];
 
 /// Chooses the index method for the given columns, and returns its contract. This is the method `named` in the statement,
 /// except that `gist` on a geometry or geography column becomes an R-tree. The geometric types have no order, so `gist` also
@@ -33,6 +36,51 @@ pub(super) fn contract_for(
     } else {
         named
     }
+}
+
+/// Removes the operator class of an `spgist` index on a point, and returns it. It cannot change a result.
+pub(super) fn take_point_class(create: &mut CreateIndex) -> Option<String> {
+    let method = fold(create.method.as_ref()?).ok()?;
+    let [element] = &mut create.elements[..] else {
+        return None;
+    };
+    let (_, class) = qualified(element.operator_class.as_ref()?).ok()?;
+    if method != "spgist" || !POINT_CLASSES.contains(&&*class) {
+        return None;
+    }
+    element.operator_class = None;
+    Some(class)
+}
+
+/// Fails with 42804 for a class of points on another type, and with 42809 for an exclusion constraint that compares
+/// geometric values with `=` or `<>`. These compare areas, which the locks of a constraint do not know.
+pub(super) fn check_geometric(table: &Collection, index: &Index) -> Result<()> {
+    let operators = index
+        .properties
+        .exclusion
+        .as_ref()
+        .map(|own| &own.operators);
+    for (at, column) in index.columns.iter().enumerate() {
+        let of = table.columns[*column].data_type;
+        let name = of.plain_name();
+        if let Some(class) = index.declared_class(at)
+            && POINT_CLASSES.contains(&class)
+            && of != POINT
+        {
+            let message = format!("operator class \"{class}\" does not accept data type {name}");
+            return Err(Failure::new(SqlState::DatatypeMismatch, message));
+        }
+        if let Some(operator) = operators.and_then(|all| all.get(at))
+            && is_geometric(of)
+            && !matches!(operator.as_str(), "&&" | "~=")
+        {
+            let message = format!(
+                "operator {operator}({name},{name}) is not a member of the index's operator family"
+            );
+            return Err(Failure::new(SqlState::WrongObjectType, message));
+        }
+    }
+    Ok(())
 }
 
 /// Fails with 22023 for a bad parameter of an operator class. The only parameter is `siglen`, which has no effect.

@@ -62,7 +62,11 @@ fn take_properties(
         let element = stored_expression(&element.ok()?).ok()?;
         typed(table, &element).ok().filter(|_| exclusion.is_none())
     })?;
+    let point_class = inverted::take_point_class(create);
     let mut properties = declared::take(create, exclusion.is_some())?;
+    if point_class.is_some() {
+        properties.classes = vec![point_class];
+    }
     if let Some((method, class)) = shape {
         (properties.method, properties.classes) =
             (Some(method), class.map(Some).into_iter().collect());
@@ -157,6 +161,7 @@ pub fn index(
     refuse_composite(collection, &index)?;
     refuse_repeated(&index)?;
     index.options = (contract.check_index)(collection, &index)?;
+    inverted::check_geometric(collection, &index)?;
     inverted::check_class_options(create, &index)?;
     inverted::check_extensions(collection, &index, catalog)?;
     index.unique = uniqueness(create, &index.method, guard)?;

@@ -5,7 +5,6 @@ use std::str::FromStr;
 use arrow::array::ArrayRef;
 use nodedb_types::datatype::table::bit::{BIT, Bits, VARBIT, is_bit_string};
 use nodedb_types::datatype::table::bpchar;
-use nodedb_types::datatype::table::geometric::is_geometric;
 use nodedb_types::datatype::table::hstore::HSTORE;
 use nodedb_types::datatype::table::identifier::is_identifier;
 use nodedb_types::datatype::table::json::{JSON, from_written};
@@ -17,7 +16,8 @@ use nodedb_types::vector::elements;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use crate::batch::Evaluated;
-use crate::coercion::{is_vector, plain};
+use crate::coercion::{casts_by_function, is_vector, plain};
+use crate::function::geometric::spatial::to_geometry;
 use crate::function::record::internal;
 use crate::function::typed::{Operand, Output, each, narrow, operand, written};
 use crate::function::{Argument, Function, bit, vector};
@@ -97,7 +97,7 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
                 .data_type_hint()
                 .and_then(|from| cast_function(from, *to)) =>
         {
-            convert(&[value])
+            convert(&[value])?.coerce(to)
         }
         (Value::Array(array), DataType::Array(element)) if array.element() != *element => {
             let to = DataType::from(*element);
@@ -153,13 +153,13 @@ pub fn cast(value: Value, to: &DataType, explicit: bool) -> Result<Value> {
 type Convert = fn(&[Value]) -> Result<Value>;
 
 /// Returns the function behind a cast of `hstore` or of a geometric type.
-pub(crate) fn cast_function(from: DataType, to: DataType) -> Option<Convert> {
+fn cast_function(from: DataType, to: DataType) -> Option<Convert> {
     let name = match (from, to) {
+        _ if !casts_by_function(from, to) => return None,
         (HSTORE, JSON) => "hstore_to_json",
-        (HSTORE, DataType::Jsonb) => "hstore_to_jsonb",
-        (DataType::Array(_), HSTORE) => "hstore",
-        _ if is_geometric(from) && is_geometric(to) => to.definition().name,
-        _ => return None,
+        (HSTORE, _) => "hstore_to_jsonb",
+        (_, DataType::Geometry(_)) => return Some(to_geometry),
+        _ => to.definition().name,
     };
     let mut all = super::overloads(name).iter();
     match all

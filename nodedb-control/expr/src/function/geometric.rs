@@ -6,6 +6,7 @@
 mod linear;
 mod operation;
 mod polygon;
+pub(super) mod spatial;
 
 use nodedb_types::datatype::table::geometric::arithmetic::{is_at_most, is_less, mul};
 use nodedb_types::datatype::table::geometric::{
@@ -95,43 +96,46 @@ pub static PART: Function =
 pub static WITH_PART: Function = super::record::internal(
     "with_geometric_part",
     &[Argument::Any, Argument::Any, INT4],
-    |values, of| {
-        let (whole, part, at) = match values {
-            [_, _, Value::Null] => {
-                return Err(Failure::new(
-                    SqlState::NullValueNotAllowed,
-                    "array subscript in assignment must not be null",
-                ));
-            }
-            [whole, part, Value::Int4(at)] if !whole.is_null() && !part.is_null() => {
-                (whole, part, *at as usize)
-            }
-            _ => return Ok(values[0].clone()),
-        };
-        let mut parts = parts(whole)?;
-        let out_of_range = || {
-            Failure::new(
-                SqlState::ArraySubscriptError,
-                "array subscript out of range",
-            )
-        };
-        *parts.get_mut(at).ok_or_else(out_of_range)? = part.clone();
-        let mut bytes = Vec::new();
-        for part in parts {
-            match part {
-                Value::Float8(number) => bytes.extend(number.to_be_bytes()),
-                Value::Logical(point) => bytes.extend(point.send()),
-                _ => return Err(super::wrong_arguments(values)),
-            }
-        }
-        // The binary input sorts the corners of a box, and checks a line.
-        match of {
-            DataType::Logical(of) => of.receive(&bytes),
-            _ => Err(super::wrong_arguments(values)),
-        }
-    },
+    with_part,
 )
 .sees_null();
+
+/// Computes [`WITH_PART`] for a value of the type `of`.
+pub fn with_part(values: &[Value], of: &DataType) -> Result<Value> {
+    let (whole, part, at) = match values {
+        [_, _, Value::Null] => {
+            return Err(Failure::new(
+                SqlState::NullValueNotAllowed,
+                "array subscript in assignment must not be null",
+            ));
+        }
+        [whole, part, Value::Int4(at)] if !whole.is_null() && !part.is_null() => {
+            (whole, part, *at as usize)
+        }
+        _ => return Ok(values[0].clone()),
+    };
+    let mut parts = parts(whole)?;
+    let out_of_range = || {
+        Failure::new(
+            SqlState::ArraySubscriptError,
+            "array subscript out of range",
+        )
+    };
+    *parts.get_mut(at).ok_or_else(out_of_range)? = part.clone();
+    let mut bytes = Vec::new();
+    for part in parts {
+        match part {
+            Value::Float8(number) => bytes.extend(number.to_be_bytes()),
+            Value::Logical(point) => bytes.extend(point.send()),
+            _ => return Err(super::wrong_arguments(values)),
+        }
+    }
+    // The binary input sorts the corners of a box, and checks a line.
+    match of {
+        DataType::Logical(of) => of.receive(&bytes),
+        _ => Err(super::wrong_arguments(values)),
+    }
+}
 
 /// Each entry defines the overloads of one name: `name [operands > result, …] caller(computation) summary;`.
 macro_rules! overloads {
@@ -213,7 +217,7 @@ pub(super) static OVERLOADS: &[Function] = overloads! {
     "bound_box" [BOX BOX > BOX] two(bounding_box) "the smallest box that contains both";
     "box" [POINT > BOX, POLYGON > BOX] one(|a| rectangle(a).map(Shape::Box)) "the bounding box";
     "box" [CIRCLE > BOX] one(|a| rectangle(a).map(Shape::Box)) "the square inside the circle";
-    "box" [POINT POINT > BOX] two(|a, b| Ok(Shape::Box(Rectangle::between(point(a)?, point(b)?)))) "the box with these corners";
+    "box" [POINT POINT > BOX] two(|a, b| Ok(Shape::Box(Rectangle::between(point(b)?, point(a)?)))) "the box with these corners";
     "circle" [BOX > CIRCLE, POLYGON > CIRCLE] one(|a| circle(a).map(Shape::Circle)) "the mean of the corners, with their mean distance from it";
     "line" [POINT POINT > LINE] two(|a, b| Line::through(point(a)?, point(b)?, SqlState::InvalidParameterValue).map(Shape::Line)) "the line through both";
     "lseg" [BOX > LSEG] one(diagonal) "the diagonal";

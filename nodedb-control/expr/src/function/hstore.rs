@@ -234,6 +234,12 @@ pub static POPULATE: Function = internal(
 
 /// `SET column[key] = value`. Its arguments are the column, the value and the key.
 pub static WITH_KEY: Function = internal("hstore_with_key", &[H, TEXT, TEXT], |values, _| {
+    with_key(values)
+})
+.sees_null();
+
+/// Computes [`WITH_KEY`].
+pub fn with_key(values: &[Value]) -> Result<Value> {
     let message = "hstore subscript in assignment must not be null";
     let key =
         text_of(&values[2]).ok_or_else(|| Failure::new(SqlState::NullValueNotAllowed, message))?;
@@ -245,8 +251,7 @@ pub static WITH_KEY: Function = internal("hstore_with_key", &[H, TEXT, TEXT], |v
             .into_iter()
             .chain(old.into_iter().flat_map(Hstore::pairs)),
     )
-})
-.sees_null();
+}
 
 /// The binder replaces a call with a row by [`OF_ROW`], because its result depends on the row's type.
 fn of_binder(values: &[Value]) -> Result<Value> {

@@ -443,6 +443,7 @@ static TABLES: &[&[Function]] = &[
     ltree::FUNCTIONS,
     geometric::OVERLOADS,
     geometric::FUNCTIONS,
+    geometric::spatial::FUNCTIONS,
     range::FUNCTIONS,
     range::CONSTRUCTORS,
     range::RELATIONS,

@@ -56,7 +56,6 @@ mod gaps;
 mod graph_table;
 mod highlight;
 mod history;
-mod hstore;
 mod incremental;
 pub(crate) mod literals;
 mod lock;

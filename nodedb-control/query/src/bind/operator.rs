@@ -271,7 +271,7 @@ impl Binder<'_> {
         let arguments = document::field_arguments(self, name, arguments)?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         extension::require(self, name, &types).map_err(|f| self.at(f, span))?;
-        if let Some(call) = super::hstore::row_call(self, name, &arguments)? {
+        if let Some(call) = super::populate::hstore_call(self, name, &arguments)? {
             return Ok(call);
         }
         let resolved = resolve(name, &types).map_err(|f| self.at(f, span))?;

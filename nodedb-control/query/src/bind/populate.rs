@@ -1,7 +1,8 @@
-//! Binds `json_populate_record`, `json_to_record`, their `recordset` forms, the same for `jsonb`, and `populate_record`
-//! of `hstore`.
+//! Binds `json_populate_record`, `json_to_record`, their `recordset` forms, the same for `jsonb`, and the calls of
+//! `hstore` that take a row.
 
 use nodedb_expr::expr::Expr;
+use nodedb_expr::function::hstore::OF_ROW;
 use nodedb_expr::function::populate::POPULATE;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::{Rel, SetCall};
@@ -234,4 +235,35 @@ pub(super) fn relation(
     let (rel, mut columns) = binder.spread_row(rel, Expr::column(id, row))?;
     columns.extend(ordinality);
     Ok((rel, named(function.name.to_owned(), columns, alias)?))
+}
+
+/// Binds `hstore(row)` and `row #= hstore`. Returns `None` for any other call.
+pub(super) fn hstore_call(
+    binder: &mut Binder<'_>,
+    name: &str,
+    arguments: &[Expr],
+) -> Result<Option<Expr>> {
+    let Some(DataType::Record(of)) = arguments.first().and_then(type_of) else {
+        return Ok(None);
+    };
+    match (name, arguments) {
+        ("#=", [_, _]) => {
+            bind_call(binder, Populate::OF_HSTORE, None, arguments.to_vec()).map(Some)
+        }
+        ("hstore", [row]) => {
+            let fields = of.fields().unwrap_or_default();
+            let names: Vec<&str> = fields.iter().map(|field| &*field.name).collect();
+            let mut arguments = vec![
+                row.clone(),
+                Expr::Constant(Value::from(names), DataType::Array(Element::Text(None))),
+                Expr::Constant(
+                    Value::from(&*style::current(binder).name()),
+                    DataType::Text(None),
+                ),
+            ];
+            super::registry::named_arguments(binder, &mut arguments[..1], DataType::Text(None));
+            Ok(Some(call(&OF_ROW, arguments, HSTORE)))
+        }
+        _ => Ok(None),
+    }
 }

@@ -344,6 +344,35 @@ struct Class {
     is_default: bool,
 }
 
+/// The operator classes of `hstore`, `ltree` and the geometric types: the methods, the name, and the name of the type.
+/// The first class of a type for a method is the default.
+const NAMED_CLASSES: &[(&[&str], &str, &str)] = &[
+    (&["btree"], "btree_hstore_ops", "hstore"),
+    (&["hash"], "hash_hstore_ops", "hstore"),
+    (&["gin"], "gin_hstore_ops", "hstore"),
+    (&["gist"], "gist_hstore_ops", "hstore"),
+    (&["btree"], "ltree_ops", "ltree"),
+    (&["gist"], "gist_ltree_ops", "ltree"),
+    (&["gist"], "gist__ltree_ops", "_ltree"),
+    (&["gist"], "point_ops", "point"),
+    (&["spgist"], "quad_point_ops", "point"),
+    (&["spgist"], "kd_point_ops", "point"),
+    (&["gist", "spgist"], "box_ops", "box"),
+    (&["brin"], "box_inclusion_ops", "box"),
+    (&["gist", "spgist"], "poly_ops", "polygon"),
+    (&["gist"], "circle_ops", "circle"),
+];
+
+/// Whether `name` is one of [`NAMED_CLASSES`], and a default.
+pub(super) fn is_named_default(name: &str) -> bool {
+    let mut same = NAMED_CLASSES.iter().filter(|own| own.1 == name);
+    same.any(|(methods, _, of)| {
+        let mut all = NAMED_CLASSES.iter();
+        all.find(|own| own.0 == *methods && own.2 == *of)
+            .is_some_and(|first| first.1 == name)
+    })
+}
+
 static CLASSES: LazyLock<Vec<Class>> = LazyLock::new(|| {
     let mut all = Vec::new();
     let mut add = |method, name: String, of: i64, is_default| {
@@ -365,9 +394,16 @@ static CLASSES: LazyLock<Vec<Class>> = LazyLock::new(|| {
             add(method, name, of.oid().into(), true);
         }
     }
+    for &(methods, name, of) in NAMED_CLASSES {
+        let of = nodedb_expr::function::operator_function::type_oid(of).map_or(0, i64::from);
+        for &method in methods {
+            add(method, name.to_owned(), of, is_named_default(name));
+        }
+    }
     for known in TYPES
         .iter()
         .filter(|known| known.comparison != Comparison::None && !spatial.contains(&known.data_type))
+        .filter(|known| NAMED_CLASSES.iter().all(|own| own.2 != known.catalog_name))
     {
         let (name, of) = (known.catalog_name, i64::from(known.oid));
         for method in ["btree", "hash", "gist"] {

@@ -247,6 +247,7 @@ pub(super) fn collated(table: &Collection, column: usize) -> Option<(usize, Stri
 /// Whether an index on a column of the type `of` has this operator class unless it names another one.
 fn is_default_class(class: &str, of: DataType) -> bool {
     match of {
+        _ if built_in::is_named_default(class) => true,
         DataType::Array(_) => class == "array_ops",
         DataType::Text(_) => class == "text_ops",
         _ => class.strip_suffix("_ops") == Some(&*of.catalog_name()),

@@ -7,12 +7,14 @@ use nodedb_expr::expr::simple::assigned;
 use nodedb_expr::function::json_part::with_json_part;
 use nodedb_expr::function::relative_time::{is_relative, is_temporal, parse_at};
 use nodedb_expr::function::subscript::{with_element, with_slice};
+use nodedb_expr::function::{geometric, hstore};
 use nodedb_query::settings::plpgsql::ExtraCheck;
 use nodedb_query::{VariableUse, Variables, no_record_field, unassigned_record};
 use nodedb_sql::build::Sql;
 use nodedb_sql::parse::Parsed;
 use nodedb_sql::plpgsql::{Access, Slot, SqlId, Target};
 use nodedb_sql::sql;
+use nodedb_types::datatype::table::hstore::HSTORE;
 use nodedb_types::datatype::{Declared, Field};
 use nodedb_types::text::Style;
 use nodedb_types::value::{Element, Record};
@@ -296,6 +298,14 @@ fn updated(
             budget::scope(|| updated_array(&old()?, element, keys, new, style))
         }
         (_, DataType::Jsonb) => budget::scope(|| updated_json(old()?, keys, new, style)),
+        ([Key::Element(key)], HSTORE) => {
+            let text = |value| assigned(value, &DataType::Text(None), style);
+            budget::scope(|| hstore::with_key(&[old()?, text(new)?, text(key.clone())?]))
+        }
+        ([Key::Element(at)], _) if let Some(part) = geometric::part_type(of) => {
+            let at = assigned(at.clone(), &DataType::Int4, style)?;
+            geometric::with_part(&[old()?, assigned(new, &part, style)?, at], &of)
+        }
         _ => Err(not_subscriptable(&of.plain_name())),
     }
 }

@@ -19,6 +19,7 @@ use nodedb_planner::plan::Watched;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::datatype::table::geometric::is_geometric;
 use nodedb_types::datatype::table::range::ranges;
 use nodedb_types::failure::Object;
 use nodedb_types::properties::Exclusion;
@@ -478,11 +479,14 @@ async fn conflict(
     let (mut new, mut others) = (vec![condition.clone()], vec![condition]);
     for (at, element) in elements.iter().enumerate().filter(|_| among.is_some()) {
         let rows = 0..among.map_or(0, <[_]>::len);
-        let is_among = sql!(
-            "{} IN ({})",
-            element,
-            Sql::list(rows.map(|row| Sql::parameter(row * width + at + 1)))
-        );
+        let values = rows.map(|row| Sql::parameter(row * width + at + 1));
+        // The geometric types have no equality of values.
+        let is_among = if is_geometric(table.columns[index.columns[at]].data_type) {
+            let texts = values.map(|value| sql!("CAST({} AS text)", value));
+            sql!("CAST({} AS text) IN ({})", element, Sql::list(texts))
+        } else {
+            sql!("{} IN ({})", element, Sql::list(values))
+        };
         others.extend((exclusion.operators[at] == "=").then(|| is_among.clone()));
         new.push(is_among);
     }

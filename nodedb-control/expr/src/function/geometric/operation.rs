@@ -389,7 +389,7 @@ impl Transform {
         let moved = |point: &Point| (self.0)(*point, by);
         Ok(match shape {
             Shape::Point(point) => Shape::Point(moved(point)?),
-            Shape::Box(own) => Shape::Box(Rectangle::between(moved(&own.high)?, moved(&own.low)?)),
+            Shape::Box(own) => Shape::Box(Rectangle::between(moved(&own.low)?, moved(&own.high)?)),
             Shape::Circle(own) => Shape::Circle(Circle {
                 center: moved(&own.center)?,
                 radius: (self.1)(own.radius, by)?,

@@ -254,6 +254,10 @@ impl Analyzer<'_> {
         let ([operand], None | Some(PG_CATALOG)) = (given, schema.as_deref()) else {
             return None;
         };
+        // `hstore(row)` is no cast.
+        if own == "hstore" && !operand.of.is_unknown() {
+            return None;
+        }
         let to = Type::built_in(own).filter(|to| TABLE.category(to) != "R")?;
         let is_routine = !self
             .snapshot
