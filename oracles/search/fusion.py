@@ -4,7 +4,7 @@
 def strengths(values, words):
     """How strong each match of a ranking is."""
     if words or not values:
-        return [score / words / 3 for score in values]
+        return [score / max(words, 2) / 3 for score in values]
     first, last = values[0], values[-1]
     if first == last:
         return [1.0] * len(values)

@@ -35,6 +35,8 @@ pub const WEIGHTS: DataType = DataType::Array(Element::Float8);
 const K_DEFAULT: f64 = 60.0;
 /// The BM25 score of one word that is in one of 20 rows. Decision 0103 has the measurements.
 const WORD_SCORE_OF_FULL_STRENGTH: f64 = 3.0;
+/// A shorter query counts as so many words. One word alone is often ambiguous, like "log" in "I can't log in".
+const WORDS_MIN: f64 = 2.0;
 /// The strength of the last distance of a ranking. It keeps the score of that row above 0.
 const DISTANCE_STRENGTH_MIN: f64 = 0.01;
 
@@ -211,7 +213,7 @@ impl Formula {
 /// The strength of a text match for a query of so many words. BM25 is a sum over the words, so a long query gives high
 /// scores to rows that match little of it. The mean does not. It is also lower in a small table, where no word is rare.
 fn score_strength(score: f64, words: f64) -> f64 {
-    score / words / WORD_SCORE_OF_FULL_STRENGTH
+    score / words.max(WORDS_MIN) / WORD_SCORE_OF_FULL_STRENGTH
 }
 
 /// The strength of a distance in a ranking from `first` to `last`. A row at half of the last distance has about 1. The
