@@ -18,11 +18,11 @@ const EXTENSIONS: &str = "SELECT quote_ident(e.extname), quote_ident(n.nspname),
      LEFT JOIN pg_description d ON d.objoid = e.oid AND d.classoid = 3079 \
      WHERE e.extname <> 'plpgsql' ORDER BY CASE WHEN e.oid IN \
      (SELECT objid FROM pg_depend WHERE classid = 3079 AND refclassid = 3079) THEN e.oid::int8 ELSE 0 END, 1";
-/// The OID of each routine and relation that a script has created, and the name of a relation. Built-in routines have
-/// lower OIDs.
+/// The OID of each routine, relation, cast, operator and rule that a script has created, and the name of a relation.
+/// Built-in objects have lower OIDs.
 const MEMBERS: &str = "SELECT d.objid, quote_ident(n.nspname) || '.' || quote_ident(c.relname) FROM pg_depend d \
      LEFT JOIN pg_class c ON c.oid = d.objid AND d.classid = 1259 LEFT JOIN pg_namespace n ON n.oid = c.relnamespace \
-     WHERE d.deptype = 'e' AND d.classid IN (1255, 1259) AND d.objid >= 1048576";
+     WHERE d.deptype = 'e' AND d.classid IN (1255, 1259, 2605, 2617, 2618) AND d.objid >= 1048576";
 /// The name, the condition, the kind and the columns of each relation whose contents belong into a dump.
 const DUMPED: &str = "SELECT quote_ident(n.nspname) || '.' || quote_ident(c.relname), u.condition, c.relkind, \
      (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attnum) FROM pg_attribute \
@@ -40,6 +40,13 @@ impl Members {
 
     pub fn oids(&self) -> BTreeSet<String> {
         self.0.iter().map(|own| own.text(0).to_owned()).collect()
+    }
+
+    /// Returns the rows that do not begin with the OID of a member.
+    pub fn others(&self, rows: &[Row]) -> Vec<Row> {
+        let oids = self.oids();
+        let others = rows.iter().filter(|own| !oids.contains(own.text(0)));
+        others.cloned().collect()
     }
 
     pub fn has_relation(&self, name: &str) -> bool {

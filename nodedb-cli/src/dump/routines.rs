@@ -63,7 +63,7 @@ impl Routines {
     pub async fn read(client: &Client, dump: &Dump, members: &Members) -> Result<Routines> {
         let all = ask(client, ROUTINES).await?;
         Ok(Routines {
-            waiting: all.clone(),
+            waiting: members.others(&all),
             all,
             dependencies: ask(client, DEPENDENCIES).await?,
             written: members.oids(),
