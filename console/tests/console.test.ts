@@ -127,6 +127,9 @@ scenario(
     await write("SELECT * FROM packages WHERE ");
     await page.keyboard.type("instal");
     await page.getByRole("option", { name: "installed_kib" }).waitFor();
+    await write("SELECT ");
+    await page.keyboard.type("st_dwith");
+    await page.getByRole("option", { name: "st_dwithin" }).waitFor();
     await write("SELECT 1; SELECT $1::int * 2");
     await page.getByLabel("Parameter 1").fill("21");
     await click("Run");

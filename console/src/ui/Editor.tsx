@@ -86,8 +86,9 @@ function language(tables: Table[], functions: string[]) {
   ];
 }
 
+// `pg_proc` lacks the functions that work without their extension.
 const fetchFunctions = async () =>
-  (await query({ sql: "SELECT DISTINCT proname FROM pg_proc" })).rows
+  (await query({ sql: "SELECT proname FROM pg_proc UNION SELECT name FROM ndb_functions" })).rows
     .map(([name]) => String(name))
     .filter((name) => /^\w+$/.test(name));
 
