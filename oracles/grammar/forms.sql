@@ -197,6 +197,71 @@ DO 'BEGIN END' LANGUAGE plpgsql;
 DROP TYPE IF EXISTS missing[], missing(3), forms.missing;
 DROP DOMAIN IF EXISTS missing ARRAY;
 
+-- Clauses that could be taken for a part of the expression before them
+CREATE MATERIALIZED VIEW m1 AS SELECT id FROM t WHERE at > '2020-01-01'::timestamp WITH NO DATA;
+CREATE TABLE m2 AS SELECT '01:02'::time(0) WITH DATA;
+CREATE VIEW m3 AS SELECT * FROM t WHERE at > '2020-01-01'::timestamp WITH CHECK OPTION;
+CREATE TABLE m4 (a text DEFAULT 'a'::varchar NOT NULL, b timestamp DEFAULT 'epoch'::timestamp UNIQUE WITH (fillfactor = 90));
+CREATE TABLE m5 (a text UNIQUE COLLATE "C" DEFERRABLE, b int DEFAULT 1 CHECK (b > 0) NO INHERIT);
+CREATE TABLE m6 (a text DEFAULT 'a' COLLATE "C", b text DEFAULT lower('A') COLLATE pg_catalog."C" NOT NULL);
+SELECT int4(1.5) "a", float8(1) "b", date(at) "c", text(id) "d", bool(1) "e", int8(2) null FROM t;
+SELECT 'a'::char large, 1::int unsigned, 1::float8 precision1, '1'::interval week, id::text text FROM t;
+SELECT count(*) within1, max(id) ignore, min(id) respect, sum(id) nulls FROM t;
+SELECT id at, s collate1, id operator, id escape, s LIKE 'a' escape1 FROM t;
+SELECT * FROM t qualify (a, b) ORDER BY 1;
+SELECT * FROM t latest JOIN t u ON latest.id = u.id;
+
+-- Calls and operands
+SELECT to_json(t.*::t), num_nulls(t.* IS NULL), pg_typeof(t.*), coalesce(t.*, t.*) FROM t;
+SELECT substr(s, 2, 1), substr(s, 2)::text, floor(id)::int, ceil(id::numeric), ceiling(id::real) FROM t;
+SELECT (array_agg(id ORDER BY id))[1], (string_to_array('a,b', ','))[2:], (j -> 'k')[0] FROM t GROUP BY j;
+SELECT (ARRAY[ROW(1, 2)::pair])[1].x, ((ARRAY[ROW(1, 2)::pair])[1]).*, (ARRAY[ROW(1, 2)::pair])[1].*;
+SELECT a[CASE WHEN true THEN 1 END], a[id + 1 - 1], a[(id = 1)::int + 1], a['1'], a[1.0], a[id::bigint], a[id | 1] FROM t;
+SELECT a[array_upper(a, 1)], a[1:array_length(a, 1)-1], a[id:id], a[:id], a[ id : ], a[-1:1] FROM t;
+SELECT s COLLATE "C" < 'b', (s || 'x') COLLATE "C", lower(s) COLLATE "default", s::text COLLATE "POSIX", t.s COLLATE "C" FROM t;
+SELECT 'a'
+  'b', E'a'
+  '\n', B'1'
+  '0', X'1'
+  'F';
+SELECT 1<>2, 1!=2, 1<>-2, 1!= -2, 1=-1, 1>=-1, 1<+1, 1>+1, 2*+1, 2/-1, 2%(-1), 1--1
+  , 1-+1, 2^+1;
+SELECT j->'k'->0, j->>'k', j#>'{k}', j#>>'{k,0}', j->'k'->-1, j@>'{}', j?'k', j?|'{k}', j-'k', j#-'{k}', j||'{}' FROM t;
+SELECT NULL IS DISTINCT FROM NULL, NULL = NULL, NULL || NULL, NULL IN (NULL), NULL BETWEEN NULL AND NULL, NULL LIKE NULL;
+SELECT CASE NULL WHEN NULL THEN 1 END, CASE 'a' WHEN 'a' THEN 1 END, CASE WHEN 't' THEN NULL END, CASE WHEN NULL THEN 1 END;
+SELECT 't' AND 'f', NOT 't', 't' IS TRUE, NULL IS UNKNOWN, 'a' IS NULL WHERE 'true';
+SELECT greatest('1', 2), least(NULL, NULL), nullif('1', 1), nullif(1, 1.5), coalesce(NULL, '1', 2.5), ARRAY['1', 2, 2.5];
+SELECT id IN ('1', 2.5), s IN ('a', 'b'::varchar, 'c'::name), at IN ('2020-01-02', current_date), '1' IN (id, 2) FROM t;
+SELECT 1 || 'a', 'a' || 1, s || id, id || s, s || true, s || at, s || NULL, a || NULL, a || '{9}', 0 || a, s || j FROM t;
+SELECT ROW(1, 'a') = ROW(1.0, 'a'), (id, s) > ('1', 'a'), (id, s) IN (('1', 'abcd'), (2, NULL)), (id, s) = ANY (SELECT 1::bigint, 'a'::varchar) FROM t;
+SELECT (id, s) BETWEEN (1, 'a') AND (2, 'a'), (id, s) IS NOT NULL, (id, id) <> (1, 2), (s, s) ~~ ('a%', '%d') FROM t;
+SELECT CASE (id, 1) WHEN (1, 1) THEN 1 END, nullif((id, 1), (1, 1)), greatest((id, 1), (2, 0)) FROM t;
+SELECT id FROM t ORDER BY (id, s) DESC, t, t.*;
+SELECT count(DISTINCT (id, s)), count(DISTINCT t), count(DISTINCT t.*), array_agg(t.* ORDER BY t) FROM t;
+SELECT DISTINCT ON ((id, s)) id FROM t;
+SELECT id FROM t LIMIT '1' OFFSET '5';
+SELECT id FROM t ORDER BY id LIMIT (SELECT 1) OFFSET 0.4::float8;
+SELECT int4('1'), text(1), float8('1.5'), date('2020-01-01'), "numeric"(1), bpchar('a'), name('a'), oid(1), uuid(NULL), jsonb('1'), mood('a'), money2(1);
+SELECT t.id, t.to_json, t.num_nulls, (s).upper, (id).text FROM t;
+SELECT current_date - '2020-01-01' > 0, at - '2020-01-01', at + '1 day', at::date + 1, at::date - at::date, interval '1 day' / '2' FROM t;
+SELECT date_trunc('day', at::date) IS NULL, to_char(at::date, 'YYYY'), to_char(at::time, 'HH24'), age(at::date, at::date), extract(epoch FROM at::date) FROM t;
+SELECT round(id), round(id, 1), round('1.5'), trunc(id), sqrt(id * 0), power(id, 2), log(id * 0 + 10), mod(id, 2.0), abs('-1'), sign(id) FROM t;
+SELECT max('a'), min(NULL), string_agg('a', ','), bool_and('t'), count('a'), count(NULL), max(s::name), max(s::char(2)), max(a) FROM t;
+SELECT lag(id, 1, '0') OVER w, lag(id, 1, 0.5) OVER w, lead(s, id, NULL) OVER w, ntile('2') OVER w, nth_value(id, '1') OVER w FROM t WINDOW w AS (ORDER BY id);
+SELECT NULL UNION SELECT 1 UNION SELECT '2' UNION SELECT 2.5;
+SELECT * FROM (VALUES (NULL), ('1'), (2)) v;
+SELECT x FROM generate_series('1', 2) x, generate_series(1::int2, 1::int8) y, generate_series(1, 1.0) z;
+SELECT count(*) FROM generate_series(date '2020-01-01', '2020-01-03', '1 day');
+SELECT 1 FROM t a JOIN (SELECT 1.0 AS id, 'abcd'::varchar AS s) b USING (id, s);
+SELECT sum(id) FILTER (WHERE 't'), percentile_cont('0.5'::float8) WITHIN GROUP (ORDER BY id), mode() WITHIN GROUP (ORDER BY s) FROM t;
+INSERT INTO w (id, s) SELECT '20', 1;
+INSERT INTO w (id, s, a) VALUES (21.2, true, ARRAY[1.5]), ('22', 1, NULL);
+INSERT INTO w (id, s, p) VALUES (23.2, now(), (1, '2')), ('24', 1.5, ROW(1.5, NULL));
+INSERT INTO w (id, p, a) SELECT 25, (1, 2), '{1}' UNION ALL SELECT 26, NULL, ARRAY[1];
+INSERT INTO w (id, a) SELECT DISTINCT 27, NULL::int8[];
+UPDATE w SET s = id, a = ARRAY[id::bigint], p = (id, '1') WHERE id = '20';
+UPDATE w SET (s) = (SELECT 1), a[1] = '1', a[2] = 2.5 WHERE id = 20;
+
 -- Roles and privileges
 CREATE ROLE forms_a WITH SYSID 1 CONNECTION LIMIT +3 "login";
 CREATE GROUP forms_b USER forms_a;
