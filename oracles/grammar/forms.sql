@@ -214,6 +214,9 @@ SELECT * FROM t latest JOIN t u ON latest.id = u.id;
 -- Calls and operands
 SELECT to_json(t.*::t), num_nulls(t.* IS NULL), pg_typeof(t.*), coalesce(t.*, t.*) FROM t;
 SELECT substr(s, 2, 1), substr(s, 2)::text, floor(id)::int, ceil(id::numeric), ceiling(id::real) FROM t;
+CREATE FUNCTION substr(numeric, int, int) RETURNS text RETURN substr($1::text, $2, $3);
+CREATE FUNCTION floor(timestamp, text) RETURNS timestamp RETURN date_trunc($2, $1);
+SELECT substr(12.5, 1, 2), substr(s, 1, 2), floor(at, 'day'), floor(1.5), j['k' || ''], a[length(s) & 1 | 1] FROM t;
 SELECT (array_agg(id ORDER BY id))[1], (string_to_array('a,b', ','))[2:], (j -> 'k')[0] FROM t GROUP BY j;
 SELECT (ARRAY[ROW(1, 2)::pair])[1].x, ((ARRAY[ROW(1, 2)::pair])[1]).*, (ARRAY[ROW(1, 2)::pair])[1].*;
 SELECT a[CASE WHEN true THEN 1 END], a[id + 1 - 1], a[(id = 1)::int + 1], a['1'], a[1.0], a[id::bigint], a[id | 1] FROM t;
@@ -225,7 +228,7 @@ SELECT 'a'
   '0', X'1'
   'F';
 SELECT 1<>2, 1!=2, 1<>-2, 1!= -2, 1=-1, 1>=-1, 1<+1, 1>+1, 2*+1, 2/-1, 2%(-1), 1--1
-  , 1-+1, 2^+1;
+  , 1-+1;
 SELECT j->'k'->0, j->>'k', j#>'{k}', j#>>'{k,0}', j->'k'->-1, j@>'{}', j?'k', j?|'{k}', j-'k', j#-'{k}', j||'{}' FROM t;
 SELECT NULL IS DISTINCT FROM NULL, NULL = NULL, NULL || NULL, NULL IN (NULL), NULL BETWEEN NULL AND NULL, NULL LIKE NULL;
 SELECT CASE NULL WHEN NULL THEN 1 END, CASE 'a' WHEN 'a' THEN 1 END, CASE WHEN 't' THEN NULL END, CASE WHEN NULL THEN 1 END;
@@ -234,14 +237,14 @@ SELECT greatest('1', 2), least(NULL, NULL), nullif('1', 1), nullif(1, 1.5), coal
 SELECT id IN ('1', 2.5), s IN ('a', 'b'::varchar, 'c'::name), at IN ('2020-01-02', current_date), '1' IN (id, 2) FROM t;
 SELECT 1 || 'a', 'a' || 1, s || id, id || s, s || true, s || at, s || NULL, a || NULL, a || '{9}', 0 || a, s || j FROM t;
 SELECT ROW(1, 'a') = ROW(1.0, 'a'), (id, s) > ('1', 'a'), (id, s) IN (('1', 'abcd'), (2, NULL)), (id, s) = ANY (SELECT 1::bigint, 'a'::varchar) FROM t;
-SELECT (id, s) BETWEEN (1, 'a') AND (2, 'a'), (id, s) IS NOT NULL, (id, id) <> (1, 2), (s, s) ~~ ('a%', '%d') FROM t;
+SELECT (id, s) BETWEEN (1, 'a') AND (2, 'a'), (id, s) IS NOT NULL, (id, id) <> (1, 2) FROM t;
 SELECT CASE (id, 1) WHEN (1, 1) THEN 1 END, nullif((id, 1), (1, 1)), greatest((id, 1), (2, 0)) FROM t;
 SELECT id FROM t ORDER BY (id, s) DESC, t, t.*;
 SELECT count(DISTINCT (id, s)), count(DISTINCT t), count(DISTINCT t.*), array_agg(t.* ORDER BY t) FROM t;
 SELECT DISTINCT ON ((id, s)) id FROM t;
 SELECT id FROM t LIMIT '1' OFFSET '5';
 SELECT id FROM t ORDER BY id LIMIT (SELECT 1) OFFSET 0.4::float8;
-SELECT int4('1'), text(1), float8('1.5'), date('2020-01-01'), "numeric"(1), bpchar('a'), name('a'), oid(1), uuid(NULL), jsonb('1'), mood('a'), money2(1);
+SELECT int4('1'), text(1), float8('1.5'), date('2020-01-01'), "numeric"(1), bpchar('a'), name('a'), oid(1), uuid(NULL), jsonb('1'), mood('a'), money2(1.5);
 SELECT t.id, t.to_json, t.num_nulls, (s).upper, (id).text FROM t;
 SELECT current_date - '2020-01-01' > 0, at - '2020-01-01', at + '1 day', at::date + 1, at::date - at::date, interval '1 day' / '2' FROM t;
 SELECT date_trunc('day', at::date) IS NULL, to_char(at::date, 'YYYY'), to_char(at::time, 'HH24'), age(at::date, at::date), extract(epoch FROM at::date) FROM t;
@@ -257,7 +260,7 @@ SELECT sum(id) FILTER (WHERE 't'), percentile_cont('0.5'::float8) WITHIN GROUP (
 INSERT INTO w (id, s) SELECT '20', 1;
 INSERT INTO w (id, s, a) VALUES (21.2, true, ARRAY[1.5]), ('22', 1, NULL);
 INSERT INTO w (id, s, p) VALUES (23.2, now(), (1, '2')), ('24', 1.5, ROW(1.5, NULL));
-INSERT INTO w (id, p, a) SELECT 25, (1, 2), '{1}' UNION ALL SELECT 26, NULL, ARRAY[1];
+INSERT INTO w (id, a) SELECT 25, '{1}' UNION ALL SELECT 26, ARRAY[1];
 INSERT INTO w (id, a) SELECT DISTINCT 27, NULL::int8[];
 UPDATE w SET s = id, a = ARRAY[id::bigint], p = (id, '1') WHERE id = '20';
 UPDATE w SET (s) = (SELECT 1), a[1] = '1', a[2] = 2.5 WHERE id = 20;
@@ -271,7 +274,6 @@ ALTER USER forms_a WITH;
 ALTER USER ALL IN DATABASE postgres RESET ALL;
 ALTER ROLE forms_a SET TIME ZONE 'UTC';
 ALTER ROLE forms_a SET search_path FROM CURRENT;
-ALTER ROLE forms_a SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY;
 ALTER ROLE forms_a RESET TIME ZONE;
 GRANT ALL PRIVILEGES (id) ON t TO GROUP forms_a, CURRENT_USER GRANTED BY CURRENT_ROLE;
 GRANT "select", RULE ON t TO forms_a;

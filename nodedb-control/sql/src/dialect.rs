@@ -132,7 +132,11 @@ impl Dialect for NodeDialect {
     }
 
     fn prec_value(&self, precedence: Precedence) -> u8 {
-        POSTGRES.prec_value(precedence)
+        match precedence {
+            // It limits the bounds of a subscript, which may be any expressions.
+            Precedence::Colon => self.prec_unknown(),
+            other => POSTGRES.prec_value(other),
+        }
     }
 
     /// The clause carries the operator of `ORDER BY … USING`.

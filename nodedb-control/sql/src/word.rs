@@ -70,6 +70,11 @@ pub(crate) fn clear_keywords(tokens: &mut [TokenWithSpan]) {
             }
             Keyword::IGNORE | Keyword::RESPECT => !is(next, "nulls"),
             Keyword::EXISTS => is(before(1), "not") && *next != Token::LParen,
+            // After a time type it can also begin a clause, as in `::timestamp WITH NO DATA`.
+            Keyword::WITH => {
+                let type_name = before(if *before(1) == Token::RParen { 4 } else { 1 });
+                is_any(type_name, "time timestamp") && is_any(next, "no data check local cascaded")
+            }
             Keyword::UNBOUNDED => matches!(next, Token::LParen | Token::Period),
             // The schema of a type.
             keyword if is_type(keyword) => {
@@ -130,8 +135,10 @@ pub(crate) fn operand(parser: &mut Parser) -> Option<Operand> {
         K::CURRENT_DATE | K::CURRENT_TIME | K::CURRENT_TIMESTAMP => true,
         K::LOCALTIME | K::LOCALTIMESTAMP => true,
         K::CURRENT_ROLE => return Some(Ok(session_value(parser))),
-        K::CEIL | K::FLOOR | K::EXTRACT | K::OVERLAY | K::POSITION => *next == Token::LParen,
-        K::SUBSTR | K::SUBSTRING | K::TRIM | K::EXISTS => *next == Token::LParen,
+        K::EXTRACT | K::OVERLAY | K::POSITION => *next == Token::LParen,
+        K::SUBSTRING | K::TRIM | K::EXISTS => *next == Token::LParen,
+        // sqlparser would take the argument of a call for a width.
+        K::INT2 | K::INT4 | K::INT8 if *next == Token::LParen => false,
         keyword if is_type(keyword) => {
             is_any(next, "( precision varying with without")
                 || matches!(

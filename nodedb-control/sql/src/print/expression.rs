@@ -3,7 +3,7 @@
 use nodedb_types::budget;
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{
-    self, AccessExpr, CastKind, CeilFloorKind, DateTimeField, Expr, FunctionArg, FunctionArgExpr,
+    self, AccessExpr, CastKind, DateTimeField, Expr, FunctionArg, FunctionArgExpr,
     FunctionArgumentClause, FunctionArguments, Subscript, UnaryOperator, Value, WindowFrameBound,
 };
 
@@ -214,7 +214,6 @@ fn predicate(e: &Expr, out: &mut Printer<'_>) {
 
 /// Functions with keywords between their arguments.
 fn special_call(e: &Expr, out: &mut Printer<'_>) {
-    const PLAIN: CeilFloorKind = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
     match e {
         Expr::Extract {
             field,
@@ -223,24 +222,21 @@ fn special_call(e: &Expr, out: &mut Printer<'_>) {
         } => {
             out.put(("EXTRACT(", Words(field), " FROM ", expr, ")"));
         }
-        Expr::Ceil { expr, field } if *field == PLAIN => out.put(("CEIL(", expr, ")")),
-        Expr::Floor { expr, field } if *field == PLAIN => out.put(("FLOOR(", expr, ")")),
         Expr::Position { expr, r#in } => out.put(("POSITION(", expr, " IN ", r#in, ")")),
         Expr::Substring {
             expr,
             substring_from,
             substring_for,
             special,
-            shorthand,
+            ..
         } => {
-            let name = if *shorthand { "SUBSTR(" } else { "SUBSTRING(" };
             let (from, count) = if *special {
                 (", ", ", ")
             } else {
                 (" FROM ", " FOR ")
             };
             out.put((
-                name,
+                "SUBSTRING(",
                 expr,
                 clause(from, substring_from),
                 clause(count, substring_for),

@@ -301,6 +301,7 @@ fn alias(parser: &mut Parser) -> ParseResult<Option<TableAlias>> {
             || parser.sees("asof") && is_any(parser.ahead(1), "join left")
             || parser.sees("match_condition (") && !is_any(parser.ahead(3), ", )")
             || begins_qualify(parser)
+                && !(parser.sees("qualify (") && is_any(parser.ahead(3), ", )"))
     };
     if !explicit && (!matches!(parser.ahead(0), Token::Word(_)) || is_clause(parser)) {
         return Ok(None);

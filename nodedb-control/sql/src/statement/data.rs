@@ -572,7 +572,7 @@ fn explain_why(parser: &mut Parser) -> ParseResult<Statement> {
 
 fn explain_options(parser: &mut Parser) -> ParseResult<super::ExplainOptions> {
     let mut chosen = super::ExplainOptions::default();
-    if !parser.sees("(") || is_any(parser.ahead(1), "( select with values") {
+    if !parser.sees("(") || is_any(parser.ahead(1), "( select with values table") {
         chosen.analyze = parser.eat("analyze") || parser.eat("analyse");
         parser.eat("verbose");
         return Ok(chosen);

@@ -42,9 +42,6 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
         E::Exists { .. } => "exists".to_owned(),
         E::Extract { .. } => "extract".to_owned(),
         E::Position { .. } => "position".to_owned(),
-        E::Substring {
-            shorthand: true, ..
-        } => "substr".to_owned(),
         E::Substring { .. } => "substring".to_owned(),
         E::Trim { trim_where, .. } => match trim_where {
             Some(ast::TrimWhereField::Leading) => "ltrim".to_owned(),
@@ -52,8 +49,6 @@ fn strong_name(e: &ast::Expr) -> Option<String> {
             _ => "btrim".to_owned(),
         },
         E::Overlay { .. } => "overlay".to_owned(),
-        E::Ceil { .. } => "ceil".to_owned(),
-        E::Floor { .. } => "floor".to_owned(),
         E::AtTimeZone { .. } => "timezone".to_owned(),
         E::BinaryOp {
             op: ast::BinaryOperator::Overlaps,

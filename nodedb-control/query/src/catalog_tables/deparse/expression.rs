@@ -94,9 +94,7 @@ impl Analyzer<'_> {
             }
             Expr::Function(call) => self.function(call),
             Expr::AtTimeZone { .. }
-            | Expr::Ceil { .. }
             | Expr::Extract { .. }
-            | Expr::Floor { .. }
             | Expr::IsNormalized { .. }
             | Expr::Overlay { .. }
             | Expr::Position { .. }

@@ -4,8 +4,7 @@ use nodedb_expr::name::PG_CATALOG;
 use nodedb_sql::extension::{self, Exclusion};
 use nodedb_types::quote::quoted;
 use sqlparser::ast::{
-    self, CeilFloorKind, DateTimeField, Expr, FunctionArg, FunctionArgExpr, FunctionArguments,
-    TrimWhereField, WindowFrameBound,
+    self, Expr, FunctionArg, FunctionArgExpr, FunctionArguments, TrimWhereField, WindowFrameBound,
 };
 
 use super::analyzer::{Analyzer, Columns, name, schema_and_name};
@@ -412,17 +411,7 @@ impl Analyzer<'_> {
 
     /// The functions that have a node of their own in the syntax tree.
     pub fn special_call(&mut self, e: &Expr) -> Option<Node> {
-        const PLAIN: CeilFloorKind = CeilFloorKind::DateTimeField(DateTimeField::NoDateTime);
         match e {
-            Expr::Ceil { expr, field } | Expr::Floor { expr, field } if *field == PLAIN => {
-                let name = if matches!(e, Expr::Ceil { .. }) {
-                    "ceil"
-                } else {
-                    "floor"
-                };
-                let operand = self.expr(expr)?;
-                self.plain_call(name, vec![operand])
-            }
             Expr::AtTimeZone {
                 timestamp,
                 time_zone,
@@ -481,7 +470,7 @@ impl Analyzer<'_> {
             substring_from,
             substring_for,
             special: has_commas,
-            shorthand,
+            ..
         } = e
         else {
             return None;
@@ -498,8 +487,8 @@ impl Analyzer<'_> {
                 None => self.cast(count, &INT4, false)?,
             });
         }
-        if *shorthand || *has_commas {
-            return self.plain_call(if *shorthand { "substr" } else { "substring" }, arguments);
+        if *has_commas {
+            return self.plain_call("substring", arguments);
         }
         let call = self.system_call("substring", arguments.clone())?;
         match (call.arguments[1].of.name(), call.arguments.len()) {
