@@ -80,6 +80,19 @@ const SPECIAL_FUNCTIONS: &[[&str; 4]] = &[
 ];
 
 #[test]
+fn the_docs_name_the_version_of_the_native_protocol() {
+    let version = nodedb_types::wire::VERSION;
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    for (page, wanted) in [
+        ("CHANGELOG.md", format!("native.md) | {version} |")),
+        ("docs/format/native.md", format!("\nVersion {version}. ")),
+    ] {
+        let text = std::fs::read_to_string(root.join(page)).expect("the page exists");
+        assert!(text.contains(&wanted), "{page} lacks {wanted:?}");
+    }
+}
+
+#[test]
 fn the_reference_matches_the_tables() {
     let data = Folder::new();
     let node = open(&data, 1);
