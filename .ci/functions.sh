@@ -25,14 +25,16 @@ has_data() { # has_data FOLDER SOURCE: whether the test data has this folder; re
     return 1
 }
 
-has_regress_files() { # whether PostgreSQL's src/test/regress is in $regress; downloads it once, or records a skip
-    regress=$cache/nodedb-ci-postgres-regress
+has_postgres_source() { # whether PostgreSQL's $regress files and $grammar are there; downloads them once, or records a skip
+    local source=$cache/nodedb-ci-postgres-source
+    regress=$source/test/regress grammar=$source/backend/parser/gram.y
     [ -f "$regress/parallel_schedule" ] && return
-    mkdir -p "$regress" && (cd "$scratch" && apt-get -qq source --download-only postgresql-15) &&
-        tar -xf "$scratch"/postgresql-15_*.orig.tar.bz2 -C "$regress" --strip-components=4 --wildcards '*/src/test/regress' &&
+    mkdir -p "$source" && (cd "$scratch" && apt-get -qq source --download-only postgresql-15) &&
+        tar -xf "$scratch"/postgresql-15_*.orig.tar.bz2 -C "$source" --strip-components=2 \
+            --wildcards '*/src/test/regress' '*/src/backend/parser/gram.y' &&
         return
-    rm -rf "$regress"
-    skip postgres_regress "add a deb-src line to apt's sources, so that apt-get source postgresql-15 works"
+    rm -rf "$source"
+    skip postgres_source "add a deb-src line to apt's sources, so that apt-get source postgresql-15 works"
     return 1
 }
 
