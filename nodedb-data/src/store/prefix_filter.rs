@@ -322,6 +322,7 @@ mod tests {
 
     use nodedb_bridge::op::key_ranges;
     use nodedb_types::Value;
+    use nodedb_types::numeric::Numeric;
     use nodedb_types::schema::ColumnOrder;
 
     use super::*;
@@ -329,7 +330,7 @@ mod tests {
     use crate::pace::Budget;
 
     const TYPES: [DataType; 4] = [
-        DataType::Text,
+        DataType::Text(None),
         DataType::Numeric(None),
         DataType::Int8,
         DataType::Uuid,
@@ -350,7 +351,7 @@ mod tests {
                     .take(rng.below(9) as usize)
                     .collect(),
             ),
-            Value::Numeric(number.parse().unwrap()),
+            Value::Numeric(Numeric::parse(&number).unwrap()),
             Value::Int8(rng.below(512) as i64),
             Value::Uuid([rng.below(256) as u8; 16]),
         ];

@@ -39,7 +39,7 @@ pub struct RangeStep<'a> {
     /// The number of pages that the step has entered.
     pub pages: u32,
     /// Takes the key and the id of each row in the ranges.
-    see: &'a mut dyn FnMut(&[u8], u32),
+    pub see: &'a mut dyn FnMut(&[u8], u32),
     /// The number of ranges that the prefix filters have excluded.
     excluded: usize,
 }
