@@ -58,6 +58,11 @@ pub(super) struct Collations {
 }
 
 impl Collations {
+    /// Whether a parameter has a collation.
+    pub fn has_parameters(&self) -> bool {
+        !self.of_parameters.is_empty()
+    }
+
     /// Whether a discarded `COLLATE` clause may have to override a collation that appeared after it.
     pub fn lacks_clause(&self) -> bool {
         self.are_used && self.has_discarded_clause

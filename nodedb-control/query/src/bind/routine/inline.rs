@@ -1,4 +1,5 @@
-//! Inlining: a function in SQL whose body is one expression is replaced by that expression.
+//! Inlining: a function in SQL whose body is one expression is replaced by that expression. In `FROM`, a
+//! set-returning function whose body is one query is replaced by that query.
 //!
 //! The cores can then evaluate it and indexes can answer it. A function is not inlined if that could change a result:
 //! it has other rights or settings than its caller, or an argument could not be evaluated once for each use.
@@ -6,15 +7,19 @@
 //! A function may be declared `IMMUTABLE` although its body depends on the session. It stays a call wherever its results are
 //! stored, and in the queries that could read them (decision 0105).
 
+use std::mem::{replace, take};
 use std::sync::Arc;
 
+use nodedb_expr::catalog::ResultColumn;
 use nodedb_expr::coercion::casts_on_assignment;
 use nodedb_expr::expr::{ColumnId, Expr};
 use nodedb_expr::name::denied;
+use nodedb_expr::rel::{Query, Rel};
 use nodedb_expr::routine::{Callee, Form, Language, Routine};
 use nodedb_sql::parse::Statement;
 use nodedb_sql::query::is_bare_select;
 use nodedb_types::access::{Access, ObjectKind, Privilege};
+use nodedb_types::datatype::Declared;
 use nodedb_types::datatype::table::timetz::TIMETZ;
 use nodedb_types::datetime::TimeZone;
 use nodedb_types::name::{PUBLIC, SearchPath};
@@ -24,7 +29,8 @@ use sqlparser::ast::{self, SelectItem, SetExpr};
 use crate::bind::derived::is_fixed;
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, Scope};
-use crate::bind::{Binder, collation, document, read_scope, set_config};
+use crate::bind::state::Source;
+use crate::bind::{Binder, Variables, collation, document, read_scope, set_config};
 use crate::context::BindContext;
 
 /// Levels of functions that are inlined into each other. Deeper ones are called.
@@ -39,17 +45,10 @@ pub(super) fn inlined(
 ) -> Result<Option<Expr>> {
     let (routine, inlining) = (&callee.routine, &binder.statement.routines.inlining);
     let attributes = &routine.attributes;
-    let is_copied = |e: &Expr| {
-        let is_costly = e.is_volatile() || e.has_subquery() || e.calls_routine();
-        !is_costly && !document::is_field(&binder.statement, e)
-    };
-    if routine.language != Language::Sql
-        || attributes.is_security_definer
-        || !attributes.settings.is_empty()
+    if !may_replace_call(binder, routine, arguments)
         || matches!(callee.returns, DataType::Record(_))
         || inlining.len() >= DEPTH_MAX
         || inlining.contains(&routine.id)
-        || !arguments.iter().all(is_copied)
         || !authors_have(
             binder,
             &routine.access,
@@ -119,6 +118,185 @@ pub(super) fn inlined(
         };
     }
     Ok(Some(collation::as_call(&binder.statement, body, arguments)))
+}
+
+/// Whether a body would run with the rights and settings of its caller, and each argument can be copied into it.
+fn may_replace_call(binder: &Binder<'_>, routine: &Routine, arguments: &[Expr]) -> bool {
+    let is_copied = |e: &Expr| {
+        let is_costly = e.is_volatile() || e.has_subquery() || e.calls_routine();
+        !is_costly && !document::is_field(&binder.statement, e)
+    };
+    routine.language == Language::Sql
+        && !routine.attributes.is_security_definer
+        && routine.attributes.settings.is_empty()
+        && arguments.iter().all(is_copied)
+}
+
+/// Inlines a set-returning SQL function in `FROM`, like a lateral subquery. Returns its query, and the value of each result
+/// column over that query's columns. Returns `None` if the function must be called instead.
+pub(super) fn inlined_rows(
+    binder: &mut Binder<'_>,
+    callee: &Callee,
+    arguments: &[Expr],
+) -> Result<Option<(Rel, Vec<Expr>)>> {
+    let routine = &callee.routine;
+    if !routine.returns_set
+        || routine.is_volatile()
+        || routine.attributes.is_strict
+        || callee.collation.is_some()
+        || !may_replace_call(binder, routine, arguments)
+        || !is_in_plain_statement(binder)
+    {
+        return Ok(None);
+    }
+    let statements = routine.statements().ok();
+    let written = match statements.as_ref().map(|all| &all[..]) {
+        Some([only]) => only_query(&only.statement),
+        _ => None,
+    };
+    let is_read = |own: &&ast::Query| own.locks.is_empty() && !nodedb_sql::query::writes(own);
+    let Some(written) = written.filter(is_read) else {
+        return Ok(None);
+    };
+    // A binder cannot undo a failure. So another one tries first, and leaves all errors to the call.
+    let mut trial = Binder::new(binder.context, &[]);
+    (trial.statement.expressions, trial.depth) = (binder.statement.expressions, binder.depth);
+    let path = trial.source.path.clone();
+    let Ok((tried, _)) = body_query(&mut trial, callee, written, &path) else {
+        return Ok(None);
+    };
+    let (found, calls) = (&trial.statement, &trial.statement.calls);
+    let is_lateral = arguments.iter().any(|e| !e.columns().is_empty());
+    if calls.routines
+        || calls.sequences
+        || calls.locks
+        || calls.row_locks
+        || found.reads_catalog
+        || !found.searches.extras.is_empty()
+        || found.permissions.check().is_err()
+        || trial.check_markers().is_err()
+        || tried.rel.is_volatile()
+        || !is_like_subquery(&tried.rel, is_lateral)
+        || results(callee, &tried).is_none()
+    {
+        return Ok(None);
+    }
+    let (mut query, slots) = body_query(binder, callee, written, &path)?;
+    query.rel.map_expressions(&mut |part| match part {
+        Expr::Parameter(at, _) => binder.copy(&arguments[slots[at]]),
+        other => Ok(other),
+    })?;
+    Ok(results(callee, &query).map(|values| (query.rel, values)))
+}
+
+/// Whether the binder is in the text of a statement that will run, where tables are read as a call would read them. That
+/// excludes definitions, which have other rights, and clauses that would spread to the tables of a body.
+fn is_in_plain_statement(binder: &mut Binder<'_>) -> bool {
+    let (source, statement) = (&binder.source, &binder.statement);
+    let (effects, inputs) = (&statement.effects, &binder.context.session.inputs);
+    let is_in_definition = source.is_stored
+        || source.view.is_some()
+        || !source.guarding.is_empty()
+        || statement.routines.is_of_row
+        || binder.definition.is_resolving()
+        || inputs.schema_change_us.is_some();
+    effects.is_statement
+        && !is_in_definition
+        && !inputs.is_restricted
+        && !effects.locks_rows
+        && effects.system_time.is_none()
+        && !statement.rows.collations.has_parameters()
+        && !set_config::may_change_settings(binder)
+}
+
+/// Binds the query of a body, which sees no name of the statement. Each argument that it uses becomes a parameter. Also
+/// returns the position of the argument behind each parameter.
+fn body_query(
+    binder: &mut Binder<'_>,
+    callee: &Callee,
+    written: &ast::Query,
+    path: &Arc<SearchPath>,
+) -> Result<(Query, Vec<usize>)> {
+    let in_scope = Some(Variables::of_callee(callee, false)?);
+    let source = replace(&mut binder.source, Source::new(path.clone()));
+    let levels = take(&mut binder.levels);
+    let parameters = take(&mut binder.statement.parameters);
+    let variables = take(&mut binder.statement.variables);
+    let materialized = take(&mut binder.statement.materialized);
+    binder.statement.variables.in_scope = in_scope;
+    let bound = binder.nested(|binder| binder.query(written));
+    (binder.source, binder.levels) = (source, levels);
+    binder.statement.parameters = parameters;
+    binder.statement.materialized = materialized;
+    let uses = replace(&mut binder.statement.variables, variables).uses;
+    if uses.iter().any(|used| used.field.is_some()) {
+        return Err(Failure::unsupported("inlining a field of an argument"));
+    }
+    Ok((bound?, uses.iter().map(|used| used.slot).collect()))
+}
+
+/// Whether a body can stand in a join like any subquery. A call keeps the order of its rows, but a join may not. With
+/// `is_lateral`, the parameters become references to an outer row, which only some places allow.
+fn is_like_subquery(rel: &Rel, is_lateral: bool) -> bool {
+    let takes_references = match rel {
+        Rel::Filter { .. } | Rel::Project { .. } | Rel::Join { .. } | Rel::Aggregate { .. } => true,
+        Rel::Scan(_)
+        | Rel::Values { .. }
+        | Rel::SetOperation { .. }
+        | Rel::Distinct { on: None, .. }
+        | Rel::Limit { .. } => false,
+        _ => return false,
+    };
+    let is_misplaced = |e: &Expr| {
+        e.any(|part| match part {
+            Expr::Parameter(..) => !takes_references,
+            Expr::Subquery(subquery) => has_parameter(&subquery.rel),
+            _ => false,
+        })
+    };
+    let mut inputs = rel.inputs().into_iter();
+    !rel.checks_moment()
+        && !(is_lateral && rel.expressions().into_iter().any(is_misplaced))
+        && inputs.all(|input| is_like_subquery(input, is_lateral))
+}
+
+fn has_parameter(rel: &Rel) -> bool {
+    let is_found = |part: &Expr| match part {
+        Expr::Subquery(subquery) => has_parameter(&subquery.rel),
+        other => matches!(other, Expr::Parameter(..)),
+    };
+    rel.expressions().into_iter().any(|e| e.any(is_found))
+        || rel.inputs().into_iter().any(has_parameter)
+}
+
+/// Returns the result columns of a function over the columns of its query. Returns `None` if one needs a conversion that
+/// could change or refuse a value.
+fn results(callee: &Callee, query: &Query) -> Option<Vec<Expr>> {
+    let wanted: Vec<Declared> = match callee.returns {
+        DataType::Record(row) => row.fields()?.iter().map(|own| own.declared()).collect(),
+        other => vec![other.into()],
+    };
+    let value = |((id, column), to): (&(ColumnId, ResultColumn), &Declared)| {
+        let (from, plain) = (column.data_type, to.data_type.unrounded());
+        let value = Expr::column(*id, from);
+        let is_checked = to.has_domain() || plain != to.data_type;
+        match (from, plain) {
+            (DataType::Record(_), _) => None,
+            _ if is_checked && column.declared() != *to => None,
+            _ if from == plain => Some(value),
+            (DataType::Text(_), DataType::Text(None))
+            | (DataType::Int2, DataType::Int4)
+            | (DataType::Int2 | DataType::Int4, DataType::Int8) => Some(Expr::Cast {
+                operand: Box::new(value),
+                to: plain,
+                explicit: false,
+            }),
+            _ => None,
+        }
+    };
+    let values = query.columns.iter().zip(&wanted).map(value);
+    let values = values.collect::<Option<Vec<_>>>();
+    values.filter(|_| !wanted.is_empty() && query.columns.len() == wanted.len())
 }
 
 /// Whether a table may have an index or a generated column that calls a routine.
@@ -325,14 +503,19 @@ fn body_expression(
     Some(body)
 }
 
-/// The value of `SELECT value`.
-fn only_expression(statement: &Statement) -> Option<&ast::Expr> {
+fn only_query(statement: &Statement) -> Option<&ast::Query> {
     let Statement::Sql(statement) = statement else {
         return None;
     };
-    let ast::Statement::Query(query) = &**statement else {
-        return None;
-    };
+    match &**statement {
+        ast::Statement::Query(query) => Some(&**query),
+        _ => None,
+    }
+}
+
+/// The value of `SELECT value`.
+fn only_expression(statement: &Statement) -> Option<&ast::Expr> {
+    let query = only_query(statement)?;
     let SetExpr::Select(select) = &*query.body else {
         return None;
     };

@@ -6,7 +6,7 @@
 //! | [`statement`] | calls in `FROM`, and `CALL` |
 //! | [`names`] | the names that built-in functions have |
 //! | [`overload`] | the choice among them, and polymorphic types |
-//! | [`inline`] | simple functions in SQL as expressions |
+//! | [`inline`] | simple functions in SQL as expressions and subqueries |
 //! | [`define`] | `CREATE FUNCTION` and `CREATE PROCEDURE` |
 //! | [`aggregate`] | `CREATE AGGREGATE`, and calls of such aggregates |
 //! | [`body`] | bodies in SQL and their results |

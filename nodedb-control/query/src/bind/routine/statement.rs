@@ -11,7 +11,7 @@ use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::{self, Spanned};
 
-use super::{Choice, Chosen};
+use super::{Choice, Chosen, inline};
 use crate::bind::from::named;
 use crate::bind::name::{NamedColumn, NamedRelation, fold_case};
 use crate::bind::set::no_columns;
@@ -47,11 +47,19 @@ pub(in crate::bind) fn routine_relation(
     ) {
         resolver.keep_routine_alias(written, routine.id);
     }
-    let (id, call) = (binder.column_id(), binder.routine_rows(chosen));
-    collation::inherit(&mut binder.statement, id, &call.arguments);
-    let value = Expr::column(id, call.returns);
-    let value = binder.as_result(value, &routine)?;
-    let mut calls = vec![(id, call)];
+    let id = binder.column_id();
+    collation::inherit(&mut binder.statement, id, &chosen.arguments);
+    let value = binder.as_result(Expr::column(id, chosen.callee.returns), &routine)?;
+    // Any other value checks the domains of the result.
+    let inlined = if matches!(value, Expr::Column { .. }) && !with_ordinality {
+        inline::inlined_rows(binder, &chosen.callee, &chosen.arguments)?
+    } else {
+        None
+    };
+    let mut calls = Vec::new();
+    if inlined.is_none() {
+        calls.push((id, binder.routine_rows(chosen)));
+    }
     let mut shown = if fields.is_empty() {
         let own = routine.outputs().next().and_then(|p| p.name.clone());
         let own = own.or_else(|| alias.map(|alias| fold_case(&alias.name)));
@@ -74,8 +82,15 @@ pub(in crate::bind) fn routine_relation(
             data_type,
         });
     }
-    let input = Box::new(no_columns());
-    let input = Box::new(Rel::Expand { input, calls });
+    let input = Box::new(if let Some((body, values)) = inlined {
+        for (at, value) in values.into_iter().enumerate() {
+            (columns[at].data_type, expressions[at].1) = (value.data_type(), value);
+        }
+        body
+    } else {
+        let input = Box::new(no_columns());
+        Rel::Expand { input, calls }
+    });
     let mut relation = named(routine.name.to_string(), columns, alias)?;
     relation.scalar = fields.is_empty() && !with_ordinality;
     Ok(Some((Rel::Project { input, expressions }, relation)))
