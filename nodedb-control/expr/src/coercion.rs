@@ -287,7 +287,7 @@ pub(crate) fn casts_by_function(from: DataType, to: DataType) -> bool {
             | (POLYGON, POINT | BOX | CIRCLE)
             | (CIRCLE, POINT | BOX | POLYGON)
             | (POINT | PATH | POLYGON, DataType::Geometry(_))
-            | (DataType::Geometry(_), POINT | PATH | POLYGON)
+            | (DataType::Geometry(_), POINT | BOX | PATH | POLYGON)
     )
 }
 

@@ -1,5 +1,6 @@
 //! An operator that is applied to a value and each element of an array, for `ANY` and `ALL`.
 
+use nodedb_types::datatype::table::geometric::is_geometric;
 use nodedb_types::{DataType, Result, Value, budget};
 
 use crate::coercion::plain;
@@ -47,7 +48,7 @@ fn holds(name: &str, left: &Value, right: Value) -> Result<Option<bool>> {
     };
     if let Some(op) = [Eq, NotEq, Lt, LtEq, Gt, GtEq]
         .iter()
-        .find(|op| op.symbol() == name)
+        .find(|op| op.symbol() == name && !is_geometric(of_left))
     {
         return Ok(Some(op.holds(compare::order(left, &right)?)));
     }

@@ -14,6 +14,7 @@ use nodedb_types::datatype::table::geometric::{
 };
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
+use super::record::internal;
 use super::{Argument, FLOAT8, Function, INT4, arguments, row};
 use operation::Side::{Bottom, Left, Right, Top};
 use operation::{
@@ -39,6 +40,17 @@ fn two<T: Into<Value>>(
 ) -> Result<Value> {
     compute(&Shape::of(&values[0])?, &Shape::of(&values[1])?).map(Into::into)
 }
+
+/// `IS NOT DISTINCT FROM` between two shapes of a type that has `=`.
+pub static NOT_DISTINCT: Function = internal(
+    "not_distinct",
+    &[Argument::Any, Argument::Any],
+    |values, _| match values {
+        [Value::Null, other] | [other, Value::Null] => Ok(Value::Bool(other.is_null())),
+        _ => two(values, equal),
+    },
+)
+.sees_null();
 
 fn path(shape: &Shape, is_closed: bool) -> Result<Shape> {
     let points = points(shape)?.to_vec();

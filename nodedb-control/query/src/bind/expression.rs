@@ -9,6 +9,7 @@ use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::datatype::table::string::VARCHAR;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator, Spanned, UnaryOperator};
+use sqlparser::tokenizer::Span;
 
 use super::graph_table::path;
 use super::notation;
@@ -16,7 +17,8 @@ use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::state::Clause;
 use super::{
-    Binder, catalog, collation, common_type_of, document, duration, registry, type_of, variable,
+    Binder, catalog, collation, common_type_of, document, duration, registry, shapes, type_of,
+    variable,
 };
 
 impl Binder<'_> {
@@ -139,10 +141,7 @@ impl Binder<'_> {
                 expr,
                 list,
                 negated,
-            } => {
-                let e = self.in_list(expr, &list.iter().collect::<Vec<_>>(), false)?;
-                Ok(if *negated { e.negate() } else { e })
-            }
+            } => self.in_list(expr, &list.iter().collect::<Vec<_>>(), false, *negated),
             E::InSubquery {
                 expr,
                 subquery,
@@ -203,27 +202,8 @@ impl Binder<'_> {
                 time_zone,
             } => self.function_of("timezone", &[&**time_zone, &**timestamp], e.start()),
             E::Extract { field, expr, .. } => self.extract(field, expr),
-            E::Ceil {
-                expr,
-                field: ast::CeilFloorKind::DateTimeField(ast::DateTimeField::NoDateTime),
-            } => self.function_of("ceil", &[&**expr], e.start()),
-            E::Floor {
-                expr,
-                field: ast::CeilFloorKind::DateTimeField(ast::DateTimeField::NoDateTime),
-            } => self.function_of("floor", &[&**expr], e.start()),
             E::Position { expr, r#in } => {
                 self.function_of("strpos", &[&**r#in, &**expr], e.start())
-            }
-            E::Substring {
-                expr,
-                substring_from: Some(from),
-                substring_for: count,
-                shorthand: true,
-                ..
-            } => {
-                let mut arguments = vec![&**expr, &**from];
-                arguments.extend(count.as_deref());
-                self.function_of("substr", &arguments, e.start())
             }
             E::Substring {
                 expr,
@@ -390,6 +370,9 @@ impl Binder<'_> {
         }
         let span = l.start();
         let (l, r) = (self.expr(l)?, self.expr(r)?);
+        if shapes::is_shape(&l) || shapes::is_shape(&r) {
+            return shapes::same(self, l, r).map_err(|f| self.at(f, span));
+        }
         let both = self.unify_operands(CompareOp::Eq, l, r);
         let mut both: [Expr; 2] = both.map_err(|f| self.at(f, span))?.into();
         collation::equate(&self.statement, &mut both)?;
@@ -433,23 +416,38 @@ impl Binder<'_> {
         items.into_iter().map(convert).collect()
     }
 
-    /// Binds `e IN (list)`, or with `is_array`, `e = ANY (ARRAY[list])`.
+    /// Binds `e IN (list)`, or with `is_array`, `e = ANY (ARRAY[list])`. Negated, these are `NOT IN` and `<> ALL`.
     pub(super) fn in_list(
         &mut self,
         e: &ast::Expr,
         list: &[&ast::Expr],
         is_array: bool,
+        is_negated: bool,
     ) -> Result<Expr> {
+        let signed = |test: Expr| if is_negated { test.negate() } else { test };
         if super::row::is_constructor(e) {
             let terms = list
                 .iter()
                 .map(|item| self.compare_ast(CompareOp::Eq, e, item))
                 .collect::<Result<Vec<_>>>()?;
-            return Ok(Expr::Or(terms));
+            return Ok(signed(Expr::Or(terms)));
         }
         let span = e.start();
-        let operand = self.expr(e)?;
-        let mut items = self.exprs(list)?;
+        let (operand, items) = (self.expr(e)?, self.exprs(list)?);
+        if shapes::is_shape(&operand) || items.iter().any(shapes::is_shape) {
+            return shapes::in_list(self, operand, items, is_negated).map_err(|f| self.at(f, span));
+        }
+        self.among(operand, items, is_array, span).map(signed)
+    }
+
+    /// Builds the test whether `operand` equals one of `items`.
+    fn among(
+        &mut self,
+        operand: Expr,
+        mut items: Vec<Expr>,
+        is_array: bool,
+        span: Span,
+    ) -> Result<Expr> {
         // The items are the rows of one array then.
         if is_array
             && items

@@ -89,6 +89,7 @@ mod sequence;
 mod set;
 mod set_config;
 mod setting;
+mod shapes;
 mod shared;
 mod special;
 mod start;

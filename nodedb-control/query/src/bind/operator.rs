@@ -25,7 +25,7 @@ use super::row_subquery;
 use super::start::Start;
 use super::{
     Binder, catalog, citext, collation, document, end_user, extension, quantified, registry,
-    setting, time, type_of, zone,
+    setting, shapes, time, type_of, zone,
 };
 
 /// Returns the `CompareOp` for a comparison operator, or `None` for any other operator.
@@ -482,9 +482,9 @@ impl Binder<'_> {
         let elements: Vec<&ast::Expr> = elements.iter().collect();
         let compare = comparison(op);
         match (compare, any, elements.len()) {
-            (Some(CompareOp::Eq), true, 1..) => return self.in_list(left, &elements, true),
+            (Some(CompareOp::Eq), true, 1..) => return self.in_list(left, &elements, true, false),
             (Some(CompareOp::NotEq), false, 1..) => {
-                return Ok(self.in_list(left, &elements, true)?.negate());
+                return self.in_list(left, &elements, true, true);
             }
             _ => {}
         }
@@ -514,17 +514,13 @@ impl Binder<'_> {
         any: bool,
     ) -> Result<Expr> {
         let span = left.start();
-        match (comparison(op), any) {
-            (Some(CompareOp::Eq), true) => {}
-            (Some(CompareOp::NotEq), false) => {
-                let equal = self.over_array(left, &BinaryOperator::Eq, right, true)?;
-                return Ok(equal.negate());
-            }
-            _ => return quantified::over_elements(self, left, op, right, any),
+        let (left, (right, _)) = (self.expr(left)?, self.array_operand(right)?);
+        let has_keys = !shapes::has_shapes(&left) && !shapes::has_shapes(&right);
+        match (comparison(op).filter(|_| has_keys), any) {
+            (Some(CompareOp::Eq), true) => self.in_array(left, right, span),
+            (Some(CompareOp::NotEq), false) => Ok(self.in_array(left, right, span)?.negate()),
+            _ => quantified::over_elements(self, left, op, right, any),
         }
-        let left = self.expr(left)?;
-        let (right, _) = self.array_operand(right)?;
-        self.in_array(left, right, span)
     }
 
     /// Builds `left = ANY (right)`.

@@ -63,12 +63,11 @@ pub(super) fn written_scalars<'e>(e: &'e ast::Expr) -> Option<Cow<'e, [ast::Expr
 /// Binds `left op ANY (right)` or `left op ALL (right)`, where `right` is an array.
 pub(super) fn over_elements(
     binder: &mut Binder<'_>,
-    left: &ast::Expr,
+    left: Expr,
     op: &BinaryOperator,
-    right: &ast::Expr,
+    right: Expr,
     any: bool,
 ) -> Result<Expr> {
-    let (left, (right, _)) = (binder.expr(left)?, binder.array_operand(right)?);
     let element = match (type_of(&right), type_of(&left)) {
         (Some(DataType::Array(element)), _) => plain(element.into()),
         // These operators take another type on their right side.

@@ -1,8 +1,10 @@
-//! PostGIS's casts between `geometry` and a `point`, `path` or `polygon`.
+//! PostGIS's casts between `geometry` and a `point`, `box`, `path` or `polygon`.
 
 use geo::Coord;
-use nodedb_types::datatype::table::geometric::{PATH, POINT, POLYGON, Path, Point, Shape};
-use nodedb_types::geo::{Dimensions, Geometry, Kind};
+use nodedb_types::datatype::table::geometric::{
+    BOX, PATH, POINT, POLYGON, Path, Point, Rectangle, Shape,
+};
+use nodedb_types::geo::{Dimensions, Geometry, Kind, bbox};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 
 use super::operation::points;
@@ -46,8 +48,19 @@ fn from_geometry(values: &[Value], kind: Kind, to: DataType) -> Result<Value> {
     })
 }
 
+/// Returns NULL for an empty geometry.
+fn bounding_box(values: &[Value]) -> Result<Value> {
+    let [Value::Geometry(ewkb)] = values else {
+        return Err(wrong_arguments(values));
+    };
+    Ok(bbox(ewkb).map_or(Value::Null, |[x0, y0, x1, y1]| {
+        Shape::Box(Rectangle::between(Point::new(x0, y0), Point::new(x1, y1))).into()
+    }))
+}
+
 #[rustfmt::skip]
 pub(in crate::function) static FUNCTIONS: &[Function] = &[
+    row("box", &[GEOMETRY], BOX, bounding_box, "the bounding box"),
     row("point", &[GEOMETRY], POINT, |v| from_geometry(v, Kind::Point, POINT), "the same point"),
     row("path", &[GEOMETRY], PATH, |v| from_geometry(v, Kind::LineString, PATH), "the open path with the points of a line"),
     row("polygon", &[GEOMETRY], POLYGON, |v| from_geometry(v, Kind::Polygon, POLYGON), "the outer ring of a polygon"),

@@ -5,7 +5,7 @@ use nodedb_expr::type_name::array_type;
 
 use super::super::row::is_constructor;
 use super::*;
-use crate::bind::{collation, document};
+use crate::bind::{collation, document, row_subquery, shapes};
 use nodedb_expr::function::compare::CompareOp;
 
 impl Binder<'_> {
@@ -92,16 +92,23 @@ impl Binder<'_> {
         }
         let span = left.span();
         let operand = self.expr(left)?;
+        let op = match kind {
+            SubqueryKind::Any(op) | SubqueryKind::All(op) => op,
+            SubqueryKind::Scalar | SubqueryKind::Exists | SubqueryKind::In => CompareOp::Eq,
+        };
+        if shapes::is_shape(&operand) {
+            let left = self.statement.substitutes.syntax_of(operand);
+            let is_any = !matches!(kind, SubqueryKind::All(_));
+            return row_subquery::compare(self, &left, query, Some(is_any), |binder, l, r| {
+                binder.compare_ast(op, l, r)
+            });
+        }
         let mut query = exact(self.inner(query)?);
         let [(id, column)] = &query.columns[..] else {
             return Err(Failure::new(
                 SqlState::SyntaxError,
                 "subquery has too many columns",
             ));
-        };
-        let op = match kind {
-            SubqueryKind::Any(op) | SubqueryKind::All(op) => op,
-            SubqueryKind::Scalar | SubqueryKind::Exists | SubqueryKind::In => CompareOp::Eq,
         };
         let inner = Expr::column(*id, column.data_type);
         if operand.data_type().is_blank_padded() && self.is_varchar(&inner) {
