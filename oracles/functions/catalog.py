@@ -45,7 +45,10 @@ WHERE pronamespace = 'pg_catalog'::regnamespace AND (prokind = 'a') = %s ORDER B
 CASTS = "SELECT castsource::regtype::text, casttarget::regtype::text, castcontext::text FROM pg_cast ORDER BY 1, 2"
 VECTOR_CASTS = [
     cast
-    for vector, elements in (("oidvector", "oid regtype regclass regproc integer"), ("int2vector", "smallint integer oid"))
+    for vector, elements in (
+        ("oidvector", "oid regtype regclass regproc integer"),
+        ("int2vector", "smallint integer oid"),
+    )
     for element in elements.split()
     for cast in ((f"{element}[]", vector, "e"), (vector, f"{element}[]", "e"))
 ]
@@ -55,12 +58,35 @@ WHERE amopmethod = 403 AND amopstrategy IN (1, 5) AND oprleft = oprright AND opr
 ORDER BY 1, 2
 """
 # The types of keys, besides those of the catalog.
-MORE_KEYS = ["mood", "short", "char(3)", "varchar(3)", "numeric(5,1)", "timestamp(0)", "integer[]", "bigint[]", "text[]"]
+MORE_KEYS = [
+    "mood",
+    "short",
+    "char(3)",
+    "varchar(3)",
+    "numeric(5,1)",
+    "timestamp(0)",
+    "integer[]",
+    "bigint[]",
+    "text[]",
+]
 # Values that several types can read, so that keys of different types match or nearly match.
 KEYS = samples.words(
     "1|2|3|2.5|0.1|16777217|40000|5000000000|-1|a|b|a |ab|101|ok|sad|2020-01-01|2020-01-02|2020-01-02 12:00|12:00|13:00|"
     "12:00+02|10.0.0.0/8|10.0.0.1/8|10.0.0.2|08:00:2b:01:02:03|08:00:2b:ff:fe:01:02:03|08:00:2b:01:02:03:04:05|{1}|{2}"
 )
+ACTIONS = [
+    "ON DELETE CASCADE ON UPDATE CASCADE",
+    "ON DELETE SET NULL ON UPDATE SET NULL",
+    "",
+    "DEFERRABLE INITIALLY DEFERRED",
+]
+# The forms of the referenced table. Each finds a key in another way.
+LAYOUTS = [
+    "CREATE TABLE keys (k {} PRIMARY KEY)",
+    "CREATE TABLE keys (k {} UNIQUE)",
+    "CREATE TABLE keys (k {} PRIMARY KEY) PARTITION BY HASH (k)"
+    + "".join(f"; CREATE TABLE keys{n} PARTITION OF keys FOR VALUES WITH (MODULUS 2, REMAINDER {n})" for n in range(2)),
+]
 
 
 def plain(type_name):
@@ -165,7 +191,7 @@ class Catalog(Comparison):
     def foreign_keys(self):
         types = [*sorted(name for name in self.types if not CALLABLE.fullmatch(name)), *MORE_KEYS]
         columns = ", ".join(f"c{at} {plain(name)}" for at, name in enumerate(types))
-        self.run(f"CREATE TABLE every_type ({columns})")
+        self.run(f"CREATE TABLE every_type ({columns}); SET TimeZone = 'Asia/Tokyo'")
         for parent in types:
             create = f"CREATE TABLE parent (k {plain(parent)} PRIMARY KEY)"
             if self.reference.ask(create).state:
@@ -185,28 +211,37 @@ class Catalog(Comparison):
                     self.enforce(child, parent)
                 self.judge("foreign_keys", title)
             self.run("DROP TABLE parent")
+        self.run("SET TimeZone = UTC")
+
+    def create_keys(self, type_name):
+        """Creates the table `keys` in a random form. Some types cannot be partition keys."""
+        for layout in self.rng.sample(LAYOUTS, len(LAYOUTS)):
+            statement = f"DROP TABLE IF EXISTS keys; {layout.format(plain(type_name))}"
+            if not self.reference.ask(statement).state and not self.own.ask(statement).state:
+                return
 
     def enforce(self, child, parent):
         """Checks of new and of existing rows, and each action, with and without an index on the referencing column."""
         keys, values = self.key_values(parent), self.key_values(child)
-        actions = ["ON DELETE CASCADE ON UPDATE CASCADE", "ON DELETE SET NULL ON UPDATE SET NULL", ""]
+        self.create_keys(parent)
         script = [f"CREATE TABLE child (n int PRIMARY KEY, k {plain(child)})"]
-        script += [f"INSERT INTO parent VALUES ({key})" for key in keys[::2] + keys[1:2]]
-        for action in actions if self.arguments.share == 1 else self.rng.sample(actions, 1):
-            constraint = f"ALTER TABLE child ADD CONSTRAINT joined FOREIGN KEY (k) REFERENCES parent {action}"
+        script += [f"INSERT INTO keys VALUES ({key})" for key in keys[::2] + keys[1:2]]
+        for action in self.rng.sample(ACTIONS, 3 if self.arguments.share == 1 else 1):
+            constraint = f"ALTER TABLE child ADD CONSTRAINT joined FOREIGN KEY (k) REFERENCES keys (k) {action}"
             script += [constraint, *(f"INSERT INTO child VALUES ({n}, {value})" for n, value in enumerate(values))]
             script += [f"ALTER TABLE child DROP CONSTRAINT joined; {constraint}"]
-            shown = "SELECT n, k FROM child ORDER BY n"
+            shown = "SET CONSTRAINTS ALL IMMEDIATE; SELECT n, k FROM child ORDER BY n"
             for key in self.rng.sample(keys, min(len(keys), 4)):
-                script += [f"BEGIN; DELETE FROM parent WHERE k = {key}; {shown}", "ROLLBACK"]
-                script += [f"BEGIN; UPDATE parent SET k = {self.rng.choice(keys)} WHERE k = {key}; {shown}", "ROLLBACK"]
-            script += [f"BEGIN; DELETE FROM parent; {shown}", "ROLLBACK"]
+                update = f"UPDATE keys SET k = {self.rng.choice(keys)} WHERE k = {key}"
+                for write in (f"DELETE FROM keys WHERE k = {key}", update):
+                    script += [f"BEGIN; {write}; {shown}", "ROLLBACK"]
+            script += [f"BEGIN; DELETE FROM keys; {shown}", "ROLLBACK"]
             script += ["ALTER TABLE child DROP CONSTRAINT joined; DELETE FROM child"]
             script += ["CREATE INDEX IF NOT EXISTS by_key ON child (k)"]
         script += [f"INSERT INTO child VALUES ({n}, {value})" for n, value in enumerate(values)] + [constraint]
         for statement in script:
             self.compare(statement, False)
-        self.run("DROP TABLE child; DELETE FROM parent")
+        self.run("DROP TABLE child, keys")
 
 
 def main():
@@ -226,7 +261,9 @@ def main():
     is_full = arguments.share == 1 and not arguments.only
     for family in arguments.families.split(","):
         getattr(catalog, family)()
-        counts = {name: catalog.counts[family, name] for name in ("agree", "are refused", "differ as documented", "differ")}
+        counts = {
+            name: catalog.counts[family, name] for name in ("agree", "are refused", "differ as documented", "differ")
+        }
         total = sum(counts.values())
         print(f"{family}: {total}, of which " + ", ".join(f"{count} {name}" for name, count in counts.items()))
         has_failed |= counts["differ"] > 0 or is_full and counts["agree"] < total * AGREEING_MIN.get(family, 0)

@@ -133,7 +133,11 @@ MODIFIED = {
     "character varying": "varchar(2)",
     "interval": "interval(0)",
     "numeric": "numeric(5,1)",
-    **{f"{name} {zone} time zone": f"{name}(1) {zone} time zone" for name in ("time", "timestamp") for zone in ("with", "without")},
+    **{
+        f"{name} {zone} time zone": f"{name}(1) {zone} time zone"
+        for name in ("time", "timestamp")
+        for zone in ("with", "without")
+    },
 }
 
 # Each polymorphic signature is called once for each of these assignments of types.
