@@ -343,7 +343,7 @@ async fn lock_function(
         .filter_map(|part| part.as_ident());
     let (schema, name) = match &Vec::from_iter(parts.map(nodedb_sql::name::lowered))[..] {
         [schema, name] if schema == "pg_catalog" => (Some(schema.clone()), name.clone()),
-        _ => nodedb_sql::name::relation(&definition.function)?,
+        _ => ddl.catalog().schema_and_name(&definition.function)?,
     };
     let missing = || {
         let message = format!(

@@ -45,8 +45,19 @@ pub fn fold(ident: &Ident) -> Result<String> {
     Ok(name)
 }
 
-/// Splits a relation's name into its optional schema and its unqualified name.
-/// Fails with 42501 for a schema of the system.
+/// Fails with 0A000 if a name such as `shop.public.t` begins with another database than `own`.
+pub fn check_database(name: &ObjectName, own: &str) -> Result<()> {
+    match &name.0[..] {
+        [ObjectNamePart::Identifier(database), _, _] if lowered(database) != own => {
+            let message = format!("cross-database references are not implemented: {name}");
+            Err(Failure::new(SqlState::FeatureNotSupported, message))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Splits a relation's name into its optional schema and its unqualified name. A database is dropped, see
+/// [`check_database`]. Fails with 42501 for a schema of the system.
 pub fn relation(name: &ObjectName) -> Result<(Option<String>, String)> {
     let (schema, name) = qualified(name)?;
     match schema.as_deref() {
@@ -70,9 +81,11 @@ pub fn qualified(name: &ObjectName) -> Result<(Option<String>, String)> {
         .collect::<Result<Vec<_>>>()?;
     let (schema, name) = match &parts[..] {
         [name] => return Ok((None, name.clone())),
-        [schema, name] => (schema, name),
-        [database, schema, name] if database == "nodedb" => (schema, name),
-        _ => return Err(Failure::unsupported("a name in another database")),
+        [schema, name] | [_, schema, name] => (schema, name),
+        _ => {
+            let message = format!("improper qualified name (too many dotted names): {name}");
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        }
     };
     Ok((Some(schema.clone()), name.clone()))
 }

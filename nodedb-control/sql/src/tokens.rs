@@ -52,7 +52,10 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 [
                     ..,
                     TokenWithSpan {
-                        token: Token::SingleQuotedString(text),
+                        token:
+                            Token::SingleQuotedString(text)
+                            | Token::SingleQuotedByteStringLiteral(text)
+                            | Token::HexStringLiteral(text),
                         ..
                     },
                 ],

@@ -7,7 +7,8 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use crate::grammar::is;
 
-/// The tokens of a construct, and its name in the message. `_` is any word, and `'` any string.
+/// The tokens of a construct, and its name in the message. `_` is any word, `'` any string, and `~` any
+/// operator that is no sign.
 const CONSTRUCTS: &[(&str, &str)] = &[
     ("xmlelement (", "XML"),
     ("xmlexists (", "XML"),
@@ -20,12 +21,21 @@ const CONSTRUCTS: &[(&str, &str)] = &[
     ("is document", "XML"),
     ("is not document", "XML"),
     (") overlaps (", "OVERLAPS"),
+    ("using ~", "sorting with this operator"),
+    ("using operator (", "sorting with this operator"),
+    (":: setof _", "a cast to a set"),
+    (". * ::", "a cast of .* in the arguments of a call"),
+    (". * is", "a test of .* in the arguments of a call"),
 ];
 
 /// Returns the 0A000 error for the first known unsupported construct in a statement's tokens, if there is one.
 pub(crate) fn find(tokens: &[TokenWithSpan]) -> Option<Failure> {
     let matches = |token: &Token, wanted: &str| match (token, wanted) {
         (Token::Word(_), "_") | (Token::SingleQuotedString(_), "'") => true,
+        (_, "~") => {
+            !matches!(token, Token::Plus | Token::Minus | Token::Word(_))
+                && crate::limits::is_operator(token)
+        }
         (Token::Word(_), _) => is(token, wanted),
         (Token::SingleQuotedString(_) | Token::Number(..), _) => false,
         _ => token.to_string() == wanted,

@@ -75,6 +75,7 @@ pub(crate) fn clear_keywords(tokens: &mut [TokenWithSpan]) {
                 let type_name = before(if *before(1) == Token::RParen { 4 } else { 1 });
                 is_any(type_name, "time timestamp") && is_any(next, "no data check local cascaded")
             }
+            Keyword::COLLATE => ends_item(next),
             Keyword::UNBOUNDED => matches!(next, Token::LParen | Token::Period),
             // The schema of a type.
             keyword if is_type(keyword) => {
@@ -139,6 +140,7 @@ pub(crate) fn operand(parser: &mut Parser) -> Option<Operand> {
         K::SUBSTRING | K::TRIM | K::EXISTS => *next == Token::LParen,
         // sqlparser would take the argument of a call for a width.
         K::INT2 | K::INT4 | K::INT8 if *next == Token::LParen => false,
+        K::CHAR | K::CHARACTER if matches!(next, Token::SingleQuotedString(_)) => false,
         keyword if is_type(keyword) => {
             is_any(next, "( precision varying with without")
                 || matches!(
@@ -154,13 +156,8 @@ pub(crate) fn operand(parser: &mut Parser) -> Option<Operand> {
 /// Whether the next word is an operator that lacks its right side in a select list. It is a label then, as in
 /// `SELECT 1 like`.
 pub(crate) fn is_operator_as_label(parser: &Parser) -> bool {
-    let next = parser.ahead(1);
-    let is_last = matches!(next, Token::EOF | Token::Comma | Token::RParen) || is(next, "from");
-    if !is_last
-        || !is_any(
-            parser.ahead(0),
-            "and or is in like ilike similar between collate",
-        )
+    if !ends_item(parser.ahead(1))
+        || !is_any(parser.ahead(0), "and or is in like ilike similar between")
     {
         return false;
     }
@@ -173,6 +170,10 @@ pub(crate) fn is_operator_as_label(parser: &Parser) -> bool {
         depth < 0 || depth == 0 && is_any(token, "select returning from where having by")
     });
     start.is_some_and(|token| is_any(token, "select returning"))
+}
+
+fn ends_item(next: &Token) -> bool {
+    matches!(next, Token::EOF | Token::SemiColon) || is_any(next, ", ) from")
 }
 
 fn name_or_call(parser: &mut Parser) -> Operand {
@@ -222,7 +223,13 @@ fn typed_literal(parser: &mut Parser) -> Option<Operand> {
     }
     Some(data_type(parser).and_then(|data_type| {
         Ok(Expr::TypedString(ast::TypedString {
-            data_type,
+            data_type: match data_type {
+                // Before a literal, `char` has no length.
+                ast::DataType::Char(None) | ast::DataType::Character(None) => {
+                    ast::DataType::Custom(crate::name::ident("bpchar").into(), Vec::new())
+                }
+                other => other,
+            },
             value: parser.parse_value()?,
             uses_odbc_syntax: false,
         }))

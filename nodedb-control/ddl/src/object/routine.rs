@@ -513,7 +513,8 @@ async fn drop_all(
 /// Finds the function or procedure that `signature` names. Fails with 42883 if there is none, and with 42725 if there are
 /// several. Fails with 42809 if it finds a procedure instead of a function, or the reverse.
 pub fn find(ddl: &DdlContext, signature: &Signature) -> Result<Arc<Routine>> {
-    let (catalog, (schema, name)) = (ddl.catalog(), name::relation(&signature.name)?);
+    let catalog = ddl.catalog();
+    let (schema, name) = catalog.schema_and_name(&signature.name)?;
     let mut found = catalog.routines_called(schema.as_deref(), &name)?;
     if let Some(schema) = schema
         .as_ref()

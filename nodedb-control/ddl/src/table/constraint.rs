@@ -4,7 +4,7 @@
 use nodedb_bridge::op;
 use nodedb_expr::catalog::is_referable;
 use nodedb_expr::collation::declared_columns;
-use nodedb_sql::name::{fold, relation};
+use nodedb_sql::name::fold;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_transaction::catalog::Snapshot;
 use nodedb_types::limits::NAME_BYTES_MAX;
@@ -233,7 +233,7 @@ fn reference(
     name: String,
     columns: Vec<usize>,
 ) -> Result<Reference> {
-    let (schema, foreign) = relation(&constraint.to)?;
+    let (schema, foreign) = catalog.schema_and_name(&constraint.to)?;
     let mut table = catalog.find(schema.as_deref(), &foreign);
     // A new one is not in the catalog yet.
     if schema.is_none() && !catalog.has_relation(&table) && foreign == *collection.name {

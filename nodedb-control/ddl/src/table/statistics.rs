@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use nodedb_query::CallSite;
-use nodedb_sql::name::{fold, ident, lowered, relation};
+use nodedb_sql::name::{fold, ident, lowered};
 use nodedb_sql::print::{self, Edits};
 use nodedb_sql::statement::statistics::{CreateStatistics, StatisticsChange, StatisticsStatement};
 use nodedb_sql::stored::stored_expression;
@@ -101,7 +101,8 @@ async fn edit(
     change: impl FnOnce(&mut Collection, usize) -> Result<()>,
     stop: &mut Stop,
 ) -> Result<Outcome> {
-    let (catalog, (schema, name)) = (ddl.catalog(), relation(written)?);
+    let catalog = ddl.catalog();
+    let (schema, name) = catalog.schema_and_name(written)?;
     catalog.check_uses(schema.as_deref())?;
     let name = catalog
         .names()
@@ -150,7 +151,8 @@ fn apart_from_table() -> Failure {
 }
 
 async fn create(ddl: &DdlContext, new: &CreateStatistics, stop: &mut Stop) -> Result<Outcome> {
-    let (catalog, (schema, name)) = (ddl.catalog(), relation(&new.name)?);
+    let catalog = ddl.catalog();
+    let (schema, name) = catalog.schema_and_name(&new.name)?;
     let table = catalog.require(&catalog.relation(&new.table)?)?;
     ddl.owns(&table.access, "table", &table.name)?;
     if schema.is_some_and(|schema| schema != table.name.schema()) {

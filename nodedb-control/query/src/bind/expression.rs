@@ -242,7 +242,8 @@ impl Binder<'_> {
             E::Function(function) if is_row_call(function) => self.row_constructor(e),
             E::Function(function) => self
                 .function(function)
-                .or_else(|failure| notation::field_by_call(self, function, failure)),
+                .or_else(|failure| notation::field_by_call(self, function, failure))
+                .or_else(|failure| notation::cast_by_call(self, function, failure)),
             E::Case {
                 operand,
                 conditions,

@@ -287,7 +287,7 @@ impl Binder<'_> {
         ))
     }
 
-    /// A name that only a field of a document can have.
+    /// The name of a document field, or of a column with its database.
     fn long_name(&mut self, parts: &[Ident]) -> Result<Expr> {
         for depth in 0..self.levels.scopes.len() {
             let scope = self.levels.scopes[self.levels.scopes.len() - 1 - depth].clone();
@@ -295,9 +295,18 @@ impl Binder<'_> {
                 return Ok(field);
             }
         }
-        Err(Failure::unsupported(
-            "a column name of more than three parts",
-        ))
+        match parts {
+            [database, rest @ ..]
+                if rest.len() == 3
+                    && fold_case(database) == self.context.session.database
+                    && super::notation::is_allowed(self) =>
+            {
+                self.column(rest)
+            }
+            _ => Err(Failure::unsupported(
+                "a column name of more than three parts here",
+            )),
+        }
     }
 
     /// Whether a name means a declared column of any relation in scope.

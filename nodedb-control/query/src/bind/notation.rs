@@ -1,4 +1,5 @@
-//! `f(t)` and `t.f` are interchangeable: a field can be written as a call, and a call on a whole row as a field.
+//! `f(t)` and `t.f` are interchangeable: a field can be written as a call, and a call on a whole row as a field. A cast can be
+//! written as a call too.
 //!
 //! The other meaning is tried only after the usual one has failed. A stored definition must use the usual notation,
 //! because a new column or function could change its meaning.
@@ -12,7 +13,8 @@ use sqlparser::ast::{self, Ident};
 use super::Binder;
 use super::name::fold_case;
 
-fn is_allowed(binder: &Binder<'_>) -> bool {
+/// Whether the binder is outside of a stored definition.
+pub(super) fn is_allowed(binder: &Binder<'_>) -> bool {
     !binder.definition.is_resolving() && !binder.definition.is_row_expression()
 }
 
@@ -37,6 +39,31 @@ pub(super) fn field_by_call(
             .and_then(|row| binder.row_field(row, &name))
     {
         return Ok(field);
+    }
+    Err(failure)
+}
+
+/// Binds `mood('ok')` as a cast to a user-defined type. Returns `failure`, the error of the call, if there is no such type.
+pub(super) fn cast_by_call(
+    binder: &mut Binder<'_>,
+    call: &ast::Function,
+    failure: Failure,
+) -> Result<Expr> {
+    let to = ast::DataType::Custom(call.name.clone(), Vec::new());
+    if failure.code() == SqlState::UndefinedFunction
+        && call.over.is_none()
+        && call.filter.is_none()
+        && let Ok(arguments) = binder.plain_arguments(call)
+        && let [operand] = arguments[..]
+        && let Ok(found) = binder.declared_type(&to)
+        && (found.domain.is_some() || found.data_type.is_enum())
+    {
+        if !is_allowed(binder) {
+            return Err(Failure::unsupported(
+                "a cast that is written as a call in a definition",
+            ));
+        }
+        return binder.cast(operand, &to);
     }
     Err(failure)
 }

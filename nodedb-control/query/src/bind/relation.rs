@@ -11,6 +11,7 @@ use nodedb_types::access::PolicyCommand;
 use nodedb_types::schema::IndexState;
 use nodedb_types::{Collection, Failure, RelationName, Result, SqlState};
 use sqlparser::ast;
+use sqlparser::tokenizer::Span;
 
 use super::from::named;
 use super::name::{NamedColumn, NamedRelation, fold_case};
@@ -31,6 +32,18 @@ impl Binder<'_> {
         self.table_or_only(name, alias, false)
     }
 
+    /// Splits the name of a relation. Fails with 0A000 if it is in another database. A stored definition may still have the
+    /// former name of its database.
+    pub(super) fn local_name(
+        &self,
+        name: &ast::ObjectName,
+    ) -> Result<(Option<String>, String, Span)> {
+        if !self.source.path.is_of_definitions() {
+            nodedb_sql::name::check_database(name, &self.context.session.database)?;
+        }
+        schema_and_name(name)
+    }
+
     /// Binds a relation that is referenced by name. With `is_only` (`ONLY`), the partitions of a table are excluded.
     pub(super) fn table_or_only(
         &mut self,
@@ -38,7 +51,7 @@ impl Binder<'_> {
         alias: Option<&ast::TableAlias>,
         is_only: bool,
     ) -> Result<(Rel, NamedRelation)> {
-        let (schema, table, span) = schema_and_name(name)?;
+        let (schema, table, span) = self.local_name(name)?;
         if let [file] = name_parts(name)?[..]
             && file.quote_style == Some('\'')
         {

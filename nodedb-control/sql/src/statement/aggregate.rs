@@ -131,7 +131,15 @@ fn read_clause(
 /// The name of a function, which may be written as a string.
 fn function(parser: &mut Parser) -> ParseResult<ObjectName> {
     match parser.ahead(0) {
-        Token::SingleQuotedString(_) => Ok(crate::name::ident(&parser.string()?).into()),
+        Token::SingleQuotedString(_) => {
+            // The position identifies the name when it is resolved.
+            let span = parser.peek_token_ref().span;
+            Ok(sqlparser::ast::Ident {
+                span,
+                ..crate::name::ident(&parser.string()?)
+            }
+            .into())
+        }
         _ => {
             let name = parser.qualified_name()?;
             // PostgreSQL ignores a list of types after the name.

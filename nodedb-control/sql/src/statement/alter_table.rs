@@ -168,7 +168,15 @@ const ROW_SECURITY: [(&str, RowSecurity); 4] = [
 ];
 
 /// How PostgreSQL's other operations begin.
-const UNSUPPORTED: &[&str] = &["disable", "enable", "inherit", "no inherit", "options"];
+const UNSUPPORTED: &[&str] = &[
+    "disable",
+    "enable",
+    "inherit",
+    "no inherit",
+    "options",
+    "depends on",
+    "no depends on",
+];
 
 const GENERATED: [(&str, Identity); 2] = [
     ("SET GENERATED ALWAYS", Identity::Always),

@@ -105,7 +105,7 @@ pub(super) fn drop(parser: &mut Parser) -> ParseResult<Statement> {
     let (if_exists, name) = (parser.eat("if exists"), parser.name()?);
     let is_forced = parser.eat("with") || parser.sees("(");
     if is_forced {
-        parser.need("( force )")?;
+        parser.in_parentheses(|parser| parser.list(|parser| parser.need("force")))?;
     }
     statement(
         name,

@@ -67,7 +67,9 @@ pub(super) fn elements(
         } else {
             let name = parser.name()?;
             parser.eat("with options");
-            let clauses = table::clauses(parser, &name)?;
+            let mut clauses = table::clauses(parser, &name)?;
+            // As in PostgreSQL, the column keeps its collation.
+            clauses.retain(|clause| !matches!(clause, ColumnClause::Collate(_)));
             columns.push((name, clauses));
         }
         Ok(())

@@ -326,11 +326,13 @@ pub(crate) fn find(parser: &Parser) -> ParseResult<&'static Syntax> {
 pub(crate) fn statement(parser: &mut Parser) -> ParseResult<(&'static Syntax, Statement)> {
     let syntax = find(parser)?;
     let statement = (syntax.parse)(parser)?;
+    let row = |words| STATEMENTS.iter().find(|row| row.words == words);
     match (&statement, syntax.class) {
         // `SELECT … INTO`.
-        (Statement::Schema(_), Data) => {
-            let row = STATEMENTS.iter().find(|row| row.words == "create table");
-            Ok((row.unwrap_or(syntax), statement))
+        (Statement::Schema(_), Data) => Ok((row("create table").unwrap_or(syntax), statement)),
+        (Statement::Setting(setting), _) if let Some(modes) = transaction::mode_of(setting)? => {
+            let control = Statement::Transaction(transaction::Control::Set(modes));
+            Ok((row("set transaction").unwrap_or(syntax), control))
         }
         _ => Ok((syntax, statement)),
     }

@@ -1,9 +1,11 @@
 //! The statements that begin, end and shape transactions, with all that PostgreSQL's grammar has.
 
+use nodedb_types::{Failure, SqlState};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
 use super::Statement;
+use super::setting::SettingStatement;
 use super::table::phrase_of;
 use crate::grammar::{Grammar, ParseResult};
 use crate::print::{Literal, Name, Print, Printer, when};
@@ -207,6 +209,36 @@ pub(super) fn set(parser: &mut Parser) -> ParseResult<Statement> {
         return parser.unexpected("a transaction mode");
     }
     Ok(Statement::Transaction(control(modes(parser)?)))
+}
+
+/// Returns the mode that a `SET` or `RESET` of a setting such as `transaction_read_only` gives to the transaction.
+pub(super) fn mode_of(statement: &SettingStatement) -> ParseResult<Option<Modes>> {
+    let (name, value) = match statement {
+        SettingStatement::Set { name, value, .. } => (name, value.as_deref()),
+        SettingStatement::Reset(Some(name)) => (name, None),
+        _ => return Ok(None),
+    };
+    let wrong = || {
+        let value = value.unwrap_or_default();
+        let message = format!("invalid value for parameter \"{name}\": \"{value}\"");
+        Failure::new(SqlState::InvalidParameterValue, message)
+    };
+    let or = |default: &str| value.unwrap_or(default).to_ascii_lowercase();
+    let switch = || match &*or("off") {
+        "on" | "true" | "yes" | "1" | "t" | "y" => Ok(Some(true)),
+        "off" | "false" | "no" | "0" | "f" | "n" => Ok(Some(false)),
+        _ => Err(wrong()),
+    };
+    let mut modes = Modes::default();
+    match name.as_str() {
+        "transaction_isolation" => {
+            modes.isolation = Some(Isolation::named(&or("read committed")).ok_or_else(wrong)?);
+        }
+        "transaction_read_only" => modes.is_read_only = switch()?,
+        "transaction_deferrable" => modes.is_deferrable = switch()?,
+        _ => return Ok(None),
+    }
+    Ok(Some(modes))
 }
 
 pub(super) fn constraints(parser: &mut Parser) -> ParseResult<Statement> {

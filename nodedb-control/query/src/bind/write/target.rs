@@ -307,7 +307,7 @@ impl Binder<'_> {
         alias: Option<String>,
         (command, is_only): (Command, bool),
     ) -> Result<Target> {
-        let (schema, table, span) = schema_and_name(name)?;
+        let (schema, table, span) = self.local_name(name)?;
         let found = self.relation_name(schema.as_deref(), &table);
         if let "pg_catalog" | "information_schema" = found.schema() {
             let message = format!("permission denied: \"{table}\" is a system catalog");

@@ -33,7 +33,6 @@ use nodedb_bridge::cron::Schedule;
 use nodedb_expr::extension::Extension;
 use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::user_type::UserType;
-use nodedb_sql::name;
 use nodedb_types::access::Access;
 use nodedb_types::name::Sought;
 use nodedb_types::schema::View;
@@ -186,7 +185,7 @@ impl Snapshot {
 
     /// Resolves the name of an object as written in a statement, whether or not the object exists.
     pub fn object_name(&self, kind: Kind, written: &ObjectName) -> Result<RelationName> {
-        let (schema, name) = name::relation(written)?;
+        let (schema, name) = self.schema_and_name(written)?;
         if !kind.has_schema() {
             return Ok(RelationName::new("", name));
         }

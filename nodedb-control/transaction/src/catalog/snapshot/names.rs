@@ -37,10 +37,19 @@ impl Snapshot {
         }
     }
 
+    /// Splits the name of an object into its optional schema and its own name. Fails with 0A000 if it is in another
+    /// database, and with 42501 if it is in a schema of the system.
+    pub fn schema_and_name(&self, written: &ast::ObjectName) -> Result<(Option<String>, String)> {
+        if written.0.len() > 2 {
+            name::check_database(written, &self.database().name)?;
+        }
+        name::relation(written)
+    }
+
     /// Qualifies the name of a table or other relation with its schema, using the search path. It is not an error if no
     /// such relation exists.
     pub fn relation(&self, name: &ast::ObjectName) -> Result<RelationName> {
-        let (schema, name) = name::relation(name)?;
+        let (schema, name) = self.schema_and_name(name)?;
         self.check_uses(schema.as_deref())?;
         Ok(self.find(schema.as_deref(), &name))
     }
@@ -68,7 +77,7 @@ impl Snapshot {
     /// Returns the schema into which an object of this name would be created, as the statement or the search path writes it.
     /// Fails with 3F000 if there is none.
     pub fn creation_schema(&self, name: &ast::ObjectName) -> Result<String> {
-        if let (Some(schema), _) = name::relation(name)? {
+        if let (Some(schema), _) = self.schema_and_name(name)? {
             return Ok(schema);
         }
         let all = self

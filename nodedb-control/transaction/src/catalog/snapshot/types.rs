@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use nodedb_expr::property_graph::PropertyGraph;
 use nodedb_expr::user_type::{Declared, UserType, declared};
-use nodedb_sql::name;
 use nodedb_types::datatype::{RowType, oid};
 use nodedb_types::name::Sought;
 use nodedb_types::schema::View;
@@ -40,7 +39,7 @@ impl Snapshot {
     /// Qualifies a type name with its schema, using the search path. Tables and views match too, because each has a row
     /// type of the same name. It is not an error if no such type exists.
     pub fn type_name(&self, written: &ast::ObjectName) -> Result<RelationName> {
-        let (schema, name) = name::relation(written)?;
+        let (schema, name) = self.schema_and_name(written)?;
         self.check_uses(schema.as_deref())?;
         let exists = |name: &RelationName| {
             let is_relation = self.collection(name).is_some() || self.view(name).is_some();
