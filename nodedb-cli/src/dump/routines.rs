@@ -1,4 +1,4 @@
-//! Functions and procedures. Each is written as soon as the tables, views and routines that it requires are.
+//! Functions, procedures, operators, casts and rules. Each is written as soon as the tables, views and routines that it requires are.
 
 use std::collections::BTreeSet;
 
@@ -18,6 +18,21 @@ const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.p
      FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang \
      JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' \
      AND p.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 1255) ORDER BY p.oid";
+/// Operators, casts and rules, with the columns of [`ROUTINES`]. The third is how stored text ends the name of an operator, the
+/// ninth is the name in `DROP`, and the last is the comment.
+const INDIRECT: &str = "SELECT x.oid, pg_get_functiondef(x.oid), x.symbol, false, true, x.owner, NULL, x.word, x.name, \
+     obj_description(x.oid, x.class) FROM ( \
+     SELECT o.oid, '.' || o.oprname || ')' AS symbol, quote_ident(pg_get_userbyid(o.oprowner)) AS owner, 'OPERATOR' AS word, \
+     quote_ident(n.nspname) || '.' || o.oprname || ' (' || \
+     CASE o.oprleft WHEN 0 THEN 'NONE' ELSE format_type(o.oprleft, NULL) END || ', ' || format_type(o.oprright, NULL) || ')' AS name, \
+     'pg_operator' AS class FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE n.nspname !~ '^pg_' \
+     UNION ALL SELECT oid, NULL, NULL, 'CAST', \
+     '(' || format_type(castsource, NULL) || ' AS ' || format_type(casttarget, NULL) || ')', 'pg_cast' \
+     FROM pg_cast WHERE oid >= 16384 \
+     UNION ALL SELECT oid, NULL, NULL, 'RULE', quote_ident(rulename) || ' ON ' || ev_class::regclass::text, 'pg_rewrite' \
+     FROM pg_rewrite WHERE ev_type <> '1' AND ev_class IN (SELECT oid FROM pg_class WHERE relpersistence <> 't')) x \
+     WHERE pg_get_functiondef(x.oid) IS NOT NULL \
+     AND x.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid IN (2605, 2617, 2618)) ORDER BY x.oid";
 /// A routine, an object that it requires, and whether that is an index.
 const DEPENDENCIES: &str = "SELECT proid, refid, refid IN (SELECT indexrelid FROM pg_index) \
      FROM pg_catalog.ndb_routine_dependencies";
@@ -38,6 +53,9 @@ pub struct Routines {
 /// Whether SQL may call a routine. It is enough that its name stands before a parenthesis, or ends a string such as
 /// `'f'::regproc`.
 fn may_call(sql: &str, routine: &Row) -> bool {
+    if is_indirect(routine) {
+        return routine.field(2).is_some_and(|symbol| sql.contains(symbol));
+    }
     let name = routine.text(2).trim_matches('"').to_ascii_lowercase();
     let sql = sql.to_ascii_lowercase();
     sql.match_indices(&name).any(|(at, _)| {
@@ -45,6 +63,10 @@ fn may_call(sql: &str, routine: &Row) -> bool {
         let after = sql[at + name.len()..].trim_start_matches(['"', ' ']);
         !is_in_word && (after.starts_with('(') || after.starts_with("'::regproc"))
     })
+}
+
+fn is_indirect(routine: &Row) -> bool {
+    ["OPERATOR", "CAST", "RULE"].contains(&routine.text(7))
 }
 
 fn item(routine: &Row) -> Item {
@@ -61,7 +83,8 @@ fn item(routine: &Row) -> Item {
 
 impl Routines {
     pub async fn read(client: &Client, dump: &Dump, members: &Members) -> Result<Routines> {
-        let all = ask(client, ROUTINES).await?;
+        let mut all = ask(client, ROUTINES).await?;
+        all.extend(ask(client, INDIRECT).await?);
         Ok(Routines {
             waiting: members.others(&all),
             all,
@@ -121,7 +144,9 @@ impl Routines {
     pub fn write_ready(&mut self, out: &mut Script) -> Result<()> {
         while let Some(at) = self.waiting.iter().position(|r| self.is_ready(r)) {
             let routine = self.waiting.remove(at);
-            if routine.text(3) == "t" {
+            if is_indirect(&routine) {
+                self.write_indirect(&routine, out)?;
+            } else if routine.text(3) == "t" {
                 self.write_definer(&routine, out)?;
             } else {
                 out.define(Gap::After, item(&routine))?;
@@ -129,6 +154,20 @@ impl Routines {
             self.written.insert(routine.text(0).to_owned());
         }
         Ok(())
+    }
+
+    /// Writes an operator, a cast or a rule, with its comment and its owner.
+    fn write_indirect(&self, routine: &Row, out: &mut Script) -> Result<()> {
+        let object = Object::new(routine.text(7), routine.text(8));
+        let statement = routine.text(1).trim_end_matches(';');
+        out.define(Gap::After, object.item(Kind::Replaceable, statement))?;
+        if let Some(comment) = routine.field(9) {
+            out.define(Gap::After, object.comment(comment))?;
+        }
+        match routine.field(5).filter(|_| self.has_owners) {
+            Some(owner) => out.set_owner(Gap::After, &object, owner),
+            None => Ok(()),
+        }
     }
 
     /// Writes a `SECURITY DEFINER` routine in one transaction with its owner and its privileges. Nobody may gain rights by
@@ -174,7 +213,10 @@ impl Routines {
 
     /// Returns the names of the functions and procedures that the dump omits, because they depend on objects outside it.
     pub fn left_out(&self) -> impl Iterator<Item = &str> {
-        self.waiting.iter().map(|routine| routine.text(2))
+        let name_at = |routine| if is_indirect(routine) { 8 } else { 2 };
+        self.waiting
+            .iter()
+            .map(move |routine| routine.text(name_at(routine)))
     }
 
     pub fn has(&self, oid: &str) -> bool {

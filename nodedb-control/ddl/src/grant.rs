@@ -390,7 +390,7 @@ fn all_in(ddl: &DdlContext, kind: ObjectKind, schemas: &[Ident]) -> Result<Vec<O
             ObjectKind::Routine => {
                 let routines = catalog
                     .all_routines()
-                    .filter(|routine| is_in(&&routine.name));
+                    .filter(|routine| is_in(&&routine.name) && !routine.kind.is_indirect());
                 found.extend(routines.cloned().map(Object::Routine));
             }
             ObjectKind::Sequence => {

@@ -110,6 +110,9 @@ pub(super) async fn give_object(
         Ok(())
     };
     change(ddl, &object, give, stop).await?;
+    if let Object::Stored(Kind::View, name) = &object {
+        routine::indirect::give_rules(ddl, name, to.id, stop).await?;
+    }
     if let Object::Table(name) = &object {
         let table = catalog.require(name)?.id;
         let owned = catalog

@@ -139,6 +139,11 @@ pub trait Catalog: Send + Sync {
         Vec::new()
     }
 
+    /// Returns all user-created operators, casts and rules. [`Catalog::routines`] leaves them out.
+    fn indirect_routines(&self) -> &[Arc<Routine>] {
+        &[]
+    }
+
     /// An enum, a composite type or a domain by its name.
     fn user_type(&self, _name: &RelationName) -> Option<Arc<UserType>> {
         None
@@ -158,6 +163,7 @@ pub trait Catalog: Send + Sync {
         let built_in = crate::routine::library().cloned();
         self.routines()
             .into_iter()
+            .chain(self.indirect_routines().iter().cloned())
             .chain(built_in)
             .find(|routine| routine.id == id)
     }

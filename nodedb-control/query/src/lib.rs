@@ -33,7 +33,7 @@ pub use bind::{Bucket, Incremental, PartKind, ReadScope, cursor_tables};
 pub use bind::{CREATED_TABLE, PartitionCheck, is_same_condition, output_name};
 pub use bind::{
     CallSite, Operands, check_body, declared_type, has_built_in_meaning, is_built_in, is_fallback,
-    result_of, routine_of, schema_of_call,
+    operator_schemas, result_of, routine_of, schema_of_call,
 };
 pub use bind::{
     Conflict, Variable, VariableUse, Variables, bind_stored, bind_with, no_record_field,

@@ -37,7 +37,7 @@ use crate::data_type::{cast_call, uncommon_cast};
 use crate::grammar::{Grammar, ParseResult, for_hook, is, is_any};
 use crate::object::object;
 use crate::query::call;
-use crate::{extension, limits, select, special_call, subquery, word};
+use crate::{extension, limits, operator, select, special_call, subquery, word};
 
 const POSTGRES: PostgreSqlDialect = PostgreSqlDialect {};
 
@@ -61,13 +61,21 @@ pub(crate) struct NodeDialect {
     backtracking: Option<Box<Backtracking>>,
     /// The operands that fill the holes of a template.
     trees: Vec<Expr>,
+    is_tokenizing: bool,
 }
 
-/// A shared instance of the dialect, for tokenizing.
+/// A shared instance of the dialect.
 pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
     backtracking: None,
-
     trees: Vec::new(),
+    is_tokenizing: false,
+};
+
+/// The dialect of the tokenizer. It lacks sqlparser's geometric operators, whose rules misread other operators.
+pub(crate) const TOKENIZING: &NodeDialect = &NodeDialect {
+    backtracking: None,
+    trees: Vec::new(),
+    is_tokenizing: true,
 };
 
 impl NodeDialect {
@@ -78,6 +86,7 @@ impl NodeDialect {
         NodeDialect {
             backtracking,
             trees,
+            is_tokenizing: false,
         }
     }
 
@@ -144,6 +153,10 @@ impl Dialect for NodeDialect {
         true
     }
 
+    fn supports_geometric_types(&self) -> bool {
+        !self.is_tokenizing
+    }
+
     as_postgres! {
         supports_unicode_string_literal
         supports_filter_during_aggregation
@@ -164,7 +177,6 @@ impl Dialect for NodeDialect {
         supports_string_escape_constant
         supports_numeric_literal_underscores
         supports_array_typedef_with_brackets
-        supports_geometric_types
         supports_set_names
         supports_alter_column_type_using
         supports_notnull_operator
@@ -193,6 +205,7 @@ impl Dialect for NodeDialect {
             | Token::ExclamationMarkDoubleTildeAsterisk
             | Token::Ampersand
             | Token::Pipe => other(),
+            token if is_only_prefix(token) => other(),
             Token::Word(word) if word.keyword == Keyword::OPERATOR && is(parser.ahead(1), "(") => {
                 other()
             }
@@ -229,8 +242,8 @@ impl Dialect for NodeDialect {
         {
             return Some(row);
         }
-        if let Some(array) = hstore_as_array(parser) {
-            return Some(array);
+        if let Some(operation) = other_prefix_operator(parser) {
+            return Some(operation);
         }
         if let Some(part) = word::part(parser) {
             return Some(part);
@@ -317,6 +330,15 @@ impl Dialect for NodeDialect {
             .or_else(|| pattern_test(parser, left, precedence));
         if let Some(test) = test {
             return Some(for_hook(test));
+        }
+        if is_only_prefix(parser.ahead(0)) {
+            let op = BinaryOperator::Custom(parser.next_token().to_string());
+            let (left, right) = (Box::new(left.clone()), parser.parse_subexpr(precedence));
+            return Some(
+                right
+                    .map(Box::new)
+                    .map(|right| Expr::BinaryOp { left, op, right }),
+            );
         }
         if let Some(cast) = uncommon_cast(parser, left) {
             return Some(cast);
@@ -600,16 +622,41 @@ fn rounded_interval(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     }))
 }
 
-/// The prefix operators `%%` and `%#`, as calls of their functions.
-fn hstore_as_array(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-    let function = match parser.ahead(0) {
-        Token::CustomBinaryOperator(symbol) if symbol == "%%" => "hstore_to_array",
-        Token::CustomBinaryOperator(symbol) if symbol == "%#" => "hstore_to_matrix",
-        _ => return None,
+/// Whether sqlparser knows an operator only in front of an operand.
+fn is_only_prefix(token: &Token) -> bool {
+    matches!(
+        token,
+        Token::DoubleExclamationMark | Token::AtDashAt | Token::PGSquareRoot | Token::PGCubeRoot
+    )
+}
+
+/// A prefix operator for which sqlparser's tree has no node, or one with another schema than `pg_catalog`.
+fn other_prefix_operator(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
+    let span = parser.peek_token_ref().span;
+    let (op, length) = if parser.sees("operator (") && is_named_operator(parser) {
+        let length = (2..).find(|at| is(parser.ahead(*at), ")"))? + 1;
+        let is_own = length > 4 && !parser.sees("operator ( pg_catalog .");
+        if !is_own && prefix_operator(parser.ahead(length - 2)).is_some() {
+            return None;
+        }
+        let parts = (2..length)
+            .step_by(2)
+            .map(|at| parser.ahead(at).to_string());
+        (
+            BinaryOperator::PGCustomBinaryOperator(parts.collect()),
+            length,
+        )
+    } else {
+        let symbol = operator::symbol(parser.ahead(0))?;
+        let mut others = "+ - * / % ^ < > = <= >= <> => ~ @ |/ ||/ !! # @@ @-@ ?- ?|".split(' ');
+        if others.any(|other| other == symbol) {
+            return None;
+        }
+        (BinaryOperator::Custom(symbol.to_owned()), 1)
     };
-    let span = parser.next_token().span;
+    (0..length).for_each(|_| parser.advance_token());
     let operand = parser.parse_subexpr(POSTGRES.prec_value(Precedence::PgOther));
-    Some(operand.map(|operand| call(function, span, std::iter::once(operand))))
+    Some(operand.map(|operand| operator::prefixed(op, span, operand)))
 }
 
 #[cfg(test)]

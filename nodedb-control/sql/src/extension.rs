@@ -17,6 +17,7 @@
 //! | `ONLY table` | `with_ordinality` of a table without arguments | [`is_only`] |
 //! | `UNSET field` | the assigned value | [`is_unset`] |
 //! | `VARIADIC` before an argument | the argument | [`variadic`] |
+//! | a user-defined prefix operator | the left operand | [`crate::operator::is_prefix`] |
 //! | `ORDER BY … USING ~<~` | `WITH FILL` of the sort key | [`sort_operator`] |
 //! | `EXPLAIN WHY key` | an option of sqlparser's `EXPLAIN` | [`explained_row`] |
 //! | `GRAPH_TABLE (… MATCH …)` | the argument of a function in `FROM` | [`graph_table`] |
@@ -69,6 +70,7 @@ pub(crate) enum Tag {
     Arbiter,
     Unset,
     Variadic,
+    NoOperand,
     GraphTable,
     Subscript,
     Why,
@@ -96,6 +98,7 @@ impl Tag {
             Tag::Arbiter => "ON CONFLICT",
             Tag::Unset => "UNSET",
             Tag::Variadic => "VARIADIC",
+            Tag::NoOperand => "NONE",
             Tag::GraphTable => "MATCH",
             Tag::Subscript => "[]",
             Tag::Why => "WHY",
@@ -122,7 +125,7 @@ impl Tag {
         node.quote_style == Some(TAG_QUOTE) && node.value == self.words()
     }
 
-    fn is_expr(self, node: &Expr) -> bool {
+    pub(crate) fn is_expr(self, node: &Expr) -> bool {
         matches!(node, Expr::Identifier(node) if self.is(node))
     }
 

@@ -19,6 +19,7 @@ pub mod literals;
 pub mod name;
 pub mod normalize;
 mod object;
+pub mod operator;
 pub mod plpgsql;
 pub mod print;
 pub mod query;

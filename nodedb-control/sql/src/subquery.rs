@@ -93,6 +93,10 @@ pub(crate) fn quantified(parser: &mut Parser, left: &Expr) -> Option<ParseResult
     }
     let compare_op = match parser.ahead(at) {
         Token::Word(_) => return None,
+        symbol if at == 4 && !is(parser.ahead(2), "pg_catalog") => {
+            let parts = [parser.ahead(2), symbol].map(Token::to_string);
+            BinaryOperator::PGCustomBinaryOperator(parts.into())
+        }
         Token::Eq => BinaryOperator::Eq,
         Token::Neq => BinaryOperator::NotEq,
         Token::Lt => BinaryOperator::Lt,

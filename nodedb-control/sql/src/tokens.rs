@@ -18,7 +18,8 @@ use sqlparser::tokenizer::{
 
 use nodedb_types::budget;
 
-use crate::dialect::DIALECT;
+use crate::dialect::TOKENIZING;
+use crate::operator;
 
 /// Bytes of the first piece that is read behind a cut operator.
 const PIECE_BYTES: usize = 64;
@@ -33,11 +34,20 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
     budget::reserve(size_of_val(&read[..]));
     let mut lines = LineStarts::new(text);
     let source_of = |span: Span| text.get(lines.byte(span.start)..lines.byte(span.end));
-    let read = crate::unicode::decode_all(source_of, read)?;
+    let mut read = crate::unicode::decode_all(source_of, read)?;
+    operator::join(text, &mut read);
     let mut tokens: Vec<TokenWithSpan> = Vec::with_capacity(read.len());
     let mut is_new_line = false;
     for TokenWithSpan { token, span } in budget::ticking(read) {
-        let operator = |symbol: &str| Token::CustomBinaryOperator(symbol.to_owned());
+        if let Some(symbol) = operator::symbol(&token) {
+            let length = signs_begin(symbol);
+            tokens.push(operator_at(&symbol[..length], span.start));
+            for at in length..symbol.len() {
+                tokens.push(operator_at(&symbol[at..=at], behind(span.start, at)));
+            }
+            is_new_line = false;
+            continue;
+        }
         let token = match (token, &mut tokens[..]) {
             (Token::Whitespace(space), _) => {
                 is_new_line |= matches!(
@@ -71,37 +81,10 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 _,
             ) => Token::SingleQuotedString(text),
             (Token::DollarQuotedString(text), _) => Token::SingleQuotedString(text.value),
-            // pgvector's `<=>` would be another dialect's comparison, which binds less tightly.
-            (Token::Spaceship, _) => operator("<=>"),
-            // Its `<+>` comes as three tokens.
-            (Token::Gt, [.., less, plus])
-                if less.token == Token::Lt && plus.token == Token::Plus =>
-            {
-                less.token = operator("<+>");
-                tokens.pop();
-                continue;
-            }
-            // The older form of the text search operator `@@`.
-            (Token::AtSign, [.., last])
-                if last.token == Token::AtAt && last.span.end == span.start =>
-            {
-                last.token = operator("@@@");
-                continue;
-            }
-            // The operators that compare the images of rows, such as `*=`.
-            (
-                next @ (Token::Eq | Token::Neq | Token::Lt | Token::LtEq | Token::Gt | Token::GtEq),
-                [.., last],
-            ) if last.token == Token::Mul && last.span.end == span.start => {
-                last.token = operator(&format!("*{next}"));
-                continue;
-            }
-            // PostGIS's `@>>` comes as two tokens.
-            (Token::Gt, [.., last])
-                if last.token == Token::AtArrow && last.span.end == span.start =>
-            {
-                last.token = operator("@>>");
-                continue;
+            // sqlparser reads `?1` as a parameter.
+            (Token::Placeholder(name), _) if name.len() > 1 && name.starts_with('?') => {
+                tokens.push(operator_at("?", span.start));
+                Token::Number(name[1..].to_owned(), false)
             }
             // sqlparser has no negative type modifiers. GeoAlchemy writes an unknown SRID as in `geometry(Point, -1)`.
             (Token::Number(digits, _), [.., name, open, _, comma, minus])
@@ -114,36 +97,13 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
             }
             // The older form of `f(a => 1)`.
             (Token::Assignment, _) => Token::RArrow,
-            (Token::CustomBinaryOperator(symbol), _) if signs_begin(&symbol) < symbol.len() => {
-                let length = signs_begin(&symbol);
-                tokens.extend(operators(&symbol[..length], span.start));
-                for at in length..symbol.len() {
-                    tokens.extend(operators(&symbol[at..=at], behind(span.start, at)));
-                }
-                continue;
-            }
             (token, _) => token,
         };
         is_new_line = false;
         tokens.push(TokenWithSpan::new(token, span));
     }
     crate::word::clear_keywords(&mut tokens);
-    tokens.dedup_by(join_ltree_operator);
     Ok(tokens)
-}
-
-/// Joins `next` to `last` if they are the two tokens that sqlparser makes of an operator of `ltree`.
-fn join_ltree_operator(next: &mut TokenWithSpan, last: &mut TokenWithSpan) -> bool {
-    let may_begin = matches!(last.token, Token::Question | Token::Caret | Token::CaretAt);
-    if !may_begin || last.span.end != next.span.start {
-        return false;
-    }
-    let symbol = format!("{}{}", last.token, next.token);
-    let is_joined = ["?@>", "?<@", "?~", "?@", "^@>", "^<@", "^~", "^?"].contains(&&*symbol);
-    if is_joined {
-        (last.token, last.span.end) = (Token::CustomBinaryOperator(symbol), next.span.end);
-    }
-    is_joined
 }
 
 /// Where the signs at the end of an operator begin that are not part of it: in `a>-1` and `j->-1` the sign belongs to
@@ -171,7 +131,7 @@ fn read_all(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
             token
         };
         budget::scan(part.len());
-        let outcome = Tokenizer::new(DIALECT, part)
+        let outcome = Tokenizer::new(TOKENIZING, part)
             .tokenize_with_location_into_buf_with_mapper(&mut read, counted);
         let comment = commented(&read);
         let trusted = comment.map_or(read.len(), |(at, _)| at);
@@ -221,7 +181,7 @@ fn read_all(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
         let kept = read.drain(..at);
         tokens.extend(kept.map(|token| token_moved(token, from)));
         let start = moved(start, from);
-        tokens.extend(operators(&rest[begin..end], start));
+        tokens.push(operator_at(&rest[begin..end], start));
         from = behind(start, length);
         rest = &rest[end..];
         piece = PIECE_BYTES;
@@ -279,20 +239,10 @@ fn commented(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
     })
 }
 
-/// The tokens of an operator's text at a place.
-fn operators(text: &str, at: Location) -> Vec<TokenWithSpan> {
-    match Tokenizer::new(DIALECT, text).tokenize_with_location() {
-        Ok(tokens) => tokens
-            .into_iter()
-            .map(|token| token_moved(token, at))
-            .collect(),
-        // One that the tokenizer has no use for: the parser refuses it by its name.
-        Err(_) => {
-            let token = Token::CustomBinaryOperator(text.to_owned());
-            let span = Span::new(at, behind(at, text.len()));
-            vec![TokenWithSpan::new(token, span)]
-        }
-    }
+/// The token of an operator at a place.
+fn operator_at(symbol: &str, at: Location) -> TokenWithSpan {
+    let span = Span::new(at, behind(at, symbol.len()));
+    TokenWithSpan::new(operator::token(symbol), span)
 }
 
 /// A place some characters further in the same line.

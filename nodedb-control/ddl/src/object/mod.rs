@@ -20,7 +20,7 @@ pub mod user_type;
 pub mod view;
 pub mod webhook;
 
-use nodedb_sql::statement::absent::{DropAbsent, Target};
+use nodedb_sql::statement::absent::DropAbsent;
 use nodedb_sql::statement::object::ObjectStatement;
 use nodedb_transaction::catalog::dependency::Address;
 use nodedb_transaction::catalog::object::{Kind, Namespace, Object, OnDrop};
@@ -61,14 +61,14 @@ pub(super) async fn run(
 /// Runs `DROP … IF EXISTS` for a kind of object that cannot exist. Fails with 42809 if another relation has the name of a
 /// foreign table.
 fn drop_absent(catalog: &Snapshot, statement: &DropAbsent) -> Result<Outcome> {
-    if let (kind @ "foreign table", Target::Names(names)) = (statement.kind, &statement.target) {
-        for name in names {
+    if let kind @ "foreign table" = statement.kind {
+        for name in &statement.names {
             if let Some(failure) = catalog.of_other_kind(&catalog.relation(name)?, kind) {
                 return Err(failure);
             }
         }
     }
-    let name = nodedb_sql::print::text(&statement.target);
+    let name = nodedb_sql::print::text(&statement.names);
     super::change::missing(SqlState::UndefinedObject, statement.kind, &name, true)
 }
 

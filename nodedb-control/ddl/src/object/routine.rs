@@ -3,6 +3,8 @@
 //! Stored definitions name a routine, and choose among its overloads each time they are bound. So a change that would
 //! make one of them call another routine than before is refused.
 
+pub(crate) mod indirect;
+
 use std::sync::Arc;
 
 use futures::future::LocalBoxFuture;
@@ -36,6 +38,9 @@ pub fn run<'a>(
 ) -> LocalBoxFuture<'a, Result<Outcome>> {
     Box::pin(async move {
         match statement {
+            RoutineStatement::Create(new) if new.kind.is_indirect() => {
+                Box::pin(indirect::create(ddl, &new, stop)).await?
+            }
             RoutineStatement::Create(new) => create(ddl, &new, body_path, stop).await?,
             RoutineStatement::Alter(signature, alteration) => {
                 alter(ddl, &signature, &alteration, stop).await?
@@ -252,8 +257,8 @@ fn check_replacement(old: &Routine, new: &Routine) -> Result<()> {
     const RESULT: &str = "cannot change return type of existing function";
     if (&old.returns, old.returns_set) != (&new.returns, new.returns_set) {
         return Err(refused(match old.kind {
-            RoutineKind::Function | RoutineKind::Aggregate => RESULT,
             RoutineKind::Procedure => "cannot change whether a procedure has output parameters",
+            _ => RESULT,
         }));
     }
     let row = |routine: &Routine| -> Vec<_> {
@@ -363,6 +368,7 @@ pub(crate) async fn change(
         Alteration::Options(_) if old.kind == RoutineKind::Aggregate => {
             return Err(is_aggregate(&old));
         }
+        Alteration::Options(_) if old.kind == RoutineKind::Operator => return Ok(()),
         Alteration::Options(options) => {
             new.set_options(options)?;
             check_leakproof(ddl, &new, Some(&old))?;
@@ -381,6 +387,9 @@ pub(crate) async fn change(
     super::extension::check_routine(ddl, &new)?;
     let key = new.key();
     if ddl.catalog().routine(&key).is_some() {
+        if new.kind.is_indirect() {
+            return Err(indirect::duplicate(&new));
+        }
         let (shown, schema) = (key.replace(',', ", "), key.schema());
         let message = format!("function {shown} already exists in schema \"{schema}\"");
         return Err(Failure::new(SqlState::DuplicateFunction, message));
@@ -405,8 +414,12 @@ pub(crate) async fn change(
     super::literals::follow(ddl, &before, stop).await?;
     // The body of a routine is not rewritten, whether it is a caller itself or is inlined into one.
     let kept = callers_of_routine(&ddl.catalog(), &new);
-    let is_lost = |caller: &&Address| {
-        matches!(caller, Address::Object(Kind::Routine, _)) || !kept.contains(caller)
+    let is_lost = |caller: &&Address| match caller {
+        // An operator or a cast has the id of its function.
+        Address::Object(Kind::Routine, key) => before
+            .routine(key)
+            .is_none_or(|own| own.function() != Some(old.id)),
+        _ => !kept.contains(caller),
     };
     if let Some(caller) = callers.iter().find(is_lost) {
         return Err(
@@ -423,6 +436,7 @@ pub(crate) async fn change(
         let what = "renaming a function whose unquoted body names its arguments beside a table";
         return Err(Failure::unsupported(what).with_hint("Drop it, and create it again."));
     }
+    indirect::follow_function(ddl, &new, stop).await?;
     check_captures_nothing(ddl, &before, &key, &callers)
 }
 
@@ -457,6 +471,9 @@ pub async fn follow_rename(
                 _ => {}
             }
         }
+        if new.rule().is_some_and(|(view, _)| view == to) {
+            new.name = to.beside(&*old.name);
+        }
         ddl.note(Change::DropObject(Object::routine(old)));
         replace(ddl, new).await?;
     }
@@ -473,12 +490,14 @@ async fn drop_all(
     let (mut targets, mut notices) = (Vec::new(), Vec::new());
     for signature in signatures {
         let may_drop = |routine: &Routine| match ddl.catalog().schema(routine.name.schema()) {
+            _ if routine.kind == RoutineKind::Rule => indirect::check_owner(ddl, routine),
             Some(schema) if schema.access.is_owned_by(&ddl.who()) => Ok(()),
-            _ => ddl.owns(&routine.access, routine.kind.name(), &routine.name),
+            _ => indirect::check_owner(ddl, routine),
         };
         let missing = [
             SqlState::UndefinedFunction,
             SqlState::UndefinedObject,
+            SqlState::UndefinedTable,
             SqlState::InvalidSchemaName,
         ];
         match locked(ddl, signature, may_drop, stop).await {
@@ -495,6 +514,11 @@ async fn drop_all(
                     (SqlState::UndefinedFunction, None) => {
                         let what = signature.kind.map_or("routine", RoutineKind::name);
                         format!("{what} {}() does not exist", signature.name)
+                    }
+                    (SqlState::UndefinedFunction, _)
+                        if signature.kind == Some(RoutineKind::Operator) =>
+                    {
+                        format!("operator {} does not exist", signature.name)
                     }
                     _ => failure.message().to_owned(),
                 };
@@ -513,9 +537,13 @@ async fn drop_all(
 /// Finds the function or procedure that `signature` names. Fails with 42883 if there is none, and with 42725 if there are
 /// several. Fails with 42809 if it finds a procedure instead of a function, or the reverse.
 pub fn find(ddl: &DdlContext, signature: &Signature) -> Result<Arc<Routine>> {
+    if let Some(kind) = signature.kind.filter(|kind| kind.is_indirect()) {
+        return indirect::find(ddl, signature, kind);
+    }
     let catalog = ddl.catalog();
     let (schema, name) = catalog.schema_and_name(&signature.name)?;
     let mut found = catalog.routines_called(schema.as_deref(), &name)?;
+    found.retain(|own| !own.kind.is_indirect());
     if let Some(schema) = schema
         .as_ref()
         .filter(|s| found.is_empty() && !s.starts_with("pg_temp") && !catalog.has_namespace(s))
@@ -625,7 +653,7 @@ pub async fn owned(
     signature: &Signature,
     stop: &mut Stop,
 ) -> Result<Arc<Routine>> {
-    let owns = |routine: &Routine| ddl.owns(&routine.access, routine.kind.name(), &routine.name);
+    let owns = |routine: &Routine| indirect::check_owner(ddl, routine);
     locked(ddl, signature, owns, stop).await
 }
 

@@ -6,6 +6,7 @@
 
 pub mod aggregate;
 mod event;
+pub mod indirect;
 mod internal;
 pub mod library;
 mod options;
@@ -201,6 +202,8 @@ pub struct Attributes {
     pub rows: Option<f32>,
     /// The definition of an aggregate. `None` for a function or a procedure.
     pub aggregate: Option<aggregate::UserAggregate>,
+    /// The definition of an operator, a cast or a rule.
+    pub indirect: Option<indirect::Indirect>,
 }
 
 impl Default for Attributes {
@@ -215,6 +218,7 @@ impl Default for Attributes {
             cost: None,
             rows: None,
             aggregate: None,
+            indirect: None,
         }
     }
 }
@@ -283,8 +287,12 @@ impl Routine {
     /// Returns the routine's name with its argument types, which is unique among its overloads.
     pub fn key(&self) -> RelationName {
         let types: Vec<String> = self.inputs().map(|p| p.declared.to_string()).collect();
-        self.name
-            .beside(format!("{}({})", self.name, types.join(",")))
+        let (name, types) = (&self.name, types.join(","));
+        name.beside(match self.kind {
+            RoutineKind::Cast => format!("{name} from {types} to {}", self.returns),
+            RoutineKind::Rule => format!("{name} on view {}", self.parameters[0].declared),
+            _ => format!("{name}({types})"),
+        })
     }
 
     /// Returns the routine's name and argument types as messages show them: `f(integer,text)`.

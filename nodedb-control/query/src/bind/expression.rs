@@ -3,7 +3,6 @@
 use nodedb_expr::coercion::{is_number, plain};
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::compare::{CompareOp, has_equality};
-use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::rel::SubqueryKind;
 use nodedb_types::datatype::table::bit::BIT;
 use nodedb_types::datatype::table::string::VARCHAR;
@@ -13,6 +12,8 @@ use sqlparser::tokenizer::Span;
 
 use super::graph_table::path;
 use super::notation;
+use super::routine::cast;
+use super::routine::operator::{self as user, Spelling, Use};
 use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::state::Clause;
@@ -141,13 +142,27 @@ impl Binder<'_> {
                 expr,
                 list,
                 negated,
-            } => self.in_list(expr, &list.iter().collect::<Vec<_>>(), false, *negated),
+            } => {
+                let used = Use::implied(if *negated { "<>" } else { "=" }, expr);
+                self.in_list(
+                    used,
+                    expr,
+                    &list.iter().collect::<Vec<_>>(),
+                    false,
+                    *negated,
+                )
+            }
             E::InSubquery {
                 expr,
                 subquery,
                 negated,
             } => {
-                let e = self.subquery_compare(expr, subquery, SubqueryKind::In)?;
+                let e = self.subquery_compare(
+                    expr,
+                    subquery,
+                    SubqueryKind::In,
+                    Use::implied("=", expr),
+                )?;
                 Ok(if *negated { e.negate() } else { e })
             }
             E::Between {
@@ -325,38 +340,23 @@ impl Binder<'_> {
     fn unary(&mut self, op: UnaryOperator, e: &ast::Expr) -> Result<Expr> {
         match op {
             UnaryOperator::Not => Ok(self.condition(e, "NOT")?.negate()),
-            UnaryOperator::Plus => {
-                let bound = self.expr(e)?;
-                match type_of(&bound) {
-                    None => self.coerce(bound, DataType::Float8),
-                    Some(given)
-                        if is_number(given) || document::is_field(&self.statement, &bound) =>
-                    {
-                        Ok(bound)
-                    }
-                    given => Err(self.at(undefined("+", &[given]), e.start())),
+            UnaryOperator::Minus if let Some((digits, is_negative)) = signed_literal(e) => {
+                number(&[if is_negative { "" } else { "-" }, digits].concat())
+            }
+            _ => {
+                let (operand, spelling) = (self.expr(e)?, Spelling::Unary(op));
+                match user::bind(
+                    self,
+                    Use {
+                        spelling,
+                        operand: e,
+                    },
+                    &[&operand],
+                )? {
+                    Some(call) => Ok(call),
+                    None => self.prefixed(&op.to_string(), operand, e.start()),
                 }
             }
-            UnaryOperator::Minus => {
-                if let Some((digits, is_negative)) = signed_literal(e) {
-                    return number(&[if is_negative { "" } else { "-" }, digits].concat());
-                }
-                self.function_of("-", &[e], e.start())
-            }
-            UnaryOperator::BitwiseNot => self.function_of("~", &[e], e.start()),
-            UnaryOperator::PGPrefixFactorial => self.function_of("!!", &[e], e.start()),
-            UnaryOperator::PGAbs => self.function_of("abs", &[e], e.start()),
-            UnaryOperator::PGSquareRoot => {
-                let float = self.cast(e, &ast::DataType::Float8)?;
-                self.call("sqrt", vec![float], e.start())
-            }
-            UnaryOperator::PGCubeRoot => self.function_of("cbrt", &[e], e.start()),
-            UnaryOperator::Hash
-            | UnaryOperator::DoubleAt
-            | UnaryOperator::AtDashAt
-            | UnaryOperator::QuestionDash
-            | UnaryOperator::QuestionPipe => self.function_of(&op.to_string(), &[e], e.start()),
-            other => Err(Failure::unsupported(format!("the operator {other}"))),
         }
     }
 
@@ -370,7 +370,11 @@ impl Binder<'_> {
             return self.same_rows(&l, &r);
         }
         let span = l.start();
-        let (l, r) = (self.expr(l)?, self.expr(r)?);
+        let (written, l, r) = (r, self.expr(l)?, self.expr(r)?);
+        if let Some(same) = user::same(self, written, [&l, &r])? {
+            return Ok(same);
+        }
+        let [l, r] = cast::comparable(self, l, r)?;
         if shapes::is_shape(&l) || shapes::is_shape(&r) {
             return shapes::same(self, l, r).map_err(|f| self.at(f, span));
         }
@@ -420,6 +424,7 @@ impl Binder<'_> {
     /// Binds `e IN (list)`, or with `is_array`, `e = ANY (ARRAY[list])`. Negated, these are `NOT IN` and `<> ALL`.
     pub(super) fn in_list(
         &mut self,
+        used: Use<'_>,
         e: &ast::Expr,
         list: &[&ast::Expr],
         is_array: bool,
@@ -435,6 +440,9 @@ impl Binder<'_> {
         }
         let span = e.start();
         let (operand, items) = (self.expr(e)?, self.exprs(list)?);
+        if let Some(test) = user::in_list(self, used, (&operand, &items))? {
+            return Ok(test);
+        }
         if shapes::is_shape(&operand) || items.iter().any(shapes::is_shape) {
             return shapes::in_list(self, operand, items, is_negated).map_err(|f| self.at(f, span));
         }
@@ -523,6 +531,7 @@ impl Binder<'_> {
         let mut pairs = Vec::with_capacity(items.len());
         for item in items {
             let operand = self.copy(operand)?;
+            let [operand, item] = cast::comparable(self, operand, item)?;
             let mut both: [Expr; 2] = self.unify_operands(CompareOp::Eq, operand, item)?.into();
             collation::equate(&self.statement, &mut both)?;
             pairs.push(<(Expr, Expr)>::from(both));
@@ -544,10 +553,7 @@ impl Binder<'_> {
     fn binary(&mut self, left: &ast::Expr, op: &BinaryOperator, right: &ast::Expr) -> Result<Expr> {
         match op {
             BinaryOperator::And | BinaryOperator::Or => self.junction(left, op, right),
-            _ => match super::operator::comparison(op) {
-                Some(compare) => self.compare_ast(compare, left, right),
-                None => self.operator(left, op, right),
-            },
+            _ => self.operation(left, op, right, right),
         }
     }
 

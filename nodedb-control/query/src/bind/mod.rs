@@ -162,7 +162,7 @@ pub use resolution::{Resolution, policy_resolutions, view_resolutions};
 pub use resolution::{is_policy_shadowed, is_view_shadowed};
 pub use resolve::{Rename, renamed_condition, renamed_expression, renamed_view};
 pub use routine::body::{check_body, result_of};
-pub use routine::callers::{CallSite, Operands, schema_of_call};
+pub use routine::callers::{CallSite, Operands, operator_schemas, schema_of_call};
 pub use routine::define::{declared_type, routine_of};
 pub use routine::plpgsql;
 pub use routine::reach::{may_grant_access, read_by_rules};
@@ -254,6 +254,7 @@ pub fn bind_with(
         bind_statement(statement, || {
             let mut binder = Binder::new(context, &[]);
             binder.statement.variables.in_scope = Some(variables.clone());
+            binder.source.lender = variables.lender;
             binder
         })
     };

@@ -1,7 +1,7 @@
 //! Binds operators. Comparisons are expression nodes of their own; all other operators are function
 //! calls.
 
-use nodedb_expr::coercion::{comparison_type, plain};
+use nodedb_expr::coercion::{comparison_type, is_number, plain};
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::cast::WITH_BLANKS;
 use nodedb_expr::function::compare::{CompareOp, has_equality, is_ordered};
@@ -20,6 +20,8 @@ use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::ast::{self, BinaryOperator};
 use sqlparser::tokenizer::Span;
 
+use super::routine::cast;
+use super::routine::operator::{self as user, Use};
 use super::row::is_constructor;
 use super::row_subquery;
 use super::start::Start;
@@ -106,8 +108,75 @@ fn beside_unknown(of: DataType) -> DataType {
 }
 
 impl Binder<'_> {
+    /// Binds a comparison that another construct, such as `BETWEEN`, stands for.
     pub(super) fn compare_ast(
         &mut self,
+        op: CompareOp,
+        left: &ast::Expr,
+        right: &ast::Expr,
+    ) -> Result<Expr> {
+        self.compare_written(Use::implied(op.symbol(), right), op, left, right)
+    }
+
+    /// Binds any binary operator but `AND` and `OR`. `site` is the right operand as it is written.
+    pub(super) fn operation(
+        &mut self,
+        left: &ast::Expr,
+        op: &BinaryOperator,
+        right: &ast::Expr,
+        site: &ast::Expr,
+    ) -> Result<Expr> {
+        let used = Use::written(op, site);
+        if nodedb_sql::operator::is_prefix(left) {
+            let operand = self.expr(right)?;
+            return match user::bind(self, used, &[&operand])? {
+                Some(call) => Ok(call),
+                None => self.prefixed(&symbol(op)?, operand, left.start()),
+            };
+        }
+        match comparison(op) {
+            Some(compare) => self.compare_written(used, compare, left, right),
+            None => self.operator(used, left, op, right),
+        }
+    }
+
+    /// Binds a built-in prefix operator.
+    pub(super) fn prefixed(&mut self, symbol: &str, operand: Expr, span: Span) -> Result<Expr> {
+        let (name, given) = match (symbol, type_of(&operand)) {
+            ("+", None) => return self.coerce(operand, DataType::Float8),
+            ("+", Some(of)) if is_number(of) || document::is_field(&self.statement, &operand) => {
+                return Ok(operand);
+            }
+            ("|/", _) => {
+                self.check_cast(&operand, DataType::Float8, span)?;
+                ("sqrt", self.convert(operand, DataType::Float8, true)?)
+            }
+            ("@", _) => ("abs", operand),
+            ("||/", _) => ("cbrt", operand),
+            ("%%", _) => ("hstore_to_array", operand),
+            ("%#", _) => ("hstore_to_matrix", operand),
+            _ => (symbol, operand),
+        };
+        self.call(name, vec![given], span)
+    }
+
+    /// Builds a comparison, or the call of the user-defined operator that `used` means.
+    pub(super) fn compare_as(
+        &mut self,
+        used: Use<'_>,
+        op: CompareOp,
+        l: Expr,
+        r: Expr,
+    ) -> Result<Expr> {
+        match user::find(self, used, &[&l, &r])? {
+            Some(found) => user::call(self, used, &found, vec![l, r]),
+            None => self.compare(op, l, r),
+        }
+    }
+
+    fn compare_written(
+        &mut self,
+        used: Use<'_>,
         op: CompareOp,
         left: &ast::Expr,
         right: &ast::Expr,
@@ -122,7 +191,8 @@ impl Binder<'_> {
         }
         let span = left.start();
         let (l, r) = (self.expr(left)?, self.expr(right)?);
-        self.compare(op, l, r).map_err(|f| self.at(f, span))
+        self.compare_as(used, op, l, r)
+            .map_err(|f| self.at(f, span))
     }
 
     pub(super) fn compare(&mut self, op: CompareOp, l: Expr, r: Expr) -> Result<Expr> {
@@ -135,6 +205,7 @@ impl Binder<'_> {
         if let Some(compared) = super::far_dates::compare(self, op, &l, &r) {
             return Ok(compared);
         }
+        let [l, r] = cast::comparable(self, l, r)?;
         let mut both: [Expr; 2] = self.unify_operands(op, l, r)?.into();
         match op {
             CompareOp::Eq | CompareOp::NotEq => collation::equate(&self.statement, &mut both)?,
@@ -216,8 +287,9 @@ impl Binder<'_> {
     }
 
     /// Binds a binary operator other than a comparison.
-    pub(super) fn operator(
+    fn operator(
         &mut self,
+        used: Use<'_>,
         left: &ast::Expr,
         op: &BinaryOperator,
         right: &ast::Expr,
@@ -228,6 +300,9 @@ impl Binder<'_> {
         }
         let symbol = symbol(op)?;
         let (l, r) = (self.expr(left)?, self.expr(right)?);
+        if let Some(found) = user::find(self, used, &[&l, &r]).map_err(|f| self.at(f, span))? {
+            return user::call(self, used, &found, vec![l, r]);
+        }
         if let Some(function) = setting::trigram_operator(self, &symbol, [&l, &r]) {
             return setting::trigram_call(self, function, [l, r]);
         }
@@ -268,7 +343,11 @@ impl Binder<'_> {
         let (name, arguments) = citext::without_case(self, name, arguments)?;
         let arguments = self.lists_as_arrays(name, arguments)?;
         let arguments = self.padded_arguments(name, arguments)?;
-        let arguments = document::field_arguments(self, name, arguments)?;
+        let mut arguments = document::field_arguments(self, name, arguments)?;
+        let is_missing = |failure: Failure| failure.code() == SqlState::UndefinedFunction;
+        cast::fit(self, &mut arguments, &|types| {
+            !resolve(name, types).is_err_and(is_missing)
+        })?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         extension::require(self, name, &types).map_err(|f| self.at(f, span))?;
         if let Some(call) = super::populate::hstore_call(self, name, &arguments)? {
@@ -419,6 +498,13 @@ impl Binder<'_> {
         }
         let span = e.start();
         let mut arguments = vec![self.expr(e)?, self.expr(pattern)?];
+        let opposite = if name == "~~" { "!~~" } else { "!~~*" };
+        let used = Use::implied(if negated { opposite } else { name }, pattern);
+        if escape.is_none()
+            && let Some(call) = user::bind(self, used, &[&arguments[0], &arguments[1]])?
+        {
+            return Ok(call);
+        }
         if let Some(escape) = escape {
             let text = super::expression::string_value(&escape.value)?;
             arguments.push(Expr::Unknown(Unknown::Text(text, 0)));
@@ -460,10 +546,11 @@ impl Binder<'_> {
             ast::Expr::Nested(inner) => inner,
             other => other,
         };
+        let used = Use::written(op, right);
         if let ast::Expr::Subquery(query) = right {
             let Some(op) = comparison(op) else {
                 return row_subquery::compare(self, left, query, Some(any), |binder, l, r| {
-                    binder.operator(l, op, r)
+                    binder.operation(l, op, r, right)
                 });
             };
             return self.subquery_compare(
@@ -474,6 +561,7 @@ impl Binder<'_> {
                     (true, op) => SubqueryKind::Any(op),
                     (false, op) => SubqueryKind::All(op),
                 },
+                used,
             );
         }
         let Some(elements) = quantified::written_scalars(right) else {
@@ -482,20 +570,19 @@ impl Binder<'_> {
         let elements: Vec<&ast::Expr> = elements.iter().collect();
         let compare = comparison(op);
         match (compare, any, elements.len()) {
-            (Some(CompareOp::Eq), true, 1..) => return self.in_list(left, &elements, true, false),
+            (Some(CompareOp::Eq), true, 1..) => {
+                return self.in_list(used, left, &elements, true, false);
+            }
             (Some(CompareOp::NotEq), false, 1..) => {
-                return self.in_list(left, &elements, true, true);
+                return self.in_list(used, left, &elements, true, true);
             }
             _ => {}
         }
         let mut terms = Vec::new();
         for element in elements {
-            terms.push(match compare {
-                Some(compare) => self.compare_ast(compare, left, element)?,
-                None => match self.operator(left, op, element)? {
-                    test if test.data_type() == DataType::Bool => test,
-                    _ => return Err(super::quantified::not_boolean()),
-                },
+            terms.push(match self.operation(left, op, element, right)? {
+                test if test.data_type() == DataType::Bool => test,
+                _ => return Err(super::quantified::not_boolean()),
             });
         }
         Ok(match (terms.len(), any) {
@@ -514,7 +601,11 @@ impl Binder<'_> {
         any: bool,
     ) -> Result<Expr> {
         let span = left.start();
+        let used = Use::written(op, right);
         let (left, (right, _)) = (self.expr(left)?, self.array_operand(right)?);
+        if let Some(test) = user::over_array(self, used, (&left, &right), any)? {
+            return Ok(test);
+        }
         let has_keys = !shapes::has_shapes(&left) && !shapes::has_shapes(&right);
         match (comparison(op).filter(|_| has_keys), any) {
             (Some(CompareOp::Eq), true) => self.in_array(left, right, span),

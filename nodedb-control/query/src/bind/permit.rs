@@ -162,7 +162,7 @@ impl Permissions {
 
 impl Binder<'_> {
     /// Returns the role whose privileges apply. Inside a view without `security_invoker`, that is the view's owner.
-    /// Otherwise it is the statement's role.
+    /// So it is in the action of a rule. Otherwise it is the statement's role.
     pub(super) fn who(&self) -> Arc<Authority> {
         match self
             .source
@@ -171,6 +171,9 @@ impl Binder<'_> {
             .filter(|view| !view.options.is_invoker())
         {
             Some(view) => Arc::new(self.context.catalog.authority(view.access.owner)),
+            None if let (Some(role), None) = (self.source.lender, &self.source.view) => {
+                Arc::new(self.context.catalog.authority(role))
+            }
             None => self.context.catalog.who(),
         }
     }

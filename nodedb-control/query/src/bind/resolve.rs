@@ -166,6 +166,21 @@ impl Resolver {
         self.followed += 1;
     }
 
+    /// The schema that a user-defined operator gets in the stored text. `None` if it keeps the one that is written.
+    pub(super) fn operator_schema(
+        &mut self,
+        operator: &nodedb_expr::routine::Routine,
+        is_qualified: bool,
+    ) -> Option<String> {
+        match self.routine.as_ref().filter(|own| own.0 == operator.id) {
+            Some((_, to)) => {
+                self.followed += 1;
+                Some(to.schema().to_owned())
+            }
+            None => (!is_qualified).then(|| operator.name.schema().to_owned()),
+        }
+    }
+
     /// Keeps the name of a function in `FROM` as its alias, if that is the routine that is being renamed.
     pub(super) fn keep_routine_alias(&mut self, written: &Ident, id: CollectionId) {
         if self.routine.as_ref().is_some_and(|own| own.0 == id) {

@@ -50,12 +50,24 @@ pub(super) fn compare<'a>(
     } else {
         vec![binder.expr(left)?]
     };
+    let query = binder.inner(query)?;
+    compare_bound(binder, (operands, query), is_row, is_any, test)
+}
+
+/// Works like [`compare`] for sides that are bound. `is_row` tells whether the operands are the fields of a row.
+pub(super) fn compare_bound<'a>(
+    binder: &mut Binder<'a>,
+    (operands, query): (Vec<Expr>, nodedb_expr::rel::Query),
+    is_row: bool,
+    is_any: Option<bool>,
+    test: impl FnOnce(&mut Binder<'a>, &ast::Expr, &ast::Expr) -> Result<Expr>,
+) -> Result<Expr> {
     if is_any.is_some() && operands.iter().any(Expr::is_volatile) {
         return Err(Failure::unsupported(
             "a volatile function on the left of this ANY or ALL",
         ));
     }
-    let query = exact(binder.inner(query)?);
+    let query = exact(query);
     if query.columns.len() != operands.len() {
         let what = if query.columns.len() > operands.len() {
             "many"

@@ -122,7 +122,8 @@ impl Binder<'_> {
         match &operand.bound {
             Some(left) => {
                 let (left, right) = (self.copy(left)?, self.expr(right)?);
-                let compared = self.compare(op, left, right);
+                let used = super::routine::operator::Use::implied(op.symbol(), operand.written);
+                let compared = self.compare_as(used, op, left, right);
                 compared.map_err(|failure| self.at(failure, operand.written.span()))
             }
             None => self.compare_ast(op, operand.written, right),

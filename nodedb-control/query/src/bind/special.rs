@@ -12,6 +12,7 @@ use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::function::set::is_set_function;
 use nodedb_expr::function::{absent, highlight, overloads};
 use nodedb_expr::name::schema_and_name;
+use nodedb_expr::routine::indirect::CastContext;
 use nodedb_types::datatype::Registry;
 use nodedb_types::datatype::table::identifier::OID;
 use nodedb_types::datatype::table::{numbers, time, timetz};
@@ -54,6 +55,19 @@ impl Binder<'_> {
             _ => self.expr(e)?,
         };
         self.statement.parameters.note_domain(&bound, declared);
+        // The server's own statements have no positions, and must not run a user's cast (S3).
+        let bound = match bound {
+            bound
+                if span == Span::empty()
+                    && matches!(
+                        e,
+                        ast::Expr::Identifier(_) | ast::Expr::CompoundIdentifier(_)
+                    ) =>
+            {
+                bound
+            }
+            bound => super::routine::cast::apply(self, bound, to, CastContext::Explicit)?,
+        };
         self.check_cast(&bound, to, span)?;
         let cast = self.convert(bound, to, true)?;
         let checked = domain::in_declared(self, cast, declared)?;

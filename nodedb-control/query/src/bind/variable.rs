@@ -35,6 +35,8 @@ pub struct Variables {
     pub is_only_checked: bool,
     /// A type with domains, whose constraints `$1` must satisfy. PL/pgSQL checks an assignment with `SELECT $1`.
     pub checked_as: Option<Declared>,
+    /// For the action of a rule, the owner of its view.
+    pub lender: Option<nodedb_types::RoleId>,
 }
 
 /// One name of a variable or argument in a function or procedure. An argument can have two names, such as `total` and

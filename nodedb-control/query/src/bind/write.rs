@@ -616,6 +616,7 @@ impl Binder<'_> {
             return super::document::field_into(self, e, column.data_type, false);
         }
         let e = super::end_user::subject_as(self, e, Some(column.data_type))?;
+        let e = super::routine::cast::assigned(self, e, column.data_type)?;
         let holds_names = |from: DataType| match column.data_type {
             DataType::Array(_) => matches!(from.element_or_self(), DataType::Text(_)),
             _ => matches!(from, DataType::Text(_)),

@@ -21,8 +21,18 @@ use super::{Row, Snapshot, Table, named, numbers};
 
 pub(super) static TABLES: &[Table] = &[
     named("pg_aggregate", aggregates),
-    named("pg_operator", operators),
-    named("pg_cast", casts),
+    named("pg_operator", |snapshot| {
+        operators()
+            .into_iter()
+            .chain(super::indirect::operators(snapshot))
+            .collect()
+    }),
+    named("pg_cast", |snapshot| {
+        casts()
+            .into_iter()
+            .chain(super::indirect::casts(snapshot))
+            .collect()
+    }),
     named("pg_am", methods),
     named("pg_opclass", classes),
     named("pg_opfamily", families),
@@ -260,7 +270,7 @@ pub(super) fn operator_oid(name: &str, of: DataType) -> i64 {
     found.map_or(0, |at| OPERATOR_OIDS + at as i64)
 }
 
-fn operators(_: &Snapshot) -> Vec<Row> {
+fn operators() -> Vec<Row> {
     let row = |(at, own): (usize, &Signature)| {
         row! {
             oid: OPERATOR_OIDS + at as i64, oprname: &*own.name, oprnamespace: PG_CATALOG_OID, oprowner: OWNER_OID,
@@ -275,7 +285,7 @@ fn operators(_: &Snapshot) -> Vec<Row> {
 }
 
 /// Without those through text, which every type has.
-fn casts(_: &Snapshot) -> Vec<Row> {
+fn casts() -> Vec<Row> {
     let pairs = TYPES
         .iter()
         .flat_map(|from| TYPES.iter().map(move |to| (from, to)));

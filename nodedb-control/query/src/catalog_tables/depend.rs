@@ -88,7 +88,8 @@ pub(super) fn edges(snapshot: &Snapshot) -> Vec<Edge> {
     let routines = catalog
         .routines()
         .into_iter()
-        .map(|own| (own.id, Object("pg_proc", routine_oid(&own), 0)));
+        .chain(catalog.indirect_routines().iter().cloned())
+        .map(|own| (own.id, Object(own.class(), routine_oid(&own), 0)));
     let types = catalog
         .user_types()
         .into_iter()
@@ -193,6 +194,11 @@ impl Graph<'_> {
     fn on_expression(&mut self, object: Object, text: &str, uses: &Uses) {
         if let Ok(tree) = parse::expression(text) {
             self.on_tree(object, &tree, uses);
+        }
+        for own in self.snapshot.catalog.indirect_routines() {
+            if uses.may_use(own.id) && text.contains(&format!(".{})", &*own.name)) {
+                self.add(object, Object(own.class(), own.oid(), 0), NORMAL);
+            }
         }
         for (schema, name) in nodedb_sql::statement::collation::names_in(text) {
             self.on_collation(object, &collation::stored_name(schema.as_deref(), &name));
@@ -530,9 +536,14 @@ impl Graph<'_> {
     }
 
     fn routines(&mut self) {
-        for routine in self.snapshot.catalog.routines() {
-            let own = Object("pg_proc", routine_oid(&routine), 0);
-            self.in_schema(own, &routine.name);
+        let catalog = &self.snapshot.catalog;
+        for routine in [&catalog.routines()[..], catalog.indirect_routines()].concat() {
+            let own = Object(routine.class(), routine_oid(&routine), 0);
+            if let Some(view) = routine.rule().and_then(|own| self.relations.get(own.0)) {
+                self.add(own, relation(*view), AUTOMATIC);
+            } else if routine.class() != "pg_cast" {
+                self.in_schema(own, &routine.name);
+            }
             routine
                 .required_relations()
                 .for_each(|name| self.on_relation(own, name));
@@ -551,7 +562,12 @@ impl Graph<'_> {
                 .iter()
                 .filter(|id| **id != routine.id)
             {
-                self.add(own, Object("pg_proc", collection_oid(*called), 0), NORMAL);
+                let function = Object("pg_proc", collection_oid(*called), 0);
+                self.add(
+                    own,
+                    self.used.get(called).copied().unwrap_or(function),
+                    NORMAL,
+                );
             }
             for declared in routine
                 .parameters

@@ -30,7 +30,6 @@ const DATABASE: &str = "pg_database";
 const ROLE: &str = "pg_authid";
 const RELATION: &str = "pg_class";
 const NAMESPACE: &str = "pg_namespace";
-const ROUTINE: &str = "pg_proc";
 const TYPE: &str = "pg_type";
 const TRIGGER: &str = "pg_trigger";
 const EXTENSION: &str = "pg_extension";
@@ -112,9 +111,9 @@ pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
             Some((sequence_oid(definition), RELATION, 0))
         });
     }
-    for routine in catalog.routines() {
+    for routine in catalog.routines().iter().chain(catalog.indirect_routines()) {
         add(&routine.comments, &|_| {
-            Some((super::routine_oid(&routine), ROUTINE, 0))
+            Some((super::routine_oid(routine), routine.class(), 0))
         });
     }
     all.extend(outside_of_schemas(catalog));

@@ -22,6 +22,7 @@ mod extended_statistics;
 mod extension;
 mod granted;
 mod index;
+mod indirect;
 mod keys;
 mod layout;
 mod literal;
@@ -66,6 +67,7 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use keys::Keys;
 use layout::Layout;
 
+pub(crate) use deparse::{built_in_operands, has_built_in_cast};
 pub use literal::ObjectLiteral;
 pub(crate) use lookup::{namespace_names, relation_oid};
 pub(crate) use monitoring::is_secret;
@@ -177,6 +179,7 @@ static TABLES: &[&[Table]] = &[
     extension::TABLES,
     granted::TABLES,
     index::TABLES,
+    indirect::TABLES,
     monitoring::TABLES,
     partition::TABLES,
     pg_class::TABLES,

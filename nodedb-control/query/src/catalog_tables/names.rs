@@ -247,6 +247,34 @@ impl Names {
                 self.add(oid, name.clone(), [])
             }
         }
+        let all = snapshot.catalog.indirect_routines().iter();
+        for own in all.filter(|own| own.class() == "pg_operator") {
+            let operands = own.inputs().map(|own| &own.declared);
+            let types = Vec::from_iter(operands.map(|of| super::routine::type_oid(snapshot, of)));
+            let shown_types = own.inputs().map(|own| snapshot.printed_type(&own.declared));
+            let shown_types = Vec::from_iter(shown_types);
+            let long = format!("{}.{}", quoted(own.name.schema()), &*own.name);
+            let is_visible = snapshot
+                .names()
+                .rank(Sought::Other, own.name.schema())
+                .is_some();
+            let name = if is_visible {
+                own.name.to_string()
+            } else {
+                long.clone()
+            };
+            let none = if types.len() == 1 { "NONE," } else { "" };
+            if has_types {
+                let keys = [&name, &long].map(|name| signature_key(name, &types));
+                self.add(
+                    own.oid(),
+                    format!("{name}({none}{})", shown_types.join(",")),
+                    keys,
+                )
+            } else {
+                self.add(own.oid(), name.clone(), [name, long])
+            }
+        }
     }
 }
 
@@ -581,6 +609,12 @@ impl NameLookup for Lookup {
                     ..Layout::of(true)
                 };
                 Some(snapshot.printed_view(self.view(oid)?, layout))
+            }
+            // `ndb dump` gets the statements of operators and casts as those of functions.
+            Definition::Rule | Definition::Routine
+                if let Some(own) = super::indirect::definition(snapshot, oid, is_pretty) =>
+            {
+                Some(own)
             }
             Definition::Rule => {
                 let view = self.view(oid.checked_sub(rule_oid(0))?)?;

@@ -519,7 +519,8 @@ fn rules(snapshot: &Snapshot) -> Vec<Row> {
             oid: rule_oid(oid), rulename: "_RETURN", ev_class: oid, ev_type: "1", ev_enabled: "O", is_instead: true, ev_qual: "<>", ev_action: target_list(snapshot, &view),
         }
     };
-    all_views(snapshot).into_iter().map(row).collect()
+    let of_views = all_views(snapshot).into_iter().map(row);
+    of_views.chain(super::indirect::rules(snapshot)).collect()
 }
 
 /// Returns the names of the system views if `is_view` is true, or else of the system tables.

@@ -240,9 +240,9 @@ fn procedures(snapshot: &Snapshot) -> Vec<Values> {
             oid(variadic_oid(snapshot, &routine)),
             text("-"),
             text(match routine.kind {
-                RoutineKind::Function => "f",
                 RoutineKind::Procedure => "p",
                 RoutineKind::Aggregate => "a",
+                _ => "f",
             }),
             Value::Bool(attributes.is_security_definer),
             Value::Bool(attributes.is_leakproof),
@@ -306,14 +306,15 @@ fn dependencies(snapshot: &Snapshot) -> Vec<Values> {
         None => Some(catalog.view(name)?.id),
     };
     // The routine's own lists have the other objects that a literal can name.
-    let mut listed = HashSet::<i64>::from_iter(catalog.routines().iter().map(|own| own.oid()));
+    let routines = [&catalog.routines()[..], catalog.indirect_routines()].concat();
+    let mut listed = HashSet::<i64>::from_iter(routines.iter().map(|own| own.oid()));
     listed.extend(
         super::index::all(catalog)
             .into_iter()
             .map(|index| index.oid),
     );
     let mut rows = Vec::new();
-    for routine in catalog.routines() {
+    for routine in routines {
         let relations = routine.required_relations().filter_map(id_of);
         // A dump would wait in vain for a built-in routine, such as `embed`.
         let called = routine.requires.routines.iter().copied();

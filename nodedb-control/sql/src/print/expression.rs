@@ -8,7 +8,7 @@ use sqlparser::ast::{
 };
 
 use super::{Literal, Print, Printer, Spaced, Words, clause, items, when};
-use crate::extension;
+use crate::{extension, operator};
 
 impl Print for Expr {
     fn print(&self, out: &mut Printer<'_>) {
@@ -33,6 +33,9 @@ pub(super) fn starred(name: &ast::ObjectName) -> Expr {
 }
 
 fn node(e: &Expr, out: &mut Printer<'_>) {
+    if !out.edits.operators.is_empty() && with_operator_schema(e, out).is_some() {
+        return;
+    }
     match e {
         Expr::Identifier(name) => out.put(name),
         Expr::CompoundIdentifier(parts) => out.dotted(parts),
@@ -58,6 +61,9 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
         Expr::Array(array) => out.put((when(array.named, "ARRAY"), "[", &array.elem, "]")),
         Expr::Subquery(query) => out.put(("(", query, ")")),
         Expr::Function(function) => out.put(function),
+        Expr::BinaryOp { left, op, right } if operator::is_prefix(left) => {
+            out.put((Words(op), " ", right))
+        }
         Expr::BinaryOp { left, op, right } => out.put((left, " ", Words(op), " ", right)),
         Expr::UnaryOp { op, expr } => unary(*op, expr, out),
         Expr::Collate { expr, collation } => out.put((expr, " COLLATE ", collation)),
@@ -91,6 +97,61 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
         Expr::QualifiedWildcard(name, _) => out.put((name, ".*")),
         _ => predicate(e, out),
     }
+}
+
+/// Prints an operation whose operator gets a schema. `OPERATOR(…)` has another precedence, so parentheses are added.
+fn with_operator_schema(e: &Expr, out: &mut Printer<'_>) -> Option<()> {
+    let (left, op, quantifier, right) = match e {
+        Expr::BinaryOp { left, op, right } => {
+            let left = Some(left).filter(|own| !operator::is_prefix(own));
+            (left, Some(op), "", right)
+        }
+        Expr::AnyOp {
+            left,
+            compare_op,
+            right,
+            ..
+        } => (Some(left), Some(compare_op), "ANY", right),
+        Expr::AllOp {
+            left,
+            compare_op,
+            right,
+        } => (Some(left), Some(compare_op), "ALL", right),
+        Expr::UnaryOp { expr, .. } => (None, None, "", expr),
+        _ => return None,
+    };
+    let symbol = match e {
+        Expr::UnaryOp { op, .. } => op.to_string(),
+        _ => operator::name(op?),
+    };
+    let site = operator::Site::new(&symbol, left.is_none(), right)?;
+    let qualified = operator::in_schema(out.edits.operators.get(&site)?, &symbol);
+    let is_bare = op.and_then(operator::schema).is_none();
+    let operand = |e: &Expr, out: &mut Printer<'_>| {
+        let is_open = is_bare
+            && !matches!(
+                e,
+                Expr::Identifier(_)
+                    | Expr::CompoundIdentifier(_)
+                    | Expr::Value(_)
+                    | Expr::Nested(_)
+                    | Expr::Function(_)
+                    | Expr::Cast { .. }
+            );
+        out.put((when(is_open, "("), e, when(is_open, ")")));
+    };
+    out.put(when(is_bare, "("));
+    if let Some(left) = left {
+        operand(left, out);
+        out.put(" ");
+    }
+    out.put((Words(&qualified), " ", quantifier));
+    match quantifier {
+        "" => operand(right, out),
+        _ => quantified(right, out),
+    }
+    out.put(when(is_bare, ")"));
+    Some(())
 }
 
 fn predicate(e: &Expr, out: &mut Printer<'_>) {
@@ -288,7 +349,7 @@ fn unary(op: UnaryOperator, operand: &Expr, out: &mut Printer<'_>) {
     let at = out.text.len();
     out.put(operand);
     // Two operators in a row would be read as one, or as a comment.
-    let is_operator = |c| "+-*/<>=~!@#%^&|`?".contains(c);
+    let is_operator = |c| operator::CHARACTERS.contains(c);
     if op != UnaryOperator::Not && out.text[at..].starts_with(is_operator) {
         out.text.insert(at, ' ');
     }

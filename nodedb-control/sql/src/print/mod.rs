@@ -72,6 +72,8 @@ pub struct Edits {
     pub aliases: BTreeMap<Location, Option<ast::TableAlias>>,
     /// The common columns of each `NATURAL` join, keyed by the position of the join's right side.
     pub joins: BTreeMap<Location, Vec<Ident>>,
+    /// The schema to print with each user-defined operator.
+    pub operators: BTreeMap<crate::operator::Site, String>,
 }
 
 impl Edits {

@@ -129,7 +129,7 @@ fn read_clause(
 }
 
 /// The name of a function, which may be written as a string.
-fn function(parser: &mut Parser) -> ParseResult<ObjectName> {
+pub(super) fn function(parser: &mut Parser) -> ParseResult<ObjectName> {
     match parser.ahead(0) {
         Token::SingleQuotedString(_) => {
             // The position identifies the name when it is resolved.
@@ -152,7 +152,7 @@ fn function(parser: &mut Parser) -> ParseResult<ObjectName> {
 }
 
 /// The name of a type, which may be written as a string.
-fn state_type(parser: &mut Parser) -> ParseResult<TypeName> {
+pub(super) fn state_type(parser: &mut Parser) -> ParseResult<TypeName> {
     if parser.sees("internal") {
         return unsupported("an aggregate whose state has type internal");
     }
@@ -163,7 +163,7 @@ fn state_type(parser: &mut Parser) -> ParseResult<TypeName> {
 }
 
 /// Skips to the comma or the parenthesis that ends a clause.
-fn skip_value(parser: &mut Parser) {
+pub(super) fn skip_value(parser: &mut Parser) {
     let mut depth = 0;
     loop {
         match parser.ahead(0) {

@@ -104,7 +104,7 @@ pub(super) fn subject(parser: &mut Parser, statement: &str) -> ParseResult<Subje
             let (name, table) = parser.name_on_table()?;
             Subject::Policy { name, table }
         }
-        "aggregate" | "function" | "procedure" | "routine" => {
+        "aggregate" | "cast" | "function" | "operator" | "procedure" | "routine" | "rule" => {
             parser.prev_token();
             let kind = routine::kind(parser)?;
             Subject::Routine(routine::signature(parser, kind)?)

@@ -22,6 +22,7 @@ pub mod database;
 pub mod end_user;
 pub mod grant;
 pub mod index;
+pub mod indirect;
 pub mod maintenance;
 pub mod model;
 pub mod notification;

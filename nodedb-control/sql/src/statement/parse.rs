@@ -209,6 +209,16 @@ fn statements(text: &str) -> Result<Vec<Parsed>> {
 fn statement_length(tokens: &[TokenWithSpan]) -> Option<usize> {
     let is_end = |token: &TokenWithSpan| token.token == Token::SemiColon;
     let first = tokens.iter().position(is_end)?;
+    // The actions of a rule stand in parentheses.
+    let mut words = tokens[..first].iter().take(4).skip(1).step_by(2);
+    if is(&tokens[0].token, "create") && words.any(|own| is(&own.token, "rule")) {
+        let mut depth = 0_usize;
+        return tokens.iter().position(|own| {
+            depth += usize::from(own.token == Token::LParen);
+            depth = depth.saturating_sub(usize::from(own.token == Token::RParen));
+            depth == 0 && is_end(own)
+        });
+    }
     let is_atomic =
         |pair: &[TokenWithSpan]| is(&pair[0].token, "begin") && is(&pair[1].token, "atomic");
     if !is(&tokens[0].token, "create") || !tokens[..first].windows(2).any(is_atomic) {

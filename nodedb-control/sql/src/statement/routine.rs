@@ -7,7 +7,7 @@ use sqlparser::tokenizer::Token;
 use super::grant::{GrantStatement, Owned};
 use super::setting::{self, SettingStatement};
 use super::table::{data_type, option_name, phrase_of};
-use super::{Statement, data};
+use super::{Statement, data, indirect};
 use crate::build::Sql;
 use crate::grammar::{Grammar, ParseResult, is, is_any, unsupported};
 use crate::name::lowered;
@@ -29,6 +29,9 @@ pub enum RoutineKind {
     Function,
     Procedure,
     Aggregate,
+    Operator,
+    Cast,
+    Rule,
 }
 
 impl RoutineKind {
@@ -37,18 +40,32 @@ impl RoutineKind {
         self == other || (self, other) == (RoutineKind::Function, RoutineKind::Aggregate)
     }
 
-    /// Returns `function`, `procedure` or `aggregate`, for use in messages.
+    /// Whether statements never call such a routine by its name. See [`super::indirect`].
+    pub fn is_indirect(self) -> bool {
+        matches!(
+            self,
+            RoutineKind::Operator | RoutineKind::Cast | RoutineKind::Rule
+        )
+    }
+
+    /// Returns a word such as `function`, for use in messages.
     pub fn name(self) -> &'static str {
         match self {
             RoutineKind::Function => "function",
             RoutineKind::Procedure => "procedure",
             RoutineKind::Aggregate => "aggregate",
+            RoutineKind::Operator => "operator",
+            RoutineKind::Cast => "cast",
+            RoutineKind::Rule => "rule",
         }
     }
 }
 
 /// `None` stands for all kinds.
-const KINDS: [(&str, Option<RoutineKind>); 4] = [
+const KINDS: [(&str, Option<RoutineKind>); 7] = [
+    ("CAST", Some(RoutineKind::Cast)),
+    ("OPERATOR", Some(RoutineKind::Operator)),
+    ("RULE", Some(RoutineKind::Rule)),
     ("AGGREGATE", Some(RoutineKind::Aggregate)),
     ("FUNCTION", Some(RoutineKind::Function)),
     ("PROCEDURE", Some(RoutineKind::Procedure)),
@@ -142,6 +159,8 @@ pub enum Body {
     Atomic(Vec<ast::Statement>),
     /// The clauses of `CREATE AGGREGATE`.
     Aggregate(Box<super::aggregate::Clauses>),
+    /// The clauses of an operator, a cast or a rule.
+    Indirect(Box<indirect::Definition>),
 }
 
 #[derive(Debug, Clone, PartialEq)]
@@ -249,6 +268,14 @@ pub(super) fn alter(parser: &mut Parser) -> ParseResult<Statement> {
     parser.need("alter")?;
     let kind = kind(parser)?;
     let routine = signature(parser, kind)?;
+    match kind {
+        Some(RoutineKind::Rule) if !parser.sees("rename to") => return parser.unexpected("RENAME"),
+        Some(RoutineKind::Operator) if !parser.sees("owner to") && !parser.sees("set schema") => {
+            indirect::estimators(parser)?;
+            return Ok(RoutineStatement::Alter(routine, Alteration::Options(Vec::new())).into());
+        }
+        _ => {}
+    }
     parser.refuse(&["depends on extension", "no depends on extension"], "")?;
     if let Some(to) = parser.after("owner to", Grammar::name)? {
         let (object, if_exists) = (Owned::Routine(routine), false);
@@ -294,6 +321,9 @@ pub(super) fn kind(parser: &mut Parser) -> ParseResult<Option<RoutineKind>> {
 }
 
 pub(super) fn signature(parser: &mut Parser, kind: Option<RoutineKind>) -> ParseResult<Signature> {
+    if let Some(kind) = kind.filter(|kind| kind.is_indirect()) {
+        return indirect::signature(parser, kind);
+    }
     let name = parser.qualified_name()?;
     let parameters = match kind {
         Some(RoutineKind::Aggregate) => {
@@ -465,6 +495,10 @@ impl Print for RoutineStatement {
             RoutineStatement::Create(new) => {
                 let kind = phrase_of(&KINDS, &Some(new.kind));
                 out.put(("CREATE ", when(new.or_replace, "OR REPLACE "), kind));
+                if let Some(Body::Indirect(definition)) = &new.body {
+                    out.put(" ");
+                    return indirect::put_definition(new, definition, out);
+                }
                 out.put((" ", &new.name, "(", &new.parameters, ")"));
                 out.put((clause(" RETURNS ", &new.returns), Spaced(&new.options)));
                 out.put(clause(" ", &new.body));
@@ -472,6 +506,9 @@ impl Print for RoutineStatement {
             RoutineStatement::Alter(routine, alteration) => {
                 out.put(("ALTER ", routine.word(), " ", routine));
                 match alteration {
+                    Alteration::Options(_) if routine.kind == Some(RoutineKind::Operator) => {
+                        out.put(" SET (RESTRICT = NONE)")
+                    }
                     Alteration::Options(options) => out.put(Spaced(options)),
                     Alteration::Rename(to) => out.put((" RENAME TO ", to)),
                     Alteration::SetSchema(to) => out.put((" SET SCHEMA ", to)),
@@ -492,6 +529,11 @@ impl Print for RoutineStatement {
 
 impl Print for Signature {
     fn print(&self, out: &mut Printer<'_>) {
+        if let (Some(kind), Some(parameters)) = (self.kind, &self.parameters)
+            && kind.is_indirect()
+        {
+            return indirect::put_signature((kind, &self.name), parameters, out);
+        }
         let parameters = self.parameters.as_ref().map(|all| ("(", all, ")"));
         out.put((&self.name, parameters));
     }
@@ -530,6 +572,8 @@ impl Print for Body {
         match self {
             Body::Return(value) => out.put(("RETURN ", value)),
             Body::Aggregate(clauses) => out.put(&**clauses),
+            // The statement prints these clauses around its signature.
+            Body::Indirect(_) => {}
             Body::Atomic(statements) => {
                 out.put("BEGIN ATOMIC ");
                 statements.iter().for_each(|one| out.put((one, "; ")));

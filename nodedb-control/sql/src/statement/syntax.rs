@@ -141,6 +141,14 @@ pub const STATEMENTS: &[Syntax] = &[
     row("create aggregate", super::aggregate::create, "CREATE AGGREGATE", Schema, "Creates or replaces an aggregate function from a transition function and a final function."),
     row("alter aggregate", routine::alter, "ALTER AGGREGATE", Schema, "Changes the name, the schema or the owner of an aggregate."),
     row("drop aggregate", routine::drop, "DROP AGGREGATE", Schema, "Drops aggregates."),
+    row("create operator", super::indirect::create_operator, "CREATE OPERATOR", Schema, "Creates a prefix or a binary operator that calls a function."),
+    row("alter operator", routine::alter, "ALTER OPERATOR", Schema, "Changes the schema or the owner of an operator."),
+    row("drop operator", routine::drop, "DROP OPERATOR", Schema, "Drops operators."),
+    row("create cast", super::indirect::create_cast, "CREATE CAST", Schema, "Defines how values of one type are converted to another type."),
+    row("drop cast", routine::drop, "DROP CAST", Schema, "Drops a cast."),
+    row("create rule", super::indirect::create_rule, "CREATE RULE", Schema, "Replaces the inserts, updates or deletes of a view by other statements."),
+    row("alter rule", routine::alter, "ALTER RULE", Schema, "Renames a rule."),
+    row("drop rule", routine::drop, "DROP RULE", Schema, "Drops a rule."),
     row("create collation", super::collation::create, "CREATE COLLATION", Schema, "Names the order of a locale."),
     row("alter collation", super::collation::alter, "ALTER COLLATION", Schema, "Changes the name, the schema or the owner of a collation."),
     row("drop collation", object::drop, "DROP COLLATION", Schema, "Drops collations."),
@@ -261,22 +269,20 @@ pub const UNSUPPORTED: &[&str] = &[
 /// over this list.
 #[rustfmt::skip]
 pub const UNSUPPORTED_OBJECTS: &[&str] = &[
-    "access method", "cast", "conversion",
+    "access method", "conversion",
     "default conversion", "event trigger", "foreign data wrapper", "foreign table",
-    "language", "large object", "operator", "procedural language",
-    "publication", "rule", "server",
+    "language", "large object", "procedural language",
+    "publication", "server",
     "system", "tablespace", "text search", "transform",
 ];
 
 /// The forms of `DROP` that succeed although their kind is in [`UNSUPPORTED_OBJECTS`]. See [`super::absent`].
 #[rustfmt::skip]
 static NOTHING_TO_DROP: &[Syntax] = &[
-    row("drop cast if exists", super::absent::drop, "DROP CAST", Schema, ""),
     row("drop event trigger if exists", super::absent::drop, "DROP EVENT TRIGGER", Schema, ""),
     row("drop foreign data wrapper if exists", super::absent::drop, "DROP FOREIGN DATA WRAPPER", Schema, ""),
     row("drop foreign table if exists", super::absent::drop, "DROP FOREIGN TABLE", Schema, ""),
     row("drop publication if exists", super::absent::drop, "DROP PUBLICATION", Schema, ""),
-    row("drop rule if exists", super::absent::drop, "DROP RULE", Schema, ""),
     row("drop server if exists", super::absent::drop, "DROP SERVER", Schema, ""),
 ];
 

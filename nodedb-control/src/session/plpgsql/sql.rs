@@ -113,6 +113,7 @@ impl Machine<'_> {
             is_resolved: false,
             is_only_checked: false,
             checked_as: None,
+            lender: None,
             rows_max: code.body.rows_read(id),
         });
         let prepared = self.session.prepare_inner(&parsed, &variables).await?;

@@ -22,7 +22,7 @@ pub(in crate::session) async fn change_routine(
 ) -> Result<Execution> {
     let (mut statement, mut settings) = (statement.clone(), session.settings.clone());
     match &mut statement {
-        RoutineStatement::Create(new) => {
+        RoutineStatement::Create(new) if !new.kind.is_indirect() => {
             make_canonical(&mut new.options, &mut settings)?;
             temporary::begin_if_target(session, &new.name)?;
         }

@@ -61,7 +61,7 @@ pub(super) async fn run_sql(
     })
 }
 
-async fn run_statement(
+pub(super) async fn run_statement(
     session: &mut Session,
     variables: &Arc<nodedb_query::Variables>,
     parsed: &Arc<Parsed>,
@@ -79,7 +79,7 @@ async fn run_statement(
 }
 
 /// The rows of the last statement as values of the result type: all of them for a set, otherwise the first.
-async fn result(
+pub(super) async fn result(
     session: &Session,
     callee: &Callee,
     mut execution: Execution,

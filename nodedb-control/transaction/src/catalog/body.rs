@@ -9,6 +9,7 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use nodedb_expr::extension::Package;
 use nodedb_expr::routine::Routine;
+use nodedb_sql::operator;
 use nodedb_types::name::OWN_TEMPORARY;
 use nodedb_types::{RelationName, budget};
 
@@ -72,6 +73,9 @@ impl BodyNames {
         for text in texts {
             budget::scan(text.len());
             hashes.extend(text.contains(QUOTE).then(|| hash(None, QUOTE)));
+            let symbols = operator::CHARACTERS.matches(|c: char| text.contains(c));
+            hashes.extend(symbols.map(|symbol| hash(None, symbol)));
+            hashes.extend(text.contains("::").then(|| hash(None, "cast")));
             let text = text.to_ascii_lowercase();
             let (mut rest, mut qualifier) = (text.trim_start_matches(|c| !is_in_word(c)), "");
             while !rest.is_empty() {
@@ -108,6 +112,11 @@ impl BodyNames {
 
     /// Whether the texts may contain this name.
     pub fn has(&self, name: &str) -> bool {
+        if operator::is_symbol(name) {
+            return name
+                .matches(|_: char| true)
+                .all(|own| self.contains(None, own));
+        }
         let name = name.to_ascii_lowercase();
         (name.contains(is_in_word) || self.contains(None, QUOTE))
             && words(&name).all(|word| self.contains(None, word))

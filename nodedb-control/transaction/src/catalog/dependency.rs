@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
+use nodedb_expr::routine::RoutineKind;
 use nodedb_types::access::Policy;
 use nodedb_types::{Collection, RelationName};
 
@@ -59,6 +60,14 @@ impl Address {
         match self {
             Address::Table(name) if let Some(table) = catalog.collection(name) => {
                 format!("{} {}", table.kind_name(), shown(name))
+            }
+            Address::Object(Kind::Routine, key) if let Some(own) = catalog.routine(key) => {
+                match own.kind {
+                    RoutineKind::Operator => format!("operator {}", shown(key)),
+                    RoutineKind::Cast => key.to_string(),
+                    RoutineKind::Rule => format!("rule {}", &**key),
+                    _ => self.to_string(),
+                }
             }
             other => other.to_string(),
         }
@@ -203,6 +212,13 @@ pub fn closure(catalog: &Snapshot, edges: Vec<Edge>, targets: &[Address]) -> Vec
     all.retain(|edge| match &edge.dependent {
         Address::Part(table, ..) => !seen.contains(&Address::Table(table.clone())),
         Address::OfType(of, ..) => !seen.contains(&Address::Object(Kind::Type, of.clone())),
+        // A rule goes with its view.
+        Address::Object(Kind::Routine, key)
+            if let Some((view, _)) = catalog.routine(key).and_then(|own| own.rule()) =>
+        {
+            let view = Address::Object(Kind::View, view.clone());
+            !seen.contains(&view) && !targets.contains(&view)
+        }
         _ => true,
     });
     all

@@ -6,9 +6,11 @@ use nodedb_expr::catalog::{Registry, SessionInfo, VirtualTable};
 use nodedb_expr::extension::Package;
 use nodedb_expr::function::registry::{missing, written_schema};
 use nodedb_expr::name::denied;
-use nodedb_expr::routine::{Form, Routine};
+use nodedb_expr::routine::{Form, Routine, RoutineKind};
 use nodedb_expr::user_type::{UserType, is_stored_bare, takes_precedence};
-use nodedb_query::{BindContext, CallSite, ObjectLiteral, Operands, schema_of_call};
+use nodedb_query::{
+    BindContext, CallSite, ObjectLiteral, Operands, operator_schemas, schema_of_call,
+};
 use nodedb_sql::name::{ident, lowered, relation};
 use nodedb_sql::parse;
 use nodedb_sql::print::{self, Edits};
@@ -25,7 +27,7 @@ use super::snapshot::{SessionCatalog, SessionTables};
 use super::uses::{Callees, Holder};
 
 impl Snapshot {
-    /// Iterates over all functions and procedures (overloads) with this name.
+    /// Iterates over all functions, procedures and operators (overloads) with this name.
     pub fn routines_named<'a>(
         &'a self,
         name: &'a RelationName,
@@ -34,6 +36,7 @@ impl Snapshot {
         let near = from.take_while(move |object| object.header().name.starts_with(&**name));
         near.filter_map(Object::as_routine)
             .filter(move |routine| routine.name == *name)
+            .filter(|routine| !matches!(routine.kind, RoutineKind::Cast | RoutineKind::Rule))
     }
 
     /// Looks up one overload of a function or procedure. `key` must come from [`Routine::key`], not be the plain name.
@@ -55,6 +58,14 @@ impl Snapshot {
 
     pub fn all_routines(&self) -> impl Iterator<Item = &Arc<Routine>> {
         self.keyed_routines().map(|own| &own.routine)
+    }
+
+    /// Returns the operators, casts and rules.
+    pub fn indirect_routines(&self) -> &[Arc<Routine>] {
+        self.cache.indirect_routines.get_or_init(|| {
+            let all = self.all_routines().filter(|own| own.kind.is_indirect());
+            all.cloned().collect()
+        })
     }
 
     /// Iterates over all routines, each with the index of the names in its body.
@@ -122,9 +133,24 @@ impl Snapshot {
     pub fn with_routine_schemas(&self, expression: &Expr, operands: Operands<'_>) -> Result<Expr> {
         self.check_schemas_in(expression)?;
         self.check_found(expression)?;
+        let expression = &self.with_operator_schemas(expression, operands)?;
         let expression = with_call_schemas(expression, |call| self.stored_schema(call, operands))?;
         let expression = self.with_bare_built_in_types(self.with_temporary_schema(expression)?)?;
         self.with_stored_literals(self.with_collation_schemas(expression)?)
+    }
+
+    /// Writes each user-defined operator in an expression as `OPERATOR(schema.symbol)`.
+    fn with_operator_schemas(&self, expression: &Expr, operands: Operands<'_>) -> Result<Expr> {
+        let mut all = self.indirect_routines().iter();
+        if !all.any(|own| own.kind == RoutineKind::Operator) {
+            return Ok(expression.clone());
+        }
+        let edits = self.bind_as_role(|context| operator_schemas(expression, operands, context))?;
+        if edits.operators.is_empty() {
+            Ok(expression.clone())
+        } else {
+            parse::expression(&edits.text(expression))
+        }
     }
 
     /// Fails if an expression names a type, or the object of a literal, that the search path does not find. Its stored text is
@@ -411,7 +437,10 @@ fn search(
     };
     // Only the definitions that have recorded one of these names are bound, to tell the part and the overload.
     let callees = Callees::named(catalog, id, names);
-    let may_call = |holder: Holder<'_>| callees.may_be_called_by(holder);
+    // A new cast has no name that a definition could have recorded.
+    let is_new_cast = |own: &Arc<Routine>| own.id == id && own.kind == RoutineKind::Cast;
+    let is_anywhere = before.is_some() && catalog.indirect_routines().iter().any(is_new_cast);
+    let may_call = |holder: Holder<'_>| is_anywhere || callees.may_be_called_by(holder);
     let mut all = Vec::new();
     for view in catalog
         .stored_queries()

@@ -70,7 +70,7 @@ pub struct Snapshot {
     objects: Arc<Objects>,
     invalid_indexes: Arc<BTreeSet<IndexId>>,
     /// Each change starts a new one.
-    cache: Arc<nodedb_expr::catalog::CatalogCache>,
+    pub(super) cache: Arc<nodedb_expr::catalog::CatalogCache>,
     path: Arc<SearchPath>,
     /// The role whose privileges apply when names are resolved in this snapshot. `None` means the node itself.
     pub(super) role: Option<RoleId>,
@@ -731,11 +731,17 @@ impl Catalog for SessionCatalog {
     }
 
     fn routines_named(&self, name: &RelationName) -> Vec<Arc<Routine>> {
-        self.snapshot.routines_named(name).cloned().collect()
+        let all = self.snapshot.routines_named(name);
+        all.filter(|own| !own.kind.is_indirect()).cloned().collect()
     }
 
     fn routines(&self) -> Vec<Arc<Routine>> {
-        self.snapshot.all_routines().cloned().collect()
+        let all = self.snapshot.all_routines();
+        all.filter(|own| !own.kind.is_indirect()).cloned().collect()
+    }
+
+    fn indirect_routines(&self) -> &[Arc<Routine>] {
+        self.snapshot.indirect_routines()
     }
 
     fn user_type(&self, name: &RelationName) -> Option<Arc<UserType>> {

@@ -209,6 +209,18 @@ fn support(
     Ok((found, declaration(value.data_type(), types), is_strict))
 }
 
+/// The result type of the built-in function `name` for arguments that are declared as `types`.
+pub(super) fn built_in_result(
+    binder: &mut Binder<'_>,
+    name: &str,
+    types: &[Declared],
+) -> Result<Declared> {
+    let samples = types.iter().map(|own| sample(binder, own));
+    let samples = samples.collect::<Result<Vec<_>>>()?;
+    let (value, _) = built_in_call(binder, name, &samples, None)?;
+    Ok(declaration(value.data_type(), types))
+}
+
 /// A user's function for arguments of exactly these types, if it takes them.
 fn instance(
     binder: &mut Binder<'_>,

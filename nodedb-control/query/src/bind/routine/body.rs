@@ -20,6 +20,15 @@ use crate::bind::{Binder, Variables, bind_with, domain, lock};
 use crate::context::BindContext;
 
 impl Variables {
+    /// Returns the arguments of a routine as variables. `OLD` and `NEW` of a rule are not qualified with its name.
+    pub fn of_routine(routine: &Routine, callee: &Callee) -> Variables {
+        let mut all = Variables::of_arguments(&routine.name, callee.inputs());
+        if routine.kind == RoutineKind::Rule {
+            all.list.iter_mut().for_each(|own| own.label = None);
+        }
+        all
+    }
+
     /// Returns the arguments of the SQL routine `callee` as variables, for binding one statement of its body. Set
     /// `is_result` for the statement that produces the return value: it is limited to one row unless a set is returned.
     pub fn of_callee(callee: &Callee, is_result: bool) -> Result<Arc<Variables>> {
@@ -27,7 +36,7 @@ impl Variables {
             Arc::new(Variables {
                 is_resolved: callee.routine.form != Form::Quoted,
                 rows_max: (is_result && !callee.routine.returns_set).then_some(1),
-                ..Variables::of_arguments(&callee.routine.name, callee.inputs())
+                ..Variables::of_routine(&callee.routine, callee)
                     .with_collation(callee.collation.as_ref())
             })
         };
@@ -199,7 +208,7 @@ pub(super) fn resolved(
 ) -> Result<String> {
     let mut binder = Binder::new(context, &[]);
     let callee = binder.callee(Arc::new(routine.clone()), Actual::default())?;
-    let variables = Variables::of_arguments(&routine.name, callee.inputs());
+    let variables = Variables::of_routine(routine, &callee);
     binder.statement.variables.in_scope = Some(Arc::new(variables));
     binder.definition.begin().resolver = Some(Resolver::with_every_schema());
     bind_statement(&mut binder, statement)?;

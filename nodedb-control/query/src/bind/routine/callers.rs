@@ -6,9 +6,12 @@ use std::sync::Arc;
 
 use nodedb_expr::routine::Routine;
 use nodedb_sql::parse;
+use nodedb_sql::print::Edits;
 use nodedb_types::access::Condition;
 use nodedb_types::schema::View;
-use nodedb_types::{Collection, CollectionId, DataType, IndexId, RelationName, Result, budget};
+use nodedb_types::{
+    Collection, CollectionId, DataType, IndexId, RelationName, Result, SqlState, budget,
+};
 use sqlparser::ast;
 
 use super::RoutineState;
@@ -125,6 +128,29 @@ pub fn schema_of_call(
     Ok(match &parts[..] {
         [schema, _] => Some(fold_case(schema)),
         _ => None,
+    })
+}
+
+/// Binds an expression along the search path of `context`, and returns the edits that give its user-defined operators their
+/// schemas. The caller reports other errors than those about operators when it binds the result.
+pub fn operator_schemas(
+    expression: &ast::Expr,
+    operands: Operands<'_>,
+    context: &BindContext<'_>,
+) -> Result<Edits> {
+    let mut binder = Binder::new(context, &[]);
+    binder.definition.begin().is_view = true;
+    binder.definition.begin().resolver = Some(Resolver::with_every_schema());
+    let scope = operands.scope(&mut binder)?;
+    binder.levels.scopes.push(scope);
+    if let Err(failure) = budget::scope(|| binder.expr(expression))
+        && (binder.statement.routines.has_called() || failure.code() == SqlState::AmbiguousFunction)
+    {
+        return Err(failure.without_position());
+    }
+    Ok(Edits {
+        operators: binder.definition.take_edits().operators,
+        ..Edits::default()
     })
 }
 

@@ -73,6 +73,9 @@ pub fn routine_of(
     if let Some(Body::Aggregate(clauses)) = &new.body {
         return super::aggregate::define(routine, clauses, context);
     }
+    if let Some(Body::Indirect(definition)) = &new.body {
+        return super::indirect::define(routine, definition, context);
+    }
     routine.returns = result_type(&routine, new.returns.as_ref(), context)?;
     check_types(&routine)?;
     check_domains(&routine, context)?;
@@ -362,7 +365,9 @@ fn set_body(routine: &mut Routine, new: &CreateRoutine, context: &BindContext<'_
         _ => None,
     });
     match (quoted, &new.body) {
-        (None, None | Some(Body::Aggregate(_))) => return invalid("no function body specified"),
+        (None, None | Some(Body::Aggregate(_) | Body::Indirect(_))) => {
+            return invalid("no function body specified");
+        }
         (Some(_), Some(_)) => return invalid("duplicate function body specified"),
         (Some([source]), None) => routine.source.clone_from(source),
         (Some(_), None) => {

@@ -9,6 +9,8 @@
 //! | [`inline`] | simple functions in SQL as expressions and subqueries |
 //! | [`define`] | `CREATE FUNCTION` and `CREATE PROCEDURE` |
 //! | [`aggregate`] | `CREATE AGGREGATE`, and calls of such aggregates |
+//! | [`indirect`] | `CREATE OPERATOR`, `CREATE CAST` and `CREATE RULE`, and writes that a rule replaces |
+//! | [`operator`], [`cast`] | user-defined operators and casts in expressions |
 //! | [`body`] | bodies in SQL and their results |
 //! | [`callers`] | the definitions that call a routine |
 //! | [`reach`] | the tables that a routine can use |
@@ -16,9 +18,12 @@
 mod aggregate;
 pub(super) mod body;
 pub(super) mod callers;
+pub(super) mod cast;
 pub(super) mod define;
+pub(super) mod indirect;
 mod inline;
 mod names;
+pub(super) mod operator;
 mod overload;
 pub mod plpgsql;
 pub(super) mod reach;
@@ -391,7 +396,7 @@ impl Binder<'_> {
         &mut self,
         written_name: &ast::ObjectName,
         routines: &[(usize, Arc<Routine>)],
-        written: Written,
+        mut written: Written,
         kind: RoutineKind,
     ) -> Result<Choice> {
         let (schema, name, span) = schema_and_name(written_name)?;
@@ -404,6 +409,13 @@ impl Binder<'_> {
         if let Some(rank) = self.rank_of_built_in(schema.as_deref(), &name) {
             candidates.extend(built_in(&name, given).map(|own| Candidate { rank, ..own }));
         }
+        let fits = |types: &[Option<DataType>]| candidates.iter().any(|own| own.takes(types));
+        if !has_built_in_meaning(&name) && cast::fit(self, &mut written.values, &fits)? {
+            for (of, value) in written.given.types.iter_mut().zip(&written.values) {
+                *of = of.and(type_of(value));
+            }
+        }
+        let given = &written.given;
         let is_of_user = |own: &Candidate| {
             let routine = own.routine.as_ref();
             routine.is_some_and(|routine| routine.name.schema() != PG_CATALOG)

@@ -121,6 +121,11 @@ fn reached(context: &BindContext<'_>, mut words: Words) -> Option<Reached> {
     let (catalog, mut found) = (&context.catalog, Reached::default());
     let (mut routines, mut views, mut tables) =
         (catalog.routines(), catalog.views(), catalog.collections());
+    // An operator or a cast calls a function that the text does not name.
+    let indirect = catalog.indirect_routines().iter();
+    indirect
+        .filter(|own| own.function().is_some())
+        .for_each(|own| words.add(&own.source));
     while !words.has("execute") && !reads_graph(context, &words) {
         let known = words.count();
         for routine in Vec::from_iter(routines.extract_if(.., |own| words.has(&own.name))) {

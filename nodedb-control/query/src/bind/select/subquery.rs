@@ -5,6 +5,7 @@ use nodedb_expr::type_name::array_type;
 
 use super::super::row::is_constructor;
 use super::*;
+use crate::bind::routine::operator;
 use crate::bind::{collation, document, row_subquery, shapes};
 use nodedb_expr::function::compare::CompareOp;
 
@@ -86,6 +87,7 @@ impl Binder<'_> {
         left: &ast::Expr,
         query: &ast::Query,
         kind: SubqueryKind,
+        used: operator::Use<'_>,
     ) -> Result<Expr> {
         if is_constructor(left) {
             return self.row_with_subquery(left, query, kind);
@@ -111,6 +113,10 @@ impl Binder<'_> {
             ));
         };
         let inner = Expr::column(*id, column.data_type);
+        if let Some(found) = operator::find(self, used, &[&operand, &inner])? {
+            let is_any = !matches!(kind, SubqueryKind::All(_));
+            return operator::over_rows(self, (used, &found), operand, query, is_any);
+        }
         if operand.data_type().is_blank_padded() && self.is_varchar(&inner) {
             self.cast_output(&mut query, &[DataType::BPCHAR])?;
         }

@@ -13,6 +13,8 @@ pub(in crate::bind) struct Source {
     pub path: Arc<SearchPath>,
     /// The view whose query is being bound.
     pub view: Option<Arc<View>>,
+    /// The role whose privileges apply to the relations that the statement itself names, if it is the action of a rule.
+    pub lender: Option<RoleId>,
     /// The tables and views that the SQL being bound reads, each with its current number of columns. A new view or row
     /// policy stores this list.
     pub reads: Vec<(RelationName, usize)>,
@@ -49,6 +51,7 @@ impl Source {
         Source {
             path,
             view: None,
+            lender: None,
             reads: Vec::new(),
             policy_reads: None,
             guarding: Vec::new(),

@@ -76,6 +76,7 @@ impl Binder<'_> {
         let Some(items) = items else {
             return Ok((None, Vec::new()));
         };
+        crate::bind::routine::indirect::check_returning(self.context, &scan.collection)?;
         let mut joined = self.joined_columns(&scope);
         if let Some(target) = scope.relations.first_mut().filter(|own| own.scan.is_some()) {
             let existed = self.column_id();

@@ -16,7 +16,7 @@ use nodedb_sql::name::ident;
 use nodedb_sql::parse;
 use nodedb_types::access::{Authority, ObjectKind, Part, Privilege};
 use nodedb_types::schema::{Identity, View};
-use nodedb_types::trigger::Event;
+use nodedb_types::trigger::{Event, Trigger};
 use nodedb_types::view::CheckOption;
 use nodedb_types::{Collection, DataType, Failure, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
@@ -27,6 +27,7 @@ use crate::bind::from::named;
 use crate::bind::history::not_versioned;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use crate::bind::permit::Relation;
+use crate::bind::routine::indirect::trigger_of_rule;
 use crate::bind::{Binder, define, mask, partition, policy, resolve, variable, view};
 use crate::context::BindContext;
 
@@ -386,33 +387,21 @@ impl Binder<'_> {
         is_only: bool,
     ) -> Result<Option<Target>> {
         if let Some(view) = self.context.catalog.view(name) {
-            let mut target = match command {
-                _ if self.definition.ignores_triggers() => self.view_target(&view, command)?,
-                Command::Insert
-                    if view.has_instead_of_in(
-                        self.context.session.inputs.is_replica,
-                        Event::Insert,
-                    ) =>
-                {
-                    self.instead_target(&view, false)?
-                }
-                Command::Update
-                    if view.has_instead_of_in(
-                        self.context.session.inputs.is_replica,
-                        Event::Update,
-                    ) =>
-                {
-                    self.instead_target(&view, true)?
-                }
-                Command::Delete
-                    if view.has_instead_of_in(
-                        self.context.session.inputs.is_replica,
-                        Event::Delete,
-                    ) =>
-                {
-                    self.instead_target(&view, true)?
-                }
-                _ => self.view_target(&view, command)?,
+            let event = match command {
+                Command::Insert => Some(Event::Insert),
+                Command::Update => Some(Event::Update),
+                Command::Delete => Some(Event::Delete),
+                _ => None,
+            };
+            let rule = event.map(|event| trigger_of_rule(self, &view, event));
+            let (rule, is_read) = (rule.transpose()?.flatten(), event != Some(Event::Insert));
+            let is_replica = self.context.session.inputs.is_replica;
+            let has_trigger = !self.definition.ignores_triggers()
+                && event.is_some_and(|event| view.has_instead_of_in(is_replica, event));
+            let mut target = if rule.is_some() || has_trigger {
+                self.instead_target(&view, is_read, rule)?
+            } else {
+                self.view_target(&view, command)?
             };
             let width = view::width_in_view(&mut self.source, name, view.columns.len());
             target.relation.columns.truncate(width);
@@ -446,8 +435,13 @@ impl Binder<'_> {
         }))
     }
 
-    /// A view that its triggers write. `is_read`: the statement changes existing rows.
-    fn instead_target(&mut self, view: &Arc<View>, is_read: bool) -> Result<Target> {
+    /// A view that its triggers write. `is_read`: the statement changes existing rows. A `rule` replaces them.
+    fn instead_target(
+        &mut self,
+        view: &Arc<View>,
+        is_read: bool,
+        rule: Option<Arc<Trigger>>,
+    ) -> Result<Target> {
         // No core has this table, so the statement must not depend on a version of it.
         let (pins, reads) = (
             self.statement.schema_versions.clone(),
@@ -455,6 +449,9 @@ impl Binder<'_> {
         );
         let around = self.source.view.take();
         let mut rows = view.as_table();
+        if let Some(rule) = rule {
+            rows.triggers = vec![rule];
+        }
         for (at, column) in rows.columns.iter_mut().enumerate() {
             column.set_type(view.declared(at));
         }

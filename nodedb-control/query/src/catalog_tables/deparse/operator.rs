@@ -84,6 +84,18 @@ impl Call {
 
 impl Analyzer<'_> {
     pub fn operation(&mut self, e: &Expr) -> Option<Node> {
+        if let Expr::BinaryOp { op, .. }
+        | Expr::AnyOp { compare_op: op, .. }
+        | Expr::AllOp { compare_op: op, .. } = e
+            && let Some(schema) = nodedb_sql::operator::schema(op)
+        {
+            // A definition with a user-defined operator is shown as it is stored.
+            let name = nodedb_types::RelationName::new(&schema, symbol(op)?);
+            let mut all = self.snapshot.catalog.indirect_routines().iter();
+            if all.any(|own| own.name == name) {
+                return None;
+            }
+        }
         let mut truth = |e: &Expr, words: &str| Some(test(&self.typed(e, &BOOL)?, words, false));
         match e {
             Expr::IsTrue(e) => truth(e, " IS TRUE"),

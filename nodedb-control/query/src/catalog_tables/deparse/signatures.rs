@@ -48,6 +48,24 @@ pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
     table
 });
 
+/// The overloads of an operator: the extension that has each, and the names of its operands' types, with `true` for an array.
+pub(crate) fn built_in_operands(
+    symbol: &str,
+) -> impl Iterator<Item = (Option<&'static str>, Vec<(&'static str, bool)>)> {
+    let operand = |own: &Parameter| match own.of.base {
+        Base::BuiltIn(name) => (name, own.of.is_array),
+        _ => ("", false),
+    };
+    let all = TABLE.overloads(symbol).iter();
+    all.map(move |own| (own.extension, own.parameters.iter().map(operand).collect()))
+}
+
+/// Whether PostgreSQL has an implicit cast, or one with a function, between the types that have these names in `pg_type`.
+pub(crate) fn has_built_in_cast(from: &str, to: &str) -> bool {
+    let mut all = TABLE.implicit.iter().chain(&TABLE.converted);
+    all.any(|own| own.0 == from && own.1 == to)
+}
+
 fn parameter(text: &'static str) -> Parameter {
     let (name, declared) = match text.split_once('=') {
         Some((name, declared)) => (Some(name.to_owned()), declared),

@@ -3,12 +3,14 @@
 use std::sync::Arc;
 
 use nodedb_expr::routine::aggregate::{Support, UserAggregate};
+use nodedb_expr::routine::indirect::{CastContext, Indirect};
 use nodedb_expr::routine::{
     Attributes, Declared, Form, Language, Mode, Parallel, Parameter, Polymorphic, Requires,
     Routine, RoutineKind,
 };
 use nodedb_expr::volatility::Volatility;
 use nodedb_types::access::ObjectKind;
+use nodedb_types::trigger::Event;
 use nodedb_types::{CollectionId, DataType, RelationName};
 use serde_json::{Map, Value as Json, json};
 
@@ -48,7 +50,15 @@ pub(super) static ENTRY: Entry<KeyedRoutine> = Entry {
     decode,
 };
 
-const KINDS: [(RoutineKind, &str); 3] = [
+const CONTEXTS: [(CastContext, &str); 3] = [
+    (CastContext::Explicit, "explicit"),
+    (CastContext::Assignment, "assignment"),
+    (CastContext::Implicit, "implicit"),
+];
+const KINDS: [(RoutineKind, &str); 6] = [
+    (RoutineKind::Operator, "operator"),
+    (RoutineKind::Cast, "cast"),
+    (RoutineKind::Rule, "rule"),
     (RoutineKind::Aggregate, "aggregate"),
     (RoutineKind::Function, "function"),
     (RoutineKind::Procedure, "procedure"),
@@ -148,12 +158,55 @@ fn encode<'a>(keyed: &'a KeyedRoutine, definition: &mut Map<String, Json>) -> &'
         "cost": attributes.cost.map(|cost| cost.to_string()),
         "rows": attributes.rows.map(|rows| rows.to_string()),
         "aggregate": attributes.aggregate.as_ref().map(aggregate_json),
+        "indirect": attributes.indirect.as_ref().map(indirect_json),
         "relations": requires.relations.iter().map(|name| [name.schema(), name]).collect::<Vec<_>>(),
         "routines": requires.routines.iter().map(|id| id.0).collect::<Json>(),
     });
     definition.insert("routine".to_owned(), own);
     definition.insert("comments".to_owned(), comment::json(&routine.comments));
     &routine.source
+}
+
+fn indirect_json(own: &Indirect) -> Json {
+    let name = |own: &Option<RelationName>| own.as_ref().map(|own| json!([own.schema(), &**own]));
+    match own {
+        Indirect::Operator {
+            commutator,
+            negator,
+            hashes,
+            merges,
+        } => {
+            json!({"commutator": name(commutator), "negator": name(negator), "hashes": hashes, "merges": merges})
+        }
+        Indirect::Cast { context, is_binary } => {
+            json!({"context": word(&CONTEXTS, *context), "binary": is_binary})
+        }
+        Indirect::Rule {
+            event,
+            has_returning,
+        } => {
+            json!({"event": event.name(), "returning": has_returning})
+        }
+    }
+}
+
+fn indirect_of(kind: RoutineKind, stored: &Json) -> Option<Indirect> {
+    Some(match kind {
+        RoutineKind::Operator => Indirect::Operator {
+            commutator: name_of(&stored["commutator"]),
+            negator: name_of(&stored["negator"]),
+            hashes: stored["hashes"].as_bool()?,
+            merges: stored["merges"].as_bool()?,
+        },
+        RoutineKind::Cast => Indirect::Cast {
+            context: meaning(&CONTEXTS, &stored["context"])?,
+            is_binary: stored["binary"].as_bool()?,
+        },
+        _ => Indirect::Rule {
+            event: meaning(&Event::ALL.map(|own| (own, own.name())), &stored["event"])?,
+            has_returning: stored["returning"].as_bool()?,
+        },
+    })
 }
 
 fn aggregate_json(own: &UserAggregate) -> Json {
@@ -242,6 +295,10 @@ fn decode(stored: Stored<'_>) -> Option<Object> {
             aggregate: match &own["aggregate"] {
                 Json::Null => None,
                 aggregate => Some(aggregate_of(aggregate)?),
+            },
+            indirect: match &own["indirect"] {
+                Json::Null => None,
+                indirect => Some(indirect_of(meaning(&KINDS, &own["kind"])?, indirect)?),
             },
         },
         requires: Requires {

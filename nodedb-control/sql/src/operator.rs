@@ -1,0 +1,162 @@
+//! The names of operators.
+//!
+//! As in PostgreSQL, any run of [`CHARACTERS`] is one operator. sqlparser splits some runs, so [`join`] puts them together
+//! again, and [`token`] gives each name its one token.
+
+use sqlparser::ast::{BinaryOperator, Expr, Ident, Spanned};
+use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan};
+
+use crate::extension::Tag;
+use crate::name::{ident, lowered};
+use crate::tokens::LineStarts;
+
+/// The characters of which the name of an operator consists.
+pub const CHARACTERS: &str = "+-*/<>=~!@#%^&|`?";
+
+/// The operators for which sqlparser has a token and PostgreSQL's grammar. All others are a `CustomBinaryOperator`.
+#[rustfmt::skip]
+static TOKENS: &[(&str, Token)] = &[
+    ("=", Token::Eq), ("*", Token::Mul), ("+", Token::Plus), ("-", Token::Minus), ("<", Token::Lt), (">", Token::Gt),
+    ("<=", Token::LtEq), (">=", Token::GtEq), ("<>", Token::Neq), ("!=", Token::Neq), ("/", Token::Div), ("%", Token::Mod),
+    ("^", Token::Caret), ("=>", Token::RArrow), ("||", Token::StringConcat), ("->", Token::Arrow), ("->>", Token::LongArrow),
+    ("#>", Token::HashArrow), ("#>>", Token::HashLongArrow), ("#-", Token::HashMinus), ("#", Token::Sharp),
+    ("##", Token::DoubleSharp), ("@", Token::AtSign), ("@>", Token::AtArrow), ("<@", Token::ArrowAt), ("@@", Token::AtAt),
+    ("@?", Token::AtQuestion), ("@-@", Token::AtDashAt), ("^@", Token::CaretAt), ("!!", Token::DoubleExclamationMark),
+    ("~", Token::Tilde), ("~*", Token::TildeAsterisk), ("~=", Token::TildeEqual), ("~~", Token::DoubleTilde),
+    ("~~*", Token::DoubleTildeAsterisk), ("!~", Token::ExclamationMarkTilde), ("!~*", Token::ExclamationMarkTildeAsterisk),
+    ("!~~", Token::ExclamationMarkDoubleTilde), ("!~~*", Token::ExclamationMarkDoubleTildeAsterisk),
+    ("&", Token::Ampersand), ("&&", Token::Overlap), ("&<", Token::AmpersandLeftAngleBracket),
+    ("&>", Token::AmpersandRightAngleBracket), ("&<|", Token::AmpersandLeftAngleBracketVerticalBar), ("|", Token::Pipe),
+    ("|/", Token::PGSquareRoot), ("||/", Token::PGCubeRoot), ("|&>", Token::VerticalBarAmpersandRightAngleBracket),
+    ("|>>", Token::VerticalBarShiftRight), ("<<", Token::ShiftLeft), (">>", Token::ShiftRight),
+    ("<<|", Token::ShiftLeftVerticalBar), ("<->", Token::TwoWayArrow), ("<^", Token::LeftAngleBracketCaret),
+    (">^", Token::RightAngleBracketCaret), ("?", Token::Question), ("?&", Token::QuestionAnd), ("?|", Token::QuestionPipe),
+    ("?||", Token::QuestionMarkDoubleVerticalBar), ("?-", Token::QuestionMarkDash),
+    ("?-|", Token::QuestionMarkDashVerticalBar), ("?#", Token::QuestionMarkSharp),
+];
+
+/// Whether a name consists of the characters of operators.
+pub fn is_symbol(name: &str) -> bool {
+    !name.is_empty() && name.chars().all(|c| CHARACTERS.contains(c))
+}
+
+/// The characters of a token, if it is an operator.
+pub(crate) fn symbol(token: &Token) -> Option<&str> {
+    match token {
+        Token::Word(_)
+        | Token::Whitespace(_)
+        | Token::Number(..)
+        | Token::SingleQuotedString(_)
+        | Token::Comma
+        | Token::Period
+        | Token::LParen
+        | Token::RParen => None,
+        Token::CustomBinaryOperator(own) | Token::Placeholder(own) => {
+            is_symbol(own).then_some(&**own)
+        }
+        Token::DoubleEq => Some("=="),
+        Token::ExclamationMark => Some("!"),
+        Token::Spaceship => Some("<=>"),
+        Token::Char('`') => Some("`"),
+        other => TOKENS.iter().find(|own| own.1 == *other).map(|own| own.0),
+    }
+}
+
+/// The token of an operator.
+pub(crate) fn token(symbol: &str) -> Token {
+    match TOKENS.iter().find(|own| own.0 == symbol) {
+        Some((_, token)) => token.clone(),
+        None => Token::CustomBinaryOperator(symbol.to_owned()),
+    }
+}
+
+/// Makes one token of each run of operators. White space must still be among the tokens.
+pub(crate) fn join(text: &str, tokens: &mut Vec<TokenWithSpan>) {
+    let mut lines = LineStarts::new(text);
+    let mut source = |span: Span| {
+        let found = text.get(lines.byte(span.start)..lines.byte(span.end));
+        found.unwrap_or_default()
+    };
+    tokens.dedup_by(|next, last| {
+        let is_open = matches!(last.token, Token::CustomBinaryOperator(_));
+        if !is_open && symbol(&last.token).is_none() || symbol(&next.token).is_none() {
+            return false;
+        }
+        // The text is needed, because `!=` and `<>` have one token.
+        if !is_open {
+            last.token = Token::CustomBinaryOperator(source(last.span).to_owned());
+        }
+        if let Token::CustomBinaryOperator(all) = &mut last.token {
+            all.push_str(source(next.span));
+        }
+        last.span.end = next.span.end;
+        true
+    });
+}
+
+/// Builds a prefix operator that sqlparser's tree lacks, as a binary one whose left operand is a tag.
+pub(crate) fn prefixed(op: BinaryOperator, span: Span, operand: Expr) -> Expr {
+    let tag = Ident {
+        span,
+        ..Tag::NoOperand.ident()
+    };
+    Expr::BinaryOp {
+        left: Box::new(Expr::Identifier(tag)),
+        op,
+        right: Box::new(operand),
+    }
+}
+
+/// Whether the left operand of a binary operator says that it is a prefix operator.
+pub fn is_prefix(left: &Expr) -> bool {
+    Tag::NoOperand.is_expr(left)
+}
+
+/// The schema in `OPERATOR(schema.symbol)`.
+pub fn schema(op: &BinaryOperator) -> Option<String> {
+    let BinaryOperator::PGCustomBinaryOperator(parts) = op else {
+        return None;
+    };
+    let written = parts.iter().rev().nth(1)?;
+    let quoted = written
+        .strip_prefix('"')
+        .and_then(|own| own.strip_suffix('"'));
+    Some(match quoted {
+        Some(name) => name.replace("\"\"", "\""),
+        None => lowered(&Ident::new(written)),
+    })
+}
+
+/// Builds `OPERATOR(schema.symbol)`.
+pub(crate) fn in_schema(schema: &str, symbol: &str) -> BinaryOperator {
+    let schema = crate::print::text(&ident(schema));
+    BinaryOperator::PGCustomBinaryOperator(vec![schema, symbol.to_owned()])
+}
+
+/// The name of a binary operator, without its schema.
+pub(crate) fn name(op: &BinaryOperator) -> String {
+    match op {
+        BinaryOperator::PGCustomBinaryOperator(parts) => parts.last().cloned().unwrap_or_default(),
+        other => other.to_string(),
+    }
+}
+
+/// Identifies an operator in a text. It has no position of its own, but no other one has its right operand.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Site {
+    operand: (Location, Location),
+    symbol: String,
+    is_prefix: bool,
+}
+
+impl Site {
+    /// `None` if the operand has no position either.
+    pub fn new(symbol: &str, is_prefix: bool, right: &Expr) -> Option<Site> {
+        let span = right.span();
+        (span != Span::empty()).then(|| Site {
+            operand: (span.start, span.end),
+            symbol: symbol.to_owned(),
+            is_prefix,
+        })
+    }
+}
