@@ -104,8 +104,17 @@ class Reference(Side):
             changed = {table: int(rows) - int(before[table]) for table, rows in self.run(changes)[1]}
         # For a MERGE into partitions, PostgreSQL 15 writes these members into an array, which is invalid JSON.
         [top] = json.loads(re.sub(rb',\s*"Tuples \w+": \d+', b"", plan))
-        cascaded = sum(rows for table, rows in changed.items() if b'"Relation Name": "%s"' % table not in plan)
+        targets = set(targets_of(top["Plan"]))
+        cascaded = sum(rows for table, rows in changed.items() if table.decode() not in targets)
         return rows_of(top["Plan"]) + sum(trigger["Calls"] for trigger in top["Triggers"]) + cascaded
+
+
+def targets_of(node):
+    """The tables and partitions that a plan itself writes. A table that it only reads can still be the target of a cascade."""
+    if node["Node Type"] == "ModifyTable":
+        yield from (own["Relation Name"] for own in [node, *node.get("Target Tables", [])])
+    for child in node.get("Plans", []):
+        yield from targets_of(child)
 
 
 def rows_of(node):
