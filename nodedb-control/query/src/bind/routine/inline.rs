@@ -171,7 +171,8 @@ pub(super) fn inlined_rows(
         || calls.sequences
         || calls.locks
         || calls.row_locks
-        || found.reads_catalog
+        // Another routine of the statement could change a setting that the body reads.
+        || found.reads_catalog && binder.statement.calls.routines
         || !found.searches.extras.is_empty()
         || found.permissions.check().is_err()
         || trial.check_markers().is_err()
