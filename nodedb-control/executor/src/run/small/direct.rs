@@ -15,7 +15,6 @@ use super::Outcome;
 use super::keys::Keys;
 use super::rows::{Rows, Scope};
 use crate::run::aggregate::ExactSum;
-use crate::run::collect::{Collected, is_collecting};
 
 /// Computes a call for groups of adjacent rows. `counts` has the number of rows of each group. Returns `None` if the call
 /// needs an accumulator.
@@ -35,7 +34,6 @@ pub(super) fn aggregate(
     let of = call.arguments.first().map(Expr::data_type);
     Ok(Some(match (call.kind, of, call.returns) {
         _ if call.filter.is_some() || call.on_error != OnError::Fail => return Ok(None),
-        (kind, ..) if is_collecting(kind) => collected(call, rows, groups, scope)?,
         (Count, Some(Int2 | Int4 | Int8 | Text(_) | DataType::Uuid), _)
             if call.distinct && call.order.is_empty() && call.arguments.len() == 1 =>
         {
@@ -113,28 +111,6 @@ fn exact(
         budget::ticking(own).try_for_each(|row| sum.add(values, row))?;
         let result = sum.value(values.data_type(), call.kind == AggregateKind::Avg)?;
         results.push(result.map_or(Value::Null, Value::Numeric));
-    }
-    Ok(array_of(&call.returns, &results)?)
-}
-
-fn collected(
-    call: &AggregateCall,
-    rows: &Rows,
-    groups: impl Iterator<Item = Range<usize>>,
-    scope: Scope<'_>,
-) -> Outcome<ArrayRef> {
-    let operands = call
-        .arguments
-        .iter()
-        .chain(call.order.iter().map(|key| &key.expr));
-    let operands = operands
-        .map(|e| scope.evaluate(e, rows))
-        .collect::<Outcome<Vec<_>>>()?;
-    let (empty, mut results) = (Collected::of(call), Vec::new());
-    for own in groups {
-        let mut all = empty.clone();
-        budget::ticking(own).try_for_each(|row| all.push(&operands, row))?;
-        results.push(all.value()?);
     }
     Ok(array_of(&call.returns, &results)?)
 }

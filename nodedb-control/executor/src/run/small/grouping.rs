@@ -7,13 +7,15 @@ use arrow::array::{ArrayRef, AsArray, Int64Array, RecordBatch};
 use arrow::compute::filter;
 use datafusion_common::ScalarValue;
 use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt, stream};
+use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::rel::{AggregateCall, WindowCall};
-use nodedb_types::DataType;
+use nodedb_expr::rel::{AggregateCall, OnError, WindowCall};
 use nodedb_types::arrow_map::{OPEN_NUMERIC, arrow_type};
+use nodedb_types::{DataType, budget};
 
 use super::rows::{Inputs, Rows, Scope, batch};
-use super::{Abort, BYTES_MAX, Outcome, Run, attempt, direct, within};
+use super::{Abort, BYTES_MAX, Outcome, PIECE_ROWS, Run, attempt, direct, within};
+use crate::run::collect::{Collected, is_collecting};
 use crate::run::grouping::{Prepared, output, result};
 use crate::run::memory::AccountPool;
 use crate::run::{size, window};
@@ -110,7 +112,13 @@ impl Run<'_> {
                     .extend(Rows::empty(&[(*id, call.returns)]).columns);
                 continue;
             }
-            if let Some(results) = attempt(|| direct::aggregate(call, &rows, &counts, scope))? {
+            let is_plain = call.filter.is_none() && call.on_error == OnError::Fail;
+            let results = if is_plain && is_collecting(call.kind) {
+                Some(Box::pin(self.collected(call, &rows, &counts, scope)).await?)
+            } else {
+                attempt(|| direct::aggregate(call, &rows, &counts, scope))?
+            };
+            if let Some(results) = results {
                 groups.columns.push((*id, results));
                 within(groups.bytes(), BYTES_MAX)?;
                 self.worked(rows.len()).await?;
@@ -130,6 +138,39 @@ impl Run<'_> {
             groups.columns.push((*id, result(call, 0).evaluate(&raw)?));
         }
         self.hold(groups).await
+    }
+
+    /// Computes a call that keeps all its values, such as `jsonb_agg`, for adjacent groups with `counts` rows. Each attempt
+    /// takes whole groups, until it has [`PIECE_ROWS`] rows.
+    async fn collected(
+        &self,
+        call: &AggregateCall,
+        rows: &Rows,
+        counts: &[usize],
+        scope: Scope<'_>,
+    ) -> Outcome<ArrayRef> {
+        let mut operands = Vec::new();
+        let keys = call.order.iter().map(|key| &key.expr);
+        for e in call.arguments.iter().chain(keys) {
+            operands.push(self.evaluate(e, rows, scope).await?);
+            self.worked(0).await?;
+        }
+        let (empty, mut results, mut next) = (Collected::of(call), Vec::new(), 0);
+        while results.len() < counts.len() {
+            attempt(|| {
+                let (end, mut pending) = (next + PIECE_ROWS, counts[results.len()..].iter());
+                while let Some(count) = pending.next().filter(|_| next < end) {
+                    let mut all = empty.clone();
+                    budget::ticking(next..next + count)
+                        .try_for_each(|row| all.push(&operands, row))?;
+                    results.push(all.value()?);
+                    next += count;
+                }
+                Ok(())
+            })?;
+            self.worked(0).await?;
+        }
+        attempt(|| Ok(array_of(&call.returns, &results)?))
     }
 
     pub(super) async fn window(

@@ -63,6 +63,8 @@ const TOTAL_BYTES_MAX: usize = 32 << 20;
 const WORK_MAX: usize = 400_000;
 /// The work between two yields to the worker's other tasks.
 const WORK_PER_TURN: usize = 4096;
+/// The rows of one attempt, if a computation is too slow for all its rows at once.
+const PIECE_ROWS: usize = 128;
 /// Most plans that are tried for one execution.
 const PLANS_MAX: usize = 3;
 

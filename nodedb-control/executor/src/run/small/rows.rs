@@ -231,6 +231,16 @@ impl Rows {
         Ok(all)
     }
 
+    /// Returns adjacent rows, without copying their values.
+    pub(super) fn slice(&self, range: Range<usize>) -> Rows {
+        let columns = self.columns.iter();
+        let columns = columns.map(|(id, array)| (*id, array.slice(range.start, range.len())));
+        Rows {
+            columns: columns.collect(),
+            origins: self.origins[range].to_vec(),
+        }
+    }
+
     /// Turns the rows for a selection of outer rows into rows for all of them. The selection has these `positions`.
     pub(super) fn among_all(mut self, positions: &[u32]) -> Rows {
         for origin in &mut self.origins {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use arrow::array::{ArrayRef, AsArray, BooleanArray};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray};
 use nodedb_expr::batch::array_of;
 use nodedb_expr::expr::{ColumnId, Expr, eval};
 use nodedb_expr::rel::{SetCall, SetCallKind};
@@ -11,8 +11,9 @@ use nodedb_types::Value;
 use nodedb_types::arrow_map::value_at;
 
 use super::rows::{Rows, Scope};
-use super::{BYTES_MAX, Outcome, ROWS_MAX, Run, attempt, within};
+use super::{Abort, BYTES_MAX, Outcome, PIECE_ROWS, ROWS_MAX, Run, attempt, within};
 use crate::run::expand::values_of;
+use crate::run::size;
 
 /// Most values that a series gives for one row.
 const SERIES_VALUES_MAX: usize = 1000;
@@ -105,11 +106,36 @@ impl Run<'_> {
                 continue;
             }
             let mut computed = Rows::new(Vec::new());
-            computed.columns.push((id, scope.evaluate(e, rows)?));
+            computed
+                .columns
+                .push((id, self.evaluate(e, rows, scope).await?));
             self.worked(WORK_PER_EXPRESSION + rows.len()).await?;
             shown.columns.extend(self.hold(computed).await?.columns);
         }
         within(shown.bytes(), BYTES_MAX).map(|()| shown)
+    }
+
+    /// Like [`Scope::evaluate`]. If all rows take too long for one turn, it evaluates them in pieces.
+    pub(super) async fn evaluate(
+        &self,
+        e: &Expr,
+        rows: &Rows,
+        scope: Scope<'_>,
+    ) -> Outcome<ArrayRef> {
+        match scope.evaluate(e, rows) {
+            Err(Abort::TooLarge) if rows.len() > PIECE_ROWS => {}
+            other => return other,
+        }
+        let (mut parts, mut bytes) = (Vec::new(), 0);
+        for first in (0..rows.len()).step_by(PIECE_ROWS) {
+            self.worked(WORK_PER_EXPRESSION).await?;
+            let piece = rows.slice(first..rows.len().min(first + PIECE_ROWS));
+            let values = scope.evaluate(e, &piece)?;
+            bytes += values.to_data().get_slice_memory_size()?;
+            within(bytes, BYTES_MAX)?;
+            parts.push(values);
+        }
+        Ok(size::concat(&parts)?)
     }
 
     async fn subquery(
