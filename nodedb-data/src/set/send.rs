@@ -102,7 +102,8 @@ impl<'a> Sender<'a> {
             let rows = batch.num_rows();
             if let Some(at) = key_at {
                 let keys = Box::pin(part.hidden_keys(self.cx, &piece[..rows])).await?;
-                batch = with_keys(batch, at, &keys)?;
+                let keys = keys.iter().map(|key| key.to_be_bytes());
+                batch = with_keys(batch, at, BinaryArray::from_iter_values(keys))?;
             }
             left = &left[rows..];
             self.left -= rows as u64;
@@ -209,12 +210,11 @@ fn plain_columns(output: &[OutputColumn], key_at: Option<usize>) -> Option<Vec<I
         .filter(|_| !output.is_empty())
 }
 
-/// Inserts hidden keys into a batch, as its column `at`.
-fn with_keys(batch: RecordBatch, at: usize, keys: &[u64]) -> Result<RecordBatch> {
+/// Inserts encoded keys into a batch, as its column `at`.
+pub(super) fn with_keys(batch: RecordBatch, at: usize, keys: BinaryArray) -> Result<RecordBatch> {
     let (schema, mut arrays, _) = batch.into_parts();
     let mut fields = schema.fields().to_vec();
     fields.insert(at, Arc::new(field("key", &DataType::Bytea, true)));
-    let keys = BinaryArray::from_iter_values(keys.iter().map(|key| key.to_be_bytes()));
     arrays.insert(at, Arc::new(keys));
     RecordBatch::try_new(Arc::new(Schema::new(fields)), arrays).map_err(failure)
 }

@@ -33,7 +33,7 @@ const ENTRIES_PER_LEAF: u64 = 256;
 /// Rebuilds can repeat, as for a key that comes and goes. So they may take only as much CPU time as the misses.
 const REBUILT_ENTRIES_PER_MISS: u64 = 16;
 /// Background maintenance is asked after each so many misses.
-const MISSES_PER_REQUEST: u64 = 64;
+const MISSES_PER_REQUEST: u64 = 16;
 /// A filter is rebuilt once it excludes fewer than so many prefixes for each miss.
 const EXCLUDED_PER_MISS_MIN: u64 = 8;
 /// The largest filter, which is freed within one turn.

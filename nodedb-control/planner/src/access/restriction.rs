@@ -13,6 +13,7 @@ use nodedb_expr::function::Kernel;
 use nodedb_expr::function::cast::cast;
 use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::rel::Scan;
+use nodedb_types::datatype::table::bit::{BIT, VARBIT};
 use nodedb_types::datatype::table::network::{CIDR, INET};
 use nodedb_types::datetime::{date_of_timestamp, timestamp_of_date};
 use nodedb_types::numeric::Numeric;
@@ -159,7 +160,7 @@ fn comparisons_of_column(e: &Expr) -> Option<Expr> {
         // The bound of a prefix may end with a blank, which a comparison would ignore.
         DataType::Char(_) => return None,
         DataType::Text(_) => DataType::Text(None),
-        other if other == other.unrounded() => other,
+        other if other == other.unrounded() => other.without_length(),
         _ => return None,
     };
     let column = || Box::new(Expr::column(id, data_type));
@@ -207,6 +208,7 @@ fn without_monotonic_cast(e: &Expr) -> &Expr {
             | (Date, Timestamp)
             | (CIDR, &INET)
             | (Date | Timestamp, TimestampTz) => operand,
+            (from, &VARBIT) if from.without_length() == BIT => operand,
             _ => e,
         },
         _ => e,
@@ -255,6 +257,9 @@ fn floor(value: &Value, data_type: DataType) -> Option<Floor> {
             let network = cast(value.clone(), &CIDR, true).ok()?;
             let is_equal = cast(network.clone(), &INET, true).ok()? == *value;
             (network, is_equal)
+        }
+        (Value::Logical(bits), to) if bits.data_type() == VARBIT && to.without_length() == BIT => {
+            (cast(value.clone(), &BIT, false).ok()?, true)
         }
         (Value::Array(array), DataType::Array(element)) if array.element() == element => {
             (value.clone(), true)

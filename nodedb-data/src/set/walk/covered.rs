@@ -3,7 +3,7 @@
 //! Rows that tie are equal in all these columns, so they need no order. The entries show the applied state, so there is a
 //! result only if no row has changed since the snapshot.
 
-use arrow::array::RecordBatch;
+use arrow::array::{BinaryBuilder, RecordBatch};
 use nodedb_bridge::expression::Input;
 use nodedb_bridge::op::ordered::readable_key;
 use nodedb_bridge::plan::{Output, OutputColumn, SetQuery};
@@ -18,6 +18,10 @@ use crate::set::context::Context;
 use crate::set::group::GroupInputs;
 use crate::set::ordered::OrderSource;
 use crate::set::part::{Part, index_of};
+use crate::set::send::with_keys;
+
+/// The most bytes of all encoded keys of a page.
+const KEY_BYTES_MAX: usize = 128 << 10;
 
 /// A page that the entries of an index can answer.
 pub(in crate::set) struct Page {
@@ -25,6 +29,8 @@ pub(in crate::set) struct Page {
     sorted: Vec<usize>,
     /// The table columns of the output.
     shown: Vec<usize>,
+    /// The position of the encoded key in the output. The receiver merges the cores' rows by it.
+    key_at: Option<usize>,
     limit: usize,
 }
 
@@ -40,9 +46,14 @@ impl Page {
             OrderSource::Key => (None, table.key.len()),
             OrderSource::Index { index, columns, .. } => (index, columns),
         };
-        if !(1..=count).contains(&output.len())
+        // An entry of the key index is the encoded key.
+        let is_key = |column: &OutputColumn| index.is_none() && *column == OutputColumn::Key;
+        let key_at = output.iter().position(is_key);
+        if !(1..=count).contains(&(output.len() - usize::from(key_at.is_some())))
             || limit > threshold(LIMIT_MAX, 4)
             || table.engine.has_columns()
+            // Changes of hidden rows would decide where its batches end (S1).
+            || query.hints.is_oblivious
             || parts.iter().any(|part| part.is_observable)
         {
             return Ok(None);
@@ -53,7 +64,9 @@ impl Page {
             None => return Ok(None),
         };
         sorted.truncate(count);
-        let shown = output.iter().map(|column| match column {
+        let others = output.iter().enumerate();
+        let others = others.filter(|(at, _)| Some(*at) != key_at);
+        let shown = others.map(|(_, column)| match column {
             OutputColumn::Column(at) if sorted.contains(at) => Some(*at),
             _ => None,
         });
@@ -61,6 +74,7 @@ impl Page {
         Ok(shown.map(|shown| Page {
             sorted,
             shown,
+            key_at,
             limit,
         }))
     }
@@ -87,14 +101,23 @@ impl Page {
         };
         let typed = |at: &usize| (*at, table.columns[*at].data_type);
         let fields = sink.fields(self.sorted.iter().map(typed));
+        let (mut keys, mut is_full) = (self.key_at.map(|at| (at, BinaryBuilder::new())), false);
         let take = &mut |(entry, _): &OrderPosition| {
             cx.budget().spend(sink.decode(&fields, entry)?);
-            Ok(!sink.is_full())
+            is_full = sink.is_full();
+            if let Some((_, keys)) = &mut keys {
+                keys.append_value(entry);
+                is_full |= keys.values_slice().len() > KEY_BYTES_MAX;
+            }
+            Ok(!is_full)
         };
-        if !entries::merge(cx, parts, &ways, self.limit, take).await? || sink.is_full() {
+        if !entries::merge(cx, parts, &ways, self.limit, take).await? || is_full {
             return Ok(None);
         }
-        let batch = sink.batch.finish()?.project(&places);
-        batch.map(Some).map_err(failure)
+        let batch = sink.batch.finish()?.project(&places).map_err(failure)?;
+        match keys {
+            Some((at, mut keys)) => with_keys(batch, at, keys.finish()).map(Some),
+            None => Ok(Some(batch)),
+        }
     }
 }
