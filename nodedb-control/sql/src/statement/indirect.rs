@@ -128,7 +128,10 @@ fn operator_name(parser: &mut Parser) -> ParseResult<ObjectName> {
 fn other_operator(parser: &mut Parser) -> ParseResult<ObjectName> {
     match parser.ahead(0) {
         Token::SingleQuotedString(_) => Ok(crate::parse::part(&parser.string()?, operator_name)?),
-        _ if parser.eat("operator") => parser.in_parentheses(operator_name),
+        _ if parser.sees("operator (") => {
+            parser.skip();
+            parser.in_parentheses(operator_name)
+        }
         _ => operator_name(parser),
     }
 }
