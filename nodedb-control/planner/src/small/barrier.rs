@@ -35,6 +35,7 @@ impl Planner<'_> {
             passes(&e) || e.columns().len() == 1 && e.any(|e| matches!(e, Expr::Parameter(..)))
         };
         if self.is_for_all_values && planned.rows >= WEAK_ROWS && above.iter().any(passes_later) {
+            self.lacks_values = true;
             return None;
         }
         self.filter(planned, &above)

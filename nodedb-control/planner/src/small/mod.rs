@@ -113,7 +113,12 @@ fn plan_query(query: &Query, mut planner: Planner<'_>) -> Option<Arc<Node>> {
     let mut marked = query.rel.has_walk().then(|| query.rel.clone());
     marked.iter_mut().for_each(|rel| rel.mark_walks(false));
     let planned = planner.rel(marked.as_ref().unwrap_or(&query.rel), demand)?;
-    let is_wanted = mode == Mode::On || planned.total < COST_MAX;
+    let cost_max = if planner.lacks_values {
+        WEAK_ROWS
+    } else {
+        COST_MAX
+    };
+    let is_wanted = mode == Mode::On || planned.total < cost_max;
     (is_wanted && planned.depth <= DEPTH_MAX).then(|| Arc::new(planned.node))
 }
 
@@ -123,6 +128,8 @@ struct Planner<'a> {
     foreign_keys_hold: bool,
     /// Whether the query's parameters and stable calls have no values yet.
     is_for_all_values: bool,
+    /// Whether a part was refused because these values would give it a better plan. The caller may have gone on without it.
+    lacks_values: bool,
     fuel: usize,
     last_id: u32,
     /// The name of the innermost recursion around the current operator.
@@ -260,6 +267,7 @@ impl<'a> Planner<'a> {
             overflows,
             foreign_keys_hold,
             is_for_all_values: false,
+            lacks_values: false,
             fuel: FUEL,
             last_id: FIRST_ID,
             recursion: None,
