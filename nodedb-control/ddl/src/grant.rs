@@ -4,6 +4,7 @@
 
 mod default_privileges;
 mod membership;
+mod system;
 
 use std::sync::Arc;
 
@@ -440,7 +441,12 @@ async fn on_objects(
         }
         Ok::<_, Failure>(found)
     };
-    let objects = match on {
+    let granted = if passing.is_grant && !passing.option {
+        what
+    } else {
+        &[]
+    };
+    let objects = match &system::other_objects(&catalog, on, granted)? {
         Objects::Tables(names) | Objects::Sequences(names) => relations(names)?,
         Objects::Schemas(names) => names.iter().map(schema).collect::<Result<_>>()?,
         Objects::Databases(names) => names.iter().map(database).collect::<Result<_>>()?,

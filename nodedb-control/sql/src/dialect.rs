@@ -237,7 +237,7 @@ impl Dialect for NodeDialect {
         if let Some(argument) = crate::graph_table::argument(parser) {
             return Some(argument);
         }
-        if parser.sees("(")
+        if matches!(parser.ahead(0), Token::LParen | Token::Placeholder(_))
             && let Some(row) = expanded_row(parser)
         {
             return Some(row);
@@ -535,7 +535,7 @@ fn symmetric_range(
     }))
 }
 
-/// `(row).*` and `(row).field.*`, which sqlparser allows only after a name. It becomes a last step of access.
+/// `(row).*`, `$1.*` and `(row).field.*`, which sqlparser allows only after a name. It becomes a last step of access.
 fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let tokens = (parser.index()..).map(|at| &parser.token_at(at).token);
     let mut tokens = tokens.filter(|token| !matches!(token, Token::Whitespace(_)));
@@ -560,6 +560,8 @@ fn expanded_row(parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
     let mut parse = || {
         let mut row = for_hook(if select::is_subquery(parser, 0) {
             select::enclosed(parser).map(Expr::Subquery)
+        } else if !parser.sees("(") {
+            Ok(Expr::Nested(Box::new(Expr::Value(parser.parse_value()?))))
         } else {
             parser
                 .in_parentheses(Grammar::expr)

@@ -66,11 +66,12 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                             Token::SingleQuotedString(text)
                             | Token::SingleQuotedByteStringLiteral(text)
                             | Token::HexStringLiteral(text),
-                        ..
+                        span: whole,
                     },
                 ],
             ) if is_new_line => {
                 text.push_str(&more);
+                whole.end = span.end;
                 is_new_line = false;
                 continue;
             }

@@ -24,6 +24,7 @@ const CONSTRUCTS: &[(&str, &str)] = &[
     ("using ~", "sorting with this operator"),
     ("using operator (", "sorting with this operator"),
     (":: setof _", "a cast to a set"),
+    ("] . *", ".* directly after a subscript"),
     (". * ::", "a cast of .* in the arguments of a call"),
     (". * is", "a test of .* in the arguments of a call"),
 ];

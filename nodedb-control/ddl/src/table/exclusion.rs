@@ -62,11 +62,10 @@ pub(super) async fn prepare_primary(
 
 /// The part of a constraint's default name that stands for one of its elements.
 fn label(element: &Element) -> Result<String> {
-    match &element.value {
-        Expr::Identifier(column) => fold(column),
-        Expr::Function(call) => nodedb_sql::name::qualified(&call.name).map(|(_, name)| name),
-        _ => Ok("expr".to_owned()),
-    }
+    Ok(match nodedb_query::output_name(&element.value) {
+        label if label == "?column?" => "expr".to_owned(),
+        label => label,
+    })
 }
 
 /// Adds an `EXCLUDE` or a deferrable `UNIQUE` constraint to a table, and checks the existing rows. It does nothing for

@@ -83,6 +83,14 @@ pub fn expand(create: &CreateTable, ddl: &DdlContext) -> Result<Expanded> {
                 .iter()
                 .map(|(name, t)| plain(&Column::new(name.clone(), *t), &catalog))
                 .collect(),
+            None if access.is_none()
+                && catalog
+                    .user_type(&catalog.type_name(&like.source)?)
+                    .is_some() =>
+            {
+                let (_, columns) = super::typed::composite(&catalog, &like.source)?;
+                columns.iter().map(|own| plain(own, &catalog)).collect()
+            }
             None => {
                 let copied = Copied {
                     source: catalog.require(&source)?,

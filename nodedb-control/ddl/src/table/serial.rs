@@ -36,10 +36,10 @@ fn serial_type(written: &ast::DataType) -> Option<ast::DataType> {
     let ast::DataType::Custom(name, modifiers) = written else {
         return None;
     };
-    if !modifiers.is_empty() {
+    let ((None, name), []) = (nodedb_sql::name::qualified(name).ok()?, &modifiers[..]) else {
         return None;
-    }
-    Some(match name.to_string().to_ascii_lowercase().as_str() {
+    };
+    Some(match name.as_str() {
         "smallserial" | "serial2" => ast::DataType::SmallInt(None),
         "serial" | "serial4" => ast::DataType::Integer(None),
         "bigserial" | "serial8" => ast::DataType::BigInt(None),

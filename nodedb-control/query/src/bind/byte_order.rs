@@ -5,7 +5,7 @@ use nodedb_expr::function::byte_order::{ROW_IMAGE, text_comparison};
 use nodedb_expr::function::resolve::undefined;
 use nodedb_sql::extension::SortOperator;
 use nodedb_types::datatype::table::citext::CITEXT;
-use nodedb_types::{DataType, Result};
+use nodedb_types::{DataType, Failure, Result};
 
 use super::state::Statement;
 use super::{Binder, collation, record, type_of};
@@ -24,6 +24,12 @@ pub(super) fn comparison(
     let (Some(op), [l, r]) = (text_comparison(symbol), operands) else {
         return Ok(None);
     };
+    if operands
+        .iter()
+        .all(|e| matches!(type_of(e), Some(DataType::Record(_))))
+    {
+        return Err(Failure::unsupported(format!("{symbol} between rows")));
+    }
     if !operands.iter().filter_map(type_of).all(is_text) {
         return Ok(None);
     }

@@ -70,7 +70,7 @@ use layout::Layout;
 pub(crate) use deparse::{built_in_operands, has_built_in_cast};
 pub use literal::ObjectLiteral;
 pub(crate) use lookup::{namespace_names, relation_oid};
-pub(crate) use monitoring::is_secret;
+pub use monitoring::is_secret;
 pub(crate) use pg_class::SYSTEM_COLUMNS;
 pub(crate) use pg_stats::{ancestors, visible_statistics};
 pub(crate) use privilege::Lookup;

@@ -64,7 +64,7 @@ pub(super) fn is_extension_view(name: &str) -> bool {
 
 /// Whether the `pg_catalog` table `name` contains password verifiers. Only superusers and members of
 /// `pg_read_all_data` may read such a table.
-pub(crate) fn is_secret(name: &str) -> bool {
+pub fn is_secret(name: &str) -> bool {
     ["pg_authid", "pg_shadow"].contains(&name)
 }
 

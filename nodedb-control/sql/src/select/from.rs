@@ -294,11 +294,20 @@ pub(super) fn begins_qualify(parser: &Parser) -> bool {
             || is_any(next, "left right") && *parser.ahead(2) == Token::LParen)
 }
 
+/// Whether the statement has `word` before a period. It is the name of a relation then.
+fn is_qualifier(parser: &Parser, word: &str) -> bool {
+    let token = |at: usize| &parser.token_at(at).token;
+    let mut places = (0..).take_while(|at| *token(*at) != Token::EOF);
+    places.any(|at| is(token(at), word) && is(token(at + 1), "."))
+}
+
 fn alias(parser: &mut Parser) -> ParseResult<Option<TableAlias>> {
     let explicit = parser.eat("as");
     let is_clause = |parser: &Parser| {
         is_any(parser.ahead(0), RESERVED)
-            || parser.sees("asof") && is_any(parser.ahead(1), "join left")
+            || parser.sees("asof")
+                && is_any(parser.ahead(1), "join left")
+                && !is_qualifier(parser, "asof")
             || parser.sees("match_condition (") && !is_any(parser.ahead(3), ", )")
             || begins_qualify(parser)
                 && !(parser.sees("qualify (") && is_any(parser.ahead(3), ", )"))
