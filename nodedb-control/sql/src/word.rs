@@ -75,7 +75,8 @@ pub(crate) fn clear_keywords(tokens: &mut [TokenWithSpan]) {
                 let type_name = before(if *before(1) == Token::RParen { 4 } else { 1 });
                 is_any(type_name, "time timestamp") && is_any(next, "no data check local cascaded")
             }
-            Keyword::COLLATE => ends_item(next),
+            // A label follows an expression. The piece of a template between two parts has none.
+            Keyword::COLLATE => at > 0 && ends_item(next),
             Keyword::UNBOUNDED => matches!(next, Token::LParen | Token::Period),
             // The schema of a type.
             keyword if is_type(keyword) => {
