@@ -69,11 +69,14 @@ MORE_KEYS = [
     "bigint[]",
     "text[]",
 ]
+# Each of these has a type of its own name.
+EXTENSIONS = ["citext", "hstore", "ltree"]
 # Values that several types can read, so that keys of different types match or nearly match.
 KEYS = samples.words(
-    "1|2|3|2.5|0.1|16777217|40000|5000000000|-1|a|b|a |ab|101|ok|sad|2020-01-01|2020-01-02|2020-01-02 12:00|12:00|13:00|"
+    "1|2|3|2.5|0.1|16777217|40000|5000000000|-1|a|A|b|a |ab|a=>1|101|ok|sad|2020-01-01|2020-01-02|2020-01-02 12:00|12:00|13:00|"
     "12:00+02|10.0.0.0/8|10.0.0.1/8|10.0.0.2|08:00:2b:01:02:03|08:00:2b:ff:fe:01:02:03|08:00:2b:01:02:03:04:05|{1}|{2}"
 )
+IDENTIFIERS = re.compile("oid|reg[a-z]+")
 ACTIONS = [
     "ON DELETE CASCADE ON UPDATE CASCADE",
     "ON DELETE SET NULL ON UPDATE SET NULL",
@@ -97,7 +100,7 @@ def plain(type_name):
 class Catalog(Comparison):
     def __init__(self, arguments):
         super().__init__(arguments)
-        self.rng = random.Random(arguments.seed)
+        self.rng, self.values = random.Random(arguments.seed), {}
         self.types = {
             name
             for name, is_pseudo in self.rows(TYPES)
@@ -114,6 +117,9 @@ class Catalog(Comparison):
     def run(self, statement):
         for session in (self.reference, self.own):
             session.ask(statement)
+
+    def succeeds(self, statement):
+        return not self.reference.ask(statement).state and not self.own.ask(statement).state
 
     def judge(self, family, title):
         """Counts a member by the problems since the last call."""
@@ -185,11 +191,16 @@ class Catalog(Comparison):
             self.judge("orderings", title)
 
     def key_values(self, type_name):
-        found = [literal(value, plain(type_name)) for value in [*KEYS, *samples.SAMPLES.get(type_name, [])[:2]]]
-        return [value for value in found if not self.reference.ask(f"SELECT {value}").state]
+        """The values that both servers read. The samples of identifiers have other OIDs on each."""
+        if type_name not in self.values:
+            own = [] if IDENTIFIERS.fullmatch(type_name) else samples.SAMPLES.get(type_name, [])[:2]
+            found = [literal(value, plain(type_name)) for value in [*KEYS, *own]]
+            self.values[type_name] = [value for value in found if self.succeeds(f"SELECT {value}")]
+        return self.values[type_name]
 
     def foreign_keys(self):
-        types = [*sorted(name for name in self.types if not CALLABLE.fullmatch(name)), *MORE_KEYS]
+        types = [*sorted(name for name in self.types if not CALLABLE.fullmatch(name)), *MORE_KEYS, *EXTENSIONS]
+        self.run("; ".join(f"CREATE EXTENSION {name}" for name in EXTENSIONS))
         columns = ", ".join(f"c{at} {plain(name)}" for at, name in enumerate(types))
         self.run(f"CREATE TABLE every_type ({columns}); SET TimeZone = 'Asia/Tokyo'")
         for parent in types:
@@ -217,20 +228,21 @@ class Catalog(Comparison):
         """Creates the table `keys` in a random form. Some types cannot be partition keys."""
         for layout in self.rng.sample(LAYOUTS, len(LAYOUTS)):
             statement = f"DROP TABLE IF EXISTS keys; {layout.format(plain(type_name))}"
-            if not self.reference.ask(statement).state and not self.own.ask(statement).state:
+            if self.succeeds(statement):
                 return
 
     def enforce(self, child, parent):
         """Checks of new and of existing rows, and each action, with and without an index on the referencing column."""
         keys, values = self.key_values(parent), self.key_values(child)
         self.create_keys(parent)
+        column = "k::oid" if IDENTIFIERS.fullmatch(child) else "k"
+        shown = f"SET CONSTRAINTS ALL IMMEDIATE; SELECT n, {column} FROM child ORDER BY n"
         script = [f"CREATE TABLE child (n int PRIMARY KEY, k {plain(child)})"]
         script += [f"INSERT INTO keys VALUES ({key})" for key in keys[::2] + keys[1:2]]
         for action in self.rng.sample(ACTIONS, 3 if self.arguments.share == 1 else 1):
             constraint = f"ALTER TABLE child ADD CONSTRAINT joined FOREIGN KEY (k) REFERENCES keys (k) {action}"
             script += [constraint, *(f"INSERT INTO child VALUES ({n}, {value})" for n, value in enumerate(values))]
             script += [f"ALTER TABLE child DROP CONSTRAINT joined; {constraint}"]
-            shown = "SET CONSTRAINTS ALL IMMEDIATE; SELECT n, k FROM child ORDER BY n"
             for key in self.rng.sample(keys, min(len(keys), 4)):
                 update = f"UPDATE keys SET k = {self.rng.choice(keys)} WHERE k = {key}"
                 for write in (f"DELETE FROM keys WHERE k = {key}", update):

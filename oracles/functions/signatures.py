@@ -174,7 +174,9 @@ class Overload:
     def samples_at(self, types, at):
         if types[at] == "cstring" and self.result in samples.SAMPLES:
             return [
-                value.removeprefix("=B").strip("'") for value in samples.SAMPLES[self.result] if "::" not in value
+                value.removeprefix("=B").strip("'")
+                for value in samples.SAMPLES[self.result]
+                if not re.search("::|SELECT", value)
             ] + ["x"]
         for names, type_name, position, values in samples.ARGUMENTS:
             is_type = type_name == types[at] or re.fullmatch(type_name.replace("[]", r"\[\]"), types[at])
@@ -266,7 +268,10 @@ class Comparison:
                 self.compare(overload.select(arguments[values]), is_unstable, answers[values])
         if good and types and not overload.returns_record and not self.problems:
             call = overload.call([f"c{at}" for at in range(len(types))])
-            self.compare(f"SELECT {call} {over_rows(types, good)} ORDER BY n", is_unstable or overload.returns_set)
+            # No column has the type `cstring`.
+            if "cstring" not in types:
+                rows = over_rows(types, good)
+                self.compare(f"SELECT {call} {rows} ORDER BY n", is_unstable or overload.returns_set)
             untyped = overload.select([*arguments[good[0]][:-1], literal(good[0][-1])])
             if not (expected := self.reference.ask(untyped)).state:
                 self.compare(untyped, is_unstable, expected)

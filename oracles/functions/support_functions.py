@@ -41,9 +41,12 @@ WHERE (pronamespace = 'pg_catalog'::regnamespace OR probin IN ('$libdir/hstore',
 OF_EXTENSIONS = """akeys avals defined delete exist hstore hstore_cmp hstore_to_array hstore_to_json hstore_to_json_loose
 hstore_to_jsonb hstore_to_jsonb_loose hstore_to_matrix index isdefined isexists lca ltree2text ltree_cmp nlevel
 populate_record slice subltree subpath tconvert text2ltree""".split()
-# Operators that the server has only as functions, and functions whose operation the catalog does not show.
+# Operators that the server has only as functions, and functions whose operation the catalog does not show
+# or that always fail.
 OPERATIONS = {"call @": "call abs", "call |/": "call sqrt", "call ||/": "call cbrt"}
 BY_NAME = {
+    "aclinsert": "",
+    "aclremove": "",
     "anyenum_out": "output",
     "enum_out": "output",
     "enum_send": "send",
@@ -51,10 +54,8 @@ BY_NAME = {
     "int4inc": "add 1",
     "int8dec": "add -1",
     "int8inc": "add 1",
-    "multirange_intersect_agg_transfn": "call *",
     "notlike": "call !~~",
     "numeric_inc": "add 1",
-    "range_intersect_agg_transfn": "call *",
 }
 
 

@@ -473,6 +473,18 @@ pub(super) static FUNCTIONS: &[Function] = &[
         "the parts between matches, with flags",
     ),
     row(
+        "similar_escape",
+        &[TEXT, TEXT],
+        TEXT_TYPE,
+        |values| match values {
+            [Value::Null, _] => Ok(Value::Null),
+            [_, Value::Null] => similar_to_escape(&values[..1]),
+            _ => similar_to_escape(values),
+        },
+        "`similar_to_escape` as old dumps have it: NULL stands for the usual escape character",
+    )
+    .sees_null(),
+    row(
         "similar_to_escape",
         &[TEXT],
         TEXT_TYPE,

@@ -13,6 +13,7 @@ use nodedb_expr::function::{Argument, Function, overloads};
 use nodedb_sql::extension::SortOperator;
 use nodedb_types::datatype::table::range::Kind;
 use nodedb_types::datatype::table::string::{ACLITEM, CHAR};
+use nodedb_types::value::Element;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
 use sqlparser::tokenizer::Span;
 
@@ -39,6 +40,11 @@ pub(super) fn call(binder: &mut Binder<'_>, name: &str, given: &[Expr]) -> Resul
     match (name, given.len()) {
         ("position", 2) => return apply(binder, "strpos", given.to_vec()).map(Some),
         ("like", 2) => return apply(binder, "~~", given.to_vec()).map(Some),
+        ("jsonb_delete", 3..) if takes_keys(given) => {
+            let keys = binder.packed(given[1..].to_vec(), Element::Text(None))?;
+            let document = binder.coerce(given[0].clone(), DataType::Jsonb)?;
+            return apply(binder, "-", vec![document, keys]).map(Some);
+        }
         _ => {}
     }
     let Some(all) = BY_NAME.get(name) else {
@@ -66,6 +72,12 @@ pub(super) fn call(binder: &mut Binder<'_>, name: &str, given: &[Expr]) -> Resul
         Some(call) => Ok(Some(call)),
         None => Err(Failure::unsupported(format!("{name}()"))),
     }
+}
+
+/// Whether these are the arguments of `jsonb_delete(jsonb, VARIADIC text[])`.
+fn takes_keys(given: &[Expr]) -> bool {
+    let fits = |e: &Expr, to| type_of(e).is_none_or(|from| casts_implicitly(from, to));
+    fits(&given[0], DataType::Jsonb) && given[1..].iter().all(|e| fits(e, TEXT))
 }
 
 /// The type that a parameter has in a call. `None` leaves it to the operator.
