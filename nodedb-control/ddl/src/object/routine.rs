@@ -14,6 +14,7 @@ use nodedb_query::{BindContext, CallSite, declared_type};
 use nodedb_sql::name;
 use nodedb_sql::statement::routine::{Alteration, CreateRoutine, RoutineStatement, Signature};
 use nodedb_transaction::catalog::Snapshot;
+use nodedb_transaction::catalog::body::BodyNames;
 use nodedb_transaction::catalog::dependency::{Address, Edge, Part, edges_to};
 use nodedb_transaction::catalog::object::{Kind, Object};
 use nodedb_transaction::catalog::pending::Change;
@@ -415,10 +416,10 @@ pub(crate) async fn change(
     // The body of a routine is not rewritten, whether it is a caller itself or is inlined into one.
     let kept = callers_of_routine(&ddl.catalog(), &new);
     let is_lost = |caller: &&Address| match caller {
-        // An operator or a cast has the id of its function.
+        // An operator or a cast has the id of its function, so the bodies that use them lack its name.
         Address::Object(Kind::Routine, key) => before
             .routine(key)
-            .is_none_or(|own| own.function() != Some(old.id)),
+            .is_none_or(|own| own.function().is_none() && BodyNames::of(own).has(&old.name)),
         _ => !kept.contains(caller),
     };
     if let Some(caller) = callers.iter().find(is_lost) {

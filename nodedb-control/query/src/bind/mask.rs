@@ -127,9 +127,9 @@ pub(super) fn hide(
     } else {
         Vec::from_iter(authors.iter().map(|id| Arc::new(catalog.authority(*id))))
     };
-    let (view, is_in_policy) = (binder.source.view.as_ref(), !authors.is_empty());
-    let lender = view.filter(|view| !view.options.is_invoker() && !is_in_policy);
-    let lender = lender.map(|view| catalog.authority(view.access.owner));
+    let is_in_policy = !authors.is_empty();
+    let lender = binder.lender().filter(|_| !is_in_policy);
+    let lender = lender.map(|role| catalog.authority(role));
     for at in table.policies.masks.keys().copied() {
         let hides = |who: &Authority| {
             table.masks_column(at, who) && !who.unrestricted_tables.contains(&table.name)

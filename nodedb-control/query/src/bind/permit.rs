@@ -164,17 +164,17 @@ impl Binder<'_> {
     /// Returns the role whose privileges apply. Inside a view without `security_invoker`, that is the view's owner.
     /// So it is in the action of a rule. Otherwise it is the statement's role.
     pub(super) fn who(&self) -> Arc<Authority> {
-        match self
-            .source
-            .view
-            .as_ref()
-            .filter(|view| !view.options.is_invoker())
-        {
-            Some(view) => Arc::new(self.context.catalog.authority(view.access.owner)),
-            None if let (Some(role), None) = (self.source.lender, &self.source.view) => {
-                Arc::new(self.context.catalog.authority(role))
-            }
+        match self.lender() {
+            Some(role) => Arc::new(self.context.catalog.authority(role)),
             None => self.context.catalog.who(),
+        }
+    }
+
+    /// The owner of the view or the rule whose privileges apply in place of those of the statement's role.
+    pub(super) fn lender(&self) -> Option<RoleId> {
+        match &self.source.view {
+            Some(view) => (!view.options.is_invoker()).then_some(view.access.owner),
+            None => self.source.lender,
         }
     }
 

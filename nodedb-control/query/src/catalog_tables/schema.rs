@@ -188,13 +188,17 @@ fn updatable(snapshot: &Snapshot, view: &Arc<View>) -> Vec<bool> {
 fn views(snapshot: &Snapshot) -> Vec<Row> {
     let who = snapshot.catalog.who();
     let row = |view: Arc<View>| {
-        let is_writable = updatable(snapshot, &view).contains(&true);
+        let takes = |event| {
+            let binder = &snapshot.binder;
+            let columns = binder.updatable_columns(&view, event, false, &snapshot.context());
+            columns.is_some_and(|all| all.contains(&true))
+        };
         let own = row! {
             // Only its owner sees what it reads.
             view_definition: view.access.is_owned_by(&who).then(|| snapshot.printed_view(&view, Layout::of(false))),
             check_option: view.options.check.map_or("none", CheckOption::name).to_uppercase(),
-            is_updatable: yes_or_no(is_writable),
-            is_insertable_into: yes_or_no(is_writable),
+            is_updatable: yes_or_no(takes(Event::Update) && takes(Event::Delete)),
+            is_insertable_into: yes_or_no(takes(Event::Insert)),
             is_trigger_updatable: yes_or_no(view.has_instead_of(Event::Update)),
             is_trigger_deletable: yes_or_no(view.has_instead_of(Event::Delete)),
             is_trigger_insertable_into: yes_or_no(view.has_instead_of(Event::Insert)),

@@ -8,6 +8,7 @@ use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::name::{PG_CATALOG, name_parts, schema_and_name};
 use nodedb_expr::routine::indirect::{CastContext, Indirect};
 use nodedb_expr::routine::{Declared, Form, Mode, Parameter, Routine, RoutineKind};
+use nodedb_planner::plan::Command;
 use nodedb_sql::statement::indirect::{CastMethod, Definition, Operator};
 use nodedb_types::datatype::table::json::JSON;
 use nodedb_types::schema::View;
@@ -247,6 +248,17 @@ fn event_of(action: &ast::Statement) -> Option<Event> {
     }
 }
 
+/// Replaces the error about an unknown table `old` or `new` by one that gives the reason.
+fn about_lacking_row(failure: Failure, event: Event) -> Failure {
+    let row = match event {
+        Event::Insert if failure.message().ends_with("table \"old\"") => "OLD",
+        Event::Delete if failure.message().ends_with("table \"new\"") => "NEW",
+        _ => return failure,
+    };
+    let message = format!("ON {} rule cannot use {row}", event.name());
+    Failure::new(SqlState::InvalidObjectDefinition, message)
+}
+
 fn rule(
     binder: &mut Binder<'_>,
     routine: &mut Routine,
@@ -269,7 +281,8 @@ fn rule(
     let (variables, fields) = (Arc::new(variables), super::fields_of(callee.parameters[0]));
     let (mut lists, mut has_returning) = (0, false);
     for action in actions {
-        let text = body::resolved(routine, action, binder.context)?;
+        let text = body::resolved(routine, action, binder.context);
+        let text = text.map_err(|failure| about_lacking_row(failure, event))?;
         routine.source.extend([" ", &text, ";\n"]);
         let columns = bind_with(action, &variables, binder.context)?.columns;
         if columns.is_empty() || event_of(action).is_none() {
@@ -304,6 +317,24 @@ fn rule(
     })
 }
 
+pub(in crate::bind) fn event_of_command(command: Command) -> Option<Event> {
+    match command {
+        Command::Insert => Some(Event::Insert),
+        Command::Update => Some(Event::Update),
+        Command::Delete => Some(Event::Delete),
+        _ => None,
+    }
+}
+
+pub(in crate::bind) fn rule_for<'a>(
+    context: &'a BindContext<'_>,
+    view: &View,
+    event: Event,
+) -> Option<&'a Arc<Routine>> {
+    let mut all = context.catalog.indirect_routines().iter();
+    all.find(|own| own.rule() == Some((&view.name, event)))
+}
+
 /// The rule that replaces a write to a view, in the form of an `INSTEAD OF` trigger. The session runs its actions for each row.
 pub(in crate::bind) fn trigger_of_rule(
     binder: &mut Binder<'_>,
@@ -311,8 +342,7 @@ pub(in crate::bind) fn trigger_of_rule(
     event: Event,
 ) -> Result<Option<Arc<Trigger>>> {
     let context = binder.context;
-    let mut all = context.catalog.indirect_routines().iter();
-    let found = all.find(|own| own.rule() == Some((&view.name, event)));
+    let found = rule_for(context, view, event);
     let Some(rule) = found.filter(|_| !context.session.inputs.is_replica) else {
         return Ok(None);
     };
@@ -340,26 +370,32 @@ pub(in crate::bind) fn trigger_of_rule(
     })))
 }
 
+/// The rule that [`trigger_of_rule`] has given to the target of a write.
+pub(in crate::bind) fn rule_of<'a>(
+    context: &'a BindContext<'_>,
+    target: &Collection,
+) -> Option<&'a Arc<Routine>> {
+    let trigger = target.triggers.first()?;
+    let mut all = context.catalog.indirect_routines().iter();
+    all.find(|own| own.id == trigger.id)
+}
+
 /// Fails with 0A000 if a write with `RETURNING` is replaced by a rule that returns no rows.
 pub(in crate::bind) fn check_returning(
     context: &BindContext<'_>,
     target: &Collection,
 ) -> Result<()> {
-    for own in context.catalog.indirect_routines() {
-        if let Some(Indirect::Rule {
-            event,
-            has_returning: false,
-        }) = own.attributes.indirect
-            && target.triggers.iter().any(|trigger| trigger.id == own.id)
-        {
-            let (event, name) = (event.name(), &target.name);
-            let message = format!("cannot perform {event} RETURNING on relation \"{name}\"");
-            return Err(
-                Failure::new(SqlState::FeatureNotSupported, message).with_hint(format!(
-                    "You need an unconditional ON {event} DO INSTEAD rule with a RETURNING clause."
-                )),
-            );
-        }
-    }
-    Ok(())
+    let rule = rule_of(context, target).and_then(|own| own.attributes.indirect.as_ref());
+    let Some(Indirect::Rule {
+        event,
+        has_returning: false,
+    }) = rule
+    else {
+        return Ok(());
+    };
+    let (event, name) = (event.name(), &target.name);
+    let message = format!("cannot perform {event} RETURNING on relation \"{name}\"");
+    let hint =
+        format!("You need an unconditional ON {event} DO INSTEAD rule with a RETURNING clause.");
+    Err(Failure::new(SqlState::FeatureNotSupported, message).with_hint(hint))
 }

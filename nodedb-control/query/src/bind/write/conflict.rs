@@ -18,6 +18,7 @@ use super::arbiter;
 use super::check_query::Conditions;
 use super::target::Target;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope};
+use crate::bind::routine::indirect;
 use crate::bind::{Binder, policy};
 
 #[derive(Clone)]
@@ -103,6 +104,11 @@ impl Binder<'_> {
         let on = match on {
             None => {
                 return Ok(Conflict::none());
+            }
+            Some(_) if indirect::rule_of(self.context, &written.scan.collection).is_some() => {
+                return Err(Failure::unsupported(
+                    "ON CONFLICT for a view with an INSERT rule",
+                ));
             }
             Some(ast::OnInsert::OnConflict(on)) => on,
             Some(_) => {

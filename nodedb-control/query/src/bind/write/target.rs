@@ -27,7 +27,7 @@ use crate::bind::from::named;
 use crate::bind::history::not_versioned;
 use crate::bind::name::{NamedColumn, NamedRelation, Scope, fold_case};
 use crate::bind::permit::Relation;
-use crate::bind::routine::indirect::trigger_of_rule;
+use crate::bind::routine::indirect::{event_of_command, rule_for, trigger_of_rule};
 use crate::bind::{Binder, define, mask, partition, policy, resolve, variable, view};
 use crate::context::BindContext;
 
@@ -84,6 +84,9 @@ pub fn updatable_columns(
     let mut binder = Binder::new(context, &[]);
     binder.definition.begin().is_view = true;
     binder.definition.begin().ignores_triggers = !with_triggers;
+    if event_of_command(command).is_some_and(|event| rule_for(context, view, event).is_some()) {
+        return Ok(vec![true; view.columns.len()]);
+    }
     let target = binder.view_target(view, command)?;
     let positions = target.views.iter().take(1).flat_map(|v| &v.positions);
     Ok(positions.map(Option::is_some).collect())
@@ -387,12 +390,7 @@ impl Binder<'_> {
         is_only: bool,
     ) -> Result<Option<Target>> {
         if let Some(view) = self.context.catalog.view(name) {
-            let event = match command {
-                Command::Insert => Some(Event::Insert),
-                Command::Update => Some(Event::Update),
-                Command::Delete => Some(Event::Delete),
-                _ => None,
-            };
+            let event = event_of_command(command);
             let rule = event.map(|event| trigger_of_rule(self, &view, event));
             let (rule, is_read) = (rule.transpose()?.flatten(), event != Some(Event::Insert));
             let is_replica = self.context.session.inputs.is_replica;
