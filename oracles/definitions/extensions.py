@@ -3,6 +3,7 @@
 visibility  Each name that a built-in extension adds to PostgreSQL's catalog is absent until CREATE EXTENSION, is then only
             in the extension's schema, and is absent again after DROP EXTENSION.
 scripts     The statements of extensions.sql have the same answers, with the extensions in FILES.
+additions   The partitions, foreign keys, streams and privileges that a user has given members are the same after a dump.
 copies      Those extensions are the same after kill -9, in a copy of the database, after each kind of dump, in a restored
             backup without the folder, and on another node of a cluster.
 
@@ -68,6 +69,16 @@ CREATE OR REPLACE FUNCTION planted() RETURNS int LANGUAGE sql AS 'SELECT 1';""",
     "commits--1.sql": "CREATE TABLE early (); COMMIT;",
     "sly.control": "default_version = 1\nsuperuser = false\n",
     "sly--1.sql": "ALTER ROLE plain SUPERUSER;",
+    # Neither their names nor their ages give the order in which these can be installed.
+    "diary.control": "default_version = 1\nrequires = base\n",
+    "diary--2.control": "requires = 'base, paper'\n",
+    "diary--1.sql": """CREATE TABLE days (id int PRIMARY KEY); CREATE TABLE plans (day int REFERENCES days);
+CREATE TABLE entries (day int PRIMARY KEY) PARTITION BY LIST (day); GRANT SELECT ON days, plans TO PUBLIC;
+SELECT pg_extension_config_dump('plans', ''); SELECT pg_extension_config_dump('days', '');
+SELECT pg_extension_config_dump('entries', '');""",
+    "diary--1--2.sql": "",
+    "paper.control": "default_version = 1\nrequires = base\n",
+    "paper--1.sql": "",
 }
 OBJECTS = """SELECT kind, name, nspname FROM (
     SELECT 'function', proname, pronamespace FROM pg_proc UNION SELECT 'type', typname, typnamespace FROM pg_type
@@ -82,6 +93,17 @@ STATE = [
     LEFT JOIN pg_namespace n ON n.oid = objid WHERE deptype = 'e' ORDER BY 1""",
     "SELECT *, (SELECT last_value >= 2 FROM s.items_id_seq) FROM s.items ORDER BY id",
     "SELECT * FROM mine",
+]
+ADDITIONS = """CREATE EXTENSION diary CASCADE; CREATE EXTENSION paper; ALTER EXTENSION diary UPDATE TO '2';
+    REVOKE SELECT ON plans FROM PUBLIC;
+    CREATE TABLE mondays PARTITION OF entries FOR VALUES IN (1); CREATE TABLE marks (day int REFERENCES entries);
+    INSERT INTO days VALUES (1); INSERT INTO plans VALUES (1); INSERT INTO entries VALUES (1); INSERT INTO marks VALUES (1)"""
+ADDED = [
+    "SELECT extname, extversion FROM pg_extension ORDER BY 1",
+    "SELECT * FROM plans, entries, marks",
+    "SELECT conname FROM pg_constraint WHERE conrelid = 'marks'::regclass ORDER BY 1",
+    "SELECT relname, relacl::text FROM pg_class WHERE relname IN ('days', 'plans') ORDER BY 1",
+    "SELECT name, relid::regclass::text FROM ndb_streams ORDER BY 2",
 ]
 
 
@@ -174,6 +196,27 @@ def copies(server, peer, folder):
         yield "cluster", expected, got
 
 
+def additions(server):
+    """What a user has added to the members of extensions is in the dump, in an order that loads."""
+    with connect(server.url()) as connection:
+        connection.execute("CREATE DATABASE added")
+        connection.execute("CREATE DATABASE loaded")
+    with connect(server.url("added")) as connection:
+        connection.execute(ADDITIONS)
+        connection.execute("CREATE CHANGE STREAM changes ON days, marks")
+    run(
+        server.ndb,
+        "load",
+        "--url",
+        server.url("loaded"),
+        "-",
+        input=run(server.ndb, "dump", "--url", server.url("added")),
+    )
+    with connect(server.url("added")) as source, connect(server.url("loaded")) as target:
+        for sql in ADDED:
+            yield sql, source.execute(sql).fetchall(), answer(target, sql)
+
+
 def compare(family, members):
     """Prints the differences and the counts. Returns the number of differences."""
     counts = collections.Counter()
@@ -199,6 +242,7 @@ def main():
         with Postgres(settings=settings) as peer, Server(ndb, cores=2, options=["--extension-dir", folder]) as server:
             with connect(peer.url()) as ref, connect(server.url()) as dut:
                 differences = compare("visibility", visibility(ref, dut)) + compare("scripts", scripts(ref, dut))
+            differences += compare("additions", additions(server))
             return differences + compare("copies", copies(server, peer, folder)) > 0
 
 

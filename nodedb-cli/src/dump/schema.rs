@@ -65,6 +65,9 @@ const INCREMENTAL: &str = "incremental=true";
 struct Definitions {
     sequences: Vec<Row>,
     tables: Vec<Row>,
+    /// The tables and views that extensions create. Partitions and streams of the dump may name them.
+    member_tables: Vec<Row>,
+    member_views: Vec<Row>,
     columns: Vec<Row>,
     constraints: Vec<Row>,
     indexes: Vec<Row>,
@@ -241,6 +244,7 @@ impl Schema {
             super::triggers::write(client, dump, |name| all.has(name), &mut after).await?;
         let is_foreign = |sql: &str| mentions(sql, &left_out);
         access::write_policies(client, |name| all.has(name), is_foreign, &mut after).await?;
+        super::extension::undo_grants(client, dump, &mut after).await?;
         let has_access = |name: &str| all.has(name) || members.has_relation(name);
         access::write(client, dump, has_access, &routines, &mut after).await?;
         after.append(&opening)?;
@@ -289,6 +293,8 @@ impl Definitions {
         let mut all = Definitions {
             sequences: ask(client, SEQUENCES).await?,
             tables: ask(client, TABLES).await?,
+            member_tables: Vec::new(),
+            member_views: Vec::new(),
             columns: ask(client, table::COLUMNS).await?,
             constraints: ask(client, CONSTRAINTS).await?,
             indexes: ask(client, &table::indexes(INDEXES)).await?,
@@ -360,13 +366,11 @@ impl Definitions {
         let oids = members.oids();
         self.sequences
             .retain(|own| !members.has_relation(own.text(0)));
-        self.views.retain(|own| !members.has_relation(own.text(0)));
-        for rows in [
-            &mut self.tables,
-            &mut self.constraints,
-            &mut self.indexes,
-            &mut self.comments,
-        ] {
+        let tables = self.tables.extract_if(.., |own| oids.contains(own.text(0)));
+        self.member_tables = tables.collect();
+        let views = self.views.extract_if(.., |own| oids.contains(own.text(4)));
+        self.member_views = views.collect();
+        for rows in [&mut self.constraints, &mut self.indexes, &mut self.comments] {
             rows.retain(|own| !oids.contains(own.text(0)));
         }
     }
@@ -666,9 +670,13 @@ impl Definitions {
         self.indexes.iter().filter(is_left)
     }
 
+    fn tables_and_members(&self) -> impl Iterator<Item = &Row> {
+        self.tables.iter().chain(&self.member_tables)
+    }
+
     fn refers_to_partitioned(&self, key: &Row) -> bool {
         let is_target = |table: &Row| table.text(0) == key.text(5) && table.field(4).is_some();
-        key.text(1) == "f" && self.tables.iter().any(is_target)
+        key.text(1) == "f" && self.tables_and_members().any(is_target)
     }
 
     fn write_references(&self, is_due: impl Fn(&Row) -> bool, out: &mut Script) -> Result<()> {
@@ -685,11 +693,11 @@ impl Definitions {
 
     /// Until here partitions are tables of their own, so each keeps the names of its indexes and constraints.
     fn write_partitions(&self, out: &mut Script) -> Result<()> {
-        for table in &self.tables {
-            if let Some(parent) = self
-                .tables
-                .iter()
-                .find(|other| other.field(0) == table.field(5))
+        for table in self.tables_and_members() {
+            let is_parent = |other: &&Row| other.field(0) == table.field(5);
+            // A script attaches its own partitions to its own tables.
+            if let Some(parent) = self.tables_and_members().find(is_parent)
+                && (self.has(parent.text(2)) || self.has(table.text(2)))
             {
                 let (of, name, bound) = (parent.text(2), table.text(2), table.text(6));
                 let attach = format!("ALTER TABLE {of} ATTACH PARTITION {name} {bound}");
@@ -797,8 +805,9 @@ impl Definitions {
         // The catalog lists the tables of a stream together.
         for stream in self.streams.chunk_by(|a, b| a.text(0) == b.text(0)) {
             let captured = |row: &Row| {
-                let tables = self.tables.iter().map(|t| (t.text(0), t.text(2)));
-                let mut all = tables.chain(self.views.iter().map(|v| (v.text(4), v.text(0))));
+                let tables = self.tables_and_members().map(|t| (t.text(0), t.text(2)));
+                let views = self.views.iter().chain(&self.member_views);
+                let mut all = tables.chain(views.map(|v| (v.text(4), v.text(0))));
                 let (_, table) = all.find(|(oid, _)| *oid == row.text(1))?;
                 let columns = row.field(3).map(|list| format!(" ({list})"));
                 let filter = row.field(4).map(|condition| format!(" WHERE {condition}"));
