@@ -128,14 +128,18 @@ impl Subject {
     }
 }
 
-/// Fails with 2BP01 if the unquoted body of a routine writes to a view that has lost the trigger for it (C1). `before`:
+/// Fails with 2BP01 if the unquoted body of a routine writes to a view that has lost the trigger or the rule for it (C1). `before`:
 /// the routines that were invalid already.
-fn refuse_broken_bodies(ddl: &DdlContext, view: &RelationName, before: &[Address]) -> Result<()> {
+pub(crate) fn refuse_broken_bodies(
+    ddl: &DdlContext,
+    view: &RelationName,
+    before: &[Address],
+) -> Result<()> {
     let mut broken = routine::broken_over(ddl, view).into_iter();
     let Some(routine) = broken.find(|routine| !before.contains(routine)) else {
         return Ok(());
     };
-    let message = format!("{routine} needs an INSTEAD OF trigger of view \"{view}\"");
+    let message = format!("{routine} needs a rule or an INSTEAD OF trigger of view \"{view}\"");
     Err(Failure::new(SqlState::DependentObjectsStillExist, message)
         .with_hint("Drop the function first."))
 }

@@ -531,7 +531,11 @@ async fn drop_all(
             Err(failure) => return Err(failure),
         }
     }
+    let needed = indirect::views_of_rules(ddl, &targets);
     notices.extend(cascade::drop_all(ddl, &targets, cascade, stop).await?);
+    for (view, broken) in &needed {
+        crate::trigger::refuse_broken_bodies(ddl, view, broken)?;
+    }
     Ok(Outcome::noted(notices))
 }
 

@@ -9,6 +9,7 @@
 //! | a user-defined collation | with its schema |
 //! | a column or a field | with the name of its `FROM` item |
 //! | `*` | the list of its columns |
+//! | `INSERT` without columns | with the columns that get values |
 //! | `NATURAL JOIN` | `JOIN … USING` |
 //! | the name of an output column in `GROUP BY` | its position |
 //!
@@ -716,6 +717,21 @@ pub(super) fn note_hidden(definition: &mut OptionalDefinition, scope: &Scope) {
             .relations
             .iter()
             .any(|own| own.renamed.column.is_some());
+    }
+}
+
+/// Records the first `width` columns of `target` as those of an `INSERT` that lists none. Without a list, its values would go
+/// to other columns after `DROP COLUMN`.
+pub(super) fn note_targets(
+    definition: &mut OptionalDefinition,
+    written: &ast::ObjectName,
+    target: &NamedRelation,
+    width: usize,
+) {
+    if let (Some(resolver), None) = (definition.resolver_mut(), target.document) {
+        let names = target.columns.iter().map(|own| ident(&own.name).into());
+        let names = names.take(width).collect();
+        resolver.edits.targets.insert(written.span().start, names);
     }
 }
 

@@ -189,6 +189,7 @@ impl Binder<'_> {
             };
             target.check_leading(width)?;
             targets.truncate(width);
+            super::resolve::note_targets(&mut self.definition, name, &target.relation, width);
         }
         self.may_insert(&target, &targets)?;
         let mut queried = Conditions::default();

@@ -33,7 +33,7 @@ pub(super) fn starred(name: &ast::ObjectName) -> Expr {
 }
 
 fn node(e: &Expr, out: &mut Printer<'_>) {
-    if !out.edits.operators.is_empty() && with_operator_schema(e, out).is_some() {
+    if !out.edits.operators.is_empty() && with_operator_schema(e, false, out).is_some() {
         return;
     }
     match e {
@@ -100,8 +100,9 @@ fn node(e: &Expr, out: &mut Printer<'_>) {
 }
 
 /// Prints an operation whose operator gets a schema. `OPERATOR(…)` has another precedence, so parentheses are added.
-fn with_operator_schema(e: &Expr, out: &mut Printer<'_>) -> Option<()> {
+fn with_operator_schema(e: &Expr, is_nested: bool, out: &mut Printer<'_>) -> Option<()> {
     let (left, op, quantifier, right) = match e {
+        Expr::Nested(inner) if !is_nested => return with_operator_schema(inner, true, out),
         Expr::BinaryOp { left, op, right } => {
             let left = Some(left).filter(|own| !operator::is_prefix(own));
             (left, Some(op), "", right)
@@ -140,7 +141,7 @@ fn with_operator_schema(e: &Expr, out: &mut Printer<'_>) -> Option<()> {
             );
         out.put((when(is_open, "("), e, when(is_open, ")")));
     };
-    out.put(when(is_bare, "("));
+    out.put(when(is_bare || is_nested, "("));
     if let Some(left) = left {
         operand(left, out);
         out.put(" ");
@@ -150,7 +151,7 @@ fn with_operator_schema(e: &Expr, out: &mut Printer<'_>) -> Option<()> {
         "" => operand(right, out),
         _ => quantified(right, out),
     }
-    out.put(when(is_bare, ")"));
+    out.put(when(is_bare || is_nested, ")"));
     Some(())
 }
 

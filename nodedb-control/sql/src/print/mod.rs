@@ -72,6 +72,8 @@ pub struct Edits {
     pub aliases: BTreeMap<Location, Option<ast::TableAlias>>,
     /// The common columns of each `NATURAL` join, keyed by the position of the join's right side.
     pub joins: BTreeMap<Location, Vec<Ident>>,
+    /// The columns to list in each `INSERT` that lists none, keyed by the position of its table's name.
+    pub targets: BTreeMap<Location, Vec<ObjectName>>,
     /// The schema to print with each user-defined operator.
     pub operators: BTreeMap<crate::operator::Site, String>,
 }

@@ -13,6 +13,22 @@ use crate::extension::{self, LockStrength};
 use crate::name::ident;
 use crate::temporal::Temporal;
 
+/// Prints the items of `SELECT` or `RETURNING`, after a blank.
+pub(super) fn select_list(list: &[SelectItem], out: &mut Printer<'_>) {
+    let (edits, mut separator) = (out.edits, " ");
+    for item in list {
+        let star = match item {
+            SelectItem::Wildcard(star) | SelectItem::QualifiedWildcard(_, star) => {
+                edits.stars.get(&star.wildcard_token.0.span.start)
+            }
+            _ => None,
+        };
+        for item in star.map_or(std::slice::from_ref(item), |items| items) {
+            out.put((std::mem::replace(&mut separator, ", "), item));
+        }
+    }
+}
+
 impl Print for ast::Query {
     fn print(&self, out: &mut Printer<'_>) {
         if let Some(with) = &self.with {
@@ -138,18 +154,7 @@ impl Print for ast::Select {
             Some(Distinct::On(on)) => out.put((" DISTINCT ON (", on, ")")),
             other => out.put(other.as_ref().map(|word| (" ", Words(word)))),
         }
-        let (edits, mut separator) = (out.edits, " ");
-        for item in &self.projection {
-            let star = match item {
-                SelectItem::Wildcard(star) | SelectItem::QualifiedWildcard(_, star) => {
-                    edits.stars.get(&star.wildcard_token.0.span.start)
-                }
-                _ => None,
-            };
-            for item in star.map_or(std::slice::from_ref(item), |items| items) {
-                out.put((std::mem::replace(&mut separator, ", "), item));
-            }
-        }
+        select_list(&self.projection, out);
         out.put(self.into.as_ref().map(|into| (" ", Words(into))));
         out.put((
             items(" FROM ", &self.from, ""),

@@ -2,8 +2,9 @@
 
 use sqlparser::ast::{
     self, AssignmentTarget, FromTable, MergeAction, MergeInsertKind, ObjectName, OnConflictAction,
-    OnInsert, TableObject, UpdateTableFromKind,
+    OnInsert, Spanned, TableObject, UpdateTableFromKind,
 };
+use sqlparser::tokenizer::Location;
 
 use super::{Print, Printer, Spaced, Words, clause, items, when};
 use crate::extension::{self, Arbiter};
@@ -21,7 +22,7 @@ impl Print for ast::Statement {
                     out.put((" FROM ", from));
                 }
                 out.put(clause(" WHERE ", &update.selection));
-                out.put(clause(" RETURNING ", &update.returning));
+                returning(update.returning.as_deref(), out);
             }
             ast::Statement::Delete(delete) => {
                 let (FromTable::WithFromKeyword(from) | FromTable::WithoutKeyword(from)) =
@@ -37,7 +38,7 @@ impl Print for ast::Statement {
                     clause(" USING ", &delete.using),
                 ));
                 out.put(clause(" WHERE ", &delete.selection));
-                out.put(clause(" RETURNING ", &delete.returning));
+                returning(delete.returning.as_deref(), out);
             }
             ast::Statement::Merge(merge) => {
                 out.put(("MERGE INTO ", &merge.table, " USING ", &merge.source));
@@ -62,7 +63,14 @@ impl Print for ast::Insert {
                 .as_ref()
                 .map(|alias| (" AS ", &alias.alias)),
         );
-        columns(&self.columns, out);
+        let start = match &self.table {
+            TableObject::TableName(name) => name.span().start,
+            _ => Location::empty(),
+        };
+        match out.edits.targets.get(&start) {
+            Some(listed) => columns(&[&listed[..], &self.columns].concat(), out),
+            None => columns(&self.columns, out),
+        }
         match &self.source {
             Some(query) => out.put((" ", query)),
             None => out.put(" DEFAULT VALUES"),
@@ -85,7 +93,14 @@ impl Print for ast::Insert {
                 }
             }
         }
-        out.put(clause(" RETURNING ", &self.returning));
+        returning(self.returning.as_deref(), out);
+    }
+}
+
+fn returning(list: Option<&[ast::SelectItem]>, out: &mut Printer<'_>) {
+    if let Some(list) = list {
+        out.put(" RETURNING");
+        super::query::select_list(list, out);
     }
 }
 

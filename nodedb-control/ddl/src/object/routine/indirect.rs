@@ -242,6 +242,21 @@ pub(super) fn find(
     })
 }
 
+/// The views of the rules among `targets`, each with the routines that use it and are invalid already.
+pub(super) fn views_of_rules(
+    ddl: &DdlContext,
+    targets: &[Address],
+) -> Vec<(RelationName, Vec<Address>)> {
+    let catalog = ddl.catalog();
+    let is_target =
+        |own: &&Arc<Routine>| targets.contains(&Address::Object(Kind::Routine, own.key()));
+    let dropped = catalog.indirect_routines().iter().filter(is_target);
+    let views = dropped.filter_map(|own| Some(own.rule()?.0));
+    views
+        .map(|view| (view.clone(), super::broken_over(ddl, view)))
+        .collect()
+}
+
 /// Gives the rules of a view to its new owner.
 pub(crate) async fn give_rules(
     ddl: &DdlContext,
