@@ -106,7 +106,9 @@ class Grammar:
                     use = symbol if symbol in SHARED else (name, symbol)
                     if is_own and not is_nested and use not in seen:
                         seen.add(use)
-                        waiting.append((symbol, before + self.words(symbols[:at]), self.words(symbols[at + 1 :]) + after))
+                        waiting.append(
+                            (symbol, before + self.words(symbols[:at]), self.words(symbols[at + 1 :]) + after)
+                        )
 
     def kinds(self):
         return [symbols[0] for symbols in self.rules["stmt"] if symbols] + ["TransactionStmtLegacy"]

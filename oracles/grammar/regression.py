@@ -1,4 +1,9 @@
-"""Each statement of PostgreSQL's regression files and of forms.sql that PostgreSQL accepts must run, or get 0A000."""
+"""Each statement of PostgreSQL's regression files and of forms.sql that PostgreSQL accepts must run, or get 0A000.
+
+All other answers count as differences. The run fails if one that is not known blames the statement's syntax or types, or
+is an internal error. The rest show limits, or follow from an earlier statement that only one server accepts. In forms.sql
+every difference fails the run.
+"""
 
 import argparse
 import collections
@@ -10,7 +15,9 @@ from pathlib import Path
 from . import pair, statements
 
 HERE = Path(__file__).parent
+# Each line has an entry in docs/reference/differences.md.
 KNOWN = HERE / "known_statements.txt"
+FORBIDDEN = re.compile(r"42601|42883|42804|XX|08")
 
 
 def arguments():
@@ -21,7 +28,6 @@ def arguments():
     parser.add_argument("--parse-only", action="store_true", help="only check that the statements are parsed")
     parser.add_argument("--timeout-ms", type=int, default=2000, help="the time limit of a statement")
     parser.add_argument("--verbose", action="store_true", help="also print the known differences and the refusals")
-    parser.add_argument("--update", action="store_true", help=f"write the differences of this run to {KNOWN.name}")
     return parser.parse_args()
 
 
@@ -44,13 +50,11 @@ def key(mode, path, statement):
 def main():
     options = arguments()
     mode = "parse" if options.parse_only else "run"
-    known = {" ".join(line.split()[:3]): line for line in KNOWN.read_text().splitlines()}
-    counts, codes, new = collections.Counter(), collections.Counter(), 0
+    known = {" ".join(line.split()[:3]) for line in KNOWN.read_text().splitlines()}
+    counts, codes, new, listed = collections.Counter(), collections.Counter(), 0, 0
     with pair.start(options.ndb, options.timeout_ms) as servers:
         for path in files(options):
             is_own = path.parent == HERE
-            if options.update:
-                known = {name: line for name, line in known.items() if not name.startswith(f"{mode} {path.stem} ")}
             for statement in statements.split(path):
                 if options.parse_only:
                     verdict, answer = servers.parse(statement.text)
@@ -59,23 +63,22 @@ def main():
                 counts[verdict] += 1
                 name = key(mode, path, statement)
                 is_new = verdict == pair.DIFFERS and name not in known
-                new += is_new
+                new += is_new and (is_own or FORBIDDEN.match(answer.code) is not None)
                 if verdict == pair.DIFFERS:
                     codes[answer.code] += 1
-                    known[name] = f"{name} {answer.code} {' '.join(answer.message.split())[:80]}".rstrip()
+                    listed += name in known
                 is_shown = verdict in (pair.DIFFERS, pair.REFUSED) or (is_own and verdict == pair.INVALID)
                 if is_new or (options.verbose and is_shown):
                     text = " ".join(statement.text.split())[:400]
-                    print(f"{path.stem}:{statement.line}\t{verdict}\t{' '.join(str(answer).split())}\t{text}")
+                    print(f"{name}\tline {statement.line}\t{verdict}\t{' '.join(str(answer).split())}\t{text}")
             for session in servers:
                 session.reconnect()
-    if options.update:
-        KNOWN.write_text("".join(f"{line}\n" for line in sorted(known.values())))
     for verdict in (pair.AGREES, pair.REFUSED, pair.DIFFERS, pair.INVALID, pair.SLOW):
         print(f"{counts[verdict]} statements {verdict}")
+    print(f"{listed} of the differences are listed in {KNOWN.name}")
     print("the differences by SQLSTATE:", dict(codes.most_common()))
     print(f"grammar.regression: {counts[pair.AGREES] + counts[pair.REFUSED]} passed {new} failed")
-    sys.exit(new > 0 and not options.update)
+    sys.exit(new > 0)
 
 
 main()
