@@ -16,6 +16,8 @@ use crate::bind::property_graph::{self, ElementRows};
 use crate::bind::state::Clause;
 use crate::bind::{Binder, document};
 
+const KEYS_OF_WALK: &str = "the keys of a quantified graph pattern";
+
 /// A graph walk under construction, to which more output arrays can be added.
 pub(super) struct OpenWalk {
     pub walk: Walk,
@@ -155,6 +157,7 @@ fn edge_table(
         .as_ref()
         .map(|cost| bind_cost(binder, cost))
         .transpose()?;
+    rows.refuse_nondeterministic(binder, KEYS_OF_WALK)?;
     let (mut expressions, keys) = (Vec::new(), [&rows.ends[0], &rows.ends[1], &rows.key]);
     let mut ids: [Vec<ColumnId>; 3] = Default::default();
     for (key, ids) in keys.into_iter().zip(&mut ids) {
@@ -202,6 +205,7 @@ fn vertex_table(
     references: Vec<(Option<&Scan>, &[Expr])>,
 ) -> Result<VertexTable> {
     let rows = property_graph::element_rows(binder, &all.graph, table, &|_| false)?;
+    rows.refuse_nondeterministic(binder, KEYS_OF_WALK)?;
     let has_foreign_keys = matches!(rows.rel, Rel::Scan(_))
         && references
             .iter()

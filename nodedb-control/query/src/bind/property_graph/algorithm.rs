@@ -32,6 +32,8 @@ const TEXT: DataType = DataType::Text(None);
 /// The arguments of a call by their names.
 struct Arguments<'a>(BTreeMap<String, &'a ast::Expr>);
 
+const KEYS: &str = "the keys of a graph algorithm";
+
 fn invalid(message: String) -> Failure {
     Failure::new(SqlState::InvalidParameterValue, message)
 }
@@ -217,6 +219,7 @@ fn algorithm_call(
     let (options, row) = algorithm_options(binder, arguments)?;
     let mut inputs = vec![row, source_keys(binder, arguments, key_type)?];
     for (mut rows, own) in vertices.into_iter().zip(&types) {
+        rows.refuse_nondeterministic(binder, KEYS)?;
         let key = single_key(binder, &mut rows.rel, rows.key, [*own, key_type])?;
         let key = binder.coerce(key, key_type)?;
         inputs.push(projection(&mut binder.statement, rows.rel, vec![key]));
@@ -229,6 +232,7 @@ fn algorithm_call(
             continue;
         };
         let mut rows = super::element_rows(binder, &graph, at, &|name| Some(name) == weight)?;
+        rows.refuse_nondeterministic(binder, KEYS)?;
         let mut values = Vec::new();
         for (key, table) in rows.ends.into_iter().zip([from, to]) {
             values.push(single_key(

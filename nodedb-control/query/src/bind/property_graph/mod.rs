@@ -17,7 +17,7 @@ use sqlparser::ast;
 use super::from::named;
 use super::name::{NamedRelation, Scope};
 use super::state::Clause;
-use super::{Binder, resolve, view};
+use super::{Binder, collation, resolve, view};
 
 pub use define::graph_of;
 
@@ -40,6 +40,19 @@ pub(super) struct ElementRows {
     /// a vertex table.
     pub ends: [Vec<Expr>; 2],
     pub properties: Vec<(String, Expr)>,
+}
+
+impl ElementRows {
+    /// Fails with 0A000 if a vertex key has a nondeterministic collation, here or at an end of these edges. Walks and
+    /// algorithms find a vertex by the bytes of its key, so they would miss the edges that spell it differently.
+    pub(super) fn refuse_nondeterministic(&self, binder: &Binder<'_>, what: &str) -> Result<()> {
+        let keys = match &self.ends {
+            [source, _] if source.is_empty() => self.key.clone(),
+            ends => ends.concat(),
+        };
+        collation::refuse_nondeterministic(&binder.statement, what, &keys)
+            .map_err(|failure| failure.with_hint("Give the graph keys with another collation."))
+    }
 }
 
 /// Looks up a property graph by name. Fails with 42P01 if there is no such relation, and with 42809 if it is not a
