@@ -10,12 +10,13 @@ use nodedb_expr::coercion::casts_on_assignment;
 use nodedb_query::Reads;
 use nodedb_sql::build::Sql;
 use nodedb_sql::statement::alter_table::ColumnChange;
-use nodedb_sql::statement::table::ColumnDefinition;
+use nodedb_sql::statement::table::{ColumnDefinition, Constraint};
 use nodedb_sql::stored::stored_expression;
 use nodedb_sql::{name, parse, sql};
 use nodedb_transaction::catalog::dependency::{Address, Part, edges_to};
 use nodedb_transaction::catalog::model::embeddings_of;
 use nodedb_types::arrow_map::value_at;
+use nodedb_types::comment::Described;
 use nodedb_types::failure::Object;
 use nodedb_types::limits::{ADDED_DEFAULT_BYTES_MAX, NAME_BYTES_MAX};
 use nodedb_types::quote::quoted;
@@ -33,7 +34,7 @@ use crate::change::{self, DdlContext, Outcome, exists, missing};
 use crate::index::check_is_condition;
 use crate::object::user_type::domain;
 use crate::stop::Stop;
-use crate::{cascade, sequence};
+use crate::{cascade, comment, sequence};
 
 /// Fails with 0A000 if `name` is the column in which a document collection stores its fields. That column cannot be
 /// changed.
@@ -605,6 +606,27 @@ fn check_literals_keep_meaning(
     Ok(())
 }
 
+/// Creates the index that takes the place of the key of `old`, which has got a nondeterministic collation.
+async fn index_collated_key(
+    ddl: &DdlContext,
+    old: &Collection,
+    key: &Constraint,
+    stop: &mut Stop,
+) -> Result<()> {
+    let now = ddl.catalog().require(&old.name)?.clone();
+    let (mut indexes, _) = constraint::constraints([key].into_iter(), &now, &ddl.catalog())?;
+    for index in &mut indexes {
+        for (of_table, of_index) in [
+            (Described::Key, Described::Key),
+            (Described::KeyIndex, Described::Object),
+        ] {
+            let text = old.comments.get(&of_table).cloned();
+            comment::set(&mut index.comments, of_index, text);
+        }
+    }
+    enforce(ddl, now, indexes, Vec::new(), stop).await
+}
+
 /// Another type for a column. `using`: its values in terms of the old rows.
 async fn set_type(
     ddl: &DdlContext,
@@ -738,9 +760,7 @@ async fn set_type(
         })?;
     }
     if let Some(key) = key {
-        let now = ddl.catalog().require(&collection.name)?.clone();
-        let (indexes, _) = constraint::constraints([&key].into_iter(), &now, &ddl.catalog())?;
-        Box::pin(super::alter::enforce(ddl, now, indexes, Vec::new(), stop)).await?;
+        Box::pin(index_collated_key(ddl, collection, &key, stop)).await?;
     }
     let catalog = ddl.catalog();
     let now = catalog.require(&collection.name)?;

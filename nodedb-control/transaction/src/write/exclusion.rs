@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use futures::future::{LocalBoxFuture, try_join};
 use futures::{StreamExt, TryStreamExt, stream};
-use nodedb_expr::collation::keyed_column;
+use nodedb_expr::collation::{declared_columns, keyed_column};
 use nodedb_planner::plan::Watched;
 use nodedb_sql::build::Sql;
 use nodedb_sql::sql;
@@ -473,9 +473,13 @@ async fn conflict(
     (index, exclusion): (&Index, &Exclusion),
     among: Option<&[Vec<Value>]>,
 ) -> Result<Option<[String; 2]>> {
-    let columns = || index.columns.iter().map(|at| &table.columns[*at]);
+    let declared = declared_columns(table, &index.columns);
+    let columns = || declared.iter().map(|at| &table.columns[*at]);
     let (elements, condition) = elements_and_condition(table, index)?;
     let (width, label) = (elements.len(), |at: usize| Sql::name(&format!("e{at}")));
+    // Equality keys are compared, but their texts are shown.
+    let is_keyed = |at: usize| declared[at] != index.columns[at];
+    let shown_label = |at: usize| label(if is_keyed(at) { width + at } else { at });
     let (mut new, mut others) = (vec![condition.clone()], vec![condition]);
     for (at, element) in elements.iter().enumerate().filter(|_| among.is_some()) {
         let rows = 0..among.map_or(0, <[_]>::len);
@@ -495,10 +499,12 @@ async fn conflict(
             .iter()
             .enumerate()
             .map(|(at, element)| sql!("{} AS {}", element, label(at)));
+        let keyed = columns().enumerate().filter(|(at, _)| is_keyed(*at));
+        let texts = keyed.map(|(at, own)| sql!("{} AS {}", Sql::name(&own.name), shown_label(at)));
         sql!(
             "(SELECT {} AS id, {} FROM {} WHERE {})",
             Sql::name(nodedb_query::INTERNAL_CTID),
-            Sql::list(items),
+            Sql::list(items.chain(texts)),
             Sql::relation(&table.name),
             Sql::join(" AND ", conditions)
         )
@@ -511,7 +517,7 @@ async fn conflict(
             compared(&sql!("a.{}", label(at)), operator, &sql!("b.{}", label(at)))
         });
     let keys = |side: &str| {
-        let key = |(at, column)| as_stored(sql!("{}.{}", Sql::name(side), label(at)), column);
+        let key = |(at, column)| as_stored(sql!("{}.{}", Sql::name(side), shown_label(at)), column);
         Sql::list(columns().enumerate().map(key))
     };
     let query = sql!(
@@ -537,7 +543,7 @@ async fn conflict(
                 &mut values,
             );
         }
-        Ok::<_, Failure>(format!("({})=({values})", table.names_of(&index.columns)))
+        Ok::<_, Failure>(format!("({})=({values})", table.names_of(&declared)))
     };
     Ok(Some([shown(0)?, shown(width)?]))
 }

@@ -71,9 +71,9 @@ pub(super) async fn add(
             if let Some(mut key) = collated::take_key(catalog, &mut changed) {
                 key.attributes.options.clone_from(&added.attributes.options);
                 add_collated_key(ddl, &collection.name, &key, columns, stop).await?;
-                return Ok(Outcome::Done);
+            } else {
+                change_key(ddl, &collection, changed, stop).await?;
             }
-            change_key(ddl, &collection, changed, stop).await?;
             history::add_with_key(ddl, &collection.name, &added.attributes.options, stop).await?;
         }
     }
