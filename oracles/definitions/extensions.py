@@ -85,6 +85,8 @@ OBJECTS = """SELECT kind, name, nspname FROM (
     UNION SELECT 'class', opcname, opcnamespace FROM pg_opclass UNION SELECT 'method', amname, 0 FROM pg_am
     UNION SELECT 'operator', oprname || ' ' || oprleft::regtype::text, oprnamespace FROM pg_operator
 ) o (kind, name, schema) LEFT JOIN pg_namespace n ON n.oid = schema"""
+# The relations of PostGIS are in pg_catalog, and so are their row types.
+SYSTEM_RELATIONS = {"geography_columns", "geometry_columns", "spatial_ref_sys"}
 STATE = [
     "SELECT extname, extversion, extconfig::regclass[]::text, extcondition FROM pg_extension ORDER BY 1",
     """SELECT coalesce(relname, proname, typname, nspname) FROM pg_depend
@@ -141,6 +143,8 @@ def visibility(ref, dut):
             connection.execute(f'DROP EXTENSION "{name}"')
         after = schemas_by_object(dut)
         for key in sorted((expected.keys() - plain.keys()) & (installed.keys() | before.keys())):
+            if key[1].removeprefix("_") in SYSTEM_RELATIONS:
+                continue
             yield f"{name} {key}", (False, expected[key], False), (key in before, installed[key], key in after)
     for connection in (ref, dut):
         connection.execute("DROP SCHEMA ext; RESET search_path")
