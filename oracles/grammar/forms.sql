@@ -326,4 +326,5 @@ CLUSTER (VERBOSE 'off') t USING t_pkey;
 
 RESET search_path;
 DROP SCHEMA IF EXISTS forms, forms2, forms3 CASCADE;
+DROP OWNED BY forms_a;
 DROP ROLE IF EXISTS forms_a, forms_b, forms_c;

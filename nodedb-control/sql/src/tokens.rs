@@ -36,6 +36,7 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
     let source_of = |span: Span| text.get(lines.byte(span.start)..lines.byte(span.end));
     let mut read = crate::unicode::decode_all(source_of, read)?;
     operator::join(text, &mut read);
+    continue_escapes(&mut read)?;
     let mut tokens: Vec<TokenWithSpan> = Vec::with_capacity(read.len());
     let mut is_new_line = false;
     for TokenWithSpan { token, span } in budget::ticking(read) {
@@ -105,6 +106,30 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
     }
     crate::word::clear_keywords(&mut tokens);
     Ok(tokens)
+}
+
+/// Decodes the backslashes in the strings that continue an `E'…'` in the next lines.
+fn continue_escapes(tokens: &mut [TokenWithSpan]) -> Result<(), TokenizerError> {
+    let mut has_escapes = false;
+    for TokenWithSpan { token, span } in tokens {
+        match token {
+            Token::Whitespace(_) => {}
+            Token::SingleQuotedString(text) if has_escapes => {
+                let written = format!("E'{}'", text.replace('\'', "''"));
+                budget::scan(written.len());
+                match Tokenizer::new(DIALECT, &written).tokenize().as_deref() {
+                    Ok([Token::EscapedStringLiteral(decoded)]) => text.clone_from(decoded),
+                    _ => {
+                        let (message, location) =
+                            ("invalid escape in a string".to_owned(), span.start);
+                        return Err(TokenizerError { message, location });
+                    }
+                }
+            }
+            other => has_escapes = matches!(other, Token::EscapedStringLiteral(_)),
+        }
+    }
+    Ok(())
 }
 
 /// Where the signs at the end of an operator begin that are not part of it: in `a>-1` and `j->-1` the sign belongs to
