@@ -117,7 +117,7 @@ fn continue_escapes(tokens: &mut [TokenWithSpan]) -> Result<(), TokenizerError> 
             Token::SingleQuotedString(text) if has_escapes => {
                 let written = format!("E'{}'", text.replace('\'', "''"));
                 budget::scan(written.len());
-                match Tokenizer::new(DIALECT, &written).tokenize().as_deref() {
+                match Tokenizer::new(TOKENIZING, &written).tokenize().as_deref() {
                     Ok([Token::EscapedStringLiteral(decoded)]) => text.clone_from(decoded),
                     _ => {
                         let (message, location) =
