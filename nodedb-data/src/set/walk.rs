@@ -211,7 +211,14 @@ pub(super) async fn any<'a>(
     let (Some(part), Some(limit), false) = (largest, query.limit, query.hints.is_oblivious) else {
         return Ok(None);
     };
-    let Some(SetExpr::Source(at)) = part.set.terms().first() else {
+    // The cheapest set may have most rows, as for `IS NOT NULL`. A range of the key may be far shorter than its guess.
+    let keys = part.key_term().filter(|(term, keys)| {
+        keys.borrow().is_size_unknown()
+            && !query.hints.breaks_ties_by_id
+            && part.likely_rows(term) <= part.likely_rows(&part.set)
+    });
+    let term = keys.map(|(term, _)| term).or(part.set.terms().first());
+    let Some(SetExpr::Source(at)) = term else {
         return Ok(None);
     };
     let (index, within) = match &query.sources[*at] {

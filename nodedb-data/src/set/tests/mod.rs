@@ -361,7 +361,7 @@ fn the_first_of_many_are_found_along_the_index() {
         let batches = session.batches();
         let ids = batches[0].column(0).as_primitive::<Int64Type>();
         assert_eq!((ids.len(), ids.value(0)), (5, first));
-        assert_eq!(report.rows_fetched, 5);
+        assert_eq!(report.rows_fetched + report.rows_from_index, 5);
         assert!(report.rows_examined < 100, "{}", report.rows_examined);
     }
 }
