@@ -129,7 +129,7 @@ scenario(
     await page.getByRole("option", { name: "installed_kib" }).waitFor();
     await write("SELECT ");
     await page.keyboard.type("st_dwith");
-    await page.getByRole("option", { name: "st_dwithin" }).waitFor();
+    await page.getByRole("option", { name: "st_dwithin", exact: true }).waitFor();
     await write("SELECT 1; SELECT $1::int * 2");
     await page.getByLabel("Parameter 1").fill("21");
     await click("Run");
