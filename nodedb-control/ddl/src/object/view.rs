@@ -432,7 +432,8 @@ pub async fn revalidate(
         views.retain(is_broken);
         views
     };
-    let Some(first) = broken().into_iter().next() else {
+    let above = || matches!(altering, Altering::Type).then(|| meanings.invalid_view(ddl))?;
+    let Some(first) = broken().into_iter().next().or_else(above) else {
         return Ok(Vec::new());
     };
     let (kind, title) = match ddl.catalog().graph(&first.name) {

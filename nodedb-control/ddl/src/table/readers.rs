@@ -4,6 +4,7 @@
 //! a document field, a renamed column captures a name, or a field's values move to a new column. [`Readers`] records
 //! what the names resolve to before the change, and compares after it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_expr::user_type::Declared;
@@ -98,6 +99,22 @@ impl Readers {
                 .into_iter()
                 .eq((0..view.columns.len()).map(|at| view.declared(at))),
         })
+    }
+
+    /// Returns a view that reads the table, also through other views, and whose query has become invalid. A new collation
+    /// passes through a view without changing its types.
+    pub fn invalid_view(&self, ddl: &DdlContext) -> Option<Arc<View>> {
+        let (catalog, mut seen) = (ddl.catalog(), BTreeSet::new());
+        let mut waiting = catalog.views_over(&self.table_after);
+        while let Some(view) = waiting.pop() {
+            if seen.insert(view.name.clone()) {
+                if types_of(ddl, &view).is_none() {
+                    return Some(view);
+                }
+                waiting.extend(catalog.views_over(&view.name));
+            }
+        }
+        None
     }
 
     /// Whether the `ALTER TABLE` has changed what a name in `view` refers to. Also true if a name would refer to something
