@@ -361,6 +361,36 @@ async fn definitions_are_loaded_with_their_meaning() {
 }
 
 #[tokio::test]
+async fn operators_casts_and_rules_are_loaded_after_a_restart() {
+    let folder = Folder::new("dump-operators");
+    let start = Start {
+        cores: 1,
+        io: "auto",
+    };
+    let (data, file) = (folder.path().join("data"), folder.path().join("1.sql"));
+    let server = Server::start(&data, start);
+    let schema = "CREATE TABLE t (n INT); CREATE TYPE digit AS ENUM ('1', '2'); \
+         CREATE FUNCTION scaled(t, int) RETURNS int IMMUTABLE RETURN $1.n * $2; \
+         CREATE OPERATOR * (LEFTARG = t, RIGHTARG = int, FUNCTION = scaled); \
+         CREATE CAST (digit AS int) WITH INOUT AS ASSIGNMENT; \
+         CREATE VIEW v AS SELECT 1 + t * 10 AS n, '2'::digit AS d FROM t; \
+         CREATE RULE r AS ON INSERT TO v DO INSTEAD (INSERT INTO t VALUES (NEW.d); INSERT INTO t VALUES (3))";
+    let client = server.connect().await;
+    client.simple_query(schema).await.expect(schema);
+    drop(server);
+    let server = Server::start(&data, start);
+    assert!(ndb(&server, "dump", &file).status.success());
+    let other = Server::start(&folder.path().join("other"), start);
+    let done = ndb(&other, "load", &file);
+    assert!(done.status.success(), "{}", text(&done.stderr));
+    let loaded = other.connect().await;
+    let insert = "INSERT INTO v (d) VALUES ('2')";
+    loaded.simple_query(insert).await.expect(insert);
+    let sum = loaded.query_one("SELECT sum(n) FROM v", &[]).await;
+    assert_eq!(sum.expect("a sum").get::<_, i64>(0), 52);
+}
+
+#[tokio::test]
 async fn a_load_goes_on_after_a_view_that_cannot_be_refreshed() {
     let folders = ["stale-from", "stale-to"].map(Folder::new);
     let [from, to] = folders

@@ -4,8 +4,7 @@
 //! |---|---|
 //! | [`calling`] | statements that call routines, and `CALL` |
 //! | [`direct`] | queries that are only one call, which need no plan |
-//! | [`sql`] | bodies in SQL |
-//! | [`rule`] | the actions of a rule |
+//! | [`sql`] | bodies in SQL, and the actions of rules |
 //! | [`internal`] | `pg_sleep`, `set_config`, `txid_current` and their like |
 //! | [`model_calls`], [`merged_reranks`] | the functions that call a model |
 //! | [`aggregate`] | the transitions and the result of a user-defined aggregate |
@@ -24,7 +23,6 @@ pub(super) mod isolated;
 mod merged_reranks;
 pub(super) mod model_calls;
 mod restricted;
-mod rule;
 mod sql;
 mod unchecked;
 
@@ -143,7 +141,7 @@ impl Session {
         let session = &mut *scope.session;
         let returned = match routine.language {
             Language::Sql => match call.trigger {
-                Some(data) => Box::pin(rule::run_rule(session, &call.callee, data)).await,
+                Some(data) => Box::pin(sql::run_rule(session, &call.callee, data)).await,
                 None => Box::pin(run_sql(session, &call.callee, call.arguments)).await,
             },
             Language::PlPgSql => Box::pin(run_plpgsql(session, call, may_commit)).await,
