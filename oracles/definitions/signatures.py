@@ -1,6 +1,6 @@
 """Prints `signatures.txt`: the types, casts, operators and functions that PostgreSQL's catalog lists.
 
-    python -m definitions.signatures URL >../nodedb-control/query/src/catalog_tables/deparse/signatures.txt
+    python -m definitions.signatures URL >../nodedb-control/pg_catalog/src/catalog_tables/deparse/signatures.txt
 
 The server must have the extensions below. They are created in a transaction that is rolled back.
 """

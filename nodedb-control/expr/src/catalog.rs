@@ -2,7 +2,7 @@
 //!
 //! A [`Catalog`] is one immutable snapshot: names bound against it stay bound to the collections
 //! it held. The virtual tables of `pg_catalog` and `information_schema` are made from the same
-//! snapshot in `nodedb_query::catalog_tables`; a table of control's own (jobs, sessions) comes in
+//! snapshot in `nodedb-pg-catalog`; a table of control's own (jobs, sessions) comes in
 //! through [`Catalog::virtual_table`].
 
 mod cache;

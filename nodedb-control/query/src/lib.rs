@@ -1,4 +1,4 @@
-//! The binder, and the tables of `pg_catalog` and `information_schema`.
+//! The binder and the plan cache.
 //!
 //! [`bind`] resolves the names of a parsed statement against a catalog snapshot, checks privileges, and adds row policies.
 //! The result is a [`Bound`] statement with typed parameters and result columns. [`Bound::instantiate`] fills in the
@@ -10,14 +10,13 @@
 //! `nodedb-ddl`. This crate has no sessions, transactions or storage, and does not depend on the executor.
 
 mod bind;
-mod catalog_tables;
-mod context;
 pub mod plans;
-pub mod restricted;
-pub mod settings;
 
 #[cfg(test)]
 mod tests;
+
+use nodedb_pg_catalog::{catalog_tables, context};
+pub use nodedb_pg_catalog::{restricted, settings};
 
 pub use bind::exclusion_index::{add_group_columns, sorted_range};
 pub use bind::partial_index::add_condition_columns;

@@ -26,7 +26,7 @@ const BANS: &[Ban] = &[
         applies: on_a_core,
         in_tests: false,
         may_be_justified: true,
-        fix: "go through the I/O trait in nodedb-data/src/io (P2)",
+        fix: "go through the I/O trait in nodedb-data/reactor/src/io (P2)",
     },
     Ban {
         words: &[
@@ -56,7 +56,7 @@ const BANS: &[Ban] = &[
     },
     Ban {
         words: &["tokio", "futures"],
-        applies: |path| path.starts_with("nodedb-data/src/"),
+        applies: in_data_plane,
         in_tests: true,
         may_be_justified: false,
         fix: "cores have their own executor",
@@ -98,8 +98,12 @@ const BANS: &[Ban] = &[
     },
 ];
 
+fn in_data_plane(path: &str) -> bool {
+    path.starts_with("nodedb-data/") && path.contains("/src/")
+}
+
 fn on_a_core(path: &str) -> bool {
-    path.starts_with("nodedb-data/src/") && !path.starts_with("nodedb-data/src/io/")
+    in_data_plane(path) && !path.starts_with("nodedb-data/reactor/src/io/")
 }
 
 /// Looks for banned words in the code of every Rust file.
@@ -168,10 +172,13 @@ mod tests {
             "use std::sync::{Arc, RwLock};",
         ] {
             assert_eq!(found("nodedb-data/src/wal/x.rs", bad), [1], "{bad}");
-            assert_eq!(found("nodedb-data/src/io/x.rs", bad), NONE, "{bad}");
+            assert_eq!(found("nodedb-data/reactor/src/io/x.rs", bad), NONE, "{bad}");
             assert_eq!(found("nodedb-event/src/x.rs", bad), NONE, "{bad}");
         }
-        assert_eq!(found("nodedb-data/src/io/x.rs", "use tokio::task;"), [1]);
+        assert_eq!(
+            found("nodedb-data/reactor/src/io/x.rs", "use tokio::task;"),
+            [1]
+        );
     }
 
     #[test]

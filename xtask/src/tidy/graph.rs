@@ -16,7 +16,8 @@ use std::process::Command;
 const ALLOWED: &[(&str, &str)] = &[
     ("nodedb-types", ""),
     ("nodedb-bridge", "types"),
-    ("nodedb-data", "types bridge"),
+    ("nodedb-reactor", "types bridge"),
+    ("nodedb-data", "types bridge reactor"),
     ("nodedb-event", "types bridge"),
     ("nodedb-cluster", "types bridge"),
     ("nodedb-dispatch", "types bridge"),
@@ -26,7 +27,8 @@ const ALLOWED: &[(&str, &str)] = &[
     ("nodedb-files", "types expr"),
     ("nodedb-planner", "types bridge expr"),
     ("nodedb-executor", "types bridge expr planner"),
-    ("nodedb-query", "types bridge sql expr planner"),
+    ("nodedb-pg-catalog", "types bridge sql expr planner"),
+    ("nodedb-query", "types bridge sql expr planner pg-catalog"),
     (
         "nodedb-transaction",
         "types bridge sql expr planner executor query dispatch sync",

@@ -46,9 +46,10 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-data",
-        "chunks fields pace simd row_set executor offload io inventory store wal index rows large \
+        "chunks fields simd row_set offload inventory store wal index rows large \
          shard verify backup salvage emit set core",
     ),
+    ("nodedb-data/reactor", "pace executor io"),
     ("nodedb-control/dispatch", "collect route disk_quota"),
     (
         "nodedb-event",
@@ -83,9 +84,10 @@ const ORDERS: &[(&str, &str)] = &[
          pgwire http native relayed sql_ports",
     ),
     (
-        "nodedb-control/query",
-        "restricted settings context catalog_tables bind plans",
+        "nodedb-control/pg_catalog",
+        "restricted settings context catalog_tables",
     ),
+    ("nodedb-control/query", "bind plans"),
     (
         "nodedb-server",
         "data_dir verify local_models planted time bucket backup log_report log processors config certificate jobs memory \

@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn a_block_needs_its_reason() {
-        let path = "nodedb-data/src/io/uring.rs";
+        let path = "nodedb-data/reactor/src/io/uring.rs";
         assert!(found(path, "let x = unsafe { p.read() };")[0].contains("SAFETY"));
         assert!(
             found(path, "// SAFETY: old\nlet a = 1;\nlet x = unsafe { b() };")[0]

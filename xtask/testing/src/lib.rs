@@ -5,6 +5,7 @@
 
 use std::io::Write;
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicU32, Ordering};
 
 /// Whether the environment variable `NODEDB_TEST_LEVEL` asks for a full test run instead of a quick one. Panics on an
 /// unknown value.
@@ -68,5 +69,25 @@ pub fn skip(name: &str, reason: &str) {
         let line = format!("{name}\t{reason}\n");
         file.and_then(|mut file| file.write_all(line.as_bytes()))
             .expect("NODEDB_TEST_SKIPS can be written");
+    }
+}
+
+/// A new directory, removed when the value is dropped.
+pub struct TempDir(pub PathBuf);
+
+impl TempDir {
+    /// Creates a directory in the system's temporary folder, with `name` in its name.
+    pub fn new(name: &str) -> TempDir {
+        static NEXT: AtomicU32 = AtomicU32::new(0);
+        let number = NEXT.fetch_add(1, Ordering::Relaxed);
+        let path = std::env::temp_dir().join(format!("ndb-{name}-{}-{number}", std::process::id()));
+        std::fs::create_dir(&path).unwrap();
+        TempDir(path)
+    }
+}
+
+impl Drop for TempDir {
+    fn drop(&mut self) {
+        let _ = std::fs::remove_dir_all(&self.0);
     }
 }

@@ -8,9 +8,10 @@ use std::task::Poll;
 use super::*;
 use crate::backup::log::{FrameSink, LogCopy};
 use crate::backup::make::Source;
+use crate::io::backends;
 use crate::io::drive;
-use crate::io::tests::{TempDir, backends};
 use crate::wal::watermarks::LogWatermarks;
+use nodedb_testing::TempDir;
 
 /// Notes that a frame has arrived.
 struct Arrival<'a>(&'a Cell<bool>);

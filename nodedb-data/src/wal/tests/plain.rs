@@ -1,9 +1,10 @@
 //! Without crashes: rolling over segments, sealing, releasing, refusals, and the real backends.
 
 use super::*;
+use crate::io::backends;
 use crate::io::drive;
 use crate::io::sim::{Fault, SimDisk, TearVariant};
-use crate::io::tests::{TempDir, backends};
+use nodedb_testing::TempDir;
 
 /// Appends statements `from..to` in random groups and waits until all are acknowledged.
 async fn write(wal: &Wal<u64>, outcome: &RefCell<Outcome>, from: u64, to: u64) {

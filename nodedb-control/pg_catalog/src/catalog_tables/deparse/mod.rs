@@ -47,7 +47,7 @@ use types::{BOOL, Type};
 use writer::Writer;
 
 pub(super) use cast::constant_text;
-pub(crate) use signatures::{built_in_operands, has_built_in_cast};
+pub use signatures::{built_in_operands, has_built_in_cast};
 pub(super) use writer::Layout;
 
 /// Returns the stored text of a condition, with the parentheses that its layout has.

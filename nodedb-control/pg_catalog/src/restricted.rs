@@ -138,7 +138,7 @@ pub fn check_set(name: &str) -> Result<()> {
 }
 
 /// Fails with 42501 unless the client of a restricted session may read the setting. Custom settings often hold secrets.
-pub(crate) fn check_show(name: &str) -> Result<()> {
+pub fn check_show(name: &str) -> Result<()> {
     if has(SHOWN_SETTINGS, name) {
         Ok(())
     } else {
@@ -153,7 +153,7 @@ pub fn is_identity(name: &str) -> bool {
 }
 
 /// Whether a restricted session may call a built-in function.
-pub(crate) fn allows_function(function: &Function) -> bool {
+pub fn allows_function(function: &Function) -> bool {
     match function.kernel {
         // By their types, these get nothing but their arguments.
         Kernel::Row(_) | Kernel::Typed(_) | Kernel::Array(_) | Kernel::Volatile(_) => true,
@@ -163,7 +163,7 @@ pub(crate) fn allows_function(function: &Function) -> bool {
 
 /// Whether a restricted session may call a routine, if it is a built-in one. Those that run a text as SQL, such as
 /// `ts_stat`, are refused, because a client could run statements between a write and the checks of its rows.
-pub(crate) fn allows_routine(routine: &Routine) -> bool {
+pub fn allows_routine(routine: &Routine) -> bool {
     use EventFunction::{BudgetUse, Publish, Stream, StreamJson, SyncConflicts};
     match routine.language {
         Language::Internal(function) => matches!(
@@ -177,7 +177,7 @@ pub(crate) fn allows_routine(routine: &Routine) -> bool {
 }
 
 /// Whether a restricted session may read a relation that the server computes. `name` is `schema.name`.
-pub(crate) fn allows_relation(name: &str) -> bool {
+pub fn allows_relation(name: &str) -> bool {
     // PostGIS can be installed in any schema.
     RELATIONS.contains(&name) || name.ends_with(".spatial_ref_sys")
 }

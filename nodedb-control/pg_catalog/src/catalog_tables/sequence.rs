@@ -122,7 +122,7 @@ fn find(catalog: &Arc<dyn Catalog>, name: &RelationName) -> Option<SequenceState
 }
 
 /// Returns a sequence as a one-row table that clients can select from, or `None` if there is no such sequence.
-pub(crate) fn sequence_table(
+pub fn sequence_table(
     name: &RelationName,
     catalog: &Arc<dyn Catalog>,
 ) -> Option<Arc<dyn VirtualTable>> {

@@ -12,7 +12,7 @@ use nodedb_types::comment::{Comments, Described};
 use super::{Row, Snapshot, Table, named};
 
 /// A `COMMENT ON` text, with its object identified as in `pg_description`.
-pub(crate) struct Description {
+pub struct Description {
     pub object: i64,
     /// The `pg_catalog` table that lists the object of this `COMMENT`, such as `pg_class` for a table.
     pub class: &'static str,
@@ -36,7 +36,7 @@ const EXTENSION: &str = "pg_extension";
 const CONSTRAINT: &str = "pg_constraint";
 
 /// Returns all comments on the objects in the catalog.
-pub(crate) fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
+pub fn descriptions(catalog: &Arc<dyn Catalog>) -> Vec<Description> {
     let mut all = Vec::new();
     let mut add = |comments: &Comments, place: &dyn Fn(&Described) -> Option<Place>| {
         for (what, text) in comments {

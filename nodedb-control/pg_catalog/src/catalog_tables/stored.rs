@@ -26,7 +26,7 @@ use crate::context::BindContext;
 
 /// The binder operations that the catalog tables need for stored definitions. It is a trait because the binder itself
 /// depends on the catalog tables.
-pub(crate) trait DefinitionBinder: Send + Sync {
+pub trait DefinitionBinder: Send + Sync {
     /// Whether a stored call of this name without a schema can mean a built-in function.
     fn is_built_in(&self, name: &str) -> bool;
 

@@ -17,13 +17,13 @@ use nodedb_types::{Collection, DataType, NamespaceId, RelationName};
 use super::layout::Layout;
 
 /// Returns the quoted names of the given columns, separated by commas.
-pub(crate) fn quoted_columns(collection: &Collection, columns: &[usize]) -> String {
+pub fn quoted_columns(collection: &Collection, columns: &[usize]) -> String {
     let names = columns.iter().map(|c| quoted(&collection.columns[*c].name));
     names.collect::<Vec<_>>().join(", ")
 }
 
 /// The OID of the relation of this name.
-pub(crate) fn relation_oid(catalog: &Arc<dyn Catalog>, name: &RelationName) -> Option<i64> {
+pub fn relation_oid(catalog: &Arc<dyn Catalog>, name: &RelationName) -> Option<i64> {
     if let Some(table) = catalog.collection(name) {
         return Some(table_oid(&table));
     }
@@ -47,7 +47,7 @@ pub(crate) fn relation_oid(catalog: &Arc<dyn Catalog>, name: &RelationName) -> O
     found.map(|(oid, _)| oid)
 }
 
-pub(crate) fn namespace_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
+pub fn namespace_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
     let mut names = vec![
         (PG_CATALOG_OID, PG_CATALOG.to_owned()),
         (INFORMATION_SCHEMA_OID, INFORMATION_SCHEMA.to_owned()),
@@ -66,7 +66,7 @@ pub(crate) fn namespace_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> 
 }
 
 /// Returns the OID and name of every role.
-pub(crate) fn role_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
+pub fn role_names(catalog: &Arc<dyn Catalog>) -> Vec<(i64, String)> {
     let roles = catalog.roles().into_iter();
     roles
         .map(|role| (i64::from(role.id.0), role.name.to_string()))
@@ -93,7 +93,7 @@ pub(super) fn namespace_of(catalog: &Arc<dyn Catalog>, name: &RelationName) -> i
 }
 
 /// Formats a type's name from its OID and modifier, as PostgreSQL does. Returns `???` for an unknown OID.
-pub(crate) fn format_type(oid: i64, modifier: i32) -> String {
+pub fn format_type(oid: i64, modifier: i32) -> String {
     let known = u32::try_from(oid).ok().and_then(DataType::from_oid);
     match (oid, known) {
         (0, _) => "-".to_owned(),

@@ -163,7 +163,7 @@ impl Registration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::io::tests::TempDir;
+    use nodedb_testing::TempDir;
 
     #[test]
     fn words_reach_the_file_also_after_it_was_truncated() {

@@ -94,6 +94,7 @@ impl Budget {
 
     /// Resets the budget to `units` of work at the start of a turn. It also turns off the check that ends a turn early when
     /// a request arrives. [`Budget::look_for_arrivals`] turns that check on again.
+    #[inline]
     pub fn refill(&self, units: u32) {
         self.left.set(units);
         self.overdrawn.set(0);
@@ -103,6 +104,7 @@ impl Budget {
 
     /// Adds `units` to the current turn's budget. If the turn has already exceeded its budget, that excess is deducted
     /// first.
+    #[inline]
     pub fn extend(&self, units: u32) {
         let covered = units.min(self.overdrawn.get());
         self.overdrawn.set(self.overdrawn.get() - covered);
@@ -156,6 +158,7 @@ impl Budget {
 
     /// The number of index entries that all tasks of the core have examined. A query reads it before and after each of its
     /// steps to find its own share.
+    #[inline]
     pub fn examined(&self) -> u64 {
         self.examined.get()
     }
@@ -166,19 +169,23 @@ impl Budget {
     }
 
     /// Takes the work that a failed step has left.
+    #[inline]
     pub fn take_slow_work(&self) -> Option<SlowWork> {
         self.slow_work.take()
     }
 
+    #[inline]
     pub fn left(&self) -> u32 {
         self.left.get()
     }
 
     /// The number of work units by which the current turn has exceeded its budget, because a step could not be split.
+    #[inline]
     pub fn overdrawn(&self) -> u32 {
         self.overdrawn.get()
     }
 
+    #[inline]
     pub fn is_spent(&self) -> bool {
         self.left.get() == 0
     }
@@ -188,6 +195,7 @@ impl Budget {
         poll_fn(|cx| self.poll_turn(cx)).await;
     }
 
+    #[inline]
     pub fn poll_turn(&self, cx: &mut Context<'_>) -> Poll<()> {
         if self.is_spent() {
             cx.waker().wake_by_ref();
@@ -233,6 +241,7 @@ impl Turn<'_> {
     /// Deducts `units` of estimated CPU work from this turn's budget. Returns true if the caller may keep working, and
     /// false if it must yield.
     #[must_use]
+    #[inline]
     pub fn spend(&self, units: u32) -> bool {
         self.budget.spend(units)
     }

@@ -72,12 +72,14 @@ impl AlignedBuf {
     }
 
     /// The largest length that [`AlignedBuf::set_len`] accepts, in bytes.
+    #[inline]
     pub fn capacity(&self) -> usize {
         self.capacity
     }
 
     /// Sets the buffer's length, which is the number of bytes that a read or write transfers. The content does not change.
     /// Panics if `len` exceeds the capacity.
+    #[inline]
     pub fn set_len(&mut self, len: usize) {
         assert!(
             len <= self.capacity,
@@ -103,6 +105,7 @@ impl AlignedBuf {
 impl Deref for AlignedBuf {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         // SAFETY: `capacity` bytes at `data` are allocated and initialised, and len <= capacity.
         unsafe { std::slice::from_raw_parts(self.data.as_ptr(), self.len) }
@@ -110,6 +113,7 @@ impl Deref for AlignedBuf {
 }
 
 impl DerefMut for AlignedBuf {
+    #[inline]
     fn deref_mut(&mut self) -> &mut [u8] {
         // SAFETY: as in `deref`, and `&mut self` makes the access exclusive.
         unsafe { std::slice::from_raw_parts_mut(self.data.as_ptr(), self.len) }

@@ -37,7 +37,7 @@ pub(super) static TABLES: &[Table] = &[
 ];
 
 /// Whether the view `name` of `pg_catalog` shows counters that the cores keep.
-pub(crate) fn has_core_counters(name: &str) -> bool {
+pub fn has_core_counters(name: &str) -> bool {
     ["pg_stat_bgwriter", "pg_stat_database", "pg_stat_wal"].contains(&name)
 }
 

@@ -17,7 +17,7 @@ pub(super) static TABLES: &[Table] = &[table_of(
 )];
 
 /// Returns the OID and name of every user-defined type, including the row types of tables and views.
-pub(crate) fn named_types(catalog: &Arc<dyn Catalog>) -> Vec<(i64, RelationName)> {
+pub fn named_types(catalog: &Arc<dyn Catalog>) -> Vec<(i64, RelationName)> {
     let entry = |id, name: &RelationName| (i64::from(of_type(id)), name.clone());
     let mut all: Vec<_> = catalog
         .user_types()

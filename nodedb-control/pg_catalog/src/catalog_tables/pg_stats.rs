@@ -12,7 +12,7 @@ use super::{Row, Snapshot, Table, list_or_null, named};
 pub(super) static TABLES: &[Table] = &[named("pg_stats", rows)];
 
 /// Iterates over the partitioned tables above a table, from its parent to the root.
-pub(crate) fn ancestors(
+pub fn ancestors(
     catalog: &dyn Catalog,
     table: &Collection,
 ) -> impl Iterator<Item = Arc<Collection>> {
@@ -20,10 +20,7 @@ pub(crate) fn ancestors(
 }
 
 /// Returns a table's statistics. They are hidden if its row policies, or those of a table above it, restrict the role.
-pub(crate) fn visible_statistics(
-    catalog: &dyn Catalog,
-    table: &Collection,
-) -> Option<ScanStatistics> {
+pub fn visible_statistics(catalog: &dyn Catalog, table: &Collection) -> Option<ScanStatistics> {
     let who = catalog.who();
     let hides_rows = |own: &Collection| own.policies.hold_for(&own.access, &who);
     if hides_rows(table) || ancestors(catalog, table).any(|own| hides_rows(&own)) {

@@ -25,7 +25,7 @@ use super::pg_type::{alignment, identify, storage};
 use super::{Keys, Row, Snapshot, Table, built_in, index, keyed, list_or_null, named, sequence};
 
 /// The system columns with their types. The first has the number -1, and the last -6.
-pub(crate) const SYSTEM_COLUMNS: [(&str, DataType); 6] = [
+pub const SYSTEM_COLUMNS: [(&str, DataType); 6] = [
     ("ctid", TID),
     ("xmin", XID),
     ("cmin", CID),

@@ -1,49 +1,10 @@
 //! One script for the backends that use the real disk.
 
-use std::path::PathBuf;
-use std::rc::Rc;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
-use nodedb_bridge::wake::Wake;
+use nodedb_testing::TempDir;
 
-use super::threads::ThreadIo;
-use super::uring::UringIo;
 use super::*;
-
-/// A new directory, removed when the value is dropped.
-pub(crate) struct TempDir(pub(crate) PathBuf);
-
-impl TempDir {
-    pub(crate) fn new(name: &str) -> TempDir {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
-        let number = NEXT.fetch_add(1, Ordering::Relaxed);
-        let path = std::env::temp_dir().join(format!("ndb-{name}-{}-{number}", std::process::id()));
-        std::fs::create_dir(&path).unwrap();
-        TempDir(path)
-    }
-}
-
-impl Drop for TempDir {
-    fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
-    }
-}
-
-/// A fresh instance of every backend that this host allows.
-pub(crate) fn backends(wake: Option<&Arc<Wake>>) -> Vec<(&'static str, Rc<IoHandle>)> {
-    let threads: Box<dyn Io> = Box::new(ThreadIo::new(wake.cloned()).unwrap());
-    let mut all = vec![("threads", IoHandle::new(threads))];
-    match probe_uring() {
-        Ok(()) => {
-            let uring: Box<dyn Io> = Box::new(UringIo::new(wake.cloned()).unwrap());
-            all.push(("uring", IoHandle::new(uring)));
-        }
-        Err(error) => eprintln!("io_uring is not tested here: {error}"),
-    }
-    all
-}
 
 fn pattern(len: usize) -> AlignedBuf {
     let mut buf = AlignedBuf::zeroed(len);

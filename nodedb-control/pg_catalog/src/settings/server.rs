@@ -171,7 +171,7 @@ impl ServerSettings {
 }
 
 /// Returns a text column of a row from [`ServerSettings::rows`].
-pub(crate) fn text_of<'a>(row: &'a Fields, column: &str) -> Option<&'a str> {
+pub fn text_of<'a>(row: &'a Fields, column: &str) -> Option<&'a str> {
     match row.iter().find(|(name, _)| *name == column) {
         Some((_, Value::Text(text))) => Some(text),
         _ => None,
@@ -179,7 +179,7 @@ pub(crate) fn text_of<'a>(row: &'a Fields, column: &str) -> Option<&'a str> {
 }
 
 /// Returns the settings that only the server has and that the reader of `catalog` may see, as `SHOW` prints them.
-pub(crate) fn visible(catalog: &dyn Catalog) -> Vec<Setting> {
+pub fn visible(catalog: &dyn Catalog) -> Vec<Setting> {
     let setting = |row: &Fields| {
         let name = text_of(row, "name").filter(|name| *name != SLOW_STATEMENTS)?;
         Some(Setting {

@@ -49,7 +49,7 @@ pub(super) static TABLE: LazyLock<Table> = LazyLock::new(|| {
 });
 
 /// The overloads of an operator: the extension that has each, and the names of its operands' types, with `true` for an array.
-pub(crate) fn built_in_operands(
+pub fn built_in_operands(
     symbol: &str,
 ) -> impl Iterator<Item = (Option<&'static str>, Vec<(&'static str, bool)>)> {
     let operand = |own: &Parameter| match own.of.base {
@@ -61,7 +61,7 @@ pub(crate) fn built_in_operands(
 }
 
 /// Whether PostgreSQL has an implicit cast, or one with a function, between the types that have these names in `pg_type`.
-pub(crate) fn has_built_in_cast(from: &str, to: &str) -> bool {
+pub fn has_built_in_cast(from: &str, to: &str) -> bool {
     let mut all = TABLE.implicit.iter().chain(&TABLE.converted);
     all.any(|own| own.0 == from && own.1 == to)
 }

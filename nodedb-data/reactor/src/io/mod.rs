@@ -21,7 +21,11 @@
 //!   [`IoOp::SyncDir`] of its directory.
 
 use std::path::PathBuf;
+use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
+
+use nodedb_bridge::wake::Wake;
 
 pub mod buf;
 pub mod drive;
@@ -264,5 +268,19 @@ impl IoOp {
     }
 }
 
+/// Starts each backend for the real disk that this host allows, so that a test can run on all of them. Panics if one fails.
+pub fn backends(wake: Option<&Arc<Wake>>) -> Vec<(&'static str, Rc<IoHandle>)> {
+    let threads = threads::ThreadIo::new(wake.cloned()).expect("I/O threads start");
+    let mut all = vec![("threads", IoHandle::new(Box::new(threads)))];
+    match probe_uring() {
+        Ok(()) => {
+            let uring = uring::UringIo::new(wake.cloned()).expect("the probe has passed");
+            all.push(("uring", IoHandle::new(Box::new(uring))));
+        }
+        Err(error) => eprintln!("io_uring is not tested here: {error}"),
+    }
+    all
+}
+
 #[cfg(test)]
-pub(crate) mod tests;
+mod tests;

@@ -320,7 +320,7 @@ impl Lookup {
     }
 
     /// Works like [`NameLookup::oid_of`], but needs no `USAGE` on the schema. It is for the names in stored definitions.
-    pub(crate) fn find_oid(
+    pub fn find_oid(
         &self,
         registry: Registry,
         text: &str,

@@ -51,12 +51,12 @@ const PROCEDURE_COLUMNS: &str = "oid, proname, pronamespace, proowner, prolang, 
 
 const LANGUAGES: [(&str, i64); 3] = [("internal", 12), ("sql", 14), ("plpgsql", 13_000)];
 
-pub(crate) fn routine_oid(routine: &Routine) -> i64 {
+pub fn routine_oid(routine: &Routine) -> i64 {
     collection_oid(routine.id)
 }
 
 /// The name of a routine, as the types `regproc` and `regprocedure` show it.
-pub(crate) struct RoutineName {
+pub struct RoutineName {
     pub routine: Arc<Routine>,
     /// Whether the function or procedure is found through the search path, so that its name needs no schema prefix.
     pub is_visible: bool,
@@ -66,10 +66,7 @@ pub(crate) struct RoutineName {
 
 impl RoutineName {
     /// `is_built_in` tells whether a built-in function has the name and the parameters of a routine.
-    pub(crate) fn all(
-        snapshot: &Snapshot,
-        is_built_in: impl Fn(&Routine) -> bool,
-    ) -> Vec<RoutineName> {
+    pub fn all(snapshot: &Snapshot, is_built_in: impl Fn(&Routine) -> bool) -> Vec<RoutineName> {
         let (catalog, names) = (&snapshot.catalog, snapshot.names());
         let named = |routine: Arc<Routine>| {
             let key = routine.key();
@@ -96,7 +93,7 @@ impl RoutineName {
     }
 
     /// Returns the name as the session needs it. `types` are the names of the argument types, if they are wanted.
-    pub(crate) fn shown(&self, types: Option<Vec<String>>) -> String {
+    pub fn shown(&self, types: Option<Vec<String>>) -> String {
         let name = self.spelled(!(self.is_visible && (types.is_some() || self.is_unique)));
         match types {
             Some(types) => format!("{name}({})", types.join(",")),
@@ -106,7 +103,7 @@ impl RoutineName {
 
     /// Returns each way of writing this routine's name that resolves to the routine. If `has_types` is true, they
     /// resolve to it together with its argument types.
-    pub(crate) fn accepted(&self, snapshot: &Snapshot, has_types: bool) -> Vec<String> {
+    pub fn accepted(&self, snapshot: &Snapshot, has_types: bool) -> Vec<String> {
         let schemas = [true, false].into_iter();
         let schemas = schemas.filter(|has_schema| *has_schema || self.is_visible);
         let (path, name) = (&snapshot.session.inputs.path, &self.routine.name);

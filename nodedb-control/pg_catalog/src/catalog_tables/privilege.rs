@@ -88,7 +88,7 @@ pub(super) struct Relations {
 }
 
 /// Resolves names and OIDs for catalog functions, using the catalog snapshot that their statement was bound against.
-pub(crate) struct Lookup {
+pub struct Lookup {
     pub(super) snapshot: Snapshot,
     pub(super) computed: Arc<Computed>,
 }
@@ -104,7 +104,7 @@ fn role_of_oid(oid: i64) -> RoleId {
 }
 
 impl Lookup {
-    pub(crate) fn new(snapshot: Snapshot) -> Lookup {
+    pub fn new(snapshot: Snapshot) -> Lookup {
         Lookup {
             computed: Computed::of(&snapshot),
             snapshot,

@@ -81,13 +81,13 @@ impl ObjectLiteral {
     }
 
     /// Looks up the object that this literal names along `path`, and returns its OID if it exists.
-    pub(crate) fn oid(&self, snapshot: &Snapshot, path: &Arc<SearchPath>) -> Option<i64> {
+    pub fn oid(&self, snapshot: &Snapshot, path: &Arc<SearchPath>) -> Option<i64> {
         let found = Lookup::new(snapshot.along(path)).find_oid(self.registry, &self.text, false);
         found.ok().flatten()
     }
 
     /// Fails if the literal names an object along the path of stored definitions, but none along that of the session.
-    pub(crate) fn check_found(&self, snapshot: &Snapshot) -> Result<()> {
+    pub fn check_found(&self, snapshot: &Snapshot) -> Result<()> {
         if self.registry != Registry::Relation {
             if self.oid(snapshot, &Arc::default()).is_some() {
                 Lookup::new(snapshot.clone()).find_oid(self.registry, &self.text, true)?;
@@ -104,7 +104,7 @@ impl ObjectLiteral {
     }
 
     /// Returns a literal of this type that names the object `oid` under any search path. `None` if there is none.
-    pub(crate) fn naming(&self, oid: i64, snapshot: &Snapshot) -> Option<ObjectLiteral> {
+    pub fn naming(&self, oid: i64, snapshot: &Snapshot) -> Option<ObjectLiteral> {
         let lookup = Lookup::new(snapshot.along(&Arc::new(SearchPath::of(Vec::new()))));
         let (registry, text) = (self.registry, lookup.name_of(self.registry, oid));
         let new = ObjectLiteral { registry, text };
@@ -114,7 +114,7 @@ impl ObjectLiteral {
 
     /// Rewrites the literal so that it names the same object under the search path `to` as it does under `from`. Returns
     /// `None` if the literal needs no change or names no object.
-    pub(crate) fn respelled(
+    pub fn respelled(
         &self,
         snapshot: &Snapshot,
         from: &Arc<SearchPath>,

@@ -67,22 +67,22 @@ use nodedb_types::{DataType, Failure, Result, Value};
 use keys::Keys;
 use layout::Layout;
 
-pub(crate) use deparse::{built_in_operands, has_built_in_cast};
+pub use deparse::{built_in_operands, has_built_in_cast};
 pub use literal::ObjectLiteral;
-pub(crate) use lookup::{namespace_names, relation_oid};
+pub use lookup::{namespace_names, relation_oid};
 pub use monitoring::is_secret;
-pub(crate) use pg_class::SYSTEM_COLUMNS;
-pub(crate) use pg_stats::{ancestors, visible_statistics};
-pub(crate) use privilege::Lookup;
-pub(crate) use routine::{RoutineName, routine_oid};
+pub use pg_class::SYSTEM_COLUMNS;
+pub use pg_stats::{ancestors, visible_statistics};
+pub use privilege::Lookup;
+pub use routine::{RoutineName, routine_oid};
 pub use search::{find_relation, is_system_relation};
-pub(crate) use sequence::sequence_table;
-pub(crate) use statistics::has_core_counters;
-pub(crate) use stored::DefinitionBinder;
+pub use sequence::sequence_table;
+pub use statistics::has_core_counters;
+pub use stored::DefinitionBinder;
 
 /// The catalog version, session and binder from which the rows of the system catalog tables are built.
 #[derive(Clone)]
-pub(crate) struct Snapshot {
+pub struct Snapshot {
     pub catalog: Arc<dyn Catalog>,
     pub session: SessionInfo,
     pub binder: &'static dyn DefinitionBinder,
@@ -90,7 +90,7 @@ pub(crate) struct Snapshot {
 
 impl Snapshot {
     /// Returns a copy of this snapshot that uses `path` as the session's search path.
-    pub(crate) fn along(&self, path: &Arc<SearchPath>) -> Snapshot {
+    pub fn along(&self, path: &Arc<SearchPath>) -> Snapshot {
         let mut copy = self.clone();
         copy.session.inputs.path = path.clone();
         copy
@@ -104,7 +104,7 @@ impl Snapshot {
     }
 
     /// Returns the resolver of the session's names. The names of a stored definition need no privileges.
-    pub(crate) fn names(&self) -> NameResolver<'_, impl Fn(&str) -> bool> {
+    pub fn names(&self) -> NameResolver<'_, impl Fn(&str) -> bool> {
         let path = &self.session.inputs.path;
         path.resolver(move |schema| path.is_of_definitions() || self.uses(schema))
     }
@@ -315,23 +315,23 @@ fn of_column(value: Value, to: DataType) -> Result<Value> {
 }
 
 /// Returns the OID of a table or view of the system.
-pub(crate) fn system_oid(name: &str) -> Option<i64> {
+pub fn system_oid(name: &str) -> Option<i64> {
     Some(Layout::class(name)).filter(|oid| *oid != 0)
 }
 
 /// Returns the row type of a table or view of the system.
-pub(crate) fn system_row_type(name: &nodedb_types::RelationName) -> Option<RowType> {
+pub fn system_row_type(name: &nodedb_types::RelationName) -> Option<RowType> {
     Layout::find(name.schema(), name)?.rows()
 }
 
 /// Returns the row type of the table or view of the system that has this OID.
-pub(crate) fn system_row_type_of(relation: u32) -> Option<RowType> {
+pub fn system_row_type_of(relation: u32) -> Option<RowType> {
     let mut all = layout::LAYOUTS.iter();
     all.find(|own| own.oid == i64::from(relation))?.rows()
 }
 
 /// Returns the system catalog table with this name, if there is one.
-pub(crate) fn table(
+pub fn table(
     schema: &str,
     name: &str,
     catalog: &dyn Catalog,
