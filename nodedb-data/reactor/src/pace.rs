@@ -131,6 +131,7 @@ impl Budget {
         left - units > self.look_at.get() || !self.is_cut_short()
     }
 
+    #[inline]
     fn overdraw(&self, units: u32) {
         let covered = units.min(self.given_up.get());
         self.given_up.set(self.given_up.get() - covered);
