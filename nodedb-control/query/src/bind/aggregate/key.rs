@@ -160,7 +160,7 @@ impl Binder<'_> {
 pub(super) struct Grouped {
     /// Each key as it was written, with the column that has its value.
     pub grouped: Vec<(ColumnId, Expr)>,
-    /// Those of these columns that must be computed from the result of the aggregation.
+    /// The key columns that must be computed from the result of the aggregation.
     pub shown: Vec<(ColumnId, Expr)>,
 }
 
