@@ -18,8 +18,7 @@ use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::state::Clause;
 use super::{
-    Binder, catalog, collation, common_type_of, document, duration, registry, shapes, type_of,
-    variable,
+    Binder, catalog, collation, common_type_of, document, registry, shapes, time, type_of, variable,
 };
 
 impl Binder<'_> {
@@ -115,7 +114,7 @@ impl Binder<'_> {
                 self.coerce(text, BIT)
             }
             E::TypedString(typed) => self.cast(&E::Value(typed.value.clone()), &typed.data_type),
-            E::Interval(interval) => duration::interval(self, interval),
+            E::Interval(interval) => time::interval(self, interval),
             E::BinaryOp { left, op, right } => self.binary(left, op, right),
             E::UnaryOp { op, expr } => self.unary(*op, expr),
             E::IsNull(e) => self.null_test(e, true),

@@ -8,9 +8,8 @@ use nodedb_expr::function::is_only_in_catalog;
 use nodedb_expr::function::resolve::undefined;
 use nodedb_expr::name::PG_CATALOG;
 use nodedb_types::name::PUBLIC;
-use nodedb_types::{DataType, Result};
+use nodedb_types::{CollectionId, DataType, Result};
 
-use super::Binder;
 use crate::context::BindContext;
 
 /// Whether the built-in function `name` can be called as `schema.name`.
@@ -35,21 +34,20 @@ pub(super) fn is_in_schema(context: &BindContext<'_>, schema: &str, name: &str) 
     installed.any(|extension| extension.name.schema() == schema && has_it(extension.package))
 }
 
-/// Fails with 42883 if the function belongs to an extension that is not installed. If the extension is installed,
-/// records it as a dependency.
+/// Returns the id of the extension that the function belongs to, if any. Fails with 42883 if that extension is not
+/// installed.
 pub(super) fn require(
-    binder: &mut Binder<'_>,
+    context: &BindContext<'_>,
     name: &str,
     types: &[Option<DataType>],
-) -> Result<()> {
+) -> Result<Option<CollectionId>> {
     let Some(package) = Package::of_function(name) else {
-        return Ok(());
+        return Ok(None);
     };
-    let mut installed = binder.context.catalog.extensions().into_iter();
+    let mut installed = context.catalog.extensions().into_iter();
     if !installed.any(|extension| extension.package == package) {
         let hint = format!("It needs the extension \"{}\".", package.name);
         return Err(undefined(name, types).with_hint(hint));
     }
-    binder.note_called(package.id);
-    Ok(())
+    Ok(Some(package.id))
 }

@@ -8,16 +8,18 @@ use nodedb_expr::function::compare::CompareOp::{self, Eq, Gt, GtEq, Lt, LtEq, No
 use nodedb_types::datetime::{TimeZone, date_of_timestamp, is_finite, timestamp_of_date};
 use nodedb_types::{DataType, Value};
 
-use super::{Binder, type_of, zone};
+use super::state::{Source, Statement};
+use super::type_of;
 
-/// Returns the comparison `l op r` without a cast of a date, or `None` if it needs no such form.
-pub(super) fn compare(binder: &Binder<'_>, op: CompareOp, l: &Expr, r: &Expr) -> Option<Expr> {
-    // The rules for stored values look for the cast, which shows that the time zone matters.
-    let routines = &binder.statement.routines;
-    if binder.source.is_stored || routines.is_inlining() || routines.is_in_row_expression() {
-        return None;
-    }
-    let zone = zone::of_session(binder);
+/// Whether comparisons in the text being bound may be restated. The rules for stored values look for the cast, which shows
+/// that the time zone matters.
+pub(super) fn applies(statement: &Statement, source: &Source) -> bool {
+    let routines = &statement.routines;
+    !(source.is_stored || routines.is_inlining() || routines.is_in_row_expression())
+}
+
+/// Returns the comparison `l op r` without a cast of a date, or `None` if it needs no such form. `zone` is `None` for UTC.
+pub(super) fn compare(op: CompareOp, l: &Expr, r: &Expr, zone: Option<&TimeZone>) -> Option<Expr> {
     let rewritten = |op: CompareOp, e: &Expr, other: &Expr| {
         let of = type_of(e)?;
         let (op, limit) = restated(op, of.unrounded(), other.constant()?, zone)?;

@@ -42,7 +42,6 @@ mod definitions;
 mod derived;
 mod document;
 mod domain;
-mod duration;
 mod end_user;
 mod equality_key;
 pub(crate) mod exclusion_index;

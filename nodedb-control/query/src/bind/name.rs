@@ -263,7 +263,7 @@ impl Binder<'_> {
                     let found = self.value_of(column, depth > 0);
                     let id = column.id;
                     self.statement.permissions.names(id);
-                    resolution::record_column(self, depth, id, None);
+                    resolution::record_column(&mut self.definition, &self.levels, depth, id, None);
                     resolve::note_column(self, parts, parts.len() - 1, depth, id);
                     return Ok(found);
                 }

@@ -26,8 +26,8 @@ use super::row::is_constructor;
 use super::row_subquery;
 use super::start::Start;
 use super::{
-    Binder, catalog, citext, collation, document, end_user, extension, quantified, registry,
-    setting, shapes, time, type_of, zone,
+    Binder, catalog, citext, collation, document, end_user, extension, far_dates, quantified,
+    registry, setting, shapes, time, type_of, zone,
 };
 
 /// Returns the `CompareOp` for a comparison operator, or `None` for any other operator.
@@ -202,7 +202,9 @@ impl Binder<'_> {
         if [&l, &r].into_iter().filter_map(type_of).any(is_geometric) {
             return self.call(op.symbol(), vec![l, r], Span::empty());
         }
-        if let Some(compared) = super::far_dates::compare(self, op, &l, &r) {
+        if far_dates::applies(&self.statement, &self.source)
+            && let Some(compared) = far_dates::compare(op, &l, &r, zone::of_session(self))
+        {
             return Ok(compared);
         }
         let [l, r] = cast::comparable(self, l, r)?;
@@ -349,7 +351,10 @@ impl Binder<'_> {
             !resolve(name, types).is_err_and(is_missing)
         })?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
-        extension::require(self, name, &types).map_err(|f| self.at(f, span))?;
+        let required = extension::require(self.context, name, &types);
+        if let Some(id) = required.map_err(|f| self.at(f, span))? {
+            self.note_called(id);
+        }
         if let Some(call) = super::populate::hstore_call(self, name, &arguments)? {
             return Ok(call);
         }

@@ -221,7 +221,7 @@ pub(super) fn leaf_scan(
         shards: None,
         allowed: None,
         is_fenced: false,
-        hints: super::statistics::hints(binder, table),
+        hints: super::statistics::hints(binder.context, &binder.statement.effects, table),
         partitions: None,
     })
 }

@@ -4,7 +4,7 @@
 //! the view reads next. A client can probe such a read set with concurrent writes. So the statement counts all that it
 //! might read, whether or not its scans run.
 
-use super::Binder;
+use super::state::{Source, Statement};
 use super::with::Effects;
 
 /// What a statement adds to the read set of a serializable transaction.
@@ -27,8 +27,8 @@ pub(super) fn of(effects: &Effects) -> ReadScope {
 }
 
 /// Notes a call of a routine that is not inlined, and whether it may run for hidden rows.
-pub(super) fn note_call(binder: &mut Binder<'_>) {
-    binder.statement.calls.routines = true;
-    let effects = &mut binder.statement.effects;
-    effects.calls_on_hidden_rows |= effects.hiding_views > 0 || !binder.source.guarding.is_empty();
+pub(super) fn note_call(statement: &mut Statement, source: &Source) {
+    statement.calls.routines = true;
+    let effects = &mut statement.effects;
+    effects.calls_on_hidden_rows |= effects.hiding_views > 0 || !source.guarding.is_empty();
 }

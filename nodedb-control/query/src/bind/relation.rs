@@ -435,7 +435,7 @@ impl Binder<'_> {
             shards: None,
             allowed: None,
             is_fenced: false,
-            hints: super::statistics::hints(self, &collection),
+            hints: super::statistics::hints(self.context, &self.statement.effects, &collection),
             partitions: None,
             collection: collection.clone(),
         };

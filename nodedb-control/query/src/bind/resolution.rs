@@ -13,7 +13,7 @@ use nodedb_types::schema::View;
 use nodedb_types::{Collection, DataType, RelationName, Result};
 
 use super::name::{NamedColumn, NamedRelation, Scope};
-use super::state::OptionalDefinition;
+use super::state::{Levels, OptionalDefinition};
 use super::{Binder, define, policy, view};
 use crate::context::BindContext;
 
@@ -120,20 +120,25 @@ pub(super) fn recording<'a>(context: &'a BindContext<'a>) -> Binder<'a> {
 /// Records that a name resolved to `column`, which belongs to the query `depth` levels further out. If the name refers to a
 /// document field inside the column, `field` is the first step of the field's path.
 pub(super) fn record_column(
-    binder: &mut Binder<'_>,
+    definition: &mut OptionalDefinition,
+    levels: &Levels,
     depth: usize,
     column: ColumnId,
     field: Option<&String>,
 ) {
-    if let Some(resolutions) = binder.definition.resolutions_mut() {
-        let scope = &binder.levels.scopes[binder.levels.scopes.len() - 1 - depth];
+    if let Some(resolutions) = definition.resolutions_mut() {
+        let scope = &levels.scopes[levels.scopes.len() - 1 - depth];
         resolutions.push(resolution(scope, depth, column, field));
     }
 }
 
 /// Records the columns of a `*` as if they were named one by one.
-pub(super) fn record_star(binder: &mut Binder<'_>, columns: &[NamedColumn]) {
-    if binder.definition.resolutions_mut().is_none() {
+pub(super) fn record_star(
+    definition: &mut OptionalDefinition,
+    levels: &Levels,
+    columns: &[NamedColumn],
+) {
+    if definition.resolutions_mut().is_none() {
         return;
     }
     for column in columns {
@@ -144,8 +149,8 @@ pub(super) fn record_star(binder: &mut Binder<'_>, columns: &[NamedColumn]) {
                 .flat_map(|relation| &relation.columns);
             own.chain(scope.merged_columns()).any(|c| c.id == column.id)
         };
-        let depth = binder.levels.scopes.iter().rev().position(has_it);
-        record_column(binder, depth.unwrap_or(0), column.id, None);
+        let depth = levels.scopes.iter().rev().position(has_it);
+        record_column(definition, levels, depth.unwrap_or(0), column.id, None);
     }
 }
 

@@ -479,7 +479,7 @@ impl Binder<'_> {
             items.extend(hidden);
         }
         rel = search::bind(self, rel, &mut windows, &mut keys, &shape)?;
-        rel = super::routine::running::with_windows(self, rel, windows);
+        rel = super::routine::running::with_windows(&mut self.statement, rel, windows);
         if let Some(predicate) = qualify {
             rel = Rel::Filter {
                 input: Box::new(rel),
@@ -590,7 +590,7 @@ impl Binder<'_> {
                 }
                 let columns = exclude::columns(options, &scope.relations, scope.star())?;
                 resolve::note_star(self, options.wildcard_token.0.span, None, &columns);
-                resolution::record_star(self, &columns);
+                resolution::record_star(&mut self.definition, &self.levels, &columns);
                 self.statement.permissions.names_all(&columns);
                 for c in columns {
                     list.push((c.name.clone(), self.value_of(&c, false)));
@@ -630,7 +630,7 @@ impl Binder<'_> {
                     list.push((c.name.clone(), self.value_of(c, called == 0)));
                 }
                 resolve::note_star(self, options.wildcard_token.0.span, Some(&found), &columns);
-                resolution::record_star(self, &columns);
+                resolution::record_star(&mut self.definition, &self.levels, &columns);
                 self.statement.permissions.names_all(&columns);
             }
             other => {

@@ -4,14 +4,15 @@ use nodedb_expr::rel::hints::ScanHints;
 use nodedb_types::Collection;
 use nodedb_types::access::{ObjectKind, Privilege};
 
-use super::Binder;
+use super::with::Effects;
 use crate::catalog_tables::{ancestors, visible_statistics};
+use crate::context::BindContext;
 
 /// Returns the hints for a new scan of `table`. The statistics are hidden if a policy or a barrier view can hide rows from
 /// the statement's role. They have only the row count unless that role itself may read the whole table without
 /// masks.
-pub(super) fn hints(binder: &Binder<'_>, table: &Collection) -> ScanHints {
-    let catalog = &*binder.context.catalog;
+pub(super) fn hints(context: &BindContext<'_>, effects: &Effects, table: &Collection) -> ScanHints {
+    let catalog = &*context.catalog;
     let who = catalog.who();
     let may_read = |own: &Collection| {
         own.access
@@ -19,20 +20,20 @@ pub(super) fn hints(binder: &Binder<'_>, table: &Collection) -> ScanHints {
             .has(Privilege::Select)
     };
     let statistics = match visible_statistics(catalog, table) {
-        all if binder.statement.effects.hiding_views > 0 => all.map(|all| all.hidden()),
+        all if effects.hiding_views > 0 => all.map(|all| all.hidden()),
         all if table.masks_any(&who) => all.map(|all| all.without_values()),
         all if may_read(table) || ancestors(catalog, table).any(|own| may_read(&own)) => all,
         all => all.map(|all| all.without_values()),
     };
     let has_policies = |own: &Collection| own.policies.is_enabled;
     let may_hide = || {
-        binder.statement.effects.hiding_views > 0
+        effects.hiding_views > 0
             || has_policies(table)
             || ancestors(catalog, table).any(|own| has_policies(&own))
     };
     ScanHints {
         statistics,
-        is_oblivious: binder.context.session.inputs.is_restricted && may_hide(),
+        is_oblivious: context.session.inputs.is_restricted && may_hide(),
         ..ScanHints::default()
     }
 }

@@ -1,13 +1,13 @@
-//! Precisions of date and time types, `OVERLAPS`, and literals that depend on when a statement runs.
+//! Precisions of date and time types, interval literals, `OVERLAPS`, and literals that depend on when a statement runs.
 
 use nodedb_expr::expr::{Expr, Unknown};
 use nodedb_expr::function::relative_time;
-use nodedb_expr::type_name::with_precision;
-use nodedb_types::datatype::PRECISION_MAX;
+use nodedb_expr::type_name::{interval_type, with_precision};
 use nodedb_types::datatype::table::timetz::TIMETZ;
+use nodedb_types::datatype::{IntervalField as Field, IntervalFields, PRECISION_MAX};
 use nodedb_types::datetime::parse_time;
 use nodedb_types::{DataType, Failure, Result, SqlState, Value};
-use sqlparser::ast;
+use sqlparser::ast::{self, DateTimeField};
 use sqlparser::tokenizer::Span;
 
 use super::row::row_of;
@@ -101,4 +101,53 @@ pub(super) fn relative_cast(binder: &mut Binder<'_>, text: Expr, to: DataType) -
 /// Whether an expression is a text constant whose value as type `to` depends on the current time.
 pub(super) fn is_relative_text(e: &Expr, to: DataType) -> bool {
     matches!(e, Expr::Constant(Value::Text(text), _) if relative_time::is_relative(text, to))
+}
+
+fn interval_field(field: &DateTimeField) -> Result<Field> {
+    Ok(match field {
+        DateTimeField::Year => Field::Year,
+        DateTimeField::Month => Field::Month,
+        DateTimeField::Day => Field::Day,
+        DateTimeField::Hour => Field::Hour,
+        DateTimeField::Minute => Field::Minute,
+        DateTimeField::Second => Field::Second,
+        other => {
+            return Err(Failure::new(
+                SqlState::SyntaxError,
+                format!("syntax error at or near \"{other}\""),
+            ));
+        }
+    })
+}
+
+/// Binds an interval literal such as `INTERVAL '1 2' DAY TO HOUR`.
+pub(super) fn interval(binder: &mut Binder<'_>, interval: &ast::Interval) -> Result<Expr> {
+    match &*interval.value {
+        ast::Expr::Value(value) => super::expression::string_value(&value.value)?,
+        _ => return Err(Failure::unsupported("INTERVAL of an expression")),
+    };
+    let first = interval
+        .leading_field
+        .as_ref()
+        .map(interval_field)
+        .transpose()?;
+    let last = interval
+        .last_field
+        .as_ref()
+        .map(interval_field)
+        .transpose()?;
+    let digits = match (first, interval.leading_precision) {
+        (Some(Field::Second), digits) => digits,
+        (_, None) => interval.fractional_seconds_precision,
+        (_, Some(_)) => {
+            let message = "syntax error at or near \"(\"";
+            return Err(Failure::new(SqlState::SyntaxError, message));
+        }
+    };
+    let to = match first.zip(last.or(first)) {
+        Some((first, last)) => interval_type(IntervalFields(first, last), digits)?,
+        None => with_precision(DataType::Interval, digits),
+    };
+    let literal = binder.expr(&interval.value)?;
+    binder.convert(literal, to, true)
 }

@@ -350,8 +350,8 @@ pub(super) fn call(
     let collected = binder.function(&collecting(call, list, (&given, &callee), has_rows)?)?;
     let folding = folding(binder, &callee, actual, has_rows)?;
     callee.compiled.get_or_try(|| Ok(folding))?;
-    read_scope::note_call(binder);
-    let result = super::running::result(binder, callee, collected);
+    read_scope::note_call(&mut binder.statement, &binder.source);
+    let result = super::running::result(&mut binder.levels, callee, collected);
     Ok(Some(collation::as_call(&binder.statement, result, &values)))
 }
 

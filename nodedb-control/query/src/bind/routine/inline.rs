@@ -309,7 +309,7 @@ fn has_stored_results(binder: &Binder<'_>, routine: &Routine) -> bool {
 }
 
 /// Binds a body as part of a table's rule, without any effect on `binder`. Also returns whether it has a constant that
-/// only holds for now.
+/// holds only at the time of binding.
 fn probe(
     binder: &Binder<'_>,
     callee: &Callee,
@@ -477,7 +477,7 @@ fn body_expression(
     })?;
     let body = inner.coerce_exactly(body, callee.returns).ok()?;
     if inner.statement.calls.routines {
-        read_scope::note_call(binder);
+        read_scope::note_call(&mut binder.statement, &binder.source);
     }
     binder
         .statement

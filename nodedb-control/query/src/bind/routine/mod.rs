@@ -233,7 +233,7 @@ impl Binder<'_> {
         if let Some(inlined) = inline::inlined(self, &callee, &arguments)? {
             return self.as_result(inlined, &routine);
         }
-        super::read_scope::note_call(self);
+        super::read_scope::note_call(&mut self.statement, &self.source);
         let callee = Arc::new(callee);
         let call = Expr::Routine { callee, arguments };
         match self.domain_of(&routine.returns) {
@@ -255,7 +255,7 @@ impl Binder<'_> {
     }
 
     fn routine_rows(&mut self, chosen: Chosen) -> SetCall {
-        super::read_scope::note_call(self);
+        super::read_scope::note_call(&mut self.statement, &self.source);
         SetCall {
             returns: chosen.callee.returns,
             kind: SetCallKind::Routine(Arc::new(chosen.callee)),

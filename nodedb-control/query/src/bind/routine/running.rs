@@ -15,7 +15,7 @@ use nodedb_planner::relational::row_number;
 use nodedb_types::value::Element;
 use nodedb_types::{DataType, Value};
 
-use crate::bind::Binder;
+use crate::bind::state::{Levels, Statement};
 
 const LENGTHS: DataType = DataType::Array(Element::Int8);
 
@@ -30,8 +30,8 @@ fn is_running(call: &WindowCall) -> bool {
 
 /// Returns the result of the aggregate `callee` for the array `collected`. If that array comes from a window whose frames
 /// only grow, the window call becomes a [`WindowKind::Running`].
-pub(super) fn result(binder: &mut Binder<'_>, mut callee: Callee, collected: Expr) -> Expr {
-    let (returns, windows) = (callee.returns, binder.levels.current.windows.as_mut());
+pub(super) fn result(levels: &mut Levels, mut callee: Callee, collected: Expr) -> Expr {
+    let (returns, windows) = (callee.returns, levels.current.windows.as_mut());
     if let Some((id, call)) = windows.and_then(|all| all.last_mut())
         && collected.as_column() == Some(*id)
         && is_running(call)
@@ -53,7 +53,7 @@ pub(super) fn result(binder: &mut Binder<'_>, mut callee: Callee, collected: Exp
 
 /// Returns `input` with a column for each of the window calls.
 pub(in crate::bind) fn with_windows(
-    binder: &mut Binder<'_>,
+    statement: &mut Statement,
     input: Rel,
     calls: Vec<(ColumnId, WindowCall)>,
 ) -> Rel {
@@ -65,7 +65,7 @@ pub(in crate::bind) fn with_windows(
             continue;
         };
         let mut add = |level: usize, call: WindowCall| {
-            let (id, returns) = (binder.column_id(), call.returns);
+            let (id, returns) = (statement.column_id(), call.returns);
             levels[level].push((id, call));
             Expr::column(id, returns)
         };
