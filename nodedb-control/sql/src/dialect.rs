@@ -274,7 +274,8 @@ impl Dialect for NodeDialect {
                 return Some(parser.parse_expr().map(extension::as_variadic));
             }
             Token::Word(_) if parser.sees("substring (") => {
-                return special_call::substring(parser).map(for_hook);
+                let between = self.prec_value(Precedence::Between);
+                return special_call::substring(parser, between).map(for_hook);
             }
             token if is(token, "grouping") && parser.sees("grouping sets (") => {
                 parser.eat("grouping sets (");

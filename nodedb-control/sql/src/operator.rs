@@ -1,14 +1,13 @@
 //! The names of operators.
 //!
-//! As in PostgreSQL, any run of [`CHARACTERS`] is one operator. sqlparser splits some runs, so [`join`] puts them together
-//! again, and [`token`] gives each name its one token.
+//! As in PostgreSQL, any run of [`CHARACTERS`] is one operator. sqlparser splits some runs, so the module `tokens` joins
+//! them again. [`token`] gives each name its one token.
 
 use sqlparser::ast::{BinaryOperator, Expr, Ident, Spanned};
-use sqlparser::tokenizer::{Location, Span, Token, TokenWithSpan};
+use sqlparser::tokenizer::{Location, Span, Token};
 
 use crate::extension::Tag;
-use crate::name::{ident, lowered};
-use crate::tokens::LineStarts;
+use crate::name::lowered;
 
 /// The characters of which the name of an operator consists.
 pub const CHARACTERS: &str = "+-*/<>=~!@#%^&|`?";
@@ -70,30 +69,6 @@ pub(crate) fn token(symbol: &str) -> Token {
     }
 }
 
-/// Makes one token of each run of operators. White space must still be among the tokens.
-pub(crate) fn join(text: &str, tokens: &mut Vec<TokenWithSpan>) {
-    let mut lines = LineStarts::new(text);
-    let mut source = |span: Span| {
-        let found = text.get(lines.byte(span.start)..lines.byte(span.end));
-        found.unwrap_or_default()
-    };
-    tokens.dedup_by(|next, last| {
-        let is_open = matches!(last.token, Token::CustomBinaryOperator(_));
-        if !is_open && symbol(&last.token).is_none() || symbol(&next.token).is_none() {
-            return false;
-        }
-        // The text is needed, because `!=` and `<>` have one token.
-        if !is_open {
-            last.token = Token::CustomBinaryOperator(source(last.span).to_owned());
-        }
-        if let Token::CustomBinaryOperator(all) = &mut last.token {
-            all.push_str(source(next.span));
-        }
-        last.span.end = next.span.end;
-        true
-    });
-}
-
 /// Builds a prefix operator that sqlparser's tree lacks, as a binary one whose left operand is a tag.
 pub(crate) fn prefixed(op: BinaryOperator, span: Span, operand: Expr) -> Expr {
     let tag = Ident {
@@ -125,12 +100,6 @@ pub fn schema(op: &BinaryOperator) -> Option<String> {
         Some(name) => name.replace("\"\"", "\""),
         None => lowered(&Ident::new(written)),
     })
-}
-
-/// Builds `OPERATOR(schema.symbol)`.
-pub(crate) fn in_schema(schema: &str, symbol: &str) -> BinaryOperator {
-    let schema = crate::print::text(&ident(schema));
-    BinaryOperator::PGCustomBinaryOperator(vec![schema, symbol.to_owned()])
 }
 
 /// The name of a binary operator, without its schema.

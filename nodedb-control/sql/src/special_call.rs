@@ -1,11 +1,9 @@
 //! The forms of `TRIM` and `SUBSTRING` that sqlparser does not read, or misreads.
 
 use sqlparser::ast::{Expr, TrimWhereField};
-use sqlparser::dialect::{Dialect, Precedence};
 use sqlparser::parser::Parser;
 use sqlparser::tokenizer::Token;
 
-use crate::dialect::DIALECT;
 use crate::grammar::{Grammar, ParseResult, is, is_any};
 
 /// `TRIM` with a side, or with `FROM` at its start. sqlparser drops the side of `TRIM(LEADING text, characters)`.
@@ -40,8 +38,8 @@ pub(crate) fn trim(parser: &mut Parser) -> Option<ParseResult<Expr>> {
 }
 
 /// `SUBSTRING(text FOR count [FROM start])`, and `SUBSTRING(text SIMILAR pattern ESCAPE escape)`, which means the same with
-/// `FROM` and `FOR`.
-pub(crate) fn substring(parser: &mut Parser) -> Option<ParseResult<Expr>> {
+/// `FROM` and `FOR`. `between` is the precedence of `BETWEEN`, at which the text before `SIMILAR` ends.
+pub(crate) fn substring(parser: &mut Parser, between: u8) -> Option<ParseResult<Expr>> {
     let mut depth = 0isize;
     let end = (1..).find(|at| {
         nodedb_types::budget::tick();
@@ -56,7 +54,7 @@ pub(crate) fn substring(parser: &mut Parser) -> Option<ParseResult<Expr>> {
     let mut parse = || -> ParseResult<Expr> {
         let (text, from, count);
         if is_similar {
-            text = parser.parse_subexpr(DIALECT.prec_value(Precedence::Between))?;
+            text = parser.parse_subexpr(between)?;
             parser.need("similar")?;
             from = Some(parser.expr()?);
             parser.need("escape")?;

@@ -35,7 +35,7 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
     let mut lines = LineStarts::new(text);
     let source_of = |span: Span| text.get(lines.byte(span.start)..lines.byte(span.end));
     let mut read = crate::unicode::decode_all(source_of, read)?;
-    operator::join(text, &mut read);
+    join_operators(text, &mut read);
     continue_escapes(&mut read)?;
     let mut tokens: Vec<TokenWithSpan> = Vec::with_capacity(read.len());
     let mut is_new_line = false;
@@ -263,6 +263,32 @@ fn commented(tokens: &[TokenWithSpan]) -> Option<(usize, usize)> {
         let comment = [text.find("--"), text.find("/*")];
         Some((i, comment.into_iter().flatten().min()?))
     })
+}
+
+/// Makes one token of each run of operators. White space must still be among the tokens.
+fn join_operators(text: &str, tokens: &mut Vec<TokenWithSpan>) {
+    let mut lines = LineStarts::new(text);
+    let mut source = |span: Span| {
+        let found = text.get(lines.byte(span.start)..lines.byte(span.end));
+        found.unwrap_or_default()
+    };
+    tokens.dedup_by(|next, last| {
+        let is_open = matches!(last.token, Token::CustomBinaryOperator(_));
+        if !is_open && operator::symbol(&last.token).is_none()
+            || operator::symbol(&next.token).is_none()
+        {
+            return false;
+        }
+        // The text is needed, because `!=` and `<>` have one token.
+        if !is_open {
+            last.token = Token::CustomBinaryOperator(source(last.span).to_owned());
+        }
+        if let Token::CustomBinaryOperator(all) = &mut last.token {
+            all.push_str(source(next.span));
+        }
+        last.span.end = next.span.end;
+        true
+    });
 }
 
 /// The token of an operator at a place.

@@ -98,8 +98,8 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/sql",
-        "backtracking grammar limits name normalize data_type extension unsupported print rewrite \
-         query object select subquery dialect unicode tokens literals statement plpgsql stored",
+        "backtracking grammar limits name normalize data_type extension operator unsupported print query \
+         word rewrite object select subquery special_call dialect unicode tokens literals statement plpgsql stored",
     ),
     ("nodedb-client/sync", "digest ledger merge message replica"),
     (

@@ -126,7 +126,8 @@ fn with_operator_schema(e: &Expr, is_nested: bool, out: &mut Printer<'_>) -> Opt
         _ => operator::name(op?),
     };
     let site = operator::Site::new(&symbol, left.is_none(), right)?;
-    let qualified = operator::in_schema(out.edits.operators.get(&site)?, &symbol);
+    let schema = super::text(&crate::name::ident(out.edits.operators.get(&site)?));
+    let qualified = ast::BinaryOperator::PGCustomBinaryOperator(vec![schema, symbol]);
     let is_bare = op.and_then(operator::schema).is_none();
     let operand = |e: &Expr, out: &mut Printer<'_>| {
         let is_open = is_bare
