@@ -286,18 +286,7 @@ impl Chain {
 pub fn chain_of(rel: &Rel) -> Option<Chain> {
     match rel {
         Rel::Scan(scan) if needs_executor(scan) => None,
-        Rel::Scan(scan) => Some(Chain {
-            scan: scan.clone(),
-            conjuncts: Vec::new(),
-            order: Vec::new(),
-            limit: None,
-            offset: 0,
-            meaning: Vec::new(),
-            count: None,
-            has_barrier: false,
-            takes_key_order: false,
-            ignores_ties: false,
-        }),
+        Rel::Scan(scan) => Some(Chain::of_scan(scan)),
         Rel::Filter { input, predicate } => {
             let mut chain = chain_of(input).filter(Chain::is_open)?;
             let predicate = chain.resolve(predicate.clone());
@@ -386,6 +375,22 @@ pub fn chain_of(rel: &Rel) -> Option<Chain> {
 }
 
 impl Chain {
+    /// The chain that reads all rows of a scan.
+    fn of_scan(scan: &Scan) -> Chain {
+        Chain {
+            scan: scan.clone(),
+            conjuncts: Vec::new(),
+            order: Vec::new(),
+            limit: None,
+            offset: 0,
+            meaning: Vec::new(),
+            count: None,
+            has_barrier: false,
+            takes_key_order: false,
+            ignores_ties: false,
+        }
+    }
+
     /// Whether the result of an aggregate is the number of the chain's rows.
     fn counts_all_rows(&self, call: &AggregateCall) -> bool {
         call.filter.is_none()

@@ -224,8 +224,16 @@ fn best(
     if fits.iter().any(|f| f.arguments.contains(&GEOMETRY)) {
         fits.retain(|f| !f.arguments.contains(&GEOGRAPHY));
     }
-    // Unknown arguments: text if some candidate takes text, else a preferred type.
-    // Where candidates take types of several categories, nothing tells which is meant.
+    prefer_for_unknown(&mut fits, types);
+    match fits[..] {
+        [one] => Ok(one),
+        _ => by_known_type(fits, types).ok_or_else(|| ambiguous(name, types)),
+    }
+}
+
+/// Keeps the candidates that take text for an unknown argument, or else a preferred type. Keeps all if they take types of
+/// several categories there, because nothing tells which is meant.
+fn prefer_for_unknown(fits: &mut Vec<&'static Function>, types: &[Option<DataType>]) {
     let category_at = |f: &Function, i| match declared(f, i) {
         Some(Argument::Is(t)) => Some(category(t)),
         _ => None,
@@ -246,13 +254,9 @@ fn best(
         if fits.iter().any(|f| takes(f, DataType::Text(None))) {
             fits.retain(|f| takes(f, DataType::Text(None)));
         }
-        keep_most(&mut fits, |f| {
+        keep_most(fits, |f| {
             usize::from(matches!(declared(f, i), Some(Argument::Is(t)) if is_preferred(t)))
         });
-    }
-    match fits[..] {
-        [one] => Ok(one),
-        _ => by_known_type(fits, types).ok_or_else(|| ambiguous(name, types)),
     }
 }
 
