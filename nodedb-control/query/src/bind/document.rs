@@ -174,8 +174,8 @@ pub(super) fn field_named(
         return Ok(None);
     };
     binder.statement.permissions.names(found.column);
-    let (definition, field) = (&mut binder.definition, found.steps.first());
-    resolution::record_column(definition, &binder.levels, depth, found.column, field);
+    let (definition, step) = (&mut binder.definition, found.steps.first());
+    resolution::record_column(definition, &binder.levels, depth, found.column, step);
     super::resolve::note_column(binder, written, qualifiers, depth, found.column);
     let column = super::name::NamedColumn {
         name: String::new(),
