@@ -64,7 +64,8 @@ pub(crate) struct NodeDialect {
     is_tokenizing: bool,
 }
 
-/// A shared instance of the dialect.
+/// The dialect for tests that make a parser of their own.
+#[cfg(test)]
 pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
     backtracking: None,
     trees: Vec::new(),
