@@ -174,8 +174,6 @@ OBJECTS = {
 
 # The functions, the type and the position of an argument (None is any, -1 the last), and its samples. The first match wins.
 ARGUMENTS = [
-    # Two row constructors would be compared field by field.
-    (r"\*[<=>]+", "record", None, ["=ROW(1, 'a')::pair", "=ROW(2, NULL)::pair", "=ROW(-1, 'a')::pair"]),
     ("reg.*send", "reg.*", None, ["0"]),
     ("(array|record|domain|enum|range|multirange)_in", "oid", None, words("23|0")),
     (".*in|bit|varbit|bpchar|varchar|numeric|interval|time(stamp)?(tz)?|.*typmodout", "integer", None, words("-1|6|2")),

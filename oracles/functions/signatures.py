@@ -159,6 +159,9 @@ class Overload:
         declared = self.declared if self.variadic == "-" else [*self.declared[:-1], self.variadic, self.variadic]
         if self.aggregate_kind == "h":
             declared = declared[:2]
+        if re.fullmatch(r"\*[<=>]+", self.name):
+            # PostgreSQL would compare two row constructors field by field.
+            declared = ["pair", "pair"]
         found = []
         for family in samples.POLYMORPHIC:
             family = {"": family["element"], "nonarray": family["element"], "enum": "mood", **family}
