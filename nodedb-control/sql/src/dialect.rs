@@ -64,7 +64,8 @@ pub(crate) struct NodeDialect {
     is_tokenizing: bool,
 }
 
-/// A shared instance of the dialect.
+/// The dialect for tests that make a parser of their own.
+#[cfg(test)]
 pub(crate) const DIALECT: &NodeDialect = &NodeDialect {
     backtracking: None,
     trees: Vec::new(),
@@ -274,7 +275,8 @@ impl Dialect for NodeDialect {
                 return Some(parser.parse_expr().map(extension::as_variadic));
             }
             Token::Word(_) if parser.sees("substring (") => {
-                return special_call::substring(parser).map(for_hook);
+                let between = self.prec_value(Precedence::Between);
+                return special_call::substring(parser, between).map(for_hook);
             }
             token if is(token, "grouping") && parser.sees("grouping sets (") => {
                 parser.eat("grouping sets (");
