@@ -36,6 +36,12 @@ const INDIRECT: &str = "SELECT x.oid, pg_get_functiondef(x.oid), x.symbol, false
 /// A routine, an object that it requires, and whether that is an index.
 const DEPENDENCIES: &str = "SELECT proid, refid, refid IN (SELECT indexrelid FROM pg_index) \
      FROM pg_catalog.ndb_routine_dependencies";
+/// Like [`DEPENDENCIES`], for a routine that writes to a view, and the rule that replaces this write.
+const NEEDED_RULES: &str = "SELECT d.proid, r.oid, false FROM pg_catalog.ndb_routine_dependencies d \
+     JOIN pg_rewrite r ON r.ev_class = d.refid AND r.oid <> d.proid AND r.ev_type <> '1' \
+     WHERE strpos(translate(pg_get_functiondef(d.proid), ';', ' '), \
+     CASE r.ev_type WHEN '2' THEN 'UPDATE ' WHEN '3' THEN 'INSERT INTO ' ELSE 'DELETE FROM ' END \
+     || r.ev_class::regclass::text || ' ') > 0";
 
 pub struct Routines {
     /// The routines that are not written to the dump yet.
@@ -85,10 +91,12 @@ impl Routines {
     pub async fn read(client: &Client, dump: &Dump, members: &Members) -> Result<Routines> {
         let mut all = ask(client, ROUTINES).await?;
         all.extend(ask(client, INDIRECT).await?);
+        let mut dependencies = ask(client, DEPENDENCIES).await?;
+        dependencies.extend(ask(client, NEEDED_RULES).await?);
         Ok(Routines {
             waiting: members.others(&all),
             all,
-            dependencies: ask(client, DEPENDENCIES).await?,
+            dependencies,
             written: members.oids(),
             has_owners: !dump.no_owner,
             has_privileges: !dump.no_privileges,

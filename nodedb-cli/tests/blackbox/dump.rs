@@ -374,7 +374,9 @@ async fn operators_casts_and_rules_are_loaded_after_a_restart() {
          CREATE OPERATOR * (LEFTARG = t, RIGHTARG = int, FUNCTION = scaled); \
          CREATE CAST (digit AS int) WITH INOUT AS ASSIGNMENT; \
          CREATE VIEW v AS SELECT 1 + t * 10 AS n, '2'::digit AS d FROM t; \
-         CREATE RULE r AS ON INSERT TO v DO INSTEAD (INSERT INTO t VALUES (NEW.d); INSERT INTO t VALUES (3))";
+         CREATE RULE r AS ON INSERT TO v DO INSTEAD NOTHING; CREATE VIEW w AS SELECT 1 AS n; \
+         CREATE RULE r AS ON INSERT TO w DO INSTEAD INSERT INTO t VALUES (NEW.n); \
+         CREATE OR REPLACE RULE r AS ON INSERT TO v DO INSTEAD (INSERT INTO t VALUES (NEW.d); INSERT INTO w VALUES (3))";
     let client = server.connect().await;
     client.simple_query(schema).await.expect(schema);
     drop(server);
