@@ -347,8 +347,9 @@ impl Binder<'_> {
         let arguments = self.padded_arguments(name, arguments)?;
         let mut arguments = document::field_arguments(self, name, arguments)?;
         let is_missing = |failure: Failure| failure.code() == SqlState::UndefinedFunction;
+        let given = Vec::from_iter(arguments.iter().map(type_of));
         cast::fit(self, &mut arguments, &|types| {
-            !resolve(name, types).is_err_and(is_missing)
+            !cast::has_new_user_type(&given, types) && !resolve(name, types).is_err_and(is_missing)
         })?;
         let types: Vec<Option<DataType>> = arguments.iter().map(type_of).collect();
         let required = extension::require(self.context, name, &types);

@@ -498,6 +498,28 @@ pub fn expression(text: &str) -> Result<ast::Expr> {
     part(text, |parser| parser.expr())
 }
 
+/// The positions in a [`copied_expression`] have lines above this one, which no statement can reach.
+const COPIED_LINE: u64 = 1 << 31;
+
+/// Parses a stored expression that becomes a part of a client's statement, as with `LIKE`. Its operators are resolved
+/// already, which [`is_copied`] tells by the position of an operand.
+pub fn copied_expression(text: &str) -> Result<ast::Expr> {
+    limits::check_length(text)?;
+    budget::scope(|| {
+        let mut tokens = tokens(text)?;
+        for token in tokens.iter_mut().filter(|own| own.span.start.line > 0) {
+            token.span.start.line += COPIED_LINE;
+            token.span.end.line += COPIED_LINE;
+        }
+        Source { text, end: None }.read(tokens, Vec::new(), |parser| parser.expr())
+    })
+}
+
+/// Whether a position lies in a [`copied_expression`].
+pub fn is_copied(at: Location) -> bool {
+    at.line > COPIED_LINE
+}
+
 /// Parses a comma-separated list of names, such as the value of an option.
 pub fn names(text: &str) -> Result<Vec<ast::Ident>> {
     part(text, |parser| parser.list(Grammar::name))

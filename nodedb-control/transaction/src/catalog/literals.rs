@@ -268,13 +268,14 @@ impl Snapshot {
     }
 
     /// Parses a stored expression. Its calls, and literals such as `'t'::regclass`, are rewritten so that they still name the
-    /// same objects under this snapshot's search path.
+    /// same objects under this snapshot's search path. Its operators stay what they are (S3).
     pub fn parse_stored(&self, text: &str, operands: Operands<'_>) -> Result<Expr> {
-        self.respell(
-            self.with_kept_calls(&parse::expression(text)?, operands)?,
+        let respelled = self.respell(
+            self.with_kept_calls(&parse::copied_expression(text)?, operands)?,
             &Arc::default(),
             &Arc::new(self.path().clone()),
-        )
+        )?;
+        parse::copied_expression(&Edits::default().text(&respelled))
     }
 
     fn respell(

@@ -144,14 +144,24 @@ pub(in crate::bind) fn fit(
     Ok(true)
 }
 
-/// Applies implicit casts to two operands that no built-in comparison takes. The comparisons of enums and rows are
+/// Whether casts from `given` to `types` give a value a user-defined type. Built-in functions and operators take those only
+/// as polymorphic arguments, which ask for no cast. Otherwise the owner of any type could run code in their calls (S3).
+pub(in crate::bind) fn has_new_user_type(
+    given: &[Option<DataType>],
+    types: &[Option<DataType>],
+) -> bool {
+    let mut pairs = given.iter().zip(types);
+    pairs.any(|(from, to)| from != to && to.is_some_and(|to| to.user_name().is_some()))
+}
+
+/// Applies implicit casts to two operands that no built-in comparison takes. The comparisons of enums, rows and arrays are
 /// polymorphic, so nothing is cast to these types.
 pub(in crate::bind) fn comparable(binder: &mut Binder<'_>, l: Expr, r: Expr) -> Result<[Expr; 2]> {
     let given = [type_of(&l), type_of(&r)];
     let fits = |types: &[Option<DataType>]| match types {
         [Some(l), Some(r)] => {
             nodedb_expr::coercion::comparison_type(*l, *r).is_some()
-                && (*types == given || !["E", "C"].contains(&category(*l)))
+                && (*types == given || !["E", "C", "A"].contains(&category(*l)))
         }
         _ => true,
     };

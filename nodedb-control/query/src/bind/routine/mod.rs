@@ -409,7 +409,11 @@ impl Binder<'_> {
         if let Some(rank) = self.rank_of_built_in(schema.as_deref(), &name) {
             candidates.extend(built_in(&name, given).map(|own| Candidate { rank, ..own }));
         }
-        let fits = |types: &[Option<DataType>]| candidates.iter().any(|own| own.takes(types));
+        let fits = |types: &[Option<DataType>]| {
+            candidates
+                .iter()
+                .any(|own| own.takes_cast(&given.types, types))
+        };
         if !has_built_in_meaning(&name) && cast::fit(self, &mut written.values, &fits)? {
             for (of, value) in written.given.types.iter_mut().zip(&written.values) {
                 *of = of.and(type_of(value));

@@ -97,7 +97,8 @@ fn visible(binder: &Binder<'_>, used: Use<'_>) -> Result<Vec<(usize, Arc<Routine
         }
         return Ok(found);
     }
-    if is_stored || named.clone().next().is_none() || used.operand.start() == Span::empty() {
+    let is_resolved = |at: Span| at == Span::empty() || nodedb_sql::parse::is_copied(at.start);
+    if is_stored || named.clone().next().is_none() || is_resolved(used.operand.start()) {
         return Ok(Vec::new());
     }
     let names = path.resolver(|schema| state.is_of_row || binder.may_use(schema).is_ok());
@@ -195,7 +196,8 @@ pub(in crate::bind) fn find(
             return Ok(first.routine.clone());
         }
     }
-    let fits = |types: &[Option<DataType>]| all.iter().any(|own| own.takes(types));
+    let fits =
+        |types: &[Option<DataType>]| all.iter().any(|own| own.takes_cast(&given.types, types));
     let types = cast::implicit_types(binder, &given.types, &fits)?;
     match &overload::best(all, types.as_ref().unwrap_or(&given.types))[..] {
         [only] => Ok(only.routine.clone()),

@@ -129,6 +129,20 @@ impl Candidate {
         };
         pairs().all(converts) && Actual::of(pairs()).is_some()
     }
+
+    /// Whether it takes arguments that user-defined casts convert from `given` to `types`. Only a parameter that names its
+    /// type asks for a cast. Otherwise any role could have its casts run in the calls of others (S3).
+    pub(super) fn takes_cast(
+        &self,
+        given: &[Option<DataType>],
+        types: &[Option<DataType>],
+    ) -> bool {
+        let mut all = self.wanted.iter().zip(given.iter().zip(types));
+        self.takes(types)
+            && all.all(|(wanted, (from, to))| {
+                to.is_none() || from == to || matches!(wanted, Wanted::Is(of) if !of.is_pseudo())
+            })
+    }
 }
 
 /// The concrete types that the polymorphic types resolve to in one call.

@@ -63,6 +63,17 @@ fn statistics(at: usize, column: &ResultColumn) -> [Sql; STATISTICS.len()] {
         DataType::Bool => (sql!("bool_and({})", value), sql!("bool_or({})", value)),
         DataType::Uuid => (sql!("min({})", text), sql!("max({})", text)),
         _ if is_vector || !has_extremes(of) => (null(), null()),
+        // A cast to `text` could be one that the owner of the type has defined (S3).
+        _ if of.user_name().is_some() => {
+            let shown = |extreme: Sql| {
+                sql!(
+                    "CASE WHEN count({}) > 0 THEN pg_catalog.concat({}) END",
+                    value,
+                    extreme
+                )
+            };
+            (shown(sql!("min({})", value)), shown(sql!("max({})", value)))
+        }
         _ => (sql!("min({})", value), sql!("max({})", value)),
     };
     // Every type has a text form, but not every type can be hashed.
