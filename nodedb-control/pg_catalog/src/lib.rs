@@ -5,6 +5,5 @@
 //! these through the binder's crate, `nodedb-query`.
 
 pub mod catalog_tables;
-pub mod context;
 pub mod restricted;
 pub mod settings;

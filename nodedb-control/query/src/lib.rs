@@ -10,12 +10,13 @@
 //! `nodedb-ddl`. This crate has no sessions, transactions or storage, and does not depend on the executor.
 
 mod bind;
+mod context;
 pub mod plans;
 
 #[cfg(test)]
 mod tests;
 
-use nodedb_pg_catalog::{catalog_tables, context};
+use nodedb_pg_catalog::catalog_tables;
 pub use nodedb_pg_catalog::{restricted, settings};
 
 pub use bind::exclusion_index::{add_group_columns, sorted_range};

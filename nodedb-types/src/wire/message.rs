@@ -124,6 +124,10 @@ pub type Row = Vec<(String, Value)>;
 
 /// A client's request in the native protocol.
 #[derive(Clone, PartialEq, Debug)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "a box would cost each query an allocation"
+)]
 pub enum Request {
     /// One SQL statement with values for `$1`, `$2`, ...
     Sql {

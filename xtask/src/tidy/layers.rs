@@ -85,9 +85,9 @@ const ORDERS: &[(&str, &str)] = &[
     ),
     (
         "nodedb-control/pg_catalog",
-        "restricted settings context catalog_tables",
+        "restricted settings catalog_tables",
     ),
-    ("nodedb-control/query", "bind plans"),
+    ("nodedb-control/query", "context bind plans"),
     (
         "nodedb-server",
         "data_dir verify local_models planted time bucket backup log_report log processors config certificate jobs memory \

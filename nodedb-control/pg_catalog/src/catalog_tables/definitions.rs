@@ -149,11 +149,10 @@ fn view_dependencies(snapshot: &Snapshot) -> Vec<Values> {
 }
 
 fn shadowed(snapshot: &Snapshot) -> Vec<Values> {
-    let context = snapshot.context();
     let row = |kind: &str, name: &str, id| vec![text(kind), text(name), oid(collection_oid(id))];
     let mut rows = Vec::new();
     for view in snapshot.catalog.views() {
-        if snapshot.binder.is_view_shadowed(&view, &context) {
+        if snapshot.binder.is_view_shadowed(&view, snapshot) {
             rows.push(row("view", &view.name, view.id));
         }
     }
@@ -163,7 +162,7 @@ fn shadowed(snapshot: &Snapshot) -> Vec<Values> {
             if conditions.any(|condition| {
                 snapshot
                     .binder
-                    .is_policy_shadowed(&table, condition, &context)
+                    .is_policy_shadowed(&table, condition, snapshot)
             }) {
                 rows.push(row("policy", &policy.name, table.first_id()));
             }

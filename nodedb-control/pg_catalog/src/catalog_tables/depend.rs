@@ -394,10 +394,7 @@ impl Graph<'_> {
         {
             return;
         }
-        let needed = self
-            .snapshot
-            .binder
-            .needed_indexes(view, &self.snapshot.context());
+        let needed = self.snapshot.binder.needed_indexes(view, self.snapshot);
         for listed in indexes {
             let (id, required) = if listed.is_primary {
                 (
@@ -417,7 +414,7 @@ impl Graph<'_> {
     /// A view depends on the columns that it names, or else on the whole relation.
     fn on_columns_of_view(&mut self, rule: Object, view: &View) {
         let (snapshot, catalog) = (self.snapshot, &self.snapshot.catalog);
-        let used = snapshot.binder.columns_of_view(view, &snapshot.context());
+        let used = snapshot.binder.columns_of_view(view, snapshot);
         for (name, _) in &view.reads {
             let position = |column: &str| match catalog.collection(name) {
                 Some(table) => table.column(column),

@@ -500,7 +500,7 @@ pub(super) fn all_views(snapshot: &Snapshot) -> Vec<(i64, Arc<View>)> {
 
 /// The part of PostgreSQL's query tree that tools parse: the source of each column. PostgREST finds the keys of views in it.
 fn target_list(snapshot: &Snapshot, view: &Arc<View>) -> String {
-    let sources = snapshot.binder.sources_of_view(view, &snapshot.context());
+    let sources = snapshot.binder.sources_of_view(view, snapshot);
     let entries = sources.iter().zip(1..).map(|(source, number)| {
         let (table, column) = (source.table, source.number);
         format!("{{TARGETENTRY :resno {number} :resorigtbl {table} :resorigcol {column} :resjunk false}}")

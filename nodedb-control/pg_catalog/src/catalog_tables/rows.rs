@@ -115,7 +115,9 @@ impl RowLookup for Lookup {
         event: Event,
         with_triggers: bool,
     ) -> Option<Vec<bool>> {
-        let (binder, context) = (self.snapshot.binder, self.snapshot.context());
-        binder.updatable_columns(view, event, with_triggers, &context)
+        let snapshot = &self.snapshot;
+        snapshot
+            .binder
+            .updatable_columns(view, event, with_triggers, snapshot)
     }
 }

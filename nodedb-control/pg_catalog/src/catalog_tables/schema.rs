@@ -181,7 +181,7 @@ fn tables(snapshot: &Snapshot) -> Vec<Row> {
 fn updatable(snapshot: &Snapshot, view: &Arc<View>) -> Vec<bool> {
     snapshot
         .binder
-        .updatable_columns(view, Event::Update, false, &snapshot.context())
+        .updatable_columns(view, Event::Update, false, snapshot)
         .unwrap_or_default()
 }
 
@@ -190,7 +190,7 @@ fn views(snapshot: &Snapshot) -> Vec<Row> {
     let row = |view: Arc<View>| {
         let takes = |event| {
             let binder = &snapshot.binder;
-            let columns = binder.updatable_columns(&view, event, false, &snapshot.context());
+            let columns = binder.updatable_columns(&view, event, false, snapshot);
             columns.is_some_and(|all| all.contains(&true))
         };
         let own = row! {

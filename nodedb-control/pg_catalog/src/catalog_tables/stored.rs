@@ -22,7 +22,6 @@ use sqlparser::ast::{self, Expr};
 use sqlparser::tokenizer::Location;
 
 use super::{ObjectLiteral, Snapshot};
-use crate::context::BindContext;
 
 /// The binder operations that the catalog tables need for stored definitions. It is a trait because the binder itself
 /// depends on the catalog tables.
@@ -34,34 +33,30 @@ pub trait DefinitionBinder: Send + Sync {
     fn output_name(&self, e: &Expr) -> String;
 
     /// The value of an expression that consists of literals and built-in casts.
-    fn constant(&self, e: &Expr, context: &BindContext<'_>) -> Option<Value>;
+    fn constant(&self, e: &Expr, snapshot: &Snapshot) -> Option<Value>;
 
     /// Returns a view's query with all object names schema-qualified.
-    fn qualified_view(&self, view: &View, context: &BindContext<'_>) -> Result<String>;
+    fn qualified_view(&self, view: &View, snapshot: &Snapshot) -> Result<String>;
 
     /// Returns a policy's condition with all object names schema-qualified.
     fn qualified_policy(
         &self,
         table: &Arc<Collection>,
         condition: &Condition,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Result<String>;
 
     /// The relation and the name of each column that a view refers to.
-    fn columns_of_view(
-        &self,
-        view: &View,
-        context: &BindContext<'_>,
-    ) -> Vec<(RelationName, String)>;
+    fn columns_of_view(&self, view: &View, snapshot: &Snapshot) -> Vec<(RelationName, String)>;
 
     /// For each column of a view, the column of a table or view that it shows unchanged.
-    fn sources_of_view(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<ColumnSource>;
+    fn sources_of_view(&self, view: &Arc<View>, snapshot: &Snapshot) -> Vec<ColumnSource>;
 
     /// The relation and the name of each column that the unquoted body of a routine refers to.
     fn columns_of_body(
         &self,
         routine: &Arc<Routine>,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Vec<(RelationName, String)>;
 
     /// Returns the indexes that a view depends on: the full-text indexes that it searches, and the primary keys that let it
@@ -69,18 +64,18 @@ pub trait DefinitionBinder: Send + Sync {
     fn needed_indexes(
         &self,
         view: &View,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Vec<(CollectionId, Option<IndexId>)>;
 
     /// Whether creating the view again from its text would change its meaning, because of a column that was added later.
-    fn is_view_shadowed(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool;
+    fn is_view_shadowed(&self, view: &Arc<View>, snapshot: &Snapshot) -> bool;
 
     /// Whether creating the policy again from its text would change its meaning, because of a column that was added later.
     fn is_policy_shadowed(
         &self,
         table: &Arc<Collection>,
         condition: &Condition,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> bool;
 
     /// For each column of a view, whether a write of this kind can set it. `None` if the view cannot pass such a write to the
@@ -90,7 +85,7 @@ pub trait DefinitionBinder: Send + Sync {
         view: &Arc<View>,
         event: Event,
         with_triggers: bool,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Option<Vec<bool>>;
 }
 
@@ -168,14 +163,6 @@ fn type_name(of: &ast::DataType) -> Option<&ast::ObjectName> {
 }
 
 impl Snapshot {
-    pub(super) fn context(&self) -> BindContext<'_> {
-        BindContext {
-            catalog: self.catalog.clone(),
-            session: &self.session,
-            text: "",
-        }
-    }
-
     /// Returns the schema of the installed extension that has the built-in type with this OID, or its elements.
     pub(super) fn schema_of_extension_type(&self, oid: i64) -> Option<String> {
         let of = nodedb_types::DataType::from_oid(u32::try_from(oid).ok()?)?;
@@ -327,7 +314,7 @@ impl Snapshot {
     /// Returns the stored query of a view or property graph for display, adding the schemas that this session's search path
     /// requires.
     pub(super) fn view_text(&self, view: &View) -> String {
-        let qualify = || self.binder.qualified_view(view, &self.context());
+        let qualify = || self.binder.qualified_view(view, self);
         let qualified = (!self.sees_public()).then(qualify).and_then(Result::ok);
         qualified.unwrap_or_else(|| view.query.to_string())
     }
@@ -335,10 +322,7 @@ impl Snapshot {
     /// Returns the stored condition of a row policy for display, adding the schemas that this session's search path
     /// requires.
     pub(super) fn policy_text(&self, table: &Arc<Collection>, condition: &Condition) -> String {
-        let qualify = || {
-            self.binder
-                .qualified_policy(table, condition, &self.context())
-        };
+        let qualify = || self.binder.qualified_policy(table, condition, self);
         let qualified = (!self.sees_public()).then(qualify).and_then(Result::ok);
         qualified.unwrap_or_else(|| condition.text.to_string())
     }

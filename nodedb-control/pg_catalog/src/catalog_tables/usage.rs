@@ -144,7 +144,7 @@ fn columns_of_views(snapshot: &Snapshot) -> Vec<Row> {
     for view in snapshot.catalog.views() {
         let name = &view.name;
         let object = row! { view_catalog: snapshot.database(), view_schema: name.schema(), view_name: &**name };
-        let columns = snapshot.binder.columns_of_view(&view, &snapshot.context());
+        let columns = snapshot.binder.columns_of_view(&view, snapshot);
         rows.extend(used_columns(snapshot, &object, columns));
     }
     rows
@@ -159,7 +159,7 @@ fn columns_of_routines(snapshot: &Snapshot) -> Vec<Row> {
         if let Some(object) = objects.get(&routine_oid(own))
             && !own.requires.relations.is_empty()
         {
-            let columns = snapshot.binder.columns_of_body(own, &snapshot.context());
+            let columns = snapshot.binder.columns_of_body(own, snapshot);
             rows.extend(used_columns(snapshot, object, columns));
         }
     }

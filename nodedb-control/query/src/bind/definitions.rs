@@ -62,6 +62,14 @@ impl BindContext<'_> {
     }
 }
 
+fn context_of(snapshot: &Snapshot) -> BindContext<'_> {
+    BindContext {
+        catalog: snapshot.catalog.clone(),
+        session: &snapshot.session,
+        text: "",
+    }
+}
+
 struct Definitions;
 
 impl DefinitionBinder for Definitions {
@@ -73,8 +81,9 @@ impl DefinitionBinder for Definitions {
         super::output_name(e)
     }
 
-    fn constant(&self, e: &ast::Expr, context: &BindContext<'_>) -> Option<Value> {
-        let mut binder = Binder::new(context, &[]);
+    fn constant(&self, e: &ast::Expr, snapshot: &Snapshot) -> Option<Value> {
+        let context = context_of(snapshot);
+        let mut binder = Binder::new(&context, &[]);
         binder.source.is_stored = true;
         let bound = budget::scope(|| style::existing(&mut binder, |binder| binder.expr(e)));
         let mut preparation = Preparation::default();
@@ -83,58 +92,54 @@ impl DefinitionBinder for Definitions {
         folded.constant().cloned()
     }
 
-    fn qualified_view(&self, view: &View, context: &BindContext<'_>) -> Result<String> {
-        CallSite::View(view).with_every_schema(context)
+    fn qualified_view(&self, view: &View, snapshot: &Snapshot) -> Result<String> {
+        CallSite::View(view).with_every_schema(&context_of(snapshot))
     }
 
     fn qualified_policy(
         &self,
         table: &Arc<Collection>,
         condition: &Condition,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Result<String> {
-        CallSite::Policy(table, condition).with_every_schema(context)
+        CallSite::Policy(table, condition).with_every_schema(&context_of(snapshot))
     }
 
-    fn columns_of_view(
-        &self,
-        view: &View,
-        context: &BindContext<'_>,
-    ) -> Vec<(RelationName, String)> {
-        CallSite::View(view).used_columns(context)
+    fn columns_of_view(&self, view: &View, snapshot: &Snapshot) -> Vec<(RelationName, String)> {
+        CallSite::View(view).used_columns(&context_of(snapshot))
     }
 
-    fn sources_of_view(&self, view: &Arc<View>, context: &BindContext<'_>) -> Vec<ColumnSource> {
-        super::view::view_sources(view, context)
+    fn sources_of_view(&self, view: &Arc<View>, snapshot: &Snapshot) -> Vec<ColumnSource> {
+        super::view::view_sources(view, &context_of(snapshot))
     }
 
     fn columns_of_body(
         &self,
         routine: &Arc<Routine>,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Vec<(RelationName, String)> {
-        CallSite::Body(routine).used_columns(context)
+        CallSite::Body(routine).used_columns(&context_of(snapshot))
     }
 
     fn needed_indexes(
         &self,
         view: &View,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Vec<(CollectionId, Option<IndexId>)> {
-        CallSite::View(view).needed_indexes(context)
+        CallSite::View(view).needed_indexes(&context_of(snapshot))
     }
 
-    fn is_view_shadowed(&self, view: &Arc<View>, context: &BindContext<'_>) -> bool {
-        super::is_view_shadowed(view, context)
+    fn is_view_shadowed(&self, view: &Arc<View>, snapshot: &Snapshot) -> bool {
+        super::is_view_shadowed(view, &context_of(snapshot))
     }
 
     fn is_policy_shadowed(
         &self,
         table: &Arc<Collection>,
         condition: &Condition,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> bool {
-        super::is_policy_shadowed(table, condition, context)
+        super::is_policy_shadowed(table, condition, &context_of(snapshot))
     }
 
     fn updatable_columns(
@@ -142,13 +147,13 @@ impl DefinitionBinder for Definitions {
         view: &Arc<View>,
         event: Event,
         with_triggers: bool,
-        context: &BindContext<'_>,
+        snapshot: &Snapshot,
     ) -> Option<Vec<bool>> {
         let command = match event {
             Event::Insert => Command::Insert,
             Event::Update => Command::Update,
             _ => Command::Delete,
         };
-        super::updatable_columns(view, command, with_triggers, context).ok()
+        super::updatable_columns(view, command, with_triggers, &context_of(snapshot)).ok()
     }
 }

@@ -316,7 +316,7 @@ impl Analyzer<'_> {
         let (operand, snapshot) = (self.expr(operand)?, self.snapshot);
         let kind = match &*operand.kind {
             Kind::Literal(Some(_)) => {
-                let value = snapshot.binder.constant(whole, &snapshot.context())?;
+                let value = snapshot.binder.constant(whole, snapshot)?;
                 Kind::Constant {
                     text: string(&self.formatted(&value)),
                     type_name,
