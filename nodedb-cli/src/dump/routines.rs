@@ -18,7 +18,7 @@ const ROUTINES: &str = "SELECT p.oid, pg_get_functiondef(p.oid), quote_ident(p.p
      FROM pg_proc p JOIN pg_language l ON l.oid = p.prolang \
      JOIN pg_namespace n ON n.oid = p.pronamespace WHERE n.nspname !~ '^pg_' \
      AND p.oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e' AND classid = 1255) ORDER BY p.oid";
-/// Operators, casts and rules, with the columns of [`ROUTINES`]. The third is how stored text ends the name of an operator, the
+/// Operators, casts and rules, with the columns of [`ROUTINES`]. The third is a text that shows its use in an expression, the
 /// ninth is the name in `DROP`, and the last is the comment.
 const INDIRECT: &str = "SELECT x.oid, pg_get_functiondef(x.oid), x.symbol, false, true, x.owner, NULL, x.word, x.name, \
      obj_description(x.oid, x.class) FROM ( \
@@ -26,7 +26,7 @@ const INDIRECT: &str = "SELECT x.oid, pg_get_functiondef(x.oid), x.symbol, false
      quote_ident(n.nspname) || '.' || o.oprname || ' (' || \
      CASE o.oprleft WHEN 0 THEN 'NONE' ELSE format_type(o.oprleft, NULL) END || ', ' || format_type(o.oprright, NULL) || ')' AS name, \
      'pg_operator' AS class FROM pg_operator o JOIN pg_namespace n ON n.oid = o.oprnamespace WHERE n.nspname !~ '^pg_' \
-     UNION ALL SELECT oid, NULL, NULL, 'CAST', \
+     UNION ALL SELECT oid, CASE WHEN castfunc <> 0 THEN '::' END, NULL, 'CAST', \
      '(' || format_type(castsource, NULL) || ' AS ' || format_type(casttarget, NULL) || ')', 'pg_cast' \
      FROM pg_cast WHERE oid >= 16384 \
      UNION ALL SELECT oid, NULL, NULL, 'RULE', quote_ident(rulename) || ' ON ' || ev_class::regclass::text, 'pg_rewrite' \
@@ -42,12 +42,16 @@ const NEEDED_RULES: &str = "SELECT d.proid, r.oid, false FROM pg_catalog.ndb_rou
      WHERE strpos(translate(pg_get_functiondef(d.proid), ';', ' '), \
      CASE r.ev_type WHEN '2' THEN 'UPDATE ' WHEN '3' THEN 'INSERT INTO ' ELSE 'DELETE FROM ' END \
      || r.ev_class::regclass::text || ' ') > 0";
+/// A view, and a cast that it uses.
+const CASTS_OF_VIEWS: &str = "SELECT r.ev_class, d.refobjid FROM pg_depend d JOIN pg_rewrite r ON r.oid = d.objid \
+     WHERE d.classid = 2618 AND d.refclassid = 2605 AND r.ev_type = '1'";
 
 pub struct Routines {
     /// The routines that are not written to the dump yet.
     waiting: Vec<Row>,
     all: Vec<Row>,
     dependencies: Vec<Row>,
+    casts_of_views: Vec<Row>,
     /// OIDs of tables, views and routines.
     written: BTreeSet<String>,
     has_owners: bool,
@@ -97,6 +101,7 @@ impl Routines {
             waiting: members.others(&all),
             all,
             dependencies,
+            casts_of_views: ask(client, CASTS_OF_VIEWS).await?,
             written: members.oids(),
             has_owners: !dump.no_owner,
             has_privileges: !dump.no_privileges,
@@ -107,9 +112,10 @@ impl Routines {
     /// Returns the dependencies that determine the order in which routines and views are dumped. Each row holds two OIDs: a
     /// dependent object, and an object that it needs. `views` gives each view's OID and query.
     pub fn edges<'v>(&self, views: impl Iterator<Item = (&'v str, &'v str)>) -> Vec<Row> {
-        let mut edges = self.dependencies.clone();
+        let mut edges = [&self.dependencies[..], &self.casts_of_views].concat();
         for (view, query) in views {
-            let called = self.waiting.iter().filter(|r| may_call(query, r));
+            let named = self.waiting.iter().filter(|r| r.text(7) != "CAST");
+            let called = named.filter(|r| may_call(query, r));
             edges.extend(called.map(|routine| Row(vec![Some(view.into()), routine.0[0].clone()])));
         }
         edges

@@ -373,6 +373,10 @@ async fn operators_casts_and_rules_are_loaded_after_a_restart() {
          CREATE FUNCTION scaled(t, int) RETURNS int IMMUTABLE RETURN $1.n * $2; \
          CREATE OPERATOR * (LEFTARG = t, RIGHTARG = int, FUNCTION = scaled); \
          CREATE CAST (digit AS int) WITH INOUT AS ASSIGNMENT; \
+         CREATE FUNCTION word(digit) RETURNS text STABLE RETURN 'one'; CREATE CAST (digit AS text) WITH FUNCTION word; \
+         CREATE TABLE checked (d digit CHECK (d::text = 'one')); INSERT INTO checked VALUES ('1'); \
+         CREATE VIEW early AS SELECT d::text FROM checked; CREATE VIEW late AS SELECT 'one' AS word; \
+         CREATE OR REPLACE FUNCTION word(digit) RETURNS text STABLE RETURN (SELECT word FROM late); \
          CREATE VIEW v AS SELECT 1 + t * 10 AS n, '2'::digit AS d FROM t; \
          CREATE RULE r AS ON INSERT TO v DO INSTEAD NOTHING; CREATE VIEW w AS SELECT 1 AS n; \
          CREATE RULE r AS ON INSERT TO w DO INSTEAD INSERT INTO t VALUES (NEW.n); \
