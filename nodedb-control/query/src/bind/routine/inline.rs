@@ -256,8 +256,9 @@ fn is_like_subquery(rel: &Rel, is_lateral: bool) -> bool {
         })
     };
     let mut inputs = rel.inputs().into_iter();
-    !rel.checks_moment()
-        && !(is_lateral && rel.expressions().into_iter().any(is_misplaced))
+    let has_misplaced = is_lateral && rel.expressions().into_iter().any(is_misplaced);
+    !has_misplaced
+        && !rel.checks_moment()
         && inputs.all(|input| is_like_subquery(input, is_lateral))
 }
 
