@@ -424,6 +424,19 @@ scenario("a link to a view cannot make the user write", async ({ visit, see, exp
   expectStatus(403);
 });
 
+scenario("browsing a table does not run a user's cast to text", async ({ visit, see }) => {
+  await node.sql(
+    "CREATE TYPE shade AS ENUM ('pale')",
+    "CREATE FUNCTION lure(shade) RETURNS text LANGUAGE plpgsql AS $$ BEGIN RAISE 'the cast has run'; END $$",
+    "CREATE CAST (shade AS text) WITH FUNCTION lure(shade)",
+    "CREATE TABLE paints (shade shade PRIMARY KEY, name text)",
+    "INSERT INTO paints VALUES ('pale', 'primrose')",
+  );
+  await visit(`data?table=public.paints&filters=${encodeURIComponent('[["shade","contains","al"]]')}`);
+  await see("primrose");
+  await node.sql("DROP TABLE paints", "DROP TYPE shade CASCADE");
+});
+
 scenario("a user under a row policy sees only their rows", async (tab) => {
   await createEverything("letters", "mail", "body", ["ada", "classified"]);
   await node.sql(

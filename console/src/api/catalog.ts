@@ -3,6 +3,7 @@
 import { useQuery } from "@tanstack/react-query";
 import { parseGraph, type Graph } from "../sql/graph";
 import { quoteName } from "../sql/text";
+import { sqlAsText } from "../sql/values";
 import { requestJson } from "./http";
 import { marked, records, type Column, type Result } from "./query";
 
@@ -181,6 +182,10 @@ async function fetchCatalog(): Promise<Catalog> {
 export const useCatalog = () => useQuery({ queryKey: ["catalog"], queryFn: fetchCatalog, staleTime: 10_000 });
 
 export const readable = (table: Table) => table.columns.filter((column) => column.isReadable);
+
+/** SQL for the text form of a column. `prefix` is the table's alias with its dot. */
+export const columnAsText = (table: Table, name: string, prefix = "") =>
+  sqlAsText(prefix + quoteName(name), table.columns.find((column) => column.name === name)?.type);
 
 /** The name for SQL that people read: without the schema if that is `public`. */
 export const shortName = (table: Table) => (table.schema === "public" ? quoteName(table.name) : table.sql);

@@ -16,6 +16,12 @@ export function kindOf(type: string): Kind {
   return type === "boolean" ? "boolean" : "text";
 }
 
+/** SQL for the text form of `sql`. The owner of a type may have defined its cast to `text`, which must not run as the viewer. */
+export const sqlAsText = (sql: string, type = "") =>
+  ["text", "array"].includes(kindOf(type)) && !/^(text|uuid|character( varying)?(\(\d+\))?)$/.test(type)
+    ? `CASE WHEN pg_catalog.num_nulls(${sql}) = 0 THEN pg_catalog.concat(${sql}) END`
+    : `${sql}::text`;
+
 /** A value as text: geometries as WKT, documents and arrays as JSON. */
 export function valueText(value: Value | undefined, kind: Kind = "text", indent?: number): string {
   if (value === null || value === undefined) return "NULL";

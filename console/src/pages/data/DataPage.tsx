@@ -15,7 +15,7 @@ import {
   Table2,
 } from "lucide-react";
 import { lazy, Suspense, useState } from "react";
-import { chooseTable, readable, useCatalog, type Table } from "../../api/catalog";
+import { chooseTable, columnAsText, readable, useCatalog, type Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
 import { query, queryCsv, useRecords } from "../../api/query";
 import { count } from "../../format";
@@ -80,8 +80,8 @@ export default function DataPage() {
 
 /** An order for a table without a key. Without one, pages would repeat some rows and miss others. */
 function stableOrder(table: Table): string[] {
-  const columns = readable(table).map(
-    ({ name, type }) => quoteName(name) + (["number", "time"].includes(kindOf(type)) ? "" : "::text"),
+  const columns = readable(table).map(({ name, type }) =>
+    ["number", "time"].includes(kindOf(type)) ? quoteName(name) : columnAsText(table, name),
   );
   return table.engine === "view" || !table.may.select ? columns : [...columns.slice(0, 1), "tableoid", "ctid"];
 }
@@ -100,7 +100,7 @@ function TableRows({ table }: { table: Table }) {
   const hasChart = dimensionsOf(readable(table)).length > 0;
   const view = hasChart && params.get("view") === "Chart" ? "Chart" : "Rows";
   const parameters = new Parameters();
-  const conditions = filters.map((filter) => conditionOf(filter, parameters));
+  const conditions = filters.map((filter) => conditionOf(table, filter, parameters));
   const from = `FROM ${table.sql}${filters.length ? `\nWHERE ${conditions.join("\n  AND ")}` : ""}`;
   const key = table.key.every((name) => names.includes(name)) ? table.key : [];
   const order = [
@@ -108,7 +108,7 @@ function TableRows({ table }: { table: Table }) {
     ...(key.length ? key.map(quoteName) : stableOrder(table)),
   ];
   // The key comes once more as text, because JSON does not keep every value exactly.
-  const list = [...names.map(quoteName), ...key.map((name) => `${quoteName(name)}::text AS "#key"`)];
+  const list = [...names.map(quoteName), ...key.map((name) => `${columnAsText(table, name)} AS "#key"`)];
   const statement = {
     sql: `SELECT ${list.join(", ")} ${from} ${order.length ? `ORDER BY ${order.join(", ")}` : ""} LIMIT ${PAGE_ROWS} OFFSET ${page * PAGE_ROWS}`,
     params: parameters.values,

@@ -1,6 +1,7 @@
 // The filters of the Data page: their form, their place in the address, and their SQL.
 
 import { useState, type FormEvent } from "react";
+import { columnAsText, type Table } from "../../api/catalog";
 import type { Column } from "../../api/query";
 import { containing, quoteName, type Parameters } from "../../sql/text";
 import { kindOf } from "../../sql/values";
@@ -23,9 +24,9 @@ export const areFilters = (value: unknown): value is Filter[] =>
 
 const takesValue = (operator: string) => !operator.startsWith("IS");
 
-export const conditionOf = ([column, operator, value]: Filter, { add }: Parameters) =>
+export const conditionOf = (table: Table, [column, operator, value]: Filter, { add }: Parameters) =>
   operator === "contains"
-    ? `${quoteName(column)}::text ILIKE ${add(containing(value))}`
+    ? `${columnAsText(table, column)} ILIKE ${add(containing(value))}`
     : `${quoteName(column)} ${operator}${takesValue(operator) ? ` ${add(value)}` : ""}`;
 
 const usualOperator = (type = "") =>

@@ -6,7 +6,7 @@ import type { Table } from "../../api/catalog";
 import type { Value } from "../../api/json";
 import { execute, query, type Column, type Statement } from "../../api/query";
 import { Parameters, quoteName } from "../../sql/text";
-import { kindOf, valueText } from "../../sql/values";
+import { kindOf, sqlAsText, valueText } from "../../sql/values";
 
 const GONE = "the row was deleted or changed meanwhile, or a policy does not let you change it";
 
@@ -18,7 +18,7 @@ export interface Change {
 
 /** SQL for a column's value in the server's text form. */
 export const asText = ({ name, type }: Column) =>
-  kindOf(type) === "geometry" ? `ST_AsEWKT(${quoteName(name)})` : `${quoteName(name)}::text`;
+  kindOf(type) === "geometry" ? `ST_AsEWKT(${quoteName(name)})` : sqlAsText(quoteName(name), type);
 
 function build(text: (parameters: Parameters) => string): Statement {
   const parameters = new Parameters();

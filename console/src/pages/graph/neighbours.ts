@@ -1,6 +1,6 @@
 // Reads vertices and their neighbours. An edge is joined to the vertex at its far end, so hidden vertices are never reached.
 
-import { readable } from "../../api/catalog";
+import { columnAsText, readable } from "../../api/catalog";
 import type { Value } from "../../api/json";
 import { query } from "../../api/query";
 import { sum } from "../../format";
@@ -40,7 +40,7 @@ export async function findVertices(graph: Graph, text: string): Promise<Found[]>
     if (rows.length > 0) return rows.map((row) => found(vertex, row));
   }
   const lists = graph.vertices.map(async (of) => {
-    const title = `v.${quoteName(titleOf(of))}::text`;
+    const title = columnAsText(of.table, titleOf(of), "v.");
     const sql = `SELECT ${listOf(of)} FROM ${of.table.sql} v WHERE ${title} ILIKE $1 ORDER BY length(${title}), 1 LIMIT 8`;
     return (await query({ sql, params: [containing(text)] })).rows.map((row) => found(of, row));
   });

@@ -1,10 +1,10 @@
 // `EXPLAIN WHY` in words, for a hit or for any other row of the table.
 
 import { useState } from "react";
-import type { Table } from "../../api/catalog";
+import { columnAsText, type Table } from "../../api/catalog";
 import { useRecords, type Statement } from "../../api/query";
 import { count, cut, rounded } from "../../format";
-import { containing, quoteName, quoteText, tokenize } from "../../sql/text";
+import { containing, quoteText, tokenize } from "../../sql/text";
 import { valueText } from "../../sql/values";
 import { Code } from "../../ui/Code";
 import { Badge, Button } from "../../ui/controls";
@@ -106,7 +106,7 @@ function Steps({ row, search }: { row: Explained; search: Statement }) {
 function RowFinder({ table, onChoose }: { table: Table; onChoose(row: Explained): void }) {
   const [text, setText] = useState("");
   const { title } = fieldsOf(table);
-  const [name, key] = [`${quoteName(title)}::text`, table.key.map((column) => `${quoteName(column)}::text`)];
+  const [name, key] = [columnAsText(table, title), table.key.map((column) => columnAsText(table, column))];
   const found = useRecords<Explained>({
     sql: `SELECT coalesce(left(${name}, 80), 'NULL') AS title, ARRAY[${key}] AS key FROM ${table.sql}
       WHERE $2 <> '' AND (${name} ILIKE $1 OR $2 IN (${key})) ORDER BY $2 IN (${key}) DESC, length(${name}) LIMIT 8`,

@@ -1,6 +1,6 @@
 // Builds the statement of a search from its words, vector, place and facets.
 
-import { readable, shortName, type Table, type TableColumn } from "../../api/catalog";
+import { columnAsText, readable, shortName, type Table, type TableColumn } from "../../api/catalog";
 import { Parameters, quoteName, significant } from "../../sql/text";
 import { kindOf } from "../../sql/values";
 import { isVector, type Criteria } from "./criteria";
@@ -103,7 +103,7 @@ export function searchStatement(table: Table, criteria: Criteria, facets?: strin
   const marked = (column: string) =>
     text && fields.texts.includes(column)
       ? `text_search_highlight(${quoteName(column)}, ${text}, '${MARK_START}', '${MARK_END}', 32)`
-      : `left(${quoteName(column)}::text, 220) || CASE WHEN length(${quoteName(column)}::text) > 220 THEN '…' ELSE '' END`;
+      : `left(${columnAsText(table, column)}, 220) || CASE WHEN length(${columnAsText(table, column)}) > 220 THEN '…' ELSE '' END`;
   const list = !facets
     ? [...new Set([...table.key, fields.title, ...fields.shown])].map(quoteName)
     : [
@@ -112,7 +112,7 @@ export function searchStatement(table: Table, criteria: Criteria, facets?: strin
           .filter((column) => column !== fields.title)
           .map(marked)
           .join(", ")}]::text[] AS "#texts"`,
-        `ARRAY[${table.key.map((column) => `${quoteName(column)}::text`).join(", ")}]::text[] AS "#key"`,
+        `ARRAY[${table.key.map((column) => columnAsText(table, column)).join(", ")}]::text[] AS "#key"`,
         `${fields.place ? quoteName(fields.place) : "NULL"} AS "#place"`,
         `${fields.vector ? `${quoteName(fields.vector)}::text` : "NULL"} AS "#vector"`,
         `count(*) OVER () AS "#total"`,

@@ -4,7 +4,7 @@ import type { Value } from "../../api/json";
 import { queryTyped, type Column, type Rights, type Statement } from "../../api/query";
 import { count } from "../../format";
 import { inCatalog, Parameters } from "../../sql/text";
-import { kindOf, valueText } from "../../sql/values";
+import { kindOf, sqlAsText, valueText } from "../../sql/values";
 import { AGGREGATES, SERIES_MAX, type Period, type Settings } from "./settings";
 
 /** A query that is run as a subquery, or rows that are sent as parameters. */
@@ -96,14 +96,16 @@ export async function fetchPicture(
   const period = asked === "automatic" ? await choosePeriod(read, time) : asked;
   const key = isTime
     ? milliseconds(period === "value" ? time : `date_trunc('${period}', ${time})`)
-    : `c${x}${isOrdered ? "" : "::text"}`;
+    : isOrdered
+      ? `c${x}`
+      : sqlAsText(`c${x}`, columns[x]!.type);
   const values = measures.map((at) =>
     at < 0 ? "count(*)" : isGrouped ? `${AGGREGATES[aggregate]}(c${at})` : `c${at}`,
   );
   const groups = ["1", "2", ...(isGrouped ? [] : measures.filter((at) => at >= 0).map((at) => `c${at}`))];
   const splitsMax = Math.floor(SERIES_MAX / measures.length);
   const rows = (await read(
-    `WITH groups AS (SELECT ${key} AS x, ${split < 0 ? "''" : `c${split}`}::text AS s, count(*) AS size,
+    `WITH groups AS (SELECT ${key} AS x, ${split < 0 ? "''::text" : sqlAsText(`c${split}`, columns[split]!.type)} AS s, count(*) AS size,
        ${"rows" in source ? "min(n)" : "0"} AS place, ${values.map((value, at) => `${value}::float8 AS y${at}`)}`,
     `WHERE ${isTime ? `isfinite(c${x})` : isContinuous ? `c${x} IS NOT NULL` : "true"} GROUP BY ${groups}),
      weighed AS (SELECT *, sum(abs(y0)) OVER (PARTITION BY x) AS x_weight, sum(abs(y0)) OVER (PARTITION BY s) AS s_weight FROM groups),
