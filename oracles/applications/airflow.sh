@@ -7,7 +7,7 @@ export AIRFLOW_HOME=$WORK AIRFLOW__DATABASE__SQL_ALCHEMY_CONN=postgresql+psycopg
 export AIRFLOW__API__HOST=127.0.0.1 AIRFLOW__API__PORT=$port AIRFLOW__API__BASE_URL=http://127.0.0.1:$port
 export AIRFLOW__CORE__SIMPLE_AUTH_MANAGER_ALL_ADMINS=true AIRFLOW__CORE__PARALLELISM=2
 # A busy machine must not look like a failure.
-export AIRFLOW__CORE__DAGBAG_IMPORT_TIMEOUT=300 AIRFLOW__DAG_PROCESSOR__DAG_FILE_PROCESSOR_TIMEOUT=300 AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT=120
+export AIRFLOW__CORE__DAGBAG_IMPORT_TIMEOUT=300 AIRFLOW__DAG_PROCESSOR__DAG_FILE_PROCESSOR_TIMEOUT=300 AIRFLOW__WORKERS__EXECUTION_API_TIMEOUT=300
 mkdir dags
 cat >dags/shop.py <<'PY'
 from airflow.sdk import Asset, Variable, dag, task
@@ -50,7 +50,7 @@ airflow dag-processor &
 python - <<'PY'
 import os, time, httpx
 
-client = httpx.Client(base_url=os.environ["AIRFLOW__API__BASE_URL"], timeout=120, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
+client = httpx.Client(base_url=os.environ["AIRFLOW__API__BASE_URL"], timeout=600, trust_env=False, limits=httpx.Limits(max_keepalive_connections=0))
 client.headers["Authorization"] = "Bearer " + client.get("/auth/token").json()["access_token"]
 
 def ask(method, path, **body):
@@ -59,7 +59,7 @@ def ask(method, path, **body):
     return answer.json() if answer.text else None
 
 def finished(dag):
-    for _ in range(150):
+    for _ in range(400):
         runs = ask("GET", f"dags/{dag}/dagRuns")["dag_runs"]
         if runs and runs[0]["state"] in ("success", "failed"):
             return runs[0]

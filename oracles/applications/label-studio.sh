@@ -34,6 +34,7 @@ texts = ["A fine film", "Too long", "Fine music", "No plot"]
 tasks = ask("POST", f"projects/{project}/import?return_task_ids=true", [{"text": text, "stars": stars} for text, stars in zip(texts, [5, 2, 4, 1])])["task_ids"]
 for task, score in zip(tasks, [0.9, 0.4]):
     ask("POST", "predictions/", {"task": task, "result": choice("Good"), "score": score, "model_version": "first"})
+ask("PATCH", f"projects/{project}/", {"model_version": "first"})
 for name in ["Good", "Good"]:
     task = ask("GET", f"projects/{project}/next/")["id"]
     ask("POST", f"tasks/{task}/drafts", {"result": choice(name)})

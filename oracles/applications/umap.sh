@@ -72,6 +72,6 @@ ada(f"/en/map/{cycling}/datalayer/delete/{layer}/", {})
 ada(f"/en/map/{bakeries}/update/delete/", {})
 assert found("q=bakeries") == []
 PY
-umap empty_trash --days 0
+umap empty_trash --days=-1
 same 2 "$(sql -c 'SELECT count(*) FROM umap_map')"
 umap clearsessions
