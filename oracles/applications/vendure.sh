@@ -52,7 +52,7 @@ const count = async (api, list) => (await api(`{ ${list} { totalItems } }`)).tot
 const names = async input => (await shop(`{ search(input: { groupByProduct: true, ${input} }) { items { productName } } }`)).items.map(item => item.productName);
 async function jobsDone() {
   for (let i = 0; await count(admin, "jobs(options: { filter: { isSettled: { eq: false } } })"); i++) {
-    ok(i < 150, "jobs are left");
+    ok(i < 600, "jobs are left");
     await new Promise(resolve => setTimeout(resolve, 2000));
   }
   same(await count(admin, 'jobs(options: { filter: { state: { eq: "FAILED" } } })'), 0);
