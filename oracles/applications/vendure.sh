@@ -50,9 +50,11 @@ const change = async (api, call, type, fields = "") => {
 };
 const count = async (api, list) => (await api(`{ ${list} { totalItems } }`)).totalItems;
 const names = async input => (await shop(`{ search(input: { groupByProduct: true, ${input} }) { items { productName } } }`)).items.map(item => item.productName);
-async function jobsDone() {
-  for (let i = 0; await count(admin, "jobs(options: { filter: { isSettled: { eq: false } } })"); i++) {
-    ok(i < 600, "jobs are left");
+// A change queues its jobs after it has answered, so this also waits for their effect on the search index.
+async function jobsDone(kettles) {
+  const pending = () => count(admin, "jobs(options: { filter: { isSettled: { eq: false } } })");
+  for (let i = 0; await pending() || (await names('term: "kettle"')).length != kettles; i++) {
+    ok(i < 600, "jobs are left, or the search index is behind");
     await new Promise(resolve => setTimeout(resolve, 2000));
   }
   same(await count(admin, 'jobs(options: { filter: { state: { eq: "FAILED" } } })'), 0);
@@ -60,14 +62,14 @@ async function jobsDone() {
 
 (async () => {
   await change(admin, 'login(username: "ada", password: "secret-word")', "CurrentUser");
-  await jobsDone();
+  await jobsDone(0);
   await change(admin, "reindex", "Job");
   const product = await change(admin, 'createProduct(input: { translations: [{ languageCode: en, name: "Copper Kettle", slug: "kettle", description: "Boils water" }] })', "Product", "id");
   const [variant] = await admin(`mutation { createProductVariants(input: [{ productId: ${product.id}, sku: "K1", price: 2000, stockOnHand: 5, trackInventory: TRUE,
     translations: [{ languageCode: en, name: "Copper Kettle" }] }]) { id } }`);
   await change(admin, `createPromotion(input: { enabled: true, couponCode: "TEN", perCustomerUsageLimit: 1, conditions: [], translations: [{ languageCode: en, name: "Ten" }],
     actions: [{ code: "order_percentage_discount", arguments: [{ name: "discount", value: "10" }] }] })`, "Promotion");
-  await jobsDone();
+  await jobsDone(1);
 
   same(await count(shop, "products"), 55);
   same(await count(shop, "collections"), 9);
@@ -100,7 +102,6 @@ async function jobsDone() {
   same((await admin(`{ productVariant(id: ${variant.id}) { stockOnHand } }`)).stockOnHand, 3);
   same(await count(admin, "customers"), 1);
   await change(admin, `deleteProduct(id: ${product.id})`, "DeletionResponse");
-  await jobsDone();
-  same(await names('term: "kettle"'), []);
+  await jobsDone(0);
 })();
 JS
