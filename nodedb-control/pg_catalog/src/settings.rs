@@ -409,7 +409,7 @@ impl Settings {
             self.values.keys().chain(others.values.keys()).collect();
         names
             .into_iter()
-            .filter_map(|name| definition(name).ok())
+            .filter_map(|name| find(name))
             .filter(|d| d.check.is_some())
             .collect()
     }
@@ -687,13 +687,15 @@ fn own_name(name: &str) -> Option<String> {
     (is_own && TABLE.iter().all(|known| known.name != name)).then_some(name)
 }
 
+/// Returns the setting of sessions with this name, in any case.
+fn find(name: &str) -> Option<&'static Definition> {
+    let mut all = TABLE.iter().chain(ineffective::TABLE).chain(fixed::TABLE);
+    all.find(|d| d.name.eq_ignore_ascii_case(name))
+}
+
+/// Like [`find`], but fails with 42704 and a hint, whose search is slow.
 fn definition(name: &str) -> Result<&'static Definition> {
-    if let Some(definition) = TABLE
-        .iter()
-        .chain(ineffective::TABLE)
-        .chain(fixed::TABLE)
-        .find(|d| d.name.eq_ignore_ascii_case(name))
-    {
+    if let Some(definition) = find(name) {
         return Ok(definition);
     }
     let failure = Failure::new(

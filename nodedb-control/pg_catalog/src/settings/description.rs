@@ -1,7 +1,7 @@
 //! The units and types of settings, as `SHOW` and `pg_settings` report them.
 
 use super::restrictions::OF_SUPERUSERS;
-use super::{Checked, Refusal, definition};
+use super::{Checked, Refusal, find};
 
 /// Units with their sizes, the largest first.
 type Units = &'static [(&'static str, f64)];
@@ -165,7 +165,7 @@ pub struct Description {
 impl Description {
     /// Describes the setting with this name. `None` for an unknown or a custom setting.
     pub fn of(name: &str) -> Option<Description> {
-        let own = definition(name).ok()?;
+        let own = find(name)?;
         let (unit, is_number) = (Unit::of(own.name), own.default.parse::<f64>().is_ok());
         let labels = ENUMS.iter().find(|(known, _)| *known == own.name);
         let kind = match own.default {

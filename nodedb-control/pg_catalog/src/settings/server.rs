@@ -13,7 +13,7 @@ use nodedb_types::access::Authority;
 use nodedb_types::{Failure, Result, RoleId, SqlState, Value};
 
 use super::description::{in_largest_unit, with_unit};
-use super::{Checked, Refusal, Settings, definition, parse_duration};
+use super::{Checked, Refusal, Settings, find, parse_duration};
 
 /// The name of the setting with the duration from which on a statement is logged.
 pub const SLOW_STATEMENTS: &str = "log_min_duration_statement";
@@ -76,7 +76,7 @@ impl ServerSetting {
 
     /// Whether sessions have a setting with this name and another meaning. SQL then shows only that of the session.
     fn is_shadowed(&self) -> bool {
-        self.class != Class::Session && definition(self.name).is_ok()
+        self.class != Class::Session && find(self.name).is_some()
     }
 
     fn row(&self) -> Fields {
@@ -211,8 +211,7 @@ impl Settings {
     pub fn all_and_of_server(&self, who: &Authority) -> Vec<Setting> {
         let of_server = self.server.as_ref().map(|server| server.all.get());
         let of_server = of_server.iter().flat_map(|all| all.iter());
-        let visible =
-            of_server.filter(|own| own.is_visible_to(who) && definition(own.name).is_err());
+        let visible = of_server.filter(|own| own.is_visible_to(who) && find(own.name).is_none());
         let mut all = self.all();
         all.extend(visible.map(|own| Setting {
             name: own.name.into(),
