@@ -29,12 +29,18 @@ has_postgres_source() { # whether PostgreSQL's $regress files and $grammar are t
     local source=$cache/nodedb-ci-postgres-source
     regress=$source/test/regress grammar=$source/backend/parser/gram.y
     [ -f "$regress/parallel_schedule" ] && return
-    mkdir -p "$source" && (cd "$scratch" && apt-get -qq source --download-only postgresql-15) &&
+    # Few machines list source packages, so apt gets its own list with the machine's mirrors.
+    local apt=(apt-get -qq -o "Dir::Etc::SourceList=$scratch/sources.list" -o Dir::Etc::SourceParts=-
+        -o "Dir::State::Lists=$scratch/lists" -o "Dir::Cache=$scratch" -o "APT::Sandbox::User=$(id -un)")
+    apt-get indextargets --no-release-info --format 'deb-src $(REPO_URI) $(RELEASE) $(COMPONENT)' 'Component: main' |
+        sort -u >"$scratch/sources.list"
+    mkdir -p "$source" "$scratch/lists/partial" && "${apt[@]}" update &&
+        (cd "$scratch" && "${apt[@]}" source --download-only postgresql-15) &&
         tar -xf "$scratch"/postgresql-15_*.orig.tar.bz2 -C "$source" --strip-components=2 \
             --wildcards '*/src/test/regress' '*/src/backend/parser/gram.y' &&
         return
     rm -rf "$source"
-    skip postgres_source "add a deb-src line to apt's sources, so that apt-get source postgresql-15 works"
+    skip postgres_source "apt could not download the source of postgresql-15"
     return 1
 }
 

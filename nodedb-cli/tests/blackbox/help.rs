@@ -11,9 +11,9 @@ use crate::server::{Folder, Server, Start};
 const PAGE: &str = include_str!("../../../docs/reference/syntax.md");
 
 /// The kinds of objects whose `CREATE`, `ALTER` and `DROP` have PostgreSQL's syntax.
-const POSTGRES_OBJECTS: &str = "aggregate, collation, constraint trigger, database, default privileges, domain, extension, \
-    function, group, index, materialized view, owned, policy, procedure, recursive view, role, routine, schema, sequence, \
-    statistics, system, table, text search configuration, trigger, type, user, view";
+const POSTGRES_OBJECTS: &str = "aggregate, cast, collation, constraint trigger, database, default privileges, domain, \
+    extension, function, group, index, materialized view, operator, owned, policy, procedure, recursive view, role, routine, \
+    rule, schema, sequence, statistics, system, table, text search configuration, trigger, type, user, view";
 /// The other statements that have PostgreSQL's syntax.
 const POSTGRES_STATEMENTS: &str = "(, abort, analyse, analyze, begin, call, checkpoint, close, cluster, comment on, commit, \
     deallocate, declare, discard, do, end, execute, fetch, listen, lock, merge, move, notify, prepare, reassign owned, \

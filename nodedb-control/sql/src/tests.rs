@@ -90,7 +90,9 @@ fn no_name_stands_for_an_extension() {
         panic!("BETWEEN was expected");
     };
     assert_eq!(print::text(&*low), "\"SYMMETRIC\"(5)");
-    assert_fails("42601", &["SELECT 3 BETWEEN `SYMMETRIC`(5) AND 1"]);
+    // A backtick is an operator, and quotes nothing.
+    let operators = printed("SELECT 3 BETWEEN `SYMMETRIC`(5) AND 1");
+    assert!(!operators.contains("BETWEEN SYMMETRIC"), "{operators}");
 }
 
 #[test]

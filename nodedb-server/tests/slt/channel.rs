@@ -115,6 +115,16 @@ impl Channel {
             self.run(&format!("DROP ROUTINE IF EXISTS {name} CASCADE"))
                 .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
         }
+        let types = self.run(
+            "SELECT oid::regtype::text FROM pg_type WHERE typnamespace = 'public'::regnamespace \
+             AND (typtype IN ('d', 'e') OR typrelid IN (SELECT oid FROM pg_class WHERE relkind = 'c')) \
+             AND oid NOT IN (SELECT objid FROM pg_depend WHERE deptype = 'e')",
+        );
+        for row in types.expect("a list of types") {
+            let name = row[0].as_deref().expect("a name");
+            self.run(&format!("DROP TYPE IF EXISTS {name} CASCADE"))
+                .unwrap_or_else(|e| panic!("cannot drop {name}: {e:?}"));
+        }
         let sequences = self.run("SELECT sequencename FROM pg_sequences");
         for row in sequences.expect("a list of sequences") {
             let name = row[0].as_deref().expect("a name");
