@@ -8,7 +8,7 @@ use nodedb_types::{DataType, Value};
 
 /// Functions and operators that have a result for all arguments.
 const TOTAL: &str = "-> ->> #> #>> ? ?| ?& @> <@ && @@ ^@ InitPlan ROW btrim char_length collate collated_text \
-    collation_key concat concat_ws equality_key greatest json_build_array jsonb_build_array jsonb_typeof least left length lower \
+    collation_key composite_key concat concat_ws equality_key greatest json_build_array jsonb_build_array jsonb_typeof least left length lower \
     ltrim md5 replace right row_field row_is_null row_to_json rtrim starts_with strpos to_json to_jsonb upper \
     col_description format_type obj_description pg_get_constraintdef pg_get_expr pg_get_indexdef pg_get_userbyid \
     pg_table_is_visible session_local session_moment";

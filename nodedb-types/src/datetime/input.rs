@@ -94,6 +94,25 @@ pub fn parse_timestamptz_as(text: &str, zone: &TimeZone, order: DateOrder) -> Re
         return Ok(micros);
     }
     let fields = Fields::read("timestamp with time zone", text, order)?;
+    moment_of(&fields, zone)
+}
+
+/// The number of days after which the calendar repeats: 400 years.
+pub const CYCLE_DAYS: i32 = 146_097;
+
+/// Parses a timestamp that is too late for this crate, but not for PostgreSQL, and returns the time [`CYCLE_DAYS`] before
+/// it. `zone` is set for a `timestamptz`. Returns `None` for any other text.
+pub fn parse_far_timestamp(text: &str, zone: Option<&TimeZone>, order: DateOrder) -> Option<i64> {
+    let mut fields = Fields::read("timestamp", text, order).ok()?;
+    fields.year.as_mut()?.value -= 400;
+    let micros = zone.map_or_else(|| fields.micros(), |zone| moment_of(&fields, zone));
+    let first = i64::MAX - i64::from(CYCLE_DAYS) * DAY_US;
+    let end = days_from_civil(294_277 - 400, 1, 1) * DAY_US;
+    micros.ok().filter(|own| (first..end).contains(own))
+}
+
+/// Returns the moment that the fields stand for. Without a zone of their own, they are a time in `zone`.
+fn moment_of(fields: &Fields<'_>, zone: &TimeZone) -> Result<i64> {
     let local = fields.micros()?;
     if fields.epoch {
         // The moment when Unix's time began, wherever one is.

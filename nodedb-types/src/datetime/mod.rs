@@ -25,9 +25,9 @@ use std::fmt::Write;
 
 pub use calendar::{DAY_US, civil_from_days, days_from_civil, days_in_month};
 pub use input::{
-    TimeOfDay, ZONE_SECONDS_MAX, parse_date, parse_date_as, parse_time, parse_time_as,
-    parse_timestamp, parse_timestamp_as, parse_timestamptz, parse_timestamptz_as,
-    parse_timestamptz_in,
+    CYCLE_DAYS, TimeOfDay, ZONE_SECONDS_MAX, parse_date, parse_date_as, parse_far_timestamp,
+    parse_time, parse_time_as, parse_timestamp, parse_timestamp_as, parse_timestamptz,
+    parse_timestamptz_as, parse_timestamptz_in,
 };
 pub use interval::{Interval, format_interval, parse_interval, parse_interval_as};
 pub use style::{DateFormat, DateOrder, DateStyle, IntervalStyle};

@@ -1,4 +1,5 @@
-//! Keys on text with a nondeterministic collation. Their indexes have a hidden column of equality keys in place of the text.
+//! Keys on text with a nondeterministic collation, and on composite values. Their indexes have a hidden column of equality
+//! keys in place of the value.
 
 use std::sync::Arc;
 
@@ -6,8 +7,8 @@ use super::Reference;
 use crate::quote::quoted;
 use crate::{Collection, Index};
 
-/// The function with which the hidden column of an index computes equality keys. For an argument without a nondeterministic
-/// collation, it returns the argument.
+/// The function with which the hidden column of an index computes equality keys. For an argument that needs no such key,
+/// it returns the argument.
 pub const KEY_FUNCTION: &str = "ndb_collation_key";
 
 /// Returns the name of the hidden column that has the equality keys of a column.
@@ -37,7 +38,7 @@ pub fn declared_columns(table: &Collection, columns: &[usize]) -> Vec<usize> {
 
 impl Index {
     /// Whether the index backs a `PRIMARY KEY` that is not the key of the table's rows: a deferrable one, or one with a
-    /// nondeterministic collation.
+    /// nondeterministic collation or a composite type.
     pub fn is_primary(&self) -> bool {
         let exclusion = self.properties.exclusion.as_ref();
         self.properties.is_collated_key || exclusion.is_some_and(|own| own.is_primary)

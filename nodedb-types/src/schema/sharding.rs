@@ -20,7 +20,7 @@ use crate::history::VERSION_KEY_BYTES;
 use crate::limits::SHARDS_MAX;
 use crate::properties::TableProperties;
 use crate::quote::quoted;
-use crate::{Collection, Engine, Failure, Index, Result, ShardId, Value, key};
+use crate::{Collection, DataType, Engine, Failure, Index, Result, ShardId, Value, key};
 
 /// The name of the table option that lists the columns whose values choose a row's shard.
 pub const SHARD_BY: &str = "shard_by";
@@ -72,7 +72,13 @@ impl Collection {
     pub fn shard_of_prefix(&self, mut prefix: &[u8], seed: u64, shards: u16) -> ShardId {
         let mut hashed = Vec::new();
         for column in self.shard_columns() {
-            let Ok((value, used)) = key::decode(prefix, &self.columns[*column].data_type) else {
+            let data_type = &self.columns[*column].data_type;
+            // The key of a composite value cannot be decoded. It is in no stored key, so `prefix` ends with these columns.
+            if let DataType::Record(_) = data_type {
+                hashed.extend_from_slice(prefix);
+                break;
+            }
+            let Ok((value, used)) = key::decode(prefix, data_type) else {
                 break;
             };
             match value {
@@ -158,7 +164,9 @@ impl Collection {
                 return refuse("dropping a shard_by column");
             } else if column.is_generated {
                 return refuse("a generated column in shard_by");
-            } else if !key::is_key_type(&column.data_type) {
+            } else if !key::is_key_type(&column.data_type)
+                && !matches!(column.data_type, DataType::Record(_))
+            {
                 let name = column.data_type.name();
                 return refuse(&format!("a shard_by column of type {name}"));
             }

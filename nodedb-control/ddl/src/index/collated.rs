@@ -1,11 +1,14 @@
-//! Ordered indexes on text with a nondeterministic collation. Such an index has a hidden column of equality keys in place of
-//! the text. See [`nodedb_expr::collation`].
+//! Ordered indexes on text with a nondeterministic collation, and on composite values. Such an index has a hidden column of
+//! equality keys in place of the value. See [`nodedb_expr::collation`] and [`nodedb_expr::function::record::composite_key`].
 //!
-//! A primary key with such a collation is a unique index of this kind, and its table stores the rows under hidden keys.
+//! A primary key with such a column is a unique index of this kind, and its table stores the rows under hidden keys.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use nodedb_expr::collation::{is_nondeterministic, key_column_name, keyed_column};
+use nodedb_expr::function::record::has_composite_key;
+use nodedb_expr::user_type::Body;
 use nodedb_sql::build::Sql;
 use nodedb_sql::name::ident;
 use nodedb_sql::sql;
@@ -21,20 +24,41 @@ use crate::change::DdlContext;
 use crate::stop::Stop;
 use crate::table::rewrite;
 
-/// Whether a database has a nondeterministic collation.
+/// Whether a database has a nondeterministic collation or a composite type.
 pub(crate) fn is_needed(catalog: &Snapshot) -> bool {
     catalog
         .collations()
         .any(|own| is_nondeterministic(&own.order))
+        || (catalog.all_types()).any(|own| matches!(own.body, Body::Composite(_)))
 }
 
-/// Whether a column has a nondeterministic collation.
+/// Whether a column has a nondeterministic collation or a composite type.
 pub(crate) fn is_keyed(catalog: &Snapshot, column: &Column) -> bool {
     let order = column
         .collation
         .as_ref()
         .and_then(|name| catalog.order_of(name));
-    order.is_some_and(|own| is_nondeterministic(&own))
+    order.is_some_and(|own| is_nondeterministic(&own)) || is_composite(column)
+}
+
+fn is_composite(column: &Column) -> bool {
+    matches!(column.data_type, DataType::Record(_)) && !column.is_hidden
+}
+
+/// Returns `table` with the types that `index` will see: a composite column that [`fit`] can replace has that of its key.
+pub(super) fn with_key_types<'a>(table: &'a Collection, index: &Index) -> Cow<'a, Collection> {
+    let mut table = Cow::Borrowed(table);
+    let method = index.properties.method.as_deref().unwrap_or(&index.method);
+    for at in &index.columns[index.properties.condition_columns..] {
+        let column = &table.columns[*at];
+        if matches!(method, "btree" | "hash")
+            && is_composite(column)
+            && has_composite_key(column.data_type)
+        {
+            table.to_mut().columns[*at].data_type = DataType::Bytea;
+        }
+    }
+    table
 }
 
 /// Builds the call that gives the equality key of an expression if it has one, and else its value.
@@ -106,7 +130,7 @@ pub(crate) fn for_rewrite(
     Ok(all)
 }
 
-/// If the key of `table` has a nondeterministic collation, removes it. Returns the constraint that must take its place.
+/// If the key of `table` needs equality keys, removes it. Returns the constraint that must take its place.
 ///
 /// The key stays if the table cannot do without one, so that [`check_key`] refuses it.
 pub(crate) fn take_key(catalog: &Snapshot, table: &mut Collection) -> Option<Constraint> {
@@ -124,17 +148,22 @@ pub(crate) fn take_key(catalog: &Snapshot, table: &mut Collection) -> Option<Con
     Some(constraint)
 }
 
-/// Fails with 0A000 if rows would be stored under a key with a nondeterministic collation.
+/// Fails with 0A000 if rows would be stored under a key that needs equality keys.
 pub(crate) fn check_key(catalog: &Snapshot, table: &Collection) -> Result<()> {
     let mut columns = table.key.iter().map(|at| &table.columns[*at]);
     match columns.find(|column| is_keyed(catalog, column)) {
-        Some(column) => Err(refused("the primary key of such a table", &column.name)),
+        Some(column) => Err(refused("the primary key of such a table", column)),
         None => Ok(()),
     }
 }
 
-pub(crate) fn refused(what: &str, column: &str) -> Failure {
+pub(crate) fn refused(what: &str, column: &Column) -> Failure {
+    let name = &column.name;
+    if is_composite(column) {
+        return Failure::unsupported(format!("{what} with a composite type"))
+            .with_detail(format!("Column \"{name}\" has such a type."));
+    }
     Failure::unsupported(format!("{what} with a nondeterministic collation"))
-        .with_detail(format!("Column \"{column}\" has such a collation."))
+        .with_detail(format!("Column \"{name}\" has such a collation."))
         .with_hint("Use a unique constraint, or the type citext.")
 }

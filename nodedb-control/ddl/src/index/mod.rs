@@ -158,9 +158,8 @@ pub fn index(
         comments: Default::default(),
         properties,
     };
-    refuse_composite(collection, &index)?;
     refuse_repeated(&index)?;
-    index.options = (contract.check_index)(collection, &index)?;
+    index.options = check_method(contract, collection, &index)?;
     inverted::check_geometric(collection, &index)?;
     inverted::check_class_options(create, &index)?;
     inverted::check_extensions(collection, &index, catalog)?;
@@ -191,8 +190,19 @@ fn uniqueness(create: &CreateIndex, method: &str, guard: Option<usize>) -> Resul
     }))
 }
 
-/// Fails with 0A000 for an ordered index on a composite value.
-pub(crate) fn refuse_composite(table: &Collection, index: &Index) -> Result<()> {
+/// Checks that the method of an index supports its columns and options, and returns the options to store.
+pub(crate) fn check_method(
+    contract: &op::Contract,
+    table: &Collection,
+    index: &Index,
+) -> Result<op::IndexOptions> {
+    let table = collated::with_key_types(table, index);
+    refuse_composite(&table, index)?;
+    (contract.check_index)(&table, index)
+}
+
+/// Fails with 0A000 for an ordered index on a composite value that has no key.
+fn refuse_composite(table: &Collection, index: &Index) -> Result<()> {
     let is_row = |at: &usize| {
         matches!(
             table.columns[*at].data_type.element_or_self(),
@@ -201,7 +211,7 @@ pub(crate) fn refuse_composite(table: &Collection, index: &Index) -> Result<()> 
     };
     refuse(
         index.method == "btree" && index.columns.iter().any(is_row),
-        "an index on a composite value",
+        "an index on this composite value",
     )
 }
 
@@ -227,7 +237,7 @@ fn contract_named(method: &str) -> Result<&'static op::Contract> {
 /// not be created on it.
 pub(crate) fn check_fits(table: &Collection, index: &Index, catalog: &Snapshot) -> Result<()> {
     let contract = op::contract(&index.method).ok_or_else(|| Failure::internal("no such index"))?;
-    (contract.check_index)(table, index)?;
+    check_method(contract, table, index)?;
     inverted::check_extensions(table, index, catalog)
 }
 

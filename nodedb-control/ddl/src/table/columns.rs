@@ -90,6 +90,14 @@ pub(super) fn violates_not_null(column: &Column) -> Sql {
     }
 }
 
+/// Builds the test that `value`, which is that of `column`, is not NULL. The fields of a composite value may be NULL.
+pub(super) fn has_value(value: Sql, column: &Column) -> Sql {
+    match column.data_type {
+        DataType::Record(_) => sql!("num_nulls({}) = 0", value),
+        _ => sql!("{} IS NOT NULL", value),
+    }
+}
+
 /// The 23502 of rows that have a NULL where there may be none.
 fn has_nulls(collection: &Collection, column: &str) -> Failure {
     let table = &collection.name;

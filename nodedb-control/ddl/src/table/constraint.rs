@@ -140,8 +140,7 @@ pub fn unique_index(
         properties: Default::default(),
         comments: Default::default(),
     };
-    crate::index::refuse_composite(collection, &index)?;
-    (contract.check_index)(collection, &index)?;
+    crate::index::check_method(contract, collection, &index)?;
     Ok(index)
 }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use nodedb_expr::catalog::ResultColumn;
+use nodedb_expr::function::record::has_composite_key;
 use nodedb_expr::user_type::Declared;
 use nodedb_query::{ObjectLiteral, Operands};
 use nodedb_sql::name::fold;
@@ -300,7 +301,7 @@ pub fn check_key_types(collection: &Collection) -> Result<()> {
         .key
         .iter()
         .map(|c| collection.columns[*c].data_type);
-    let mut others = types.filter(|t| !nodedb_types::key::is_key_type(t));
+    let mut others = types.filter(|t| !nodedb_types::key::is_key_type(t) && !has_composite_key(*t));
     match others.next() {
         None => Ok(()),
         Some(other) => Err(Failure::unsupported(format!(

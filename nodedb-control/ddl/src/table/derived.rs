@@ -79,7 +79,7 @@ fn check_collations(
             old.columns[*own].is_hidden && reads.get(own).is_some_and(|all| all.contains(&at))
         };
         if index.columns.iter().any(reads_it) {
-            let failure = collated::refused("keeping a unique index on an expression", &now.name);
+            let failure = collated::refused("keeping a unique index on an expression", now);
             return Err(failure.with_hint(format!(
                 "Drop the index \"{}\", and create it again afterwards.",
                 index.name

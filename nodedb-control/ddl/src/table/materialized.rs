@@ -324,7 +324,11 @@ async fn apply_difference(
     let (context, duplicates) = plan(&sql!(
         "SELECT 1 FROM {} WHERE {} GROUP BY {} HAVING count(*) > 1 LIMIT 1",
         new_rows,
-        Sql::join(" AND ", keys().map(|c| sql!("{} IS NOT NULL", c))),
+        Sql::join(
+            " AND ",
+            key.iter()
+                .map(|at| super::columns::has_value(column(*at), &view.columns[*at]))
+        ),
         Sql::list(all().map(|c| sql!("{}::text COLLATE ucs_basic", c))),
     ))?;
     let duplicates = read::collect(context, duplicates).await?;

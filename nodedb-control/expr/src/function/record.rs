@@ -9,7 +9,7 @@ use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::json::{moment_in, write_fields};
 use nodedb_types::text::Style;
 use nodedb_types::value::{Element, Record};
-use nodedb_types::{DataType, Failure, Result, SqlState, Value, text, wire};
+use nodedb_types::{DataType, Failure, Result, SqlState, Value, key, text, wire};
 
 use super::compare::{order, require_comparison};
 use super::subscript::{with_element, with_slice};
@@ -45,6 +45,31 @@ pub static FIELD_AT: Function = internal(
     &[ANY_ROW, INT4],
     |values, _| arguments!(values, Value::Record(row), Value::Int4(at) => row.get(*at as usize)),
 );
+
+/// The function that computes [`composite_key`].
+pub static COMPOSITE_KEY: Function = internal("composite_key", &[ANY_ROW], |values, _| {
+    composite_key(&values[0])
+});
+
+/// Returns the `bytea` that stands for a composite value in an index. Two values of a type have the same key exactly if they
+/// are equal. The key is stored, so the type must keep its attributes while an index has it.
+pub fn composite_key(value: &Value) -> Result<Value> {
+    key::of(value).map(Value::Bytea)
+}
+
+/// Whether `of` is a composite type that an index can have. An enum cannot be part of it, because its stored numbers can
+/// change.
+pub fn has_composite_key(of: DataType) -> bool {
+    let fits = |field: DataType| match field.element_or_self() {
+        nested @ DataType::Record(_) => has_composite_key(nested),
+        other => key::is_key_type(&field) && key::is_key_type(&other) && !other.is_enum(),
+    };
+    let DataType::Record(row) = of else {
+        return false;
+    };
+    let fields = row.fields().filter(|_| row.is_composite());
+    fields.is_some_and(|all| all.iter().all(|own| fits(own.data_type)))
+}
 
 /// The function that assigns to a part of a row or array, as in `SET a[1].x = 5`.
 ///

@@ -13,7 +13,7 @@ use nodedb_bridge::plan::{Hints, Order, SetExpr, SetQuery, Source};
 use nodedb_expr::expr::Expr;
 use nodedb_expr::expr::compiled::Compiled;
 use nodedb_expr::rel::Scan;
-use nodedb_types::{Index, IndexId, Result, ShardId, Value, key};
+use nodedb_types::{DataType, Index, IndexId, Result, ShardId, Value, key};
 
 use super::expression_index::partial;
 use super::path::Conditions;
@@ -59,9 +59,16 @@ fn combinations(lists: &[&Op]) -> Option<usize> {
 }
 
 /// Returns the shards that store the rows with certain values in the table's `shard_by` columns. Each of the
-/// `alternatives` has a list of values for each of these columns. Returns `None` if there are too many values.
+/// `alternatives` has a list of values for each of these columns. Returns `None` if there are too many values,
+/// or composite ones.
 pub fn shards_of_values(scan: &Scan, alternatives: &[Vec<&Op>]) -> Option<Vec<ShardId>> {
     let (shards, seed) = scan.shards?;
+    // `ALTER TYPE` changes the key of a composite value, and moves no row.
+    let table = &scan.collection;
+    let is_composite = |at: &usize| matches!(table.columns[*at].data_type, DataType::Record(_));
+    if table.shard_columns().iter().any(is_composite) {
+        return None;
+    }
     let (mut all, mut room) = (BTreeSet::new(), ROUTED_VALUES_MAX);
     for lists in alternatives {
         match combinations(lists)? {

@@ -7,7 +7,7 @@
 //! A nondeterministic collation also applies where text is tested for equality ([`equate`]). What cannot follow it is
 //! refused ([`refuse_nondeterministic`]). A collation also says which letters there are, and their cases ([`letters_of`]).
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use nodedb_expr::case::Case;
 use nodedb_expr::collation::{
@@ -18,6 +18,7 @@ use nodedb_expr::function::collation::{
     BYTE_KEY, CASE_MAPPINGS, COLLATE, COLLATED_ILIKE, EQUALITY_KEY, KEY, ROW_KEY, TEXT_OF_KEY,
     byte_key_type, regex_director,
 };
+use nodedb_expr::function::record::COMPOSITE_KEY;
 use nodedb_expr::rel::{Rel, SortKey};
 use nodedb_types::datatype::table::pseudo::RECORD;
 use nodedb_types::datatype::table::string::{CHAR, NAME};
@@ -49,6 +50,8 @@ pub(super) struct Collations {
     of_parameters: HashMap<usize, Collation>,
     /// The [`identity`] of each collation that a field of a row type names.
     of_fields: HashMap<String, String>,
+    /// The OIDs of the composite types that are equal by their keys. See [`super::composite_key`].
+    pub keyed_types: BTreeSet<u32>,
     /// Whether the statement has any. Most statements have none, and skip the derivation.
     pub are_used: bool,
     /// Whether a clause such as `COLLATE "C"` was discarded, because nothing before it had another order.
@@ -575,7 +578,9 @@ pub(super) fn without_key(e: &Expr) -> &Expr {
             function,
             arguments,
             ..
-        } if [EQUALITY_KEY.name, COLLATE.name].contains(&function.name) => &arguments[0],
+        } if [EQUALITY_KEY.name, COMPOSITE_KEY.name, COLLATE.name].contains(&function.name) => {
+            &arguments[0]
+        }
         other => other,
     }
 }

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use nodedb_expr::expr::{ColumnId, Expr};
-use nodedb_expr::function::record::{FIELD_AT, FIELDS_ARE_NULL};
+use nodedb_expr::function::record::{COMPOSITE_KEY, FIELD_AT, FIELDS_ARE_NULL};
 use nodedb_expr::function::text_search::ENCODED_CONFIGURATION;
 use nodedb_expr::function::user_type::DOMAIN_CHECK;
 use nodedb_expr::text_search::configuration::UserConfiguration;
@@ -66,11 +66,13 @@ impl Derived {
     }
 
     /// Returns the positions of the generated columns that apply `IS [NOT] NULL` to a value of the composite type
-    /// `type_oid`. That test looks at every field, so adding or dropping a field can change its result.
+    /// `type_oid`, or that store a key with such a value. These look at every field, so adding or dropping a field can
+    /// change their result.
     pub fn testing_all_fields(&self, type_oid: u32) -> Vec<usize> {
         let tests = |e: &Expr| {
             matches!(e, Expr::Call { function, arguments, .. }
-                if function.name == FIELDS_ARE_NULL.name && arguments[0].data_type().user_oid() == Some(type_oid))
+                if function.name == FIELDS_ARE_NULL.name && arguments[0].data_type().user_oid() == Some(type_oid)
+                    || function.name == COMPOSITE_KEY.name && contains_type(arguments[0].data_type(), type_oid))
         };
         let testing = self.0.iter().filter(|(_, e)| e.any(tests));
         testing.map(|(at, _)| *at).collect()

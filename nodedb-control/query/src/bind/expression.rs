@@ -18,7 +18,8 @@ use super::row::{is_row_call, row_of};
 use super::start::Start;
 use super::state::Clause;
 use super::{
-    Binder, catalog, collation, common_type_of, document, registry, shapes, time, type_of, variable,
+    Binder, catalog, collation, common_type_of, composite_key, document, far_dates, registry,
+    shapes, time, type_of, variable,
 };
 
 impl Binder<'_> {
@@ -369,9 +370,13 @@ impl Binder<'_> {
             return self.same_rows(&l, &r);
         }
         let span = l.start();
-        let (written, l, r) = (r, self.expr(l)?, self.expr(r)?);
+        let (written, l) = (r, far_dates::operand(self, l)?);
+        let r = far_dates::operand(self, r)?;
         if let Some(same) = user::same(self, written, [&l, &r])? {
             return Ok(same);
+        }
+        if let Some(equal) = far_dates::compare_far(self, CompareOp::Eq, &l, &r)? {
+            return Ok(Expr::Same(Box::new(equal), Box::new(Expr::bool(true))));
         }
         let [l, r] = cast::comparable(self, l, r)?;
         if shapes::is_shape(&l) || shapes::is_shape(&r) {
@@ -438,9 +443,14 @@ impl Binder<'_> {
             return Ok(signed(Expr::Or(terms)));
         }
         let span = e.start();
-        let (operand, items) = (self.expr(e)?, self.exprs(list)?);
+        let operand = far_dates::operand(self, e)?;
+        let items = list.iter().map(|item| far_dates::operand(self, item));
+        let items = items.collect::<Result<Vec<_>>>()?;
         if let Some(test) = user::in_list(self, used, (&operand, &items))? {
             return Ok(test);
+        }
+        if let Some(test) = far_dates::in_list(self, &operand, &items)? {
+            return Ok(signed(test));
         }
         if shapes::is_shape(&operand) || items.iter().any(shapes::is_shape) {
             return shapes::in_list(self, operand, items, is_negated).map_err(|f| self.at(f, span));
@@ -533,6 +543,7 @@ impl Binder<'_> {
             let [operand, item] = cast::comparable(self, operand, item)?;
             let mut both: [Expr; 2] = self.unify_operands(CompareOp::Eq, operand, item)?.into();
             collation::equate(&self.statement, &mut both)?;
+            composite_key::equate(&self.statement, &mut both);
             pairs.push(<(Expr, Expr)>::from(both));
         }
         if let Some((first, _)) = pairs.first()

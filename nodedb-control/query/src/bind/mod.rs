@@ -35,6 +35,7 @@ mod catalog;
 mod cells;
 mod citext;
 mod collation;
+mod composite_key;
 mod cursor;
 mod declared;
 mod define;

@@ -26,8 +26,8 @@ use super::row::is_constructor;
 use super::row_subquery;
 use super::start::Start;
 use super::{
-    Binder, catalog, citext, collation, document, end_user, extension, far_dates, quantified,
-    registry, setting, shapes, time, type_of, zone,
+    Binder, catalog, citext, collation, composite_key, document, end_user, extension, far_dates,
+    quantified, registry, setting, shapes, time, type_of, zone,
 };
 
 /// Returns the `CompareOp` for a comparison operator, or `None` for any other operator.
@@ -190,7 +190,8 @@ impl Binder<'_> {
             });
         }
         let span = left.start();
-        let (l, r) = (self.expr(left)?, self.expr(right)?);
+        let l = far_dates::operand(self, left)?;
+        let r = far_dates::operand(self, right)?;
         self.compare_as(used, op, l, r)
             .map_err(|f| self.at(f, span))
     }
@@ -201,6 +202,9 @@ impl Binder<'_> {
         }
         if [&l, &r].into_iter().filter_map(type_of).any(is_geometric) {
             return self.call(op.symbol(), vec![l, r], Span::empty());
+        }
+        if let Some(compared) = far_dates::compare_far(self, op, &l, &r)? {
+            return Ok(compared);
         }
         if far_dates::applies(&self.statement, &self.source)
             && let Some(compared) = far_dates::compare(op, &l, &r, zone::of_session(self))
@@ -213,6 +217,9 @@ impl Binder<'_> {
             CompareOp::Eq | CompareOp::NotEq => collation::equate(&self.statement, &mut both)?,
             _ => collation::order(&self.statement, &mut both)?,
         };
+        if op == CompareOp::Eq {
+            composite_key::equate(&self.statement, &mut both);
+        }
         let [l, r] = both;
         Ok(Expr::Compare(op, Box::new(l), Box::new(r)))
     }

@@ -11,7 +11,7 @@ use nodedb_types::{Failure, Result, SqlState, budget};
 use sqlparser::ast::{self, Spanned};
 
 use super::row::row_of;
-use super::{Binder, collation, document};
+use super::{Binder, collation, document, far_dates};
 
 /// Nodes up to which an operand is copied.
 const COPIED_NODES_MAX: usize = 64;
@@ -103,7 +103,9 @@ impl Binder<'_> {
     }
 
     pub(super) fn operand<'e>(&mut self, written: &'e ast::Expr) -> Result<Operand<'e>> {
-        let bound = row_of(written).is_none().then(|| self.expr(written));
+        let bound = row_of(written)
+            .is_none()
+            .then(|| far_dates::operand(self, written));
         let bound = bound.transpose()?.filter(|e| !e.is_unknown());
         let (bound, shared) = bound.map(|e| self.share(e)).unzip();
         Ok(Operand {
@@ -121,7 +123,7 @@ impl Binder<'_> {
     ) -> Result<Expr> {
         match &operand.bound {
             Some(left) => {
-                let (left, right) = (self.copy(left)?, self.expr(right)?);
+                let (left, right) = (self.copy(left)?, far_dates::operand(self, right)?);
                 let used = super::routine::operator::Use::implied(op.symbol(), operand.written);
                 let compared = self.compare_as(used, op, left, right);
                 compared.map_err(|failure| self.at(failure, operand.written.span()))

@@ -249,7 +249,8 @@ impl Binder<'_> {
             ("pg_collation_for", [e]) => collation::name_of(self, e),
             (nodedb_expr::collation::KEY_FUNCTION, [e]) => {
                 let text = self.typed(e)?;
-                Ok(collation::equality_key(&self.statement, &text)?.unwrap_or(text))
+                let key = collation::equality_key(&self.statement, &text)?;
+                Ok(key.unwrap_or_else(|| super::composite_key::of(&mut self.statement, text)))
             }
             ("nullif", [a, b]) => self.nullif(a, b),
             ("pg_typeof", [e]) => super::declared::type_of_call(self, e),

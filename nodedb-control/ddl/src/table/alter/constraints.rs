@@ -314,7 +314,7 @@ pub(in crate::table) fn orphans(
     let known = reference
         .columns
         .iter()
-        .map(|at| sql!("{} IS NOT NULL", own(at)));
+        .map(|at| crate::table::columns::has_value(own(at), &of.columns[*at]));
     let pairs = reference.columns.iter().zip(&reference.to_columns);
     let same = pairs.map(|(at, other)| {
         sql!(

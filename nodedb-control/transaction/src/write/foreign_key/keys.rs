@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use nodedb_expr::collation::{is_nondeterministic, keyed_column, order_of_column};
 use nodedb_expr::function::collation::key_under;
+use nodedb_expr::function::record::composite_key;
 use nodedb_types::datatype::table::citext::CITEXT;
 use nodedb_types::schema::Reference;
 use nodedb_types::{
@@ -95,11 +96,12 @@ pub(super) fn referred(
     unique.ok_or_else(|| Failure::internal("a foreign key to columns that are not unique"))
 }
 
-/// Returns a value of the referenced `column` as its unique index has it: under a nondeterministic collation, that is its
-/// equality key.
+/// Returns a value of the referenced `column` as its unique index has it: for a composite value, and under a
+/// nondeterministic collation, that is its equality key.
 pub(super) fn as_indexed(catalog: &Snapshot, value: Value, column: &Column) -> Result<Value> {
     match order_of_column(column, |name| catalog.order_of(name)) {
         Some(order) if is_nondeterministic(&order) => key_under(value, &order),
+        _ if matches!(value, Value::Record(_)) => composite_key(&value),
         _ => Ok(value),
     }
 }

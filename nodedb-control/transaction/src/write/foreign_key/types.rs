@@ -38,6 +38,7 @@ fn is_one_family(from: DataType, to: DataType) -> bool {
 /// Whether a column of the type `from` can refer to a key of the type `to`.
 pub fn can_refer(from: DataType, to: DataType) -> bool {
     match (from, to) {
+        (DataType::Record(from), DataType::Record(to)) => from == to,
         _ if from.plain_name() == to.plain_name() => true,
         (_, CHAR | ACLITEM) | (ACLITEM, _) | (CHAR | CITEXT, NAME) => false,
         (CHAR | NAME | CITEXT, _) if to.is_blank_padded() => false,
