@@ -107,8 +107,18 @@ fn converted(context: &StatementContext, value: &Value, to: DataType) -> Result<
 /// Builds the SQL expression that a query uses to compare a value of the foreign key column `own` with the column that it
 /// references. Trailing blanks are ignored if the referenced column is `char(n)`.
 pub fn compared(value: Sql, own: &Column, referenced: &Column) -> Sql {
-    let value = with_collation_of(value, own, referenced);
     let (from, to) = (plain(own.data_type), plain(referenced.data_type));
+    // These types have an equality of their own, which must not decide.
+    let is_text = to == DataType::Text(None) && !referenced.data_type.is_blank_padded();
+    if is_text && (own.data_type.is_blank_padded() || own.data_type == CITEXT) {
+        let as_text = Column {
+            data_type: to,
+            ..own.clone()
+        };
+        let value = sql!("CAST({} AS {})", value, Sql::data_type(&to));
+        return with_collation_of(value, &as_text, referenced);
+    }
+    let value = with_collation_of(value, own, referenced);
     let cast = match own.data_type {
         DataType::Text(_) if referenced.data_type.is_blank_padded() => DataType::BPCHAR,
         _ if from == to || is_one_family(from, to) => return value,
