@@ -358,8 +358,12 @@ impl Binder<'_> {
         if !is_watched {
             return [].into();
         }
+        // An error shows the values behind equality keys.
+        let keyed = |at: &usize| nodedb_expr::collation::keyed_column(collection, *at);
+        let shown = Vec::from_iter(unique.iter().filter_map(keyed));
         let all = unique
             .into_iter()
+            .chain(shown)
             .chain(referring)
             .chain(referred)
             .chain(embedded)

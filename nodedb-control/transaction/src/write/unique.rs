@@ -14,7 +14,7 @@ use nodedb_bridge::request::Op;
 use nodedb_planner::plan::{Change, Watched};
 use nodedb_types::arrow_map::value_at;
 use nodedb_types::{
-    Collection, CollectionId, DataType, Failure, Index, Result, SqlState, Value, key, row,
+    Collection, CollectionId, DataType, Failure, Index, Result, SqlState, Value, key, row, text,
 };
 
 use super::write_bytes;
@@ -111,6 +111,44 @@ impl Entries {
             None => duplicate,
         }
     }
+
+    /// Like [`Entries::failure`], for the entries of `changes`. An equality key cannot be shown, so the `DETAIL` has the
+    /// values of the last changed row with the duplicate key.
+    fn failure_among(
+        &self,
+        (table, watched): (&Collection, &[usize]),
+        changes: &[Change],
+        failure: Failure,
+    ) -> Failure {
+        let hidden = failure.detail().map(str::to_owned);
+        let failure = self.failure(table, failure);
+        if failure.code() != SqlState::UniqueViolation
+            || failure.detail().is_some()
+            || hidden.is_none()
+            || self.index.unique.is_some_and(|own| own.nulls_are_equal)
+        {
+            return failure;
+        }
+        let is_duplicate = |row: &&Watched| {
+            let entry = self.entry(row.of(watched, &self.columns), &row.key);
+            entry.ok().flatten().is_some_and(|entry| {
+                self.collection.duplicate_key(&entry.key).detail() == hidden.as_deref()
+            })
+        };
+        let declared = nodedb_expr::collation::declared_columns(table, &self.index.columns);
+        let mut rows = changes.iter().filter_map(|change| change.after.as_ref());
+        let row = rows.rfind(is_duplicate);
+        let Some(values) = row.and_then(|row| row.known(watched, &declared)) else {
+            return failure;
+        };
+        let mut shown = String::new();
+        for (at, value) in values.into_iter().enumerate() {
+            shown.push_str(if at > 0 { ", " } else { "" });
+            text::format(value, &mut shown);
+        }
+        let names = table.names_of(&declared);
+        failure.with_detail(format!("Key ({names})=({shown}) already exists."))
+    }
 }
 
 impl Entry {
@@ -142,7 +180,8 @@ pub(super) async fn update_all(
     for index in catalog.indexes_of(table.id).filter(|_| !changes.is_empty()) {
         if let Some(entries) = Entries::of(table, index) {
             let writes = entry_writes(context, command, (table, watched), changes, &entries)?;
-            Box::pin(write_entries(context, command, (table, &entries), writes)).await?;
+            let written = Box::pin(write_entries(context, command, &entries, writes)).await;
+            written.map_err(|own| entries.failure_among((table, watched), changes, own))?;
         }
     }
     Ok(())
@@ -217,23 +256,23 @@ pub fn write_postponed<'a>(
                 && let Some(index) = catalog.indexes_of(table.id).find(|index| index.id == id)
                 && let Some(entries) = Entries::of(table, index)
             {
-                write_entries(context, command, (table, &entries), [new]).await?;
+                let written = write_entries(context, command, &entries, [new]).await;
+                written.map_err(|failure| entries.failure(table, failure))?;
             }
         }
         Ok(())
     })
 }
 
-/// Writes lists of entries in turn. Fails with 23505 for a duplicate.
+/// Writes lists of entries in turn. Fails with 23505 for a duplicate, in the name of the hidden collection.
 async fn write_entries(
     context: &StatementContext,
     command: &Command,
-    (table, entries): (&Collection, &Entries),
+    entries: &Entries,
     lists: impl IntoIterator<Item = Vec<RowWrite>>,
 ) -> Result<()> {
     for writes in lists.into_iter().filter(|own| !own.is_empty()) {
-        let written = put(context, command, entries.collection.id, writes).await;
-        written.map_err(|failure| entries.failure(table, failure))?;
+        put(context, command, entries.collection.id, writes).await?;
     }
     Ok(())
 }
