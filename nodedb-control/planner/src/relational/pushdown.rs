@@ -245,10 +245,14 @@ fn push_down(graph: &mut Graph, rel: Rel, conditions: Vec<Expr>) -> Rel {
     }
 }
 
-/// An operator that keeps conditions above it. Only a search for each row passes on those about its input.
+/// An operator that keeps conditions above it. Only an expansion passes on those about its input, so that its functions are
+/// not called for rows that the query excludes.
 fn opaque(graph: &mut Graph, mut rel: Rel, conditions: Vec<Expr>) -> Rel {
     let (mut down, here) = match rel.subplan() {
         Some(_) => safely_sided(graph, conditions, rel.inputs()[0]),
+        None if matches!(rel, Rel::Expand { .. }) && !conditions.iter().any(Expr::is_volatile) => {
+            safely_sided(graph, conditions, rel.inputs()[0])
+        }
         None => (Vec::new(), conditions),
     };
     for slot in rel.inputs_mut() {
