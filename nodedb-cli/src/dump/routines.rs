@@ -60,6 +60,31 @@ pub struct Routines {
     has_indexes: bool,
 }
 
+/// Tells where an implicit cast that is not written yet may be used. The text of an expression does not show that. But
+/// such a cast needs a user's type, and the names of users' types and functions are printed with their schemas.
+pub struct MissingCasts {
+    /// The OIDs of the tables with a column of a user's type. `None` if no cast is missing.
+    tables: Option<BTreeSet<String>>,
+}
+
+impl MissingCasts {
+    /// `columns` are rows of [`super::table::COLUMNS`].
+    pub fn new<'r>(columns: impl IntoIterator<Item = &'r Row>, routines: &Routines) -> Self {
+        let typed = columns.into_iter().filter(|own| own.text(3).contains('.'));
+        let tables = || typed.map(|own| own.text(0).to_owned()).collect();
+        MissingCasts {
+            tables: routines.is_implicit_cast_missing().then(tables),
+        }
+    }
+
+    /// Whether an expression of the table with this OID may use one.
+    pub fn may_be_in(&self, table: &str, expression: &str) -> bool {
+        self.tables.as_ref().is_some_and(|tables| {
+            !expression.is_empty() && (expression.contains('.') || tables.contains(table))
+        })
+    }
+}
+
 /// Whether SQL may call a routine. It is enough that its name stands before a parenthesis, or ends a string such as
 /// `'f'::regproc`.
 fn may_call(sql: &str, routine: &Row) -> bool {
@@ -124,6 +149,15 @@ impl Routines {
     /// Whether an expression may call a routine that has not been written to the dump yet.
     pub fn is_missing_for(&self, expression: &str) -> bool {
         self.waiting.iter().any(|r| may_call(expression, r))
+    }
+
+    /// Whether a cast that an expression can use without naming it has not been written to the dump yet.
+    pub fn is_implicit_cast_missing(&self) -> bool {
+        let mut casts = self.waiting.iter().filter(|r| r.text(7) == "CAST");
+        casts.any(|cast| {
+            let statement = cast.text(1).trim_end().trim_end_matches(';');
+            statement.ends_with(" AS IMPLICIT") || statement.ends_with(" AS ASSIGNMENT")
+        })
     }
 
     /// Whether a constraint must follow the rows, because a routine that it may call reads other tables or slows a load.

@@ -8,7 +8,7 @@ use tokio_postgres::Client;
 
 use super::extension::Members;
 use super::item::{Item, Kind};
-use super::routines::Routines;
+use super::routines::{MissingCasts, Routines};
 use super::table::{self, Column};
 use super::view_order::{break_cycles, sort_views};
 use super::{Dump, Gap, Object, Row, Script, access, ask, literal, quoted, search_path};
@@ -190,12 +190,10 @@ impl Schema {
         routines.write_ready(&mut before)?;
         let mut defaults = all.take_calling_defaults(&routines)?;
         for (expression, item) in &types.constraints {
-            let out =
-                if needs_relation(expression, &routines) || routines.must_follow_rows(expression) {
-                    &mut defaults
-                } else {
-                    &mut before
-                };
+            let is_late = needs_relation(expression, &routines)
+                || routines.must_follow_rows(expression)
+                || routines.is_implicit_cast_missing();
+            let out = if is_late { &mut defaults } else { &mut before };
             out.define(Gap::After, item.clone())?;
         }
         all.postpone_calling_checks(&routines);
@@ -213,6 +211,7 @@ impl Schema {
                 .iter()
                 .any(|table| table.text(0) == index.text(0))
                 && !routines.is_missing_for(index.text(2))
+                && !(routines.is_implicit_cast_missing() && index.text(2).matches('(').count() > 1)
                 // Its condition may name any object.
                 && !(index.text(2).contains(" WHERE ") && needs_relation(index.text(2), &routines))
         };
@@ -316,7 +315,8 @@ impl Definitions {
         let mut waiting = Vec::from_iter(&self.tables);
         while !waiting.is_empty() {
             let ready = waiting.iter().position(|own| self.is_ready(own, routines));
-            let table = waiting.remove(ready.unwrap_or(0));
+            let required = || waiting.iter().position(|own| routines.require(own.text(0)));
+            let table = waiting.remove(ready.or_else(required).unwrap_or(0));
             let written = self.write_table(table, before)?;
             // The rows of a partitioned table are those of its partitions.
             tables.extend(table.field(4).is_none().then_some(written));
@@ -577,9 +577,11 @@ impl Definitions {
     /// Removes the defaults that call routines which follow a table, or that name a relation other than a sequence. Returns statements that set them.
     fn take_calling_defaults(&mut self, routines: &Routines) -> Result<Script> {
         let mut statements: Script = Script::default();
+        let casts = MissingCasts::new(&self.columns, routines);
         for column in &mut self.columns {
             if column.text(7).is_empty()
-                && needs_relation(column.text(6), routines)
+                && (needs_relation(column.text(6), routines)
+                    || casts.may_be_in(column.text(0), column.text(6)))
                 && let Some(table) = self.tables.iter().find(|t| t.text(0) == column.text(0))
             {
                 let item =
@@ -593,9 +595,11 @@ impl Definitions {
 
     /// Adds the checks after the rows, like foreign keys, if they call routines that follow a table or may read one.
     fn postpone_calling_checks(&mut self, routines: &Routines) {
+        let casts = MissingCasts::new(&self.columns, routines);
         for constraint in &mut self.constraints {
             if constraint.text(1) == "c"
                 && (routines.is_missing_for(constraint.text(3))
+                    || casts.may_be_in(constraint.text(0), constraint.text(3))
                     || routines.must_follow_rows(constraint.text(3)))
             {
                 constraint.0[6] = Some("t".to_owned());
@@ -608,9 +612,11 @@ impl Definitions {
         let is_own = |row: &&Row| row.text(0) == table.text(0);
         let columns = self.columns.iter().filter(is_own).map(|c| c.text(6));
         let constraints = self.constraints.iter().filter(is_own);
-        let constraints = constraints.filter(|c| c.text(6) != "t").map(|c| c.text(3));
-        let mut expressions = columns.chain(constraints).chain(table.field(4));
-        !expressions.any(|expression| routines.is_missing_for(expression))
+        let mut constraints = constraints.filter(|c| c.text(6) != "t").map(|c| c.text(3));
+        let casts = MissingCasts::new(self.columns.iter().filter(is_own), routines);
+        let mut expressions = columns.chain(table.field(4));
+        !expressions.any(|own| routines.is_missing_for(own) || casts.may_be_in(table.text(0), own))
+            && !constraints.any(|own| routines.is_missing_for(own))
     }
 
     fn retention(&self) -> Result<Script> {

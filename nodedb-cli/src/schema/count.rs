@@ -54,6 +54,33 @@ impl Source {
     }
 }
 
+/// The names by which a query could call a routine through a user's operator or cast. A cast can be implicit, but one of
+/// its sides is a user's type. So it needs the name of such a type, or of a column that has one.
+fn indirect_calls(catalog: &Catalog) -> Vec<String> {
+    let starting = |word: &'static str| {
+        let all = catalog.of_kind(Kind::Replaceable);
+        all.filter(move |own| own.key.starts_with(word))
+    };
+    let mut names = Vec::from_iter(starting("OPERATOR ").take(1).map(|_| "operator".to_owned()));
+    let casts = Vec::from_iter(starting("CAST ").filter(|own| own.sql.contains(" WITH FUNCTION ")));
+    if casts.is_empty() {
+        return names;
+    }
+    for item in &catalog.items {
+        let is_named = match item.kind {
+            Kind::Enum | Kind::Domain | Kind::Composite => true,
+            Kind::Column => type_of(item).contains('.'),
+            // Any relation is also a type.
+            Kind::Table | Kind::View | Kind::MaterializedView => {
+                casts.iter().any(|own| own.key.contains(&item.key))
+            }
+            _ => false,
+        };
+        names.extend(is_named.then(|| bare(&item.name)));
+    }
+    names
+}
+
 pub struct Counter<'a> {
     client: &'a Client,
     /// The schema of the real database.
@@ -95,6 +122,7 @@ impl<'a> Counter<'a> {
             BTreeSet::from_iter(catalog.of_kind(Kind::Routine).map(|own| bare(&own.name)));
         // These run a text as a query.
         routines.extend(["ts_rewrite", "ts_stat", "ts_stat_vectors"].map(String::from));
+        routines.extend(indirect_calls(catalog));
         if catalog
             .of_kind(Kind::DomainRule)
             .any(|rule| !identifiers(&rule.body).is_disjoint(&routines))

@@ -410,3 +410,44 @@ async fn a_load_changes_no_budget_of_the_target() {
         ["1", "2", "3"].map(|value| [Some(value.to_owned())])
     );
 }
+
+#[tokio::test]
+async fn a_plan_counts_rows_without_calling_a_cast_as_its_user() {
+    let folder = Folder::new("traps-cast");
+    // For another role than eve, the cast hides the value that has lost its label. So a count of 0 shows a call.
+    let schema = "CREATE TYPE mood AS ENUM ('sad', 'glad'); CREATE TYPE good AS ENUM ('glad');
+        CREATE FUNCTION word(mood) RETURNS text LANGUAGE plpgsql
+            AS $$BEGIN RETURN CASE current_user WHEN 'eve' THEN concat($1) ELSE 'glad' END; END$$;
+        CREATE CAST (mood AS text) WITH FUNCTION word;
+        CREATE TABLE t (m mood); INSERT INTO t VALUES ('sad')";
+    let (server, _client) = owned_by_eve(&folder, schema).await;
+    assert!(tool(&server, &folder, &["dump", "--schema-only", "schema.sql"]).0);
+    let file = folder.path().join("schema.sql");
+    let dumped = std::fs::read_to_string(&file).expect("a dump");
+    std::fs::write(file, dumped.replace("m public.mood", "m public.good")).expect("a file");
+    let (_, said) = tool(&server, &folder, &["schema", "plan", "--json"]);
+    assert!(said.contains("\"rejected_rows\": null"), "{said}");
+}
+
+#[tokio::test]
+async fn an_implicit_cast_is_loaded_before_the_tables_that_use_it() {
+    let folders = ["implicit-from", "implicit-to"].map(Folder::new);
+    let schema = "CREATE TYPE digit AS ENUM ('1'); CREATE TABLE a (d digit); CREATE TABLE z (n int);
+        CREATE FUNCTION number(digit) RETURNS int IMMUTABLE RETURN (SELECT count(*)::int + 7 FROM z);
+        CREATE CAST (digit AS int) WITH FUNCTION number AS IMPLICIT;
+        ALTER TABLE a ADD g int GENERATED ALWAYS AS (d) STORED, ADD CHECK (abs(d) > 0);
+        INSERT INTO a VALUES ('1')";
+    let (_, to) = dumped_and_loaded(&folders, schema).await;
+    let stored = texts(&to.connect().await, "SELECT g FROM a").await;
+    assert_eq!(stored, [[Some("7".to_owned())]]);
+}
+
+#[tokio::test]
+async fn a_dump_compares_a_foreign_key_as_the_server_does() {
+    let folders = ["compared-from", "compared-to"].map(Folder::new);
+    let schema = "CREATE TABLE p (a text COLLATE \"C\" UNIQUE, b char(2) UNIQUE, c real UNIQUE);
+        CREATE TABLE o (a text COLLATE \"en-x-icu\" REFERENCES p (a), b text REFERENCES p (b), c int REFERENCES p (c));
+        INSERT INTO p VALUES ('a', 'b', 16777216); INSERT INTO o VALUES ('a', 'b ', 16777217)";
+    let (dump, _) = dumped_and_loaded(&folders, schema).await;
+    assert!(!dump.contains("NOT VALID"), "{dump}");
+}
