@@ -54,6 +54,9 @@ class Session:
                 while connection.get_copy_data(0)[0] >= 0:
                     pass
             result = connection.get_result()
+        # After a COPY, the connection counts as busy until its last result is read.
+        while connection.get_result() is not None:
+            pass
         if connection.status != pq.ConnStatus.OK:
             self.reconnect()
             return Answer("08006", "the connection was lost")

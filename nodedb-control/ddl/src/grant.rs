@@ -207,10 +207,7 @@ impl DdlContext {
         } else {
             catalog.role(&fold(name)?)
         };
-        found.ok_or_else(|| {
-            let message = format!("role \"{}\" does not exist", name.value);
-            Failure::new(SqlState::UndefinedObject, message)
-        })
+        found.ok_or_else(|| nodedb_expr::name::no_role(&name.value))
     }
 
     /// Resolves a grantee's name to a role id. It accepts `PUBLIC` as well as the name of a role.
@@ -509,6 +506,12 @@ fn column(ddl: &DdlContext, object: &Object, name: &Ident) -> Result<usize> {
         _ => return Err(Failure::internal("a column of no relation")),
     };
     found.ok_or_else(|| {
+        if nodedb_query::SYSTEM_COLUMNS
+            .iter()
+            .any(|(own, _)| *own == name)
+        {
+            return Failure::unsupported("a privilege on a system column");
+        }
         let message = format!("column \"{name}\" of relation \"{of}\" does not exist");
         Failure::new(SqlState::UndefinedColumn, message)
     })

@@ -268,7 +268,10 @@ pub(super) async fn reassign(
 }
 
 /// Removes a role from the policies that name it, and drops those that name no other.
-async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Result<()> {
+///
+/// Returns a warning for each table that the current role does not own, and leaves its policies unchanged.
+async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Result<Vec<Failure>> {
+    let mut warnings = Vec::new();
     for table in ddl.catalog().all_collections() {
         if table
             .policies
@@ -277,7 +280,13 @@ async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Resu
             .any(|policy| policy.roles.contains(&role))
         {
             // Otherwise a role could free itself from a restrictive policy.
-            ddl.owns(&table.access, "table", &table.name)?;
+            if !table.access.is_owned_by(&ddl.who()) {
+                let name = &table.name;
+                let message =
+                    format!("the role could not be removed from the policies of table \"{name}\"");
+                warnings.push(Failure::new(SqlState::PrivilegeNotRevoked, message));
+                continue;
+            }
             let locked = comment::held(ddl, &table.name, "table", stop).await?;
             ddl.owns(&locked.access, "table", &table.name)?;
             let mut changed = Collection::clone(&locked);
@@ -288,7 +297,7 @@ async fn leave_policies(ddl: &DdlContext, role: RoleId, stop: &mut Stop) -> Resu
             ddl.replace(changed).await?;
         }
     }
-    Ok(())
+    Ok(warnings)
 }
 
 /// Runs `DROP OWNED`: drops the objects that a role owns, and revokes the privileges that it was granted.
@@ -365,7 +374,7 @@ pub(super) async fn drop_owned(
         };
         change(ddl, &object, take, stop).await?;
     }
-    leave_policies(ddl, role, stop).await?;
+    notices.extend(leave_policies(ddl, role, stop).await?);
     for other in ddl.catalog().all_roles() {
         let mut changed = Role::clone(&other);
         changed.defaults.retain(|grant| {

@@ -10,6 +10,25 @@ pub use nodedb_types::name::PG_CATALOG;
 
 pub const INFORMATION_SCHEMA: &str = "information_schema";
 
+/// The predefined roles of PostgreSQL that NodeDB lacks.
+const ABSENT_ROLES: [&str; 6] = [
+    "pg_checkpoint",
+    "pg_database_owner",
+    "pg_execute_server_program",
+    "pg_read_server_files",
+    "pg_write_all_data",
+    "pg_write_server_files",
+];
+
+/// Creates the error for an unknown role: 42704, or 0A000 if PostgreSQL predefines it.
+pub fn no_role(name: &str) -> Failure {
+    if ABSENT_ROLES.contains(&name) {
+        return Failure::unsupported(format!("the predefined role \"{name}\""));
+    }
+    let message = format!("role \"{name}\" does not exist");
+    Failure::new(SqlState::UndefinedObject, message)
+}
+
 /// The longest text that [`names_in`] reads. Listeners call it where nothing could interrupt it.
 const NAMES_BYTES_MAX: usize = 256 << 10;
 

@@ -50,6 +50,6 @@ pub use bind::{Rename, reads_in, renamed_condition, renamed_expression, renamed_
 pub use bind::{Resolution, policy_resolutions, updatable_columns, view_resolutions};
 pub use bind::{async_trigger, trigger_condition, truncate_triggers};
 pub use bind::{graph_of, is_policy_shadowed, is_view_shadowed};
-pub use catalog_tables::ObjectLiteral;
+pub use catalog_tables::{ObjectLiteral, SYSTEM_COLUMNS};
 pub use catalog_tables::{find_relation, is_secret, is_system_relation};
 pub use context::BindContext;

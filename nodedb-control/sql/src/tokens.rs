@@ -97,6 +97,9 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 minus.token = Token::Number(format!("-{digits}"), false);
                 continue;
             }
+            (Token::SingleQuotedString(digits), before) if is_modifier(before, &digits) => {
+                Token::Number(digits, false)
+            }
             // The older form of `f(a => 1)`.
             (Token::Assignment, _) => Token::RArrow,
             (token, _) => token,
@@ -106,6 +109,23 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
     }
     crate::word::clear_keywords(&mut tokens);
     Ok(tokens)
+}
+
+/// Whether a string after the tokens `before` is a precision or a scale, as in `numeric('5', '2')`.
+fn is_modifier(before: &[TokenWithSpan], text: &str) -> bool {
+    let opening = match before {
+        [rest @ .., precision, comma]
+            if comma.token == Token::Comma && matches!(precision.token, Token::Number(..)) =>
+        {
+            rest
+        }
+        _ => before,
+    };
+    matches!(opening, [.., previous, name, open] if open.token == Token::LParen
+        && previous.token != Token::Period
+        && crate::grammar::is_any(&name.token, "numeric decimal dec"))
+        && text.bytes().all(|byte| byte.is_ascii_digit())
+        && !text.is_empty()
 }
 
 /// Decodes the backslashes in the strings that continue an `E'…'` in the next lines.

@@ -69,7 +69,9 @@ pub(super) async fn defaults(
         let maker = role::held(ddl, &maker.name, |_| Ok(()), stop).await?;
         let mut changed = maker.clone();
         for schema in &places {
-            for to in &to {
+            // The creating role has all privileges without an entry.
+            let has_all = |to: &&RoleId| **to == maker.id && schema.is_none() && !passing.option;
+            for to in to.iter().filter(|to| !has_all(to)) {
                 stop.step().await?;
                 change_default(
                     &mut changed.defaults,

@@ -74,7 +74,9 @@ fn is_built_in(catalog: &Snapshot, signature: &Signature) -> bool {
     match qualified(&signature.name) {
         Ok((Some(schema), _)) => is_system(&schema),
         Ok((None, name)) => {
-            (absent::is_absent(&name) || !overloads(&name).is_empty())
+            // The function of a cast has the name of its type.
+            let is_cast = nodedb_expr::user_type::is_built_in(&name);
+            (is_cast || absent::is_absent(&name) || !overloads(&name).is_empty())
                 && catalog
                     .routines_called(None, &name)
                     .is_ok_and(|own| own.is_empty())

@@ -79,7 +79,11 @@ pub(super) async fn run(
         }
         Action::Owner(to) => owned::change_owner(ddl, KIND, &name, &to, stop).await?,
         Action::RefreshVersion => {
-            owned::require_own(ddl, KIND, &name, stop).await?;
+            let is_built_in =
+                catalog.object(KIND, &name).is_none() && nodedb_expr::collation::is_built_in(&name);
+            if !(is_built_in && ddl.who().is_superuser) {
+                owned::require_own(ddl, KIND, &name, stop).await?;
+            }
             let notice = Failure::new(SqlState::SuccessfulCompletion, "version has not changed");
             return Ok(Outcome::Skipped(notice));
         }

@@ -4,6 +4,7 @@
 use nodedb_bridge::op;
 use nodedb_expr::catalog::is_referable;
 use nodedb_expr::collation::declared_columns;
+use nodedb_expr::routine::indirect::{CastContext, is_cast_from, is_type};
 use nodedb_sql::name::fold;
 use nodedb_sql::statement::table::{Constraint, ConstraintKind, ForeignKey};
 use nodedb_transaction::catalog::Snapshot;
@@ -289,11 +290,7 @@ fn reference(
         timing: ReferenceTiming::Always,
         is_valid: true,
         is_match_full: constraint.is_match_full,
-        set_columns: positions(
-            collection,
-            &constraint.set_columns,
-            "foreign key constraint",
-        )?,
+        set_columns: set_columns(collection, constraint)?,
     };
     if let Some(at) = reference
         .set_columns
@@ -316,8 +313,43 @@ fn reference(
             ),
         ));
     }
+    refuse_user_casts(catalog, collection, &reference, to)?;
     check_types(collection, &reference, to)?;
     Ok(reference)
+}
+
+/// Fails with 0A000 if only a user-defined cast joins two columns of a foreign key.
+fn refuse_user_casts(
+    catalog: &Snapshot,
+    of: &Collection,
+    reference: &Reference,
+    to: &Collection,
+) -> Result<()> {
+    for (own, other) in reference.columns.iter().zip(&reference.to_columns) {
+        let (own, other) = (of.columns[*own].data_type, to.columns[*other].data_type);
+        if !nodedb_transaction::write::can_refer(own, other)
+            && (catalog.indirect_routines().iter()).any(|cast| {
+                is_cast_from(cast, own, CastContext::Implicit) && is_type(&cast.returns, other)
+            })
+        {
+            return Err(Failure::unsupported(
+                "a foreign key that needs a user-defined cast",
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// The positions of the columns of an `ON DELETE SET` action. A column may be listed twice.
+fn set_columns(collection: &Collection, constraint: &ForeignKey) -> Result<Vec<usize>> {
+    let mut all = Vec::new();
+    for name in constraint.set_columns.chunks(1) {
+        let found = positions(collection, name, "foreign key constraint")?;
+        if !all.contains(&found[0]) {
+            all.extend(found);
+        }
+    }
+    Ok(all)
 }
 
 /// Fails unless `to` is a table whose rows last as long as those of `collection`.

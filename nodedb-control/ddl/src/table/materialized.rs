@@ -381,7 +381,7 @@ pub(super) fn check_operation(of: &Collection, operation: &Operation) -> Result<
         | Operation::SetSchema(_)
         | Operation::Keep => Ok(()),
         Operation::AlterColumn {
-            change: ColumnChange::SetMask(_) | ColumnChange::DropMask { .. },
+            change: ColumnChange::SetMask(_) | ColumnChange::DropMask { .. } | ColumnChange::Tune,
             ..
         } => Ok(()),
         Operation::ClusterOn(_) if of.consumer().is_none() => Ok(()),

@@ -98,7 +98,10 @@ impl Series {
         let next = match (self.next.take(), &self.step) {
             (Some(Value::Int4(n)), Value::Int4(step)) => n.checked_add(*step).map(Value::Int4),
             (Some(Value::Int8(n)), Value::Int8(step)) => n.checked_add(*step).map(Value::Int8),
-            (Some(Value::Numeric(n)), Value::Numeric(step)) => Some(n.checked_add(step)?.into()),
+            (Some(Value::Numeric(n)), Value::Numeric(step)) => match n.checked_add(step) {
+                Err(failure) if failure.code() == SqlState::NumericOutOfRange => None,
+                sum => Some(sum?.into()),
+            },
             (Some(Value::Timestamp(t)), Value::Interval(step)) => {
                 Some(Value::Timestamp(add_in(&TimeZone::default(), t, *step, 1)?))
             }

@@ -44,8 +44,27 @@ pub fn written_schema(registry: Registry, text: &str) -> Option<String> {
     relation_name(&text[..end.unwrap_or(text.len())]).ok()?.0
 }
 
+/// Whether PostgreSQL has a function or an operator with this name that has no row in NodeDB's catalog.
+fn has_no_row(registry: Registry, text: &str) -> bool {
+    let name = text.split('(').next().unwrap_or(text).trim();
+    let name = name.strip_prefix("pg_catalog.").unwrap_or(name);
+    match registry {
+        Registry::Routine | Registry::Signature => {
+            let endings = ["_subscript_handler", "_typanalyze", "equalimage"];
+            name.starts_with("pg_") && super::absent::is_absent(name)
+                || matches!(name, "shell_in" | "shell_out")
+                || endings.iter().any(|own| name.ends_with(own))
+        }
+        Registry::Operator | Registry::OperatorSignature => matches!(name, "|/" | "||/"),
+        _ => false,
+    }
+}
+
 /// Creates the error for a name that no object of a kind has.
 pub fn missing(registry: Registry, text: &str) -> Failure {
+    if has_no_row(registry, text) {
+        return Failure::unsupported(format!("looking up \"{text}\" in the catalog"));
+    }
     let (state, what) = match registry {
         Registry::Relation => return no_relation(text),
         Registry::Type => (SqlState::UndefinedObject, "type"),

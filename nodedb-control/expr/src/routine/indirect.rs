@@ -9,11 +9,28 @@
 //! | rule | `old` and `new`, of the view's row type | its actions, as an unquoted body | what they call |
 
 use nodedb_types::trigger::Event;
-use nodedb_types::{CollectionId, RelationName};
+use nodedb_types::{CollectionId, DataType, RelationName};
 
 pub use nodedb_sql::statement::indirect::CastContext;
 
 use super::{Declared, Routine, RoutineKind};
+
+/// Whether the source or the target of a cast is the type `of`.
+pub fn is_type(declared: &Declared, of: DataType) -> bool {
+    match declared {
+        Declared::Is(own) => own.oid() == of.oid(),
+        Declared::Named { name, is_array } => {
+            of.user_name().as_ref() == Some(name) && *is_array == matches!(of, DataType::Array(_))
+        }
+        Declared::Polymorphic(_) => false,
+    }
+}
+
+/// Whether a routine is a cast from the type `from` that applies in `context`.
+pub fn is_cast_from(routine: &Routine, from: DataType, context: CastContext) -> bool {
+    matches!(routine.attributes.indirect, Some(Indirect::Cast { context: widest, .. }) if widest >= context)
+        && is_type(&routine.parameters[0].declared, from)
+}
 
 /// What an operator, a cast or a rule has besides the fields of a routine.
 #[derive(Clone, PartialEq, Debug)]

@@ -93,12 +93,6 @@ pub struct Lookup {
     pub(super) computed: Arc<Computed>,
 }
 
-/// The 42704 for a role that there is not.
-fn no_role(name: &str) -> Failure {
-    let message = format!("role \"{name}\" does not exist");
-    Failure::new(SqlState::UndefinedObject, message)
-}
-
 fn role_of_oid(oid: i64) -> RoleId {
     RoleId(u32::try_from(oid).unwrap_or(u32::MAX))
 }
@@ -150,7 +144,9 @@ impl AccessLookup for Lookup {
             Value::Text(name) => {
                 let mut roles = self.snapshot.catalog.roles().into_iter();
                 let found = roles.find(|role| *role.name == **name);
-                found.map(|role| role.id).ok_or_else(|| no_role(name))
+                found
+                    .map(|role| role.id)
+                    .ok_or_else(|| nodedb_expr::name::no_role(name))
             }
             other => Err(Failure::internal(format!("a role named by {other:?}"))),
         }

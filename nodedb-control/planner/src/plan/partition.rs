@@ -9,6 +9,10 @@ use nodedb_types::{CollectionId, Result};
 use super::WritePlan;
 use super::trigger::Input;
 
+/// The name of a leaf's partition constraint if an `UPDATE` chooses the leaf before its `BEFORE` triggers run. A violation
+/// is then refused with 0A000, because PostgreSQL would move the row.
+pub const ROUTED_BEFORE_TRIGGER: &str = "\0partition";
+
 /// The plan of a write to a partitioned table. Its three parts run in order, on one snapshot: the writes that are
 /// already planned (`plans`), the updates that may move rows between partitions (`updated`), and the inserts
 /// (`inserted`).

@@ -442,6 +442,12 @@ impl Checks {
     /// The error for a row that violates the constraint `name`.
     fn violated(&self, name: &str, values: &[Value]) -> Failure {
         let relation = &self.collection.name;
+        if name == super::partition::ROUTED_BEFORE_TRIGGER {
+            let what =
+                format!("a BEFORE UPDATE trigger that moves a row out of partition \"{relation}\"");
+            return Failure::unsupported(what)
+                .with_hint("Set the new partition key in the UPDATE statement.");
+        }
         // The partition constraint has no name.
         let constraint = Some(name.to_owned()).filter(|name| !name.is_empty());
         let what = constraint

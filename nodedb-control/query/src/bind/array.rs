@@ -266,7 +266,7 @@ impl Binder<'_> {
                 }
                 ast::AccessExpr::Subscript(subscript) => subscript,
                 ast::AccessExpr::Dot(ast::Expr::Identifier(name)) => {
-                    let field = self.row_field(value, &fold_case(name));
+                    let field = super::notation::field(self, value, name);
                     value = field.map_err(|f| self.at(f, span))?;
                     continue;
                 }

@@ -308,6 +308,23 @@ pub(super) fn unite(statement: &mut Statement, id: ColumnId, from: [ColumnId; 2]
     );
 }
 
+/// Returns the item of a query's select list that computes the column `id`, if it has an explicit collation.
+pub(super) fn explicit_item(
+    statement: &Statement,
+    rel: &nodedb_expr::rel::Rel,
+    id: ColumnId,
+) -> Option<Expr> {
+    match rel {
+        nodedb_expr::rel::Rel::Project { expressions, .. }
+            if statement.rows.collations.are_used =>
+        {
+            let (_, item) = expressions.iter().find(|(own, _)| *own == id)?;
+            matches!(collation_of(statement, item)?, Collation::Explicit(_)).then(|| item.clone())
+        }
+        _ => None,
+    }
+}
+
 pub(super) fn common<'e>(
     statement: &Statement,
     all: impl IntoIterator<Item = &'e Expr>,

@@ -341,6 +341,9 @@ impl Binder<'_> {
                 None => failure,
             };
         }
+        if let Some(failure) = system_column::refusal(self, name) {
+            return failure;
+        }
         let shown = match relation {
             Some(relation) => format!("column {relation}.{name} does not exist"),
             None => format!("column \"{name}\" does not exist"),

@@ -6,7 +6,9 @@
 
 use nodedb_expr::expr::Expr;
 use nodedb_expr::name::schema_and_name;
-use nodedb_types::{Failure, Result, SqlState};
+use nodedb_types::datatype::oid;
+use nodedb_types::datatype::table::range::Kind;
+use nodedb_types::{DataType, Failure, Result, SqlState};
 use sqlparser::ast::helpers::attached_token::AttachedToken;
 use sqlparser::ast::{self, Ident};
 
@@ -43,7 +45,7 @@ pub(super) fn field_by_call(
     Err(failure)
 }
 
-/// Binds `mood('ok')` as a cast to a user-defined type. Returns `failure`, the error of the call, if there is no such type.
+/// Binds `mood('ok')` as a cast to a user-defined type or a range. Returns `failure`, the error of the call, if there is no such type.
 pub(super) fn cast_by_call(
     binder: &mut Binder<'_>,
     call: &ast::Function,
@@ -56,16 +58,49 @@ pub(super) fn cast_by_call(
         && let Ok(arguments) = binder.plain_arguments(call)
         && let [operand] = arguments[..]
         && let Ok(found) = binder.declared_type(&to)
-        && (found.domain.is_some() || found.data_type.is_enum())
+        && (found.domain.is_some()
+            || found.data_type.is_enum()
+            || Kind::of_either(found.data_type).is_some())
     {
         if !is_allowed(binder) {
             return Err(Failure::unsupported(
                 "a cast that is written as a call in a definition",
             ));
         }
-        return binder.cast(operand, &to);
+        let is_range = Kind::of_either(found.data_type).is_some();
+        return match binder.cast(operand, &to) {
+            Err(own) if is_range && own.code() == SqlState::CannotCoerce => Err(failure),
+            other => other,
+        };
     }
     Err(failure)
+}
+
+/// Binds the field `(row).name`. Fails with 0A000 if the row has no such field, but a function has the name.
+pub(super) fn field(binder: &mut Binder<'_>, row: Expr, name: &Ident) -> Result<Expr> {
+    match binder.row_field(row, &fold_case(name)) {
+        Err(failure)
+            if failure.code() == SqlState::UndefinedColumn
+                && is_allowed(binder)
+                && !binder.routines_called(&name.clone().into())?.is_empty() =>
+        {
+            let refusal =
+                Failure::unsupported("a call that is written as a field of an expression");
+            Err(refusal.with_hint(format!(
+                "The row has no field {name}. To call the function, write {name}(row)."
+            )))
+        }
+        other => other,
+    }
+}
+
+/// Whether one of `types` is the row of a typed table. PostgreSQL converts such a row to the table's type.
+pub(super) fn has_typed_row(binder: &Binder<'_>, types: &[Option<DataType>]) -> bool {
+    types.iter().flatten().any(|of| {
+        matches!(of, DataType::Record(_))
+            && (binder.context.catalog.collections().iter())
+                .any(|own| own.properties.of_type.is_some() && oid::of_type(own.id) == of.oid())
+    })
 }
 
 /// Binds `t.f` as the call `f(t.*)`. Returns `failure`, the error of the column, if no such function takes the row.

@@ -56,6 +56,16 @@ struct Tail<'q> {
     limits: &'q Limits,
 }
 
+/// For each column of a set operation, the items of its sides that have a `COLLATE` clause. They decide its collation.
+fn explicit_items(statement: &super::state::Statement, sides: [&Query; 2]) -> Vec<Vec<Expr>> {
+    let of_column = |at: usize| {
+        let item =
+            |side: &&Query| collation::explicit_item(statement, &side.rel, side.columns[at].0);
+        sides.iter().filter_map(item).collect()
+    };
+    (0..sides[0].columns.len()).map(of_column).collect()
+}
+
 impl Binder<'_> {
     /// Binds a complete query. The result's `columns` lists the output columns; its relation may carry additional ones.
     pub(super) fn query(&mut self, query: &ast::Query) -> Result<Query> {
@@ -213,6 +223,7 @@ impl Binder<'_> {
         if !(all && matches!(kind, SetKind::Union)) {
             nodedb_expr::function::compare::require_equality(types.iter().copied())?;
         }
+        let explicit = explicit_items(&self.statement, [&left, &right]);
         self.cast_output(&mut left, &types)?;
         self.cast_output(&mut right, &types)?;
         let columns: Vec<(ColumnId, DataType)> =
@@ -221,7 +232,10 @@ impl Binder<'_> {
         for ((id, data_type), ((of_left, l), (of_right, r))) in
             columns.iter().zip(left.columns.iter().zip(&right.columns))
         {
-            collation::unite(&mut self.statement, *id, [*of_left, *of_right]);
+            match &explicit[shown.len()][..] {
+                [] => collation::unite(&mut self.statement, *id, [*of_left, *of_right]),
+                items => collation::inherit(&mut self.statement, *id, items),
+            }
             let common = in_common([l.declared(), r.declared()]);
             let column =
                 ResultColumn::new(l.name.clone(), *data_type, or_plain(common, *data_type));

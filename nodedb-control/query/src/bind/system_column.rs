@@ -91,6 +91,22 @@ pub(super) fn find(
     Ok(Some(value))
 }
 
+/// Returns 0A000 for a system column that was not found, if PostgreSQL has it in this place.
+pub(super) fn refusal(binder: &Binder<'_>, name: &str) -> Option<Failure> {
+    let mut relations = binder.levels.scopes.iter().flat_map(|own| &own.relations);
+    let definition = &binder.definition;
+    let what = match name {
+        TABLEOID if definition.is_row_expression() || definition.is_trigger_condition() => {
+            "tableoid in the definition of a table or a trigger"
+        }
+        CTID if binder.statement.reads_catalog && relations.any(|own| !own.system.is_empty()) => {
+            "the ctid of a system catalog"
+        }
+        _ => return None,
+    };
+    Some(Failure::unsupported(what))
+}
+
 /// Returns an expression for the system column `name` of the rows that `scan` reads.
 pub(super) fn of_scan(
     binder: &mut Binder<'_>,

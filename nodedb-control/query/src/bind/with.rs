@@ -214,6 +214,21 @@ pub(super) fn value_of_part(e: &Expr, environment: &Environment) -> Result<Expr>
     Ok(Expr::Constant(value, e.data_type()))
 }
 
+/// Replaces the error of a write in `WITH RECURSIVE` by 0A000 if the unknown relation is a query of that clause. A write is
+/// bound before the queries that follow it.
+fn about_later_query(failure: Failure, with: &ast::With) -> Failure {
+    let is_named = |own: &ast::Cte| {
+        let name = fold_case(&own.alias.name);
+        failure.message() == format!("relation \"{name}\" does not exist")
+    };
+    if with.recursive && with.cte_tables.iter().skip(1).any(is_named) {
+        Failure::unsupported("a write in WITH RECURSIVE that reads itself or a later query")
+            .with_hint("Put the query before the write.")
+    } else {
+        failure
+    }
+}
+
 /// Gives PostgreSQL's order to the writes in `WITH` that the main statement does not read: they run after it, from the last
 /// to the first, and each after those that it reads. That decides which of two writes changes a row.
 fn order_trailing(parts: &mut [Part]) {
@@ -477,7 +492,8 @@ impl Binder<'_> {
                             "WITH clause containing a data-modifying statement must be at the top level",
                         ));
                     }
-                    CteBody::Part(self.part(statement, &table.query)?)
+                    let part = self.part(statement, &table.query);
+                    CteBody::Part(part.map_err(|failure| about_later_query(failure, with))?)
                 }
                 None if with.recursive => CteBody::Recursive(Arc::new((*table.query).clone())),
                 None => CteBody::Query(Arc::new((*table.query).clone())),

@@ -3,6 +3,7 @@
 use nodedb_types::partition::Bound;
 use nodedb_types::properties::ReplicaIdentity;
 use nodedb_types::schema::{Identity, ReferenceTiming};
+use nodedb_types::{Failure, SqlState};
 use sqlparser::ast::{self, Expr, Ident, ObjectName};
 use sqlparser::parser::Parser;
 
@@ -449,6 +450,16 @@ fn identity_change(parser: &mut Parser) -> ParseResult<Option<ColumnChange>> {
     }
 }
 
+/// Parses the name of a compression method. Fails with 22023 unless PostgreSQL has it.
+pub(super) fn compression(parser: &mut Parser) -> ParseResult<()> {
+    let name = crate::name::fold(&parser.name()?)?;
+    if matches!(&*name, "default" | "lz4" | "pglz") {
+        return Ok(());
+    }
+    let message = format!("invalid compression method \"{name}\"");
+    Err(Failure::new(SqlState::InvalidParameterValue, message).into())
+}
+
 /// Consumes a [`ColumnChange::Tune`] if one comes next.
 fn tuning(parser: &mut Parser) -> ParseResult<bool> {
     if parser.eat("set statistics") {
@@ -463,7 +474,7 @@ fn tuning(parser: &mut Parser) -> ParseResult<bool> {
             return parser.unexpected("PLAIN, EXTERNAL, EXTENDED or MAIN");
         }
     } else if parser.eat("set compression") {
-        parser.name()?;
+        compression(parser)?;
     } else if parser.sees("set (") || parser.sees("reset (") {
         parser.skip();
         table::options(parser)?;

@@ -8,7 +8,7 @@ use sqlparser::tokenizer::{Token, TokenWithSpan};
 
 use super::Statement;
 use super::object::ObjectStatement;
-use super::table::{Options, options, put_options};
+use super::table::{ColumnClause, Options, options, put_options};
 use crate::grammar::{Grammar, ParseResult, is};
 use crate::print::{Print, Printer, when};
 
@@ -83,6 +83,16 @@ pub fn names_in(text: &str) -> BTreeSet<(Option<String>, String)> {
     clauses
         .filter_map(|at| name_in(&tokens[at + 1..]))
         .collect()
+}
+
+/// Parses the name in the `COLLATE` clause of a column, which follows the clauses `before`.
+pub(super) fn of_column(parser: &mut Parser, before: &[ColumnClause]) -> ParseResult<ObjectName> {
+    let name = parser.qualified_name()?;
+    if matches!(before.last(), Some(ColumnClause::Constraint(_))) {
+        let timings = ["deferrable", "not deferrable", "initially"];
+        parser.refuse(&timings, " after COLLATE")?;
+    }
+    Ok(name)
 }
 
 impl Print for CollationStatement {

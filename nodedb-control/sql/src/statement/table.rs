@@ -445,14 +445,14 @@ pub(super) fn column(parser: &mut Parser) -> ParseResult<ColumnDefinition> {
 pub(super) fn clauses(parser: &mut Parser, name: &Ident) -> ParseResult<Vec<ColumnClause>> {
     let mut clauses = Vec::new();
     // Values are compressed by their engine, whatever this says.
-    parser.after("compression", Grammar::name)?;
+    parser.after("compression", super::alter_table::compression)?;
     loop {
         parser.refuse(&["storage", "options"], " for a column")?;
         let label = parser.after("constraint", Grammar::name)?;
         let clause = if parser.eat("null") {
             ColumnClause::Null
         } else if parser.eat("collate") {
-            ColumnClause::Collate(parser.qualified_name()?)
+            ColumnClause::Collate(super::collation::of_column(parser, &clauses)?)
         } else if parser.eat("not null") {
             ColumnClause::NotNull
         } else if parser.eat("default") {

@@ -182,9 +182,10 @@ impl Calls {
         may.has(Privilege::Insert) || may.has(Privilege::Update)
     }
 
-    fn check_writable(&self, what: &str) -> Result<()> {
+    fn check_writable(&self, sequence: &NodeSequence, what: &str) -> Result<()> {
         match self.mode {
             Mode::ReadWrite => Ok(()),
+            Mode::ReadOnly if sequence.definition.name.is_temporary() => Ok(()),
             _ => Err(Failure::new(
                 SqlState::ReadOnly,
                 format!("cannot execute {what} in a read-only transaction"),
@@ -347,8 +348,8 @@ impl Notifications for Calls {
 
 impl Sequences for Calls {
     fn next(&self, sequence: SequenceRef<'_>) -> Result<i64> {
-        self.check_writable("nextval()")?;
         let sequence = self.find(sequence)?;
+        self.check_writable(sequence, "nextval()")?;
         if !self.may_fill_identity(&sequence.definition) {
             let any = [Privilege::Usage, Privilege::Update];
             self.check_may(&sequence.definition, &any)?;
@@ -398,8 +399,8 @@ impl Sequences for Calls {
 
     fn set(&self, sequence: SequenceRef<'_>, value: i64, is_called: bool) -> Result<()> {
         budget::before_effect();
-        self.check_writable("setval()")?;
         let sequence = self.find(sequence)?;
+        self.check_writable(sequence, "setval()")?;
         self.check_may(&sequence.definition, &[Privilege::Update])?;
         sequence.definition.check(value)?;
         self.with(sequence, |used| {

@@ -105,6 +105,9 @@ fn key_column(ddl: &DdlContext, table: &mut Collection, part: &Expr) -> Result<u
     if let Expr::Identifier(name) = part {
         let name = fold(name)?;
         return table.column(&name).ok_or_else(|| {
+            if name == *table.name {
+                return Failure::unsupported("a whole row as a partition key");
+            }
             Failure::new(
                 SqlState::UndefinedColumn,
                 format!("column \"{name}\" named in partition key does not exist"),
@@ -198,6 +201,7 @@ pub async fn definition(
         table.options.extend(parent.sharding_option());
     }
     let mut expanded = like::expand(&table, ddl)?;
+    merge_checks(&mut expanded.table, create, of)?;
     for (name, clauses) in &of.columns {
         let name = fold(name)?;
         let column = expanded
@@ -227,6 +231,24 @@ pub async fn definition(
         }
     }
     Ok(expanded)
+}
+
+/// Removes the copies of the parent's checks that the statement `create` declares too. [`attach`] compares the conditions.
+fn merge_checks(expanded: &mut CreateTable, create: &CreateTable, of: &PartitionOf) -> Result<()> {
+    let clauses = of.columns.iter().flat_map(|(_, clauses)| clauses);
+    let of_columns = clauses.filter_map(|clause| match clause {
+        ColumnClause::Constraint(own) => Some(own),
+        _ => None,
+    });
+    let mut copies = expanded.constraints.split_off(create.constraints.len());
+    for own in create.constraints.iter().chain(of_columns) {
+        if let (Some(name), ConstraintKind::Check(_)) = (&own.name, &own.kind) {
+            let name = Some(ident(&fold(name)?));
+            copies.retain(|copy| copy.name != name);
+        }
+    }
+    expanded.constraints.extend(copies);
+    Ok(())
 }
 
 /// Attaches the table `name` as a partition of `parent`. Fails if the table has a row outside `bound`, or if another
@@ -397,6 +419,15 @@ pub fn check_attached_index(
         )[0]
         .is_some(),
         (None, None) => nodedb_expr::partition::has_same_key(above, below),
+        (Some(wanted), None) if wanted.unique.is_some() => {
+            let of_index = wanted.columns.iter().map(|at| &above.columns[*at].name);
+            if of_index.eq(below.key.iter().map(|at| &below.columns[*at].name)) {
+                return Err(Failure::unsupported(
+                    "attaching a primary key to a unique index",
+                ));
+            }
+            false
+        }
         _ => false,
     };
     let message = format!("cannot attach index \"{name}\" as a partition of index \"{parent}\"");

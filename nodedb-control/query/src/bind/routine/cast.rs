@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use nodedb_expr::coercion::{casts_explicitly, casts_implicitly, casts_on_assignment, category};
 use nodedb_expr::expr::Expr;
-use nodedb_expr::routine::indirect::{CastContext, Indirect};
-use nodedb_expr::routine::{Declared, Routine};
+use nodedb_expr::routine::Routine;
+use nodedb_expr::routine::indirect::{CastContext, is_cast_from, is_type};
 use nodedb_types::{DataType, Failure, Result, SqlState, Value, budget};
 use sqlparser::tokenizer::Span;
 
@@ -21,24 +21,11 @@ const COMBINATIONS_MAX: usize = 256;
 /// The types of arguments. `None` stands for a literal or a parameter without one.
 type Types = Vec<Option<DataType>>;
 
-fn is_type(declared: &Declared, of: DataType) -> bool {
-    match declared {
-        Declared::Is(own) => own.oid() == of.oid(),
-        Declared::Named { name, is_array } => {
-            of.user_name().as_ref() == Some(name) && *is_array == matches!(of, DataType::Array(_))
-        }
-        Declared::Polymorphic(_) => false,
-    }
-}
-
 /// The casts from the type `from` that apply in `context`.
 fn casts_from(binder: &Binder<'_>, from: DataType, context: CastContext) -> Vec<Arc<Routine>> {
     let all = binder.context.catalog.indirect_routines();
     budget::spend(all.len());
-    let applies = |own: &&Arc<Routine>| {
-        matches!(own.attributes.indirect, Some(Indirect::Cast { context: widest, .. }) if widest >= context)
-            && is_type(&own.parameters[0].declared, from)
-    };
+    let applies = |own: &&Arc<Routine>| is_cast_from(own, from, context);
     all.iter().filter(applies).cloned().collect()
 }
 

@@ -92,6 +92,9 @@ fn operator(
     let types = Vec::from_iter(routine.inputs().map(|own| own.declared.clone()));
     let (schema, name, _) = schema_and_name(written)?;
     let built_in = match schema.as_deref() {
+        None | Some(PG_CATALOG) if nodedb_expr::function::set::is_set_function(&name) => Err(
+            Failure::unsupported("a set-returning function in this operator"),
+        ),
         None | Some(PG_CATALOG) => aggregate::built_in_result(binder, &name, &types),
         Some(_) => Err(undefined(&name, &[])),
     };

@@ -466,6 +466,9 @@ impl Binder<'_> {
                     ))
             }
             (None, _) if kind == RoutineKind::Function && has_built_in_meaning(&name) => return Ok(Choice::Other),
+            (None, _) if !routines.is_empty() && super::notation::has_typed_row(self, &given.types) => {
+                Failure::unsupported("the row of a typed table as an argument of another type")
+            }
             (None, _) => {
                 Failure::new(SqlState::UndefinedFunction, format!("{what} {} does not exist", shown()))
                     .with_hint(format!(

@@ -3,6 +3,7 @@
 //! The clause names columns and expressions. A unique index matches if it has exactly these, in any
 //! order. A partial index matches only if its condition follows from the clause's.
 
+use std::cmp::Ordering;
 use std::convert::Infallible;
 use std::sync::Arc;
 
@@ -13,6 +14,7 @@ use nodedb_expr::name::schema_and_name;
 
 use nodedb_planner::access::expression_index::partial;
 use nodedb_sql::extension::{self, Arbiter};
+use nodedb_types::numeric::Numeric;
 use nodedb_types::{Collection, DataType, Failure, Index, RelationName, Result, SqlState, Value};
 use sqlparser::ast;
 
@@ -222,12 +224,36 @@ fn follows(known: &[Expr], term: &Expr) -> bool {
         (Expr::InList(value, items), Expr::InList(tested, list)) => {
             tested.is_equivalent(value) && items.iter().all(|item| has(list, item))
         }
+        (Expr::Compare(given, value, bound), Expr::Compare(wanted, tested, limit)) => {
+            tested.is_equivalent(value)
+                && is_narrower((*given, bound.as_ref()), (*wanted, limit.as_ref()))
+        }
         _ => false,
     };
     match term {
         _ if has(known, term) => true,
         Expr::Or(terms) => terms.iter().any(|term| follows(known, term)),
         _ => known.iter().any(implies),
+    }
+}
+
+/// Whether a comparison with an exact number implies another one, as `> 1` implies `> 0`. Both have the form of [`plain`].
+fn is_narrower((given, bound): (CompareOp, &Expr), (wanted, limit): (CompareOp, &Expr)) -> bool {
+    use CompareOp::{Eq, Gt, GtEq, Lt, LtEq, NotEq};
+    let number = |e: &Expr| match e {
+        Expr::Constant(Value::Text(digits), DataType::Numeric(None)) => Numeric::parse(digits).ok(),
+        _ => None,
+    };
+    let (Some(bound), Some(limit)) = (number(bound), number(limit)) else {
+        return false;
+    };
+    match bound.cmp(&limit) {
+        Ordering::Greater => matches!((given, wanted), (Eq | Gt | GtEq, Gt | GtEq | NotEq)),
+        Ordering::Less => matches!((given, wanted), (Eq | Lt | LtEq, Lt | LtEq | NotEq)),
+        Ordering::Equal => matches!(
+            (given, wanted),
+            (Eq | Gt, GtEq) | (Eq | Lt, LtEq) | (Gt | Lt, NotEq)
+        ),
     }
 }
 

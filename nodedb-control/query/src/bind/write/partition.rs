@@ -22,7 +22,9 @@ use nodedb_expr::function::compare::CompareOp;
 use nodedb_expr::partition::{Child, Leaf, Level, Partitions, has_same_key, take};
 use nodedb_expr::rel::{JoinKind, Rel, Scan};
 use nodedb_planner::access::{self, partitions};
-use nodedb_planner::plan::partition::{PartitionedWrite, Routed, Router, Separated};
+use nodedb_planner::plan::partition::{
+    PartitionedWrite, ROUTED_BEFORE_TRIGGER, Routed, Router, Separated,
+};
 use nodedb_planner::plan::trigger::{Input, Triggers};
 use nodedb_planner::plan::{Command, Plan, ROW_IDENTITY, Returning, WritePlan, WriteSource};
 use nodedb_types::arrow_map::arrow_type;
@@ -398,6 +400,13 @@ fn leaf_write(
         write.watched = (0..table.columns.len()).collect();
     }
     add_partition_constraint(binder, &mut write)?;
+    let mut fired = write.triggers.iter().flat_map(|own| &own.all);
+    if command == Command::Update
+        && fired.any(|own| own.definition.timing == Timing::Before)
+        && let Some((name, _)) = write.checks.iter_mut().find(|(name, _)| name.is_empty())
+    {
+        ROUTED_BEFORE_TRIGGER.clone_into(name);
+    }
     write.note_domains(binder)?;
     write.note_calls(binder, of.calls.is_paced);
     Ok(write)

@@ -315,7 +315,11 @@ impl Binder<'_> {
         let found = self.relation_name(schema.as_deref(), &table);
         if let "pg_catalog" | "information_schema" = found.schema() {
             let message = format!("permission denied: \"{table}\" is a system catalog");
-            let failure = Failure::new(SqlState::InsufficientPrivilege, message);
+            let failure = if self.who().is_superuser && table.starts_with("pg_") {
+                Failure::unsupported(format!("writing the system catalog \"{table}\""))
+            } else {
+                Failure::new(SqlState::InsufficientPrivilege, message)
+            };
             return Err(self.at(failure, span));
         }
         if schema.is_none() && variable::is_transition_table(&self.statement, &table) {
