@@ -159,7 +159,6 @@ impl Dialect for NodeDialect {
     }
 
     as_postgres! {
-        supports_unicode_string_literal
         supports_filter_during_aggregation
         supports_group_by_expr
         allow_extract_custom

@@ -32,9 +32,7 @@ const TOKEN_UNITS: usize = 8;
 pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
     let read = read_all(text)?;
     budget::reserve(size_of_val(&read[..]));
-    let mut lines = LineStarts::new(text);
-    let source_of = |span: Span| text.get(lines.byte(span.start)..lines.byte(span.end));
-    let mut read = crate::unicode::decode_all(source_of, read)?;
+    let mut read = crate::unicode::decode_all(read)?;
     join_operators(text, &mut read);
     continue_escapes(&mut read)?;
     let mut tokens: Vec<TokenWithSpan> = Vec::with_capacity(read.len());
@@ -76,12 +74,9 @@ pub(crate) fn tokenize(text: &str) -> Result<Vec<TokenWithSpan>, TokenizerError>
                 is_new_line = false;
                 continue;
             }
-            (
-                Token::EscapedStringLiteral(text)
-                | Token::UnicodeStringLiteral(text)
-                | Token::NationalStringLiteral(text),
-                _,
-            ) => Token::SingleQuotedString(text),
+            (Token::EscapedStringLiteral(text) | Token::NationalStringLiteral(text), _) => {
+                Token::SingleQuotedString(text)
+            }
             (Token::DollarQuotedString(text), _) => Token::SingleQuotedString(text.value),
             // sqlparser reads `?1` as a parameter.
             (Token::Placeholder(name), _) if name.len() > 1 && name.starts_with('?') => {

@@ -1,63 +1,24 @@
-//! Names with Unicode escapes, `U&"d\0061ta"`, and the clause `UESCAPE` after such a name or string.
+//! Names and strings with Unicode escapes, as in `U&"d\0061ta"`, and the clause `UESCAPE` after them.
 
 use sqlparser::tokenizer::{Span, Token, TokenWithSpan, TokenizerError};
 
 use crate::grammar::is;
 
 /// Replaces each such name or string by one token with its decoded text. `tokens` still have their white space.
-/// `source_of` returns the text of a token as it was written. It is called in the order of the tokens.
-pub(crate) fn decode_all<'a>(
-    mut source_of: impl FnMut(Span) -> Option<&'a str>,
-    tokens: Vec<TokenWithSpan>,
-) -> Result<Vec<TokenWithSpan>, TokenizerError> {
-    let is_candidate = |token: &TokenWithSpan| {
-        matches!(
-            token.token,
-            Token::Ampersand | Token::UnicodeStringLiteral(_)
-        )
-    };
-    if !tokens.iter().any(is_candidate) {
+pub(crate) fn decode_all(tokens: Vec<TokenWithSpan>) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+    if !tokens.iter().any(|own| own.token == Token::Ampersand) {
         return Ok(tokens);
     }
     let (mut done, mut rest) = (Vec::with_capacity(tokens.len()), &tokens[..]);
     while let [first, after @ ..] = rest {
-        let (text, is_name, after) = match (&first.token, after) {
-            (Token::UnicodeStringLiteral(text), _) => (text, false, after),
-            (
-                prefix,
-                [
-                    and,
-                    TokenWithSpan {
-                        token: Token::Word(name),
-                        ..
-                    },
-                    after @ ..,
-                ],
-            ) if is(prefix, "u")
-                && and.token == Token::Ampersand
-                && name.quote_style == Some('"') =>
-            {
-                (&name.value, true, after)
-            }
-            _ => {
-                done.push(first.clone());
-                rest = after;
-                continue;
-            }
+        let Some((text, is_name)) = escaped_text(rest) else {
+            done.push(first.clone());
+            rest = after;
+            continue;
         };
-        let (escape, length) = escape_clause(after).unwrap_or(("\\", 0));
-        rest = &after[length..];
-        // The tokenizer has decoded the backslashes of a string. With another escape, that must be undone.
-        let decoded = match (escape, is_name) {
-            ("\\", false) => Some(text.clone()),
-            (_, false) => {
-                let written = source_of(first.span);
-                let inside = written.and_then(|own| own.get("U&'".len()..)?.strip_suffix('\''));
-                inside.and_then(|own| decode(&own.replace("''", "'"), escape))
-            }
-            (_, true) => decode(text, escape),
-        };
-        let Some(decoded) = decoded else {
+        let (escape, length) = escape_clause(&rest[3..]).unwrap_or(("\\", 0));
+        rest = &rest[3 + length..];
+        let Some(decoded) = decode(text, escape) else {
             let message = "invalid Unicode escape".to_owned();
             return Err(TokenizerError {
                 message,
@@ -76,6 +37,19 @@ pub(crate) fn decode_all<'a>(
         ));
     }
     Ok(done)
+}
+
+/// If the first three of `tokens` are `U`, `&` and a quoted text, returns that text and whether it is a name.
+fn escaped_text(tokens: &[TokenWithSpan]) -> Option<(&str, bool)> {
+    let [prefix, and, quoted, ..] = tokens else {
+        return None;
+    };
+    match &quoted.token {
+        _ if and.token != Token::Ampersand || !is(&prefix.token, "u") => None,
+        Token::SingleQuotedString(text) => Some((text, false)),
+        Token::Word(name) if name.quote_style == Some('"') => Some((&name.value, true)),
+        _ => None,
+    }
 }
 
 /// Returns the escape of the `UESCAPE` clause at the start of `tokens`, and the number of its tokens.

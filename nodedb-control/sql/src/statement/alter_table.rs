@@ -452,7 +452,7 @@ fn identity_change(parser: &mut Parser) -> ParseResult<Option<ColumnChange>> {
 
 /// Parses the name of a compression method. Fails with 22023 unless PostgreSQL has it.
 pub(super) fn compression(parser: &mut Parser) -> ParseResult<()> {
-    let name = crate::name::fold(&parser.name()?)?;
+    let name = fold(&parser.name()?)?;
     if matches!(&*name, "default" | "lz4" | "pglz") {
         return Ok(());
     }

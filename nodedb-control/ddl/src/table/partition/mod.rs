@@ -202,8 +202,13 @@ pub async fn definition(
     }
     let mut expanded = like::expand(&table, ddl)?;
     merge_checks(&mut expanded.table, create, of)?;
+    let mut listed = std::collections::HashSet::new();
     for (name, clauses) in &of.columns {
         let name = fold(name)?;
+        if !listed.insert(name.clone()) {
+            let message = format!("column \"{name}\" specified more than once");
+            return Err(Failure::new(SqlState::DuplicateColumn, message));
+        }
         let column = expanded
             .table
             .columns
