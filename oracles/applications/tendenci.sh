@@ -20,8 +20,8 @@ DATABASES["default"].update({key: os.environ["PG" + key] for key in ["HOST", "PO
 CACHES = {"default": {"BACKEND": "django.core.cache.backends.dummy.DummyCache"}}
 LOGGING = {"version": 1, "disable_existing_loggers": False, "handlers": {"log": {"class": "logging.StreamHandler"}}, "root": {"handlers": ["log"], "level": "ERROR"}}
 PY
-# Its installation guide for Linux creates these four.
-for extension in postgis postgis_topology fuzzystrmatch postgis_tiger_geocoder; do admin -c "CREATE EXTENSION $extension"; done
+# Its installation guide also creates postgis_topology and postgis_tiger_geocoder. It uses neither, and NodeDB has neither.
+for extension in postgis fuzzystrmatch; do admin -c "CREATE EXTENSION $extension"; done
 django-admin initial_migrate --skip-checks
 has_tables 200
 django-admin deploy

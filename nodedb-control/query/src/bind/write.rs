@@ -223,7 +223,8 @@ impl Binder<'_> {
         let policies = self.as_writer_of(&target, |binder| {
             policy::row_checks(binder, &collection, &scan.columns, command, is_read)
         })?;
-        queried.add_check_options(check_query::inserted_rows(self), &target);
+        let checked = check_query::inserted_rows(self.context.session.inputs.is_restricted);
+        queried.add_check_options(checked, &target);
         let template = WriteTemplate {
             source: access::SourceQuery::default(),
             portion: None,

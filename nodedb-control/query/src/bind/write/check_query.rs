@@ -94,8 +94,8 @@ impl Conditions {
 
 /// Returns the rows of an `INSERT` that check options apply to. A row that an end user may not write must not meet the keys
 /// and the locks of hidden rows (S1).
-pub(super) fn inserted_rows(binder: &crate::bind::Binder<'_>) -> Checked {
-    if binder.context.session.inputs.is_restricted {
+pub(super) fn inserted_rows(is_restricted: bool) -> Checked {
+    if is_restricted {
         Checked::Proposed
     } else {
         Checked::Inserted
