@@ -207,13 +207,14 @@ impl Schema {
         let opening = access::write_early(client, dump, |name| all.has(name), &mut before).await?;
         // Foreign keys and `ON CONFLICT` may refer to what only an index keeps unique.
         let is_early = |index: &Row| {
-            all.tables
-                .iter()
-                .any(|table| table.text(0) == index.text(0))
-                && !routines.is_missing_for(index.text(2))
-                && !(routines.is_implicit_cast_missing() && index.text(2).matches('(').count() > 1)
+            let definition = index.text(2);
+            let has_expression = definition.matches('(').count() > 1;
+            let must_wait = routines.is_missing_for(definition)
+                || has_expression && routines.is_implicit_cast_missing()
                 // Its condition may name any object.
-                && !(index.text(2).contains(" WHERE ") && needs_relation(index.text(2), &routines))
+                || definition.contains(" WHERE ") && needs_relation(definition, &routines);
+            let mut tables = all.tables.iter();
+            !must_wait && tables.any(|table| table.text(0) == index.text(0))
         };
         let (early, late): (Vec<_>, Vec<_>) =
             all.other_indexes().partition(|index| is_early(index));
