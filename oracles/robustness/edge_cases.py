@@ -46,6 +46,7 @@ NOT_OF_A_STATEMENT = {
     "STREAM_WINDOW_ STREAM_PENDING_ PER_SECOND CONSUMER_ GROUP_BATCH_ EMBEDDING_ SEQUENCE_RESERVED_ EXPIRY_SKIPPED_ ATTEMPT_UNITS_ "
     "SYNC_ DEAD_LETTER VECTOR_WALK_VISITS_ IDS_BEFORE_REUSE",
     "a request of another protocol": "MESSAGE_BYTES_MAX HTTP_HEAD_ REPLY_BYTES_ REPLY_KEY_ FETCH_ PARAMETERS_MAX MERGED_POINTS_ LIVE_ NATIVE_",
+    "a file of an extension": "EXTENSION_SCRIPT_ EXTENSION_CONTROL_ EXTENSION_FILES_",
     "a login": "JWT_ SUBJECT_ INVERTED_WRITE_",
     "gigabytes, or minutes of a debug build": "LARGE_COMMIT_ LOAD_CHUNKS_ STATEMENT_BYTES_ LARGE_ROW_ ARRAY_ELEMENTS_ BITS_MAX "
     "SORTED_EXPORT_ NOTIFY_TRANSACTION_ GEOMETRY_CROSSINGS_ GEOMETRY_SEGMENTS_ GEOMETRY_PAIRS_ H3_CELLS_ STREAM_TABLE_EVENTS_ "
@@ -312,6 +313,8 @@ COUNTS = {
                                        f"SELECT 1 / count(*) FROM t WHERE v @> ARRAY[{listed('#', n)}] AND v && ARRAY[{listed('-#', n)}]"],
     "VECTOR_WALK_ROWS_MAX": lambda n: ["CREATE TABLE t (v vector(2))", "CREATE INDEX ON t USING hnsw (v vector_l2_ops)", "INSERT INTO t VALUES ('[1,1]')",
                                        f"SELECT v FROM t ORDER BY v <-> '[0,0]' LIMIT {n}"],
+    "LTREE_LABELS_MAX": lambda n: ["CREATE TABLE t (v ltree)", f"INSERT INTO t VALUES ('{listed('a', n, '.')}')", "SELECT v ~ '*.a' FROM t"],
+    "LTREE_LABEL_CHARACTERS_MAX": lambda n: ["CREATE TABLE t (v ltree PRIMARY KEY)", f"INSERT INTO t VALUES ('a.{'x' * n}')"],
     "PREPARED_PER_SESSION_MAX": lambda n: [listed("PREPARE p# AS SELECT 1", n, ";")],
     "CURSORS_PER_SESSION_MAX": lambda n: [f"BEGIN; {listed('DECLARE c# CURSOR FOR SELECT 1', n, ';')}; COMMIT"],
     "ADVISORY_LOCKS_PER_SESSION_MAX": lambda n: [f"SELECT count(pg_advisory_xact_lock(g)) FROM generate_series(1, {n}) g"],
