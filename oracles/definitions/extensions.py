@@ -221,6 +221,23 @@ def additions(server):
             yield sql, source.execute(sql).fetchall(), answer(target, sql)
 
 
+def limits(server, folder):
+    """A file that is too large, and a folder with too many files, are refused."""
+    control = "default_version = '1'\n"
+    cases = {
+        "a large control file": {"big.control": control + "#" * (64 << 10), "big--1.sql": ""},
+        "a large script": {"big.control": control, "big--1.sql": " " * ((16 << 20) + 1)},
+        "many files": {"big.control": control, "big--1.sql": ""} | {f"{at}.txt": "" for at in range(10_000)},
+    }
+    with connect(server.url()) as connection:
+        for case, files in cases.items():
+            for name, text in files.items():
+                (folder / name).write_text(text)
+            yield case, "54000", answer(connection, "CREATE EXTENSION big")
+            for name in files:
+                (folder / name).unlink()
+
+
 def compare(family, members):
     """Prints the differences and the counts. Returns the number of differences."""
     counts = collections.Counter()
@@ -246,7 +263,7 @@ def main():
         with Postgres(settings=settings) as peer, Server(ndb, cores=2, options=["--extension-dir", folder]) as server:
             with connect(peer.url()) as ref, connect(server.url()) as dut:
                 differences = compare("visibility", visibility(ref, dut)) + compare("scripts", scripts(ref, dut))
-            differences += compare("additions", additions(server))
+            differences += compare("additions", additions(server)) + compare("limits", limits(server, folder))
             return differences + compare("copies", copies(server, peer, folder)) > 0
 
 
