@@ -1,0 +1,52 @@
+"""Runs the trials of cold partitions and Iceberg tables. `--short` is the form for CI."""
+
+import argparse
+import contextlib
+import os
+import random
+import sys
+import time
+import traceback
+
+from .trial import Lake, LazyStore
+
+# Each trial, and how often it runs in the short and in the long form. A trial gets a `Lake`, and may return a note.
+# One that needs Trino or Spark runs in neither form, but only when `--only` names it.
+TRIALS = [
+]
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--ndb", required=True, type=os.path.abspath)
+    parser.add_argument("--weed", default="weed", help="the program of SeaweedFS")
+    parser.add_argument("--data", default=os.environ.get("NODEDB_TEST_DATA"), help="the folder of test data")
+    parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    parser.add_argument("--short", action="store_true")
+    parser.add_argument("--only", nargs="+", choices=[trial.__name__ for trial, _, _ in TRIALS])
+    parser.add_argument("--times", type=int, help="runs each trial so often")
+    options, results = parser.parse_args(), []
+    print(f"seed {options.seed}", flush=True)
+    with contextlib.ExitStack() as outer:
+        store = LazyStore(options.weed, outer)
+        for run, short, long in TRIALS:
+            times = short if options.short else long
+            if options.only:
+                times = max(times, 1) * (run.__name__ in options.only)
+            for number in range(times and (options.times or times)):
+                started = time.monotonic()
+                with contextlib.ExitStack() as stack:
+                    lake = Lake(options, store, stack, run.__name__, number)
+                    try:
+                        note = run(lake) or "ok"
+                        lake.check_logs()
+                        results.append(True)
+                    except (Exception, SystemExit):
+                        note = f"FAILED\n{traceback.format_exc()}" + "".join(s.tail(1500) for s in lake.servers[:3])
+                        results.append(False)
+                print(f"{lake.name}, {time.monotonic() - started:.0f} s: {note}", flush=True)
+    print(f"lake: {results.count(True)} passed {results.count(False)} failed")
+    return not all(results)
+
+
+sys.exit(main())
