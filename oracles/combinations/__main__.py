@@ -12,7 +12,7 @@ from collections import Counter
 
 import combinations
 
-from . import end_users
+from . import cold, end_users
 from .checks import Check
 from .connection import Difference
 from .node import ConnectedCluster, ConnectedServer
@@ -84,7 +84,7 @@ def main():
         os.environ["NODEDB_TEST_THRESHOLDS"] = "low"
     # The servers and the reference database go with this process.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    done, failed, refusals = Counter(), Counter(), Counter()
+    done, failed, refusals, moves = Counter(), Counter(), Counter(), Counter()
     passed = failures = firings = 0
     with (
         tempfile.TemporaryDirectory(prefix="combinations-") as folder,
@@ -97,11 +97,12 @@ def main():
                 kind = ConnectedCluster if arguments.cluster else ConnectedServer
                 node = servers.enter_context(kind(arguments.ndb, f"{folder}/node-{number}", cores_of(number)))
                 node.plant_secrets()
+                cold.create_tablespace(node)
             round_ = Round(node, reference, arguments.seed, number)
             try:
                 if arguments.end_users:
                     round_.end_user_steps = arguments.end_users
-                    round_.run(arguments.statements, [Check(end_users.check)])
+                    round_.run(arguments.statements, [Check(cold.move_all_back), Check(end_users.check)])
                 else:
                     round_.run(arguments.statements)
                 if arguments.cluster:
@@ -115,7 +116,7 @@ def main():
                 servers.close()
                 node = None
             done, failed, refusals = done + round_.done, failed + round_.failed, refusals + round_.refusals
-            firings += round_.firings
+            firings, moves = firings + round_.firings, moves + round_.moves
             if failures == arguments.failures or time.monotonic() - started > arguments.seconds:
                 break
     if arguments.verbose:
@@ -123,6 +124,8 @@ def main():
             print(f"{done[kind]:6} done {failed[kind]:6} failed  {kind}")
         for message, count in refusals.most_common():
             print(f"{count:6} refused  {message}")
+        for outcome, count in sorted(moves.items()):
+            print(f"{count:6} moves {outcome}")
     print(
         f"seed {arguments.seed}: {done.total()} statements done, {failed.total()} failed or refused, "
         f"{firings} logged firings, in {time.monotonic() - started:.0f} s"

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 
 from . import (
     attacks,
+    cold,
     consumers,
     embeddings,
     end_users,
@@ -172,9 +173,10 @@ class Fingerprint:
     def _read_positions(self, connection):
         return [int(connection.must(sql)[0][0]) for sql in self._sequences]
 
-    def check(self, what, node):
+    def check(self, what, node, is_all_local=False):
         for (sql, expected), (_, found) in zip(self._answers, self._ask(node.connection), strict=True):
-            agree(what, sql, expected, found)
+            if not (is_all_local and cold.is_refusal(expected)):
+                agree(what, sql, expected, found)
         # A sequence may skip values, but never repeats one.
         for sql, expected, found in zip(self._sequences, self._positions, self._read_positions(node.connection)):
             if found < expected:
@@ -191,7 +193,7 @@ def same_after_dump(round_):
         if error := node.command("load", file, "--url", copy.url()):
             with open(file) as dump:
                 raise Difference(f"ndb load fails: {error}\n{dump.read()}")
-        fingerprint.check("after dump and load", copy)
+        fingerprint.check("after dump and load", copy, is_all_local=True)
     os.remove(file)
 
 
@@ -288,11 +290,14 @@ class Check:
 
 
 CHECKS = [
+    Check(cold.move_most_out),
     Check(same_as_postgres),
     Check(same_without_indexes),
     Check(same_from_streams),
     Check(versions.same_in_the_past),
     Check(same_in_incremental_views),
+    # The next checks write rows, copy the database, or add what a cold table cannot have.
+    Check(cold.move_all_back),
     Check(consumers.check),
     Check(end_users.check),
     Check(topics.same_from_topic),
@@ -300,6 +305,7 @@ CHECKS = [
     Check(graphs.same_from_graph),
     Check(embeddings.create),
     Check(replicas.create),
+    Check(cold.move_most_out),
     Check(attacks.attack),
     Check(escalations.escalate),
     Check(masks.create),
@@ -311,6 +317,7 @@ CHECKS = [
     # Last, because PostgreSQL does not get their changes.
     Check(same_live, is_slow=True),
     Check(same_after_pg_dump, is_slow=True),
+    Check(cold.move_all_back),
     Check(replicas.check),
     Check(embeddings.check),
     Check(versions.same_in_portions),

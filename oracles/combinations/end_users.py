@@ -247,8 +247,6 @@ class Application:
             # A live query would stay, and its later errors would be taken for answers.
             with contextlib.closing(User(subject.site, subject.token)) as user:
                 found, expected = getattr(user, way)(sql), subject.model.run(sql)
-            if found == "0A000" and "a live query on" in user.heard:
-                continue
             if found != (expected.code or [[int(expected.rows[0][0])]]) and not is_lookup(found, user.heard):
                 raise Difference(f"{sql}\n  NodeDB: {found} {user.heard}\n  PostgreSQL: {expected}")
             self.count(f"over {way}", expected.code)

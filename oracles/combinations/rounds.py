@@ -5,7 +5,7 @@ import re
 import shutil
 from collections import Counter
 
-from . import consumers, end_users, firings
+from . import cold, consumers, end_users, firings
 from .attacks import keep_secret
 from .checks import CHECKS, Fingerprint
 from .connection import ANY_ROLE, GUEST, OWNER, SUPERUSER, Answer, Difference, literal, quote
@@ -39,6 +39,7 @@ REFUSALS = [
     # For a foreign key to a partitioned table, PostgreSQL adds one such constraint for each partition.
     ("42704", r'constraint ".*_fkey\d*" for table'),
     ("42501", end_users.LOOKUP),
+    cold.READ_ONLY,
 ]
 # Errors with which PostgreSQL refuses what NodeDB may accept. The statement is skipped.
 REFERENCE_REFUSALS = [("0A000", ""), ("55006", ""), ("42P22", ""), ("42P16", "cannot change collation of view")]
@@ -74,12 +75,13 @@ class Round:
         self.has_consumers = number % 3 == 0
         self.has_partitions = number % 4 == 1
         self.past = Past(self, self.seed, is_active=number % 2 == 1)
+        self.mover = cold.Mover(self, self.seed, is_active=number % 5 in (1, 4))
         self.next_cores = cores_of(number + 1)
         self.backup = f"{node.directory}-backup"
         self.history = []
         # How often each kind of statement has succeeded, and how often it has failed.
         self.done, self.failed, self.refusals = Counter(), Counter(), Counter()
-        self.firings = 0
+        self.firings, self.moves = 0, Counter()
         # None outside of a transaction.
         self._savepoints = None
         self._followers = {}
@@ -124,6 +126,8 @@ class Round:
             self._steer_transaction()
             kind = random_kind(self.draw)
             self._step(kind, self.draw.choice(kind.roles))
+            if self._savepoints is None:
+                self.mover.after_statement()
         if self._savepoints is not None:
             self._end("COMMIT")
 
@@ -182,6 +186,8 @@ class Round:
         self.log(statement.sql, ", ".join(filter(None, notes)))
         if role == GUEST:
             keep_secret(statement.sql, found)
+        if is_refusal(found, [cold.READ_ONLY]):
+            self.mover.check_refusal(statement.sql, found, expected)
         if is_refusal(found):
             self.refusals[re.sub(r'".*"|\n.*', "", found.message.removeprefix("ERROR:  "))] += 1
         if expected is None:

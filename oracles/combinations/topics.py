@@ -42,7 +42,7 @@ def same_from_topic(round_):
 def same_from_snapshot(round_):
     """A snapshot also has the expired rows that are not deleted yet."""
     node = round_.node.connection
-    tables = [table for table in round_.schema.tables if not table.column(EXPIRY_COLUMN) and not table.is_partitioned]
+    tables = [table for table in round_.schema.tables if not table.column(EXPIRY_COLUMN)]
     if tables:
         node.must(f"CREATE CHANGE STREAM everything ON {', '.join(table.sql for table in tables)} WITH (snapshot)")
         counts = " + ".join(f"(SELECT count(*) FROM {table.sql})" for table in tables)

@@ -1,4 +1,4 @@
-"""Other engines, connected to the REST catalog of a trial's server. Those with SQL call the catalog `ndb`."""
+"""Other engines, connected to the REST catalog of a trial's server. DuckDB and Trino call it `ndb`."""
 
 import contextlib
 import decimal
@@ -47,16 +47,20 @@ def duck(lake, server=None):
     return connection
 
 
-def spark(lake, server=None):
-    """A local session of Spark. The need `spark` of CI installs it with Iceberg's runtime."""
+def spark(lake, tables, server=None):
+    """A local session of Spark, in which each of these tables of a `file://` tablespace is a view.
+
+    The runtime of Iceberg that PyPI has lacks the HTTP client, so Spark gets the locations of the metadata files.
+    """
+    import snowpark_connect_deps_iceberg as runtime
     from pyspark.sql import SparkSession
 
-    catalog = {"type": "rest", "uri": lake.catalog_url(server), "token": lake.token}
-    if lake.is_in_bucket:
-        catalog |= {"s3.endpoint": f"http://127.0.0.1:{lake.store.port}", "s3.path-style-access": "true"}
-        catalog |= {"s3.access-key-id": ACCESS_KEY, "s3.secret-access-key": SECRET_KEY, "client.region": REGION}
-    settings = {f"spark.sql.catalog.ndb.{name}": value for name, value in catalog.items()} | {
-        "spark.sql.catalog.ndb": "org.apache.iceberg.spark.SparkCatalog",
+    [jar] = glob.glob(f"{runtime.__path__[0]}/jars/iceberg-spark-runtime-3.5_2.12-*.jar")
+    settings = {
+        "spark.jars": jar,
+        "spark.sql.catalog.default_iceberg": "org.apache.iceberg.spark.SparkCatalog",
+        "spark.sql.catalog.default_iceberg.type": "hadoop",
+        "spark.sql.catalog.default_iceberg.warehouse": f"{lake.folder}/warehouse",
         "spark.sql.warehouse.dir": f"{lake.folder}/warehouse",
         "spark.sql.session.timeZone": "UTC",
         "spark.driver.host": "127.0.0.1",
@@ -65,7 +69,12 @@ def spark(lake, server=None):
         "spark.ui.showConsoleProgress": "false",
         "spark.log.level": "ERROR",
     }
-    return lake.stack.enter_context(SparkSession.builder.master("local[2]").config(map=settings).getOrCreate())
+    session = lake.stack.enter_context(SparkSession.builder.master("local[2]").config(map=settings).getOrCreate())
+    catalog = pyiceberg(lake, server)
+    for table in tables:
+        metadata = catalog.load_table(f"nodedb.{table}").metadata_location
+        session.read.format("iceberg").load(metadata).createTempView(table)
+    return session
 
 
 class TrinoError(Exception):

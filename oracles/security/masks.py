@@ -1,13 +1,14 @@
 """The statements of policies.py, for a user from whom masks hide values: nothing may tell of a plain value.
 
-    python -m security.masks --ndb PATH [--seed 1] [--rounds 24] [--queries 150]
+    python -m security.masks --ndb PATH [--seed 1] [--rounds 24] [--queries 150] [--cold]
 
 Three servers get the same tables. `first` and `second` have masks, and differ only in values whose masks are equal. The
 user must get the same from both: rows, their order, the texts of errors, plans, events, replicas and dumps. `shown` has no
 masks and stores the masked values, so it tells whether the common answer is right.
 
 Each round chooses engines, partitions, indexes, a policy and the masked columns. A last part tries each other way by which
-a value can leave. Exit status 1 after any difference.
+a value can leave. With `--cold`, most tables and partitions are in a tablespace, and the last part tries the ways that
+files add. Exit status 1 after any difference.
 """
 
 import argparse
@@ -152,6 +153,31 @@ PATHS = {
     "P0001": "DO $$ DECLARE d text; BEGIN UPDATE p SET name = NULL; EXCEPTION WHEN OTHERS THEN "
     "GET STACKED DIAGNOSTICS d = PG_EXCEPTION_DETAIL; RAISE '%', d; END $$",
 }
+COLD_SCHEMA = """
+CREATE TABLE c (id int PRIMARY KEY, mail text, pay int) PARTITION BY RANGE (id);
+CREATE TABLE c_old PARTITION OF c FOR VALUES FROM (1) TO (30); CREATE TABLE c_new PARTITION OF c DEFAULT;
+INSERT INTO c SELECT id, id % 3 || repeat('zq' || {n}, {n} % 50 + 1), {n} + 1 FROM generate_series(1, 40) id;
+ALTER TABLE c ALTER mail SET MASK (left(mail, 1)), ALTER pay SET MASK (0); GRANT ALL ON c TO ada;
+ALTER TABLE c_old SET TABLESPACE lake; ANALYZE c
+"""
+# Neither the bounds nor the sizes of files may tell of a value.
+COLD_PATHS = {
+    None: """
+        SELECT count(*), min(pay), max(pay), max(mail) FROM c WHERE pay < 1
+        SELECT id FROM c ORDER BY pay, id LIMIT 5
+        EXPLAIN ANALYZE SELECT id FROM c WHERE pay > 990
+        EXPLAIN ANALYZE SELECT mail FROM c
+        SELECT pg_total_relation_size('c_old'), (SELECT count(*) FROM ndb_space WHERE table_name = 'c_old')
+        SELECT * FROM pg_stats WHERE tablename IN ('c', 'c_old')
+        DELETE FROM c WHERE pay > 0
+    """,
+    "55000": "UPDATE c SET pay = 1 WHERE pay = 0",
+    "42501": """
+        TABLE c_old
+        ALTER TABLE c SET (iceberg = on)
+        ALTER TABLE c_new SET TABLESPACE lake
+    """,
+}
 count = collections.Counter()
 
 
@@ -205,9 +231,11 @@ def undone(site, text, table=None):
     return answer, after
 
 
-def random_round(sites, gen, seed, queries):
+def random_round(sites, gen, seed, queries, is_cold):
     for site, statements in zip(sites, setup(random.Random(seed), gen)):
         site.load(statements, NO_SETTINGS)
+        if is_cold:
+            site.move_out(seed)
     Statements, same = policies.statements(gen), policies.Proof(gen, None, None).same
     for n in range(queries):
         made = Statements(seed * 1_000_003 + n)
@@ -306,15 +334,26 @@ def restarted(site, _):
         return user.execute("SELECT document FROM docs ORDER BY id").fetchall()
 
 
-def other_paths(sites):
-    for salt, site in enumerate(sites):
-        site.load(["DROP TABLE IF EXISTS e", *SCHEMA.replace("{n}", number(salt)).split(";")], NO_SETTINGS)
-    check(ask(sites[0].admin, "SELECT 1 FROM pg_stats WHERE attname = 'mail'").rows, "there are no statistics to hide")
-    for code, lines in PATHS.items():
+def ask_paths(sites, paths):
+    for code, lines in paths.items():
         for text in map(str.strip, lines.strip().splitlines()):
             first, second = (undone(site, text)[0] for site in sites)
             check(first.code == code, f"expected {code}: {text}", first)
             equal(text, *(re.sub(r"[\d.]+ ms", "", str(vars(answer))) for answer in (first, second)))
+
+
+def cold_paths(sites):
+    for salt, site in enumerate(sites):
+        site.load(COLD_SCHEMA.replace("{n}", number(salt)).split(";"), NO_SETTINGS)
+    ask_paths(sites, COLD_PATHS)
+    equal("ndb_file_sets", *(vars(site.ask("TABLE ndb_file_sets")) for site in sites))
+
+
+def other_paths(sites):
+    for salt, site in enumerate(sites):
+        site.load(["DROP TABLE IF EXISTS e", *SCHEMA.replace("{n}", number(salt)).split(";")], NO_SETTINGS)
+    check(ask(sites[0].admin, "SELECT 1 FROM pg_stats WHERE attname = 'mail'").rows, "there are no statistics to hide")
+    ask_paths(sites, PATHS)
     for path in copied, dumped, granted_late, replicated, live, commanded, restarted:
         equal(path.__name__, *(path(site, salt) for salt, site in enumerate(sites)))
 
@@ -325,6 +364,7 @@ def main():
     parser.add_argument("--seed", type=int, default=1, help="the number of the first round")
     parser.add_argument("--rounds", type=int, default=24)
     parser.add_argument("--queries", type=int, default=150, help="in each round")
+    parser.add_argument("--cold", action="store_true", help="move most tables and partitions to a tablespace")
     options = parser.parse_args()
     gen = policies.load_pgdiff()
     with contextlib.ExitStack() as stack:
@@ -338,9 +378,11 @@ def main():
         first.start()
         second.start()
         sites = [policies.Site(options.ndb, server) for server in (first, second, shown)]
+        for site in sites if options.cold else []:
+            site.create_tablespace()
         for seed in range(options.seed, options.seed + options.rounds):
-            random_round(sites, gen, seed, options.queries)
-        other_paths(sites[:2])
+            random_round(sites, gen, seed, options.queries, options.cold)
+        (cold_paths if options.cold else other_paths)(sites[:2])
     print(f"statements with rows {count['with rows']}, with an error {count['with an error']}")
     print(f"policies: {count['passed']} passed {count['failed']} failed")
     return bool(count["failed"])

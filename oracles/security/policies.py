@@ -1,6 +1,6 @@
 """Random statements of a user from whom row policies hide rows: nothing may tell of a hidden row.
 
-    python -m security.policies --ndb PATH [--seed 1] [--queries 2000] [--case NAME] [--only N]
+    python -m security.policies --ndb PATH [--seed 1] [--queries 2000] [--case NAME] [--only N] [--cold]
 
 Three servers get the same tables. `guarded` has every row and policies. `alone` has no policies and only the rows
 that the user may see. `bare` has the policies and only these rows. The user asks the first two the same, over
@@ -10,6 +10,7 @@ Hidden rows hold zeros, text that is no number and the largest integers, so that
 computed for them. When the answers differ, `bare` is asked: it differs from `guarded` only in the hidden rows, so
 another answer of it is a leak. The same answer means that an error came earlier or later, which is allowed.
 All tables are analyzed, and EXPLAIN must show the same plans on `guarded` and `bare`.
+With `--cold`, most tables and partitions are in a tablespace. A write must not get 55000 for a hidden row.
 
 Each difference is made smaller and printed once. Exit status 1 when there was one. The last line says
 "policies: N passed N failed". Needs psycopg, and pgdiff.py for tables and queries.
@@ -30,6 +31,7 @@ from testbed.accounts import Answer, Http, Native, ask, connect, serving
 USER, USER_PASSWORD = "ada", "Lovelace"
 SIZES = {"r": (14, 10), "s": (10, 8), "u": (6, 6), "d": (12, 12)}  # rows that the user sees, and hidden ones
 DOCUMENTS = [("id", "int"), ("o", "int"), ("w", "text"), ("n", "int"), ("t", "text"), ("body", "text")]
+TABLES = "SELECT relname FROM pg_class WHERE relkind = 'r' AND relnamespace = 'public'::regnamespace ORDER BY 1"
 WORDS = ["alpha", "beta", "gamma", "delta", "omega"]
 HIDDEN = {
     "int": ["0", "0", "2147483647", "-2147483648", "7"],
@@ -327,6 +329,17 @@ class Site:
         self.http = Http(self.server.http, self.token, settings=case.settings)
         self.native = Native(self.ndb, self.server.native, self.token, settings=case.settings)
 
+    def create_tablespace(self):
+        self.admin.execute(f"CREATE TABLESPACE lake LOCATION 'file://{self.server.folder}/lake'")
+
+    def move_out(self, seed):
+        """Moves about two thirds of the tables and partitions to the tablespace. The seed chooses them."""
+        r = random.Random(seed)
+        for (table,) in self.admin.execute(TABLES).fetchall():
+            if r.random() < 0.7:
+                answer = ask(self.admin, f"ALTER TABLE {table} SET TABLESPACE lake")
+                assert answer.code in (None, "0A000"), f"{table}: {answer}"
+
     def ask(self, text, channel="pg"):
         if channel == "prepared":
             return self.ask_prepared(text)
@@ -465,6 +478,8 @@ def run_case(proof, case, numbers):
     gen, options, sites = proof.gen, proof.options, proof.sites
     for site, statements_ in setup(case, options.seed, gen).items():
         sites[site].load(statements_, case)
+        if options.cold:
+            sites[site].move_out(f"{options.seed} {case.name}")
     all_, seen = (
         {t: set(ask(sites[s].admin, f"SELECT * FROM {t}").rows) for t in tables_of(gen)} for s in ("guarded", "alone")
     )
@@ -506,6 +521,8 @@ def run_case(proof, case, numbers):
 def stream(proof, case, hidden):
     """Changes hidden rows, and compares what a change stream shows of all changes."""
     ids = ", ".join(row[0].decode() for row in hidden)
+    if proof.options.cold:
+        proof.sites["guarded"].admin.execute("ALTER TABLE r SET TABLESPACE pg_default")
     for text in f"UPDATE r SET t = 'hid' WHERE id IN ({ids})", f"DELETE FROM r WHERE id IN ({ids})":
         proof.sites["guarded"].admin.execute(text)
     proof.query("stream", case, "SELECT op, key, before, after FROM STREAM changes", False, ["pg", "http"])
@@ -522,6 +539,7 @@ def main():
         "--native", type=int, default=25, help="every how many queries of a case the native protocol is asked, too"
     )
     parser.add_argument("--small-executor", choices=["auto", "on", "off"], help="by default the queries take turns")
+    parser.add_argument("--cold", action="store_true", help="move most tables and partitions to a tablespace")
     parser.add_argument("--cores", type=int, default=1)
     parser.add_argument("--show", type=int, default=20, help="differences that are printed")
     options = parser.parse_args()
@@ -531,6 +549,8 @@ def main():
             s: Site(options.ndb, stack.enter_context(serving(options.ndb, options.cores)))
             for s in ("guarded", "alone", "bare")
         }
+        for site in sites.values() if options.cold else []:
+            site.create_tablespace()
         proof = Proof(gen, sites, options)
         for at, case in enumerate(CASES):
             numbers = range(at, options.queries, len(CASES)) if options.only is None else [options.only]
