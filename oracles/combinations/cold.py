@@ -10,6 +10,7 @@ from .connection import ANY_ROLE, OWNER, Difference, literal, quote
 from .draw import Draw
 
 READ_ONLY = ("55000", "cold table")
+ENGINES = ("document_strict", "columnar")
 # The types that have values which Iceberg cannot hold.
 UNFIT_TYPES = ("timestamp(1) without time zone", "integer[]")
 COLD_TABLES = "SELECT format('%I.%I', schemaname, tablename) FROM pg_tables WHERE tablespace = 'lake'"
@@ -34,7 +35,9 @@ class Mover:
         return self._round.node.connection
 
     def _leaves(self):
-        return [table for table in self._round.schema.tables if not table.is_partitioned]
+        """The tables of other engines are seldom tried, because their move is refused."""
+        leaves = [table for table in self._round.schema.tables if not table.is_partitioned]
+        return [table for table in leaves if table.kind in ENGINES or self._draw.chance(0.1)]
 
     def _move(self, name, tablespace, types=()):
         self._node.must(f"GRANT CREATE ON TABLESPACE lake TO {quote(OWNER)}")

@@ -38,6 +38,7 @@ SUMS = {
 }
 # It excludes files by their bounds, and crosses from the cold partitions to the local ones.
 SHIPPED = "l_shipdate >= {0}'1995-06-30' AND l_shipdate <= {0}'1995-07-01'"
+TAGGED = "SELECT count(*) FROM ndb.nodedb.lineitem {} VERSION AS OF 'r1'"
 
 
 def statements(path):
@@ -140,6 +141,7 @@ def check_trino(lake, connection, suite, expected):
     idle = work_of(lake, connection)
     assert idle[0] != before[0] and idle[1] > before[1], "the counters do not show NodeDB's own queries"
     assert totals(cluster.rows) == expected
+    assert cluster.rows(TAGGED.format("FOR")) == [expected[0][:1]]
     for number, query in queries.items():
         own, other = answers[number], cluster.rows(query)
         # The order of query 11 has ties.
@@ -168,6 +170,7 @@ def spark(lake):
     if not (suite := find_suite(lake)):
         return "skipped"
     _, expected = load(lake, suite, lake.options.scale, in_bucket=False)
-    session = readers.spark(lake, SUMS)
-    found = totals(lambda query: session.sql(query).collect())
+    session = readers.spark(lake)
+    found = totals(lambda query: session.sql(query).collect(), "ndb.nodedb.")
     assert found == expected, (found, expected)
+    assert session.sql(TAGGED.format("")).collect()[0][0] == expected[0][0]

@@ -1,4 +1,4 @@
-"""Other engines, connected to the REST catalog of a trial's server. DuckDB and Trino call it `ndb`."""
+"""Other engines, connected to the REST catalog of a trial's server. Those with SQL call the catalog `ndb`."""
 
 import contextlib
 import decimal
@@ -47,20 +47,18 @@ def duck(lake, server=None):
     return connection
 
 
-def spark(lake, tables, server=None):
-    """A local session of Spark, in which each of these tables of a `file://` tablespace is a view.
-
-    The runtime of Iceberg that PyPI has lacks the HTTP client, so Spark gets the locations of the metadata files.
-    """
+def spark(lake, server=None):
+    """A local session of Spark. PyPI has no jars of Iceberg's client for S3, so the tablespace must be a folder."""
     import snowpark_connect_deps_iceberg as runtime
     from pyspark.sql import SparkSession
 
     [jar] = glob.glob(f"{runtime.__path__[0]}/jars/iceberg-spark-runtime-3.5_2.12-*.jar")
     settings = {
         "spark.jars": jar,
-        "spark.sql.catalog.default_iceberg": "org.apache.iceberg.spark.SparkCatalog",
-        "spark.sql.catalog.default_iceberg.type": "hadoop",
-        "spark.sql.catalog.default_iceberg.warehouse": f"{lake.folder}/warehouse",
+        "spark.sql.catalog.ndb": "org.apache.iceberg.spark.SparkCatalog",
+        "spark.sql.catalog.ndb.type": "rest",
+        "spark.sql.catalog.ndb.uri": lake.catalog_url(server),
+        "spark.sql.catalog.ndb.token": lake.token,
         "spark.sql.warehouse.dir": f"{lake.folder}/warehouse",
         "spark.sql.session.timeZone": "UTC",
         "spark.driver.host": "127.0.0.1",
@@ -69,12 +67,7 @@ def spark(lake, tables, server=None):
         "spark.ui.showConsoleProgress": "false",
         "spark.log.level": "ERROR",
     }
-    session = lake.stack.enter_context(SparkSession.builder.master("local[2]").config(map=settings).getOrCreate())
-    catalog = pyiceberg(lake, server)
-    for table in tables:
-        metadata = catalog.load_table(f"nodedb.{table}").metadata_location
-        session.read.format("iceberg").load(metadata).createTempView(table)
-    return session
+    return lake.stack.enter_context(SparkSession.builder.master("local[2]").config(map=settings).getOrCreate())
 
 
 class TrinoError(Exception):
